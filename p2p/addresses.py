@@ -89,10 +89,10 @@ class AddressBook:
     """Addresses by peer, from the operator's configuration and from signed records."""
 
     def __init__(self, known: Iterable[tuple[bytes, str]] = ()) -> None:
-        self._known: dict[bytes, tuple[str, ...]] = {}
+        self._configured: dict[bytes, tuple[str, ...]] = {}
         self._records: dict[bytes, AddressRecord] = {}
         for peer, address in known:
-            self._known[peer] = (*self._known.get(peer, ()), address)
+            self._configured[peer] = (*self._configured.get(peer, ()), address)
 
     def learn(self, record: AddressRecord) -> bool:
         """Store a record if it is newer and correctly signed, and return whether it was stored.
@@ -114,7 +114,7 @@ class AddressBook:
         stored = self._records.get(peer)
         return 0 if stored is None else stored.counter
 
-    def keep_only(self, peers: frozenset[bytes]) -> None:
+    def retain(self, peers: frozenset[bytes]) -> None:
         """Drop the records of all other peers."""
         self._records = {p: record for p, record in self._records.items() if p in peers}
 
@@ -122,12 +122,14 @@ class AddressBook:
         """Return a peer's addresses, those from its signed record first."""
         record = self._records.get(peer)
         own_addresses = record.addresses if record is not None else ()
-        return own_addresses + tuple(a for a in self._known.get(peer, ()) if a not in own_addresses)
+        return own_addresses + tuple(
+            a for a in self._configured.get(peer, ()) if a not in own_addresses
+        )
 
     def is_known_host(self, host: str) -> bool:
         """Return whether a known peer has an address on this host."""
         address_lists = [
-            *self._known.values(),
+            *self._configured.values(),
             *(record.addresses for record in self._records.values()),
         ]
         return any(
@@ -138,7 +140,7 @@ class AddressBook:
 
     def bootstrap(self) -> tuple[bytes, ...]:
         """Return the configured peers, sorted."""
-        return tuple(sorted(self._known))
+        return tuple(sorted(self._configured))
 
     def records(self) -> tuple[AddressRecord, ...]:
         """Return every record held, by peer."""

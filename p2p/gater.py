@@ -51,18 +51,18 @@ LABEL_CACHE_SIZE = 1024
 FOLLOWER_FRAME_BYTES = 1024
 """Frame limit for followers on the consensus protocol, so that partial frames use little memory."""
 
-RATE = frozenset({Reason.RATE_LIMITED, Reason.RECONNECTING, Reason.REFUSED})
+RATE_REASONS = frozenset({Reason.RATE_LIMITED, Reason.RECONNECTING, Reason.REFUSED})
 """Reasons that concern the rate of a peer's messages, not their content."""
 BURST_FRAME_COST = 5.0
 """Token cost of a frame from a member that is sending a burst. It limits the member to 100 frames a
 second, the honest rate in the largest committee. One CPU core can process about 1,000.
 """
-MEMBER_REFUSAL_S = 60.0
+MAX_MEMBER_BAN_S = 60.0
 """Longest ban of a committee member."""
 MIN_WAIT_S = 0.001
 """A shorter wait might end before the clock advances."""
 STALL_S = 2.0
-"""A gap of this length between `beat` calls (four intervals) means that the process stalled."""
+"""This gap between `record_alive` calls (four intervals) means that the process stalled."""
 CATCH_UP_S = 10.0
 """Grace period after a stall, in which the backlog does not count against a peer's rate."""
 
@@ -124,10 +124,10 @@ class Gate:
             score_store: persistent storage for scores; None keeps them in memory.
         """
         self.me, self.limits, self.clock = me, limits, clock
-        self._cut, self._store = cut, score_store
+        self._disconnect, self._store = cut, score_store
         self.scores = Scores(score_store.load() if score_store is not None else ())
         self.committee: frozenset[bytes] = frozenset()
-        self.former: frozenset[bytes] = frozenset()
+        self.former_members: frozenset[bytes] = frozenset()
         """Members of the previous committee, which may not know yet that they were replaced."""
         self.bonded: frozenset[bytes] = frozenset()
         self.inbox = FairInbox(limits, self._inbox_dropped)
@@ -145,7 +145,7 @@ class Gate:
         self._bytes = metrics.counter(
             "keeper_p2p_bytes_total", "Payload bytes, by peer and direction.", ["peer", "direction"]
         )
-        self._cuts = metrics.counter(
+        self._disconnects = metrics.counter(
             "keeper_p2p_cut_total", "Peers disconnected, by reason.", ["reason"]
         )
         self._denied = metrics.counter(
@@ -165,11 +165,11 @@ class Gate:
 
     # admission
 
-    def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> tuple[bytes, ...]:
+    def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> tuple[bytes, ...]:
         """Set the committee and the bonded keepers, and return the peers that were removed."""
         before = self.committee | self.bonded
         if committee - {self.me} != self.committee:
-            self.former = self.committee - committee
+            self.former_members = self.committee - committee
         self.committee, self.bonded = committee - {self.me}, bonded - {self.me}
         self._limit_bans()
         removed = tuple(sorted(before - self.committee - self.bonded))
@@ -202,7 +202,7 @@ class Gate:
             return BURST_FRAME_COST
         return self.cost(peer)
 
-    def admits(self, peer: bytes) -> Reason | None:
+    def refusal_reason(self, peer: bytes) -> Reason | None:
         """Return why a peer may not connect, or None if it may."""
         if peer == self.me:
             return Reason.DUPLICATE
@@ -217,34 +217,34 @@ class Gate:
                 return Reason.NOT_ADMITTED
         return None
 
-    def may_connect(self, peer: bytes) -> Reason | None:
+    def check_handshake(self, peer: bytes) -> Reason | None:
         """Count an inbound handshake and return why it is refused, or None if it is allowed."""
-        reason = self.admits(peer)
+        reason = self.refusal_reason(peer)
         if reason is None and not self.traffic(peer).connects.take(self.clock()):
             reason = Reason.RECONNECTING
             self.report(peer, Reject(Reason.RECONNECTING))
         if reason is not None:
-            self.denied(reason)
+            self.count_denied(reason)
         return reason
 
-    def denied(self, reason: Reason) -> None:
+    def count_denied(self, reason: Reason) -> None:
         """Count a refused handshake."""
         self._denied.labels(reason.value).inc()
 
     def frame_limit(self, peer: bytes) -> int:
         """Return a peer's maximum consensus frame size. Followers only need to send pings."""
-        is_keeper = self.role(peer) is not Role.FOLLOWER or peer in self.former
+        is_keeper = self.role(peer) is not Role.FOLLOWER or peer in self.former_members
         return self.limits.frame_bytes if is_keeper else FOLLOWER_FRAME_BYTES
 
     def not_a_member(self, peer: bytes) -> Verdict:
         """Return the verdict for a non-member that sent a message reserved for keepers."""
-        if peer in self.former:
+        if peer in self.former_members:
             return Ignore(Reason.NOT_A_MEMBER)
         return Reject(Reason.NOT_A_MEMBER)
 
     # exemptions from penalties
 
-    def beat(self) -> None:
+    def record_alive(self) -> None:
         """Record that the process is running. The transport calls this twice a second."""
         self._in_grace_period()
         self._beat_at = self.clock()
@@ -259,7 +259,7 @@ class Gate:
     def _is_exempt(self, peer: bytes, verdict: Ignore | Reject) -> bool:
         """Return whether a verdict is exempt from penalty points."""
         if peer in self.committee:
-            return isinstance(verdict, Ignore) or verdict.reason in RATE
+            return isinstance(verdict, Ignore) or verdict.reason in RATE_REASONS
         return verdict.reason is Reason.RATE_LIMITED and self._in_grace_period()
 
     def _limit_bans(self) -> None:
@@ -272,9 +272,9 @@ class Gate:
         ]
         max_banned = max(1, faults(len(self.committee) + 1))
         for rank, (_, peer) in enumerate(sorted(banned, reverse=True)):
-            self.scores.shorten(peer, now + MEMBER_REFUSAL_S if rank < max_banned else now)
+            self.scores.shorten_ban(peer, now + MAX_MEMBER_BAN_S if rank < max_banned else now)
 
-    def wait(self, peer: bytes, size: int) -> float:
+    def throttle_delay(self, peer: bytes, size: int) -> float:
         """Return how many seconds to pause reading, to throttle a member without a penalty.
 
         Call it again after the pause, because another of the member's streams may have used the
@@ -289,14 +289,16 @@ class Gate:
 
     # inbound messages
 
-    def take(self, peer: bytes, protocol: str, frame: bytes, at: Instant, limit: int) -> bool:
+    def admit_frame(
+        self, peer: bytes, protocol: str, frame: bytes, at: Instant, limit: int
+    ) -> bool:
         """Put a frame into the inbox if it passes the checks; `limit` is its maximum size."""
         if not self.admit_message(peer, len(frame), limit):
             return False
-        self.enter(peer, protocol, frame, at)
+        self.enqueue(peer, protocol, frame, at)
         return True
 
-    def enter(self, peer: bytes, protocol: str, frame: bytes, at: Instant) -> None:
+    def enqueue(self, peer: bytes, protocol: str, frame: bytes, at: Instant) -> None:
         """Put a frame that passed into the inbox."""
         self.inbox.put(Inbound(peer, protocol, frame, at))
         self._frames_of(self._label(peer), protocol).inc()
@@ -319,7 +321,7 @@ class Gate:
             return False
         return True
 
-    def flooded(self, peer: bytes, dropped: int) -> None:
+    def count_flood_drops(self, peer: bytes, dropped: int) -> None:
         """Count messages that were dropped unread after one that exceeded the rate limit."""
         if dropped:
             self.report(peer, Ignore(Reason.RATE_LIMITED), dropped)
@@ -355,17 +357,17 @@ class Gate:
         if peer in self.committee:
             self._limit_bans()
         if self.scores.standing(peer, now) is PeerStanding.REFUSED:
-            self._cuts.labels(verdict.reason.value).inc()
+            self._disconnects.labels(verdict.reason.value).inc()
             self.inbox.forget(peer)
             self.save()
-            self._cut(peer, verdict.reason)
+            self._disconnect(peer, verdict.reason)
 
     def save(self) -> None:
         """Write the scores to the store."""
         if self._store is not None:
             self._store.save(self.scores.records())
 
-    def overflowed(self, peer: bytes) -> None:
+    def count_overflow(self, peer: bytes) -> None:
         """Count an outbound frame that was dropped from a full queue, without a penalty."""
         self.report(peer, Ignore(Reason.QUEUE_FULL))
 
@@ -388,20 +390,20 @@ class Gate:
             )
         return peer_traffic
 
-    def connected(self, peer: bytes, up: bool) -> None:
+    def set_connected(self, peer: bytes, up: bool) -> None:
         """Record whether a peer has a live connection."""
         self.traffic(peer).connected = up
 
-    def connections(self) -> Iterator[bytes]:
+    def connected_peers(self) -> Iterator[bytes]:
         """Yield the peers that have a live connection."""
         return (peer for peer, traffic in self._traffic.items() if traffic.connected)
 
-    def sent(self, peer: bytes, size: int) -> None:
+    def count_sent(self, peer: bytes, size: int) -> None:
         """Count bytes sent to a peer."""
         self.traffic(peer).sent_bytes += size
         self._bytes_of(self._label(peer), "sent").inc(size)
 
-    def round_trip(self, peer: bytes, seconds: float) -> None:
+    def record_round_trip(self, peer: bytes, seconds: float) -> None:
         """Note one measured round trip."""
         traffic = self.traffic(peer)
         traffic.round_trip_s = _smooth(traffic.round_trip_s, seconds)
@@ -411,12 +413,12 @@ class Gate:
         )
         self._rtt.labels(self._label(peer)).set(traffic.round_trip_s)
 
-    def distance(self, peer: bytes) -> float | None:
+    def min_round_trip(self, peer: bytes) -> float | None:
         """Return the minimum recent round trip, which excludes delays caused by load."""
         peer_traffic = self._traffic.get(peer)
         return None if peer_traffic is None else peer_traffic.min_round_trip_s
 
-    def late(self, peer: bytes, seconds: float) -> None:
+    def record_lateness(self, peer: bytes, seconds: float) -> None:
         """Record how late a peer's vote arrived."""
         traffic = self.traffic(peer)
         traffic.lateness_s = _smooth(traffic.lateness_s, seconds)

@@ -19,7 +19,7 @@ class FairInbox:
     """Implements `p2p.port.Inbox`.
 
     Invariants: a peer holds at most `inbox_frames` frames and `inbox_bytes` bytes; a peer is in
-    `_turns` exactly when it has a frame.
+    `_round_robin` exactly when it has a frame.
     """
 
     def __init__(self, limits: Limits, dropped: Callable[[bytes], None]) -> None:
@@ -27,7 +27,7 @@ class FairInbox:
         self._limits, self._dropped = limits, dropped
         self._queues: dict[bytes, deque[Inbound]] = {}
         self._bytes: dict[bytes, int] = {}
-        self._turns: deque[bytes] = deque()
+        self._round_robin: deque[bytes] = deque()
         self._waiting = trio.lowlevel.ParkingLot()
 
     def put(self, item: Inbound) -> None:
@@ -35,7 +35,7 @@ class FairInbox:
         queue = self._queues.setdefault(item.peer, deque())
         queued_bytes = self._bytes.get(item.peer, 0) + len(item.frame)
         if not queue:
-            self._turns.append(item.peer)
+            self._round_robin.append(item.peer)
         queue.append(item)
         while len(queue) > 1 and (
             len(queue) > self._limits.inbox_frames or queued_bytes > self._limits.inbox_bytes
@@ -47,21 +47,21 @@ class FairInbox:
 
     def receive_nowait(self) -> Inbound | None:
         """Return the next frame, or None."""
-        if not self._turns:
+        if not self._round_robin:
             return None
-        peer = self._turns.popleft()
+        peer = self._round_robin.popleft()
         queue = self._queues[peer]
         item = queue.popleft()
         if queue:
             self._bytes[peer] -= len(item.frame)
-            self._turns.append(peer)
+            self._round_robin.append(peer)
         else:
             del self._queues[peer], self._bytes[peer]
         return item
 
     async def receive(self) -> Inbound:
         """Return the next frame; waits for one. Safe to cancel."""
-        if self._turns:
+        if self._round_robin:
             await trio.lowlevel.checkpoint()
         while (item := self.receive_nowait()) is None:
             await self._waiting.park()
@@ -71,7 +71,7 @@ class FairInbox:
         """Drop the queued frames of a disconnected peer."""
         if self._queues.pop(peer, None) is not None:
             del self._bytes[peer]
-            self._turns.remove(peer)
+            self._round_robin.remove(peer)
 
     def __len__(self) -> int:
         return sum(map(len, self._queues.values()))

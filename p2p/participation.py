@@ -49,7 +49,7 @@ class Participation:
         """The view of this keeper's last notarize vote."""
         return self._views[self._me]
 
-    def reached(self, chain: int, faults: int) -> int:
+    def indexed_height(self, chain: int, faults: int) -> int:
         """Return the highest block that more than `faults` other members have indexed, or -1."""
         heights = [
             heads.get(chain, -1) for member, heads in self.heads.items() if member != self._me

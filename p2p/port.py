@@ -205,7 +205,7 @@ class Network(Protocol):
         """Serve a protocol. Size, rate and concurrency limits apply before `handler` runs."""
         ...
 
-    def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
+    def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
         """Set the peers' roles. A peer that is removed is disconnected immediately."""
         ...
 
@@ -213,11 +213,11 @@ class Network(Protocol):
         """Record the verdict on a peer's frame, which may mute, disconnect or ban the peer."""
         ...
 
-    def late(self, peer: bytes, seconds: float) -> None:
+    def record_lateness(self, peer: bytes, seconds: float) -> None:
         """Record how late a peer's vote arrived, for `keeper peers`."""
         ...
 
-    def distance(self, peer: bytes) -> float | None:
+    def min_round_trip(self, peer: bytes) -> float | None:
         """Return the minimum recent round trip in seconds, or None if not measured."""
         ...
 

@@ -4,7 +4,7 @@ A certificate is a quorum (q) of equal consensus votes. Up to f members may be B
 
     own messages, replies ──────────────────────────────────────▶ sent at once
     certificates, others' messages ─┬─ to a distant member ─────▶ sent at once
-                                    └─ to a near one ─ `HOLD_S` ─▶ sent if it may lack them
+                                    └─ to a near one ─ after a delay ─▶ sent if it may lack them
 
 A rebroadcast can overtake a slow link, and reaches members that a Byzantine sender
 skipped. On fast links every member has already received the original, so two thirds of a view's
@@ -24,11 +24,11 @@ from p2p.consensus.effects import Broadcast, Effect, Send
 from p2p.types import Certificate, Committee, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
 
-HOLD_S = 0.1
+REBROADCAST_DELAY_S = 0.1
 """Shorter than the smallest consensus delay bound, so a member that needs it votes in time."""
-NEAR_S = 0.01
+NEAR_ROUND_TRIP_S = 0.01
 """Round trip below which a member is near. Only more distant members gain time from a copy."""
-FACTS_HELD = 64
+MAX_FACTS = 64
 """Number of (kind, view, block) entries remembered: about ten views."""
 
 Fact = tuple[Kind | None, int, bytes]
@@ -44,15 +44,15 @@ class Rebroadcaster:
     def __init__(self, committee: Committee, me: int, is_near: Callable[[int], bool]) -> None:
         """Start with no knowledge. `is_near(member)` is called for every rebroadcast."""
         self._committee, self._me, self._is_near = committee, me, is_near
-        self._enough = committee.quorum + committee.faults
+        self._redundancy_threshold = committee.quorum + committee.faults
         self._voted: OrderedDict[Fact, set[int]] = OrderedDict()
         self._known: OrderedDict[Fact, set[int]] = OrderedDict()
-        self._held: list[tuple[float, Send, Fact]] = []
+        self._delayed: list[tuple[float, Send, Fact]] = []
 
     @property
     def deadline(self) -> float:
         """Return the time at which the next delayed rebroadcast is due."""
-        return self._held[0][0] if self._held else math.inf
+        return self._delayed[0][0] if self._delayed else math.inf
 
     def on_message(self, member: int, message: Message) -> None:
         """Record what a message proves that its sender, which may be this member, already has."""
@@ -72,15 +72,17 @@ class Rebroadcaster:
                     self._note(self._voted, (Kind.NOTARIZE, view, digest), member)
             case _:
                 return
-        if self._held:
-            self._held = [delayed for delayed in self._held if not self._is_known(*delayed[1:])]
+        if self._delayed:
+            self._delayed = [
+                delayed for delayed in self._delayed if not self._is_known(*delayed[1:])
+            ]
 
     @staticmethod
     def _note(facts: OrderedDict[Fact, set[int]], fact: Fact, member: int) -> None:
         members = facts.get(fact)
         if members is None:
             members = facts[fact] = set()
-            if len(facts) > FACTS_HELD:
+            if len(facts) > MAX_FACTS:
                 facts.popitem(last=False)
         members.add(member)
 
@@ -88,7 +90,7 @@ class Rebroadcaster:
         """Return whether a member has this fact or will receive it from its signers."""
         return (
             send.member in self._known.get(fact, ())
-            or len(self._voted.get(fact, ())) >= self._enough
+            or len(self._voted.get(fact, ())) >= self._redundancy_threshold
         )
 
     def delay(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:
@@ -114,7 +116,7 @@ class Rebroadcaster:
             for member in near:
                 send = Send(member, effect.message)
                 if not self._is_known(send, fact):
-                    self._held.append((now + HOLD_S, send, fact))
+                    self._delayed.append((now + REBROADCAST_DELAY_S, send, fact))
         return at_once
 
     def _rebroadcast_fact(self, message: Message) -> Fact | None:
@@ -131,6 +133,6 @@ class Rebroadcaster:
 
     def due(self, now: float) -> Sequence[Effect]:
         """Return the rebroadcasts whose delay has passed."""
-        ready = [send for at, send, _ in self._held if at <= now]
-        self._held = [delayed for delayed in self._held if delayed[0] > now]
+        ready = [send for at, send, _ in self._delayed if at <= now]
+        self._delayed = [delayed for delayed in self._delayed if delayed[0] > now]
         return ready

@@ -27,7 +27,7 @@ MAX_RELAYS = 3
 uses the origin's upload."""
 MAX_AGE_NS = 30 * 10**9
 """Largest difference between an envelope's timestamp and the receiver's clock."""
-STAMPS_HELD = 4096
+REPLAY_WINDOW_SIZE = 4096
 """Timestamps remembered per origin to drop copies: 40 s at the highest forwarded rate."""
 PAIR_FRAMES_PER_S, TARGET_FRAMES_PER_S = 100.0, 200.0
 """Forwarded frames for one origin and target, and for one target. The first is what an honest
@@ -46,7 +46,7 @@ class Envelope:
 
 
 @dataclass(slots=True)
-class _Received:
+class _ReplayWindow:
     floor: int = 0
     stamps: dict[int, None] = field(default_factory=dict)
 
@@ -76,18 +76,18 @@ def pack_connections(peers: Iterable[bytes]) -> bytes:
 class Relay:
     """One keeper's state as origin, relay and target.
 
-    Invariants: all state is per keeper or per pair of keepers, and `keep_only` bounds it.
+    Invariants: all state is per keeper or per pair of keepers, and `retain` bounds it.
     """
 
     def __init__(self, seed: bytes, me: bytes) -> None:
         self._seed, self._me = seed, me
         self._stamp = 0
         self._connections: dict[bytes, frozenset[bytes]] = {}
-        self._received: dict[bytes, _Received] = {}
+        self._received: dict[bytes, _ReplayWindow] = {}
         self._pairs: dict[tuple[bytes, bytes], tuple[PeerRateLimiter, PeerRateLimiter]] = {}
         self._targets: dict[bytes, PeerRateLimiter] = {}
 
-    def reported(self, peer: bytes, report: bytes) -> None:
+    def on_report(self, peer: bytes, report: bytes) -> None:
         """Store a neighbour's report of its connections.
 
         Raises:
@@ -102,13 +102,13 @@ class Relay:
         """Forget the report of a neighbour that is gone."""
         self._connections.pop(peer, None)
 
-    def keep_only(self, keepers: frozenset[bytes]) -> None:
+    def retain(self, keepers: frozenset[bytes]) -> None:
         """Forget the replay windows and rate limits of all other peers."""
         self._received = {p: window for p, window in self._received.items() if p in keepers}
         self._targets = {p: limiter for p, limiter in self._targets.items() if p in keepers}
         self._pairs = {p: limiters for p, limiters in self._pairs.items() if keepers.issuperset(p)}
 
-    def lacks(self, peer: bytes, other: bytes) -> bool:
+    def lacks_connection(self, peer: bytes, other: bytes) -> bool:
         """Return whether a neighbour has reported its connections, and `other` is not one."""
         known = self._connections.get(peer)
         return known is not None and other[-SHORT_ID_BYTES:] not in known
@@ -142,11 +142,14 @@ class Relay:
 
     def is_new(self, envelope: Envelope, now_ns: int) -> bool:
         """Return whether an envelope is recent and arrives for the first time."""
-        window, stamp = self._received.setdefault(envelope.origin, _Received()), envelope.stamp_ns
+        window, stamp = (
+            self._received.setdefault(envelope.origin, _ReplayWindow()),
+            envelope.stamp_ns,
+        )
         if abs(now_ns - stamp) > MAX_AGE_NS or stamp <= window.floor or stamp in window.stamps:
             return False
         window.stamps[stamp] = None
-        if len(window.stamps) > STAMPS_HELD:
+        if len(window.stamps) > REPLAY_WINDOW_SIZE:
             oldest = next(iter(window.stamps))
             del window.stamps[oldest]
             window.floor = max(window.floor, oldest)

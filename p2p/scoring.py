@@ -22,13 +22,13 @@ from enum import StrEnum
 from keeper.common.reasons import Reason
 
 MUTE_AT = 35.0
-REFUSE_AT = 50.0
+BAN_AT = 50.0
 HALF_LIFE_S = 60.0
-REFUSAL_S = 10.0
-REFUSAL_MAX_S = 600.0
+BAN_S = 10.0
+BAN_MAX_S = 600.0
 BAN_HISTORY_S = 3600.0
 """After this long without a ban, a peer's next ban has the shortest duration again."""
-PEERS_HELD = 4096
+MAX_SCORED_PEERS = 4096
 """Maximum number of score entries; the least recently updated is evicted first."""
 
 POINTS: dict[Reason, float] = {
@@ -148,8 +148,8 @@ class _Entry:
 class Scores:
     """Scores of every peer seen.
 
-    Invariants: a score is never negative, there are at most `PEERS_HELD` entries, and a ban ends
-    only when its time expires.
+    Invariants: a score is never negative, there are at most `MAX_SCORED_PEERS` entries, and a ban
+    ends only when its time expires.
     """
 
     def __init__(self, records: Iterable[PeerScore] = ()) -> None:
@@ -169,10 +169,10 @@ class Scores:
         entry = self._entry(peer)
         entry.drops[verdict.reason] += times
         entry.score, entry.at = entry.decayed(now) + points * times, now
-        if entry.score >= REFUSE_AT:
+        if entry.score >= BAN_AT:
             if now - entry.refused_until > BAN_HISTORY_S:
                 entry.refusals = 0
-            length = min(REFUSAL_S * 2**entry.refusals, REFUSAL_MAX_S)
+            length = min(BAN_S * 2**entry.refusals, BAN_MAX_S)
             entry.refusals = min(entry.refusals + 1, 16)
             entry.refused_until = now + length
             entry.score = MUTE_AT / 2
@@ -187,7 +187,7 @@ class Scores:
         entry = self._entries.get(peer)
         return 0.0 if entry is None else entry.refused_until
 
-    def shorten(self, peer: bytes, until: float) -> None:
+    def shorten_ban(self, peer: bytes, until: float) -> None:
         """End the peer's ban no later than `until`."""
         entry = self._entries.get(peer)
         if entry is not None:
@@ -223,6 +223,6 @@ class Scores:
     def _entry(self, peer: bytes) -> _Entry:
         entry = self._entries.pop(peer, None) or _Entry()
         self._entries[peer] = entry  # most recently touched last
-        if len(self._entries) > PEERS_HELD:
+        if len(self._entries) > MAX_SCORED_PEERS:
             del self._entries[next(iter(self._entries))]
         return entry

@@ -36,7 +36,7 @@ from p2p.consensus.wal import VoteLog, needs_fsync
 from p2p.identity import peer_id_text
 from p2p.participation import Participation
 from p2p.port import Inbound, Network, StreamProtocol, Topic
-from p2p.rebroadcast import NEAR_S, Rebroadcaster
+from p2p.rebroadcast import NEAR_ROUND_TRIP_S, Rebroadcaster
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
 from p2p.types import (
     Certificate,
@@ -70,7 +70,7 @@ and its peers use nonces from its previous run. These cost a member no points an
 """
 MAX_BATCH = 32
 """Maximum frames processed before effects are performed and other tasks can run."""
-FIRSTS_HELD = 64
+MAX_FIRST_VOTE_TIMES = 64
 """Number of (view, kind) pairs whose first vote time is kept, to measure the others' delay."""
 
 
@@ -85,8 +85,8 @@ class Channel(IntEnum):
     """Signing of Bitcoin payments."""
 
 
-Act = Callable[[], Sequence[Effect]]
-Take = Callable[[bytes, bytes], Verdict]
+CoreCall = Callable[[], Sequence[Effect]]
+FrameHandler = Callable[[bytes, bytes], Verdict]
 """take(peer, frame) -> verdict."""
 
 
@@ -120,7 +120,7 @@ class ConsensusService:
         log: VoteLog,
         on_effect: Callable[[Effect], None],
         accept: Callable[[SignedObservation], bool],
-        others: Mapping[str | Channel, Take] | None = None,
+        others: Mapping[str | Channel, FrameHandler] | None = None,
         clock: Callable[[], float] = time.time,
         in_thread: bool = True,
     ) -> None:
@@ -138,9 +138,11 @@ class ConsensusService:
         """
         self._core, self._network, self._log = core, network, log
         self._notify, self._accept = on_effect, accept
-        self._others = dict(others or {})
+        self._handlers = dict(others or {})
         self._clock, self._in_thread = clock, in_thread
-        self._calls, self._called = trio.open_memory_channel[Act](0)  # callers block until served
+        self._calls, self._call_receiver = trio.open_memory_channel[CoreCall](
+            0
+        )  # callers block until served
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
@@ -148,7 +150,7 @@ class ConsensusService:
             core.committee, core.me, lambda member: self._is_near(members[member].peer_id)
         )
         self.participation = Participation(core.committee.size, core.me)
-        self._firsts: OrderedDict[tuple[int, int], float] = OrderedDict()
+        self._first_vote_at: OrderedDict[tuple[int, int], float] = OrderedDict()
 
     # public API, callable from any task of this thread
 
@@ -167,7 +169,7 @@ class ConsensusService:
         """Make the core call its application again, because data that it waited for has arrived."""
         await self.call(lambda: self._core.retry(self._clock()))
 
-    async def call(self, act: Act) -> None:
+    async def call(self, act: CoreCall) -> None:
         """Run `act` between two messages and perform the effects it returns."""
         self._idle.cancel()
         await self._calls.send(act)
@@ -184,7 +186,7 @@ class ConsensusService:
     async def _next(self) -> Sequence[Effect]:
         """Wait for the next call, frame or timeout, and return its effects."""
         try:
-            return self._called.receive_nowait()()
+            return self._call_receiver.receive_nowait()()
         except trio.WouldBlock:
             pass
         due = self._core.deadline
@@ -216,21 +218,21 @@ class ConsensusService:
                     return self._on_observation(item, decode(item.frame, peer_id_text(item.peer)))
                 case _:
                     self._network.report(
-                        item.peer, self._other(item.protocol, item.peer, item.frame)
+                        item.peer, self._dispatch(item.protocol, item.peer, item.frame)
                     )
         except RemoteFault as fault:
             self._network.report(item.peer, verdict_of(fault.reason))
         return ()
 
-    def _other(self, key: str | Channel, peer: bytes, frame: bytes) -> Verdict:
-        handler = self._others.get(key)
+    def _dispatch(self, key: str | Channel, peer: bytes, frame: bytes) -> Verdict:
+        handler = self._handlers.get(key)
         return ACCEPT if handler is None else handler(peer, frame)
 
     def _on_link(self, item: Inbound) -> Sequence[Effect]:
         channel, body = item.frame[:1], item.frame[1:]
         for other in (Channel.SEALING, Channel.CEREMONY, Channel.COINS):
             if channel == bytes((other,)):
-                self._network.report(item.peer, self._other(other, item.peer, body))
+                self._network.report(item.peer, self._dispatch(other, item.peer, body))
                 return ()
         peer_name = peer_id_text(item.peer)
         if channel != bytes((Channel.CONSENSUS,)):
@@ -267,10 +269,10 @@ class ConsensusService:
 
     def _note_lateness(self, item: Inbound, vote: Vote) -> None:
         key = (vote.view, int(vote.kind))
-        first = self._firsts.setdefault(key, item.received_at)
-        self._network.late(item.peer, max(0.0, item.received_at - first))
-        if len(self._firsts) > FIRSTS_HELD:
-            self._firsts.popitem(last=False)
+        first = self._first_vote_at.setdefault(key, item.received_at)
+        self._network.record_lateness(item.peer, max(0.0, item.received_at - first))
+        if len(self._first_vote_at) > MAX_FIRST_VOTE_TIMES:
+            self._first_vote_at.popitem(last=False)
 
     async def _perform(self, effects: Sequence[Effect]) -> None:
         members = self._core.committee.members
@@ -298,8 +300,8 @@ class ConsensusService:
                     self._notify(effect)
 
     def _is_near(self, peer: bytes) -> bool:
-        distance = self._network.distance(peer)
-        return distance is not None and distance < NEAR_S
+        distance = self._network.min_round_trip(peer)
+        return distance is not None and distance < NEAR_ROUND_TRIP_S
 
 
 def _frame(message: Message) -> bytes:

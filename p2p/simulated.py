@@ -71,7 +71,7 @@ class SimulatedWire:
         """Return the peers that run, sorted."""
         return tuple(sorted(self._nodes))
 
-    def enter(self, node: "SimulatedNetwork") -> None:
+    def register(self, node: "SimulatedNetwork") -> None:
         """Register a node that starts listening.
 
         Raises:
@@ -85,7 +85,7 @@ class SimulatedWire:
             )
         self._nodes[node.me] = node
 
-    def leave(self, node: "SimulatedNetwork") -> None:
+    def unregister(self, node: "SimulatedNetwork") -> None:
         """Remove a node that stops. Messages in flight to it are lost."""
         self._nodes.pop(node.me, None)
 
@@ -153,7 +153,7 @@ class SimulatedNetwork:
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Stay online until cancelled."""
-        self._wire.enter(self)
+        self._wire.register(self)
         try:
             async with trio.open_nursery() as nursery:
                 sender, receiver = trio.open_memory_channel[Callable[[], Any]](256)
@@ -163,7 +163,7 @@ class SimulatedNetwork:
                     nursery.start_soon(job)
         finally:
             self._answers = None
-            self._wire.leave(self)
+            self._wire.unregister(self)
             self.gate.save()
 
     def send(self, peer: bytes, frame: bytes) -> None:
@@ -171,7 +171,7 @@ class SimulatedNetwork:
         check_size(len(frame), self.limits.frame_bytes)
         if peer not in self.gate.committee or self._wire.node(self.me) is not self:
             return
-        self.gate.sent(peer, len(frame))
+        self.gate.count_sent(peer, len(frame))
         self._wire.transmit(self.me, peer, lambda: self._deliver(peer, frame))
 
     def broadcast(self, frame: bytes) -> None:
@@ -196,7 +196,7 @@ class SimulatedNetwork:
             if node.gate.role(self.me) is Role.FOLLOWER:
                 node.gate.report(self.me, node.gate.not_a_member(self.me))
                 return
-            node.gate.take(
+            node.gate.admit_frame(
                 self.me, topic, frame, Instant(trio.current_time()), node.limits.gossip_bytes
             )
 
@@ -209,7 +209,7 @@ class SimulatedNetwork:
         if self.me not in node.gate.committee:
             node.gate.report(self.me, node.gate.not_a_member(self.me))
             return
-        node.gate.take(
+        node.gate.admit_frame(
             self.me,
             StreamProtocol.CONSENSUS,
             frame,
@@ -219,10 +219,10 @@ class SimulatedNetwork:
 
     def admitted(self, peer: bytes) -> bool:
         """Return whether this peer may connect, and count a refusal."""
-        reason = self.gate.admits(peer)
+        reason = self.gate.refusal_reason(peer)
         if reason is not None:
-            self.gate.denied(reason)
-        self.gate.connected(peer, reason is None)
+            self.gate.count_denied(reason)
+        self.gate.set_connected(peer, reason is None)
         return reason is None
 
     async def request(self, peer: bytes, protocol: StreamProtocol, frame: bytes) -> bytes:
@@ -238,7 +238,9 @@ class SimulatedNetwork:
             answers.append(answer)
             answered.set()
 
-        self._wire.transmit(self.me, peer, lambda: node.ask(self.me, protocol, frame, back))
+        self._wire.transmit(
+            self.me, peer, lambda: node.handle_request(self.me, protocol, frame, back)
+        )
         await answered.wait()
         answer = answers[0]
         if isinstance(answer, RemoteFault):
@@ -248,7 +250,7 @@ class SimulatedNetwork:
             raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE)
         return answer
 
-    def ask(
+    def handle_request(
         self,
         peer: bytes,
         protocol: StreamProtocol,
@@ -290,20 +292,20 @@ class SimulatedNetwork:
         """Set the handler of a request protocol."""
         self._handlers[protocol] = handler
 
-    def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
+    def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
         """Set the peers' roles."""
-        for peer in self.gate.allow(committee, bonded):
-            self.gate.connected(peer, False)
+        for peer in self.gate.set_roles(committee, bonded):
+            self.gate.set_connected(peer, False)
 
     def report(self, peer: bytes, verdict: Verdict) -> None:
         """Record the verdict on a peer's frame."""
         self.gate.report(peer, verdict)
 
-    def late(self, peer: bytes, seconds: float) -> None:
+    def record_lateness(self, peer: bytes, seconds: float) -> None:
         """Record how late a peer's vote arrived."""
-        self.gate.late(peer, seconds)
+        self.gate.record_lateness(peer, seconds)
 
-    def distance(self, peer: bytes) -> float | None:
+    def min_round_trip(self, peer: bytes) -> float | None:
         """Return the shortest possible round trip of the simulation."""
         return 2 * self._wire.faults.delay_s[0] if peer in self.gate.committee else None
 

@@ -24,7 +24,7 @@ from p2p.consensus.wal import Final, VoteLog
 from p2p.identity import peer_id_text
 from p2p.port import Inbound, Network, Role, StreamProtocol, Topic
 from p2p.scoring import ACCEPT, Ignore, Reject, Verdict
-from p2p.service import Take
+from p2p.service import FrameHandler
 from p2p.types import Certificate, Committee, History, Kind, Need, Sync
 from p2p.wire import decode, digest_of, encode
 
@@ -84,8 +84,8 @@ class Follower:
         network: Network,
         log: VoteLog,
         on_final: Callable[[Finalized], None],
-        seals: Take | None = None,
-        links: Take | None = None,
+        seals: FrameHandler | None = None,
+        links: FrameHandler | None = None,
     ) -> None:
         """Create a follower that starts after what its log holds.
 
@@ -114,9 +114,9 @@ class Follower:
             task_status.started()
             while True:
                 item = await self._network.inbox.receive()
-                self._network.report(item.peer, self.take(item))
+                self._network.report(item.peer, self.on_frame(item))
 
-    def take(self, item: Inbound) -> Verdict:
+    def on_frame(self, item: Inbound) -> Verdict:
         """Validate one frame. A valid certificate for a later view starts a fetch."""
         try:
             if item.protocol == Topic.CERTIFICATES:

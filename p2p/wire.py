@@ -49,7 +49,7 @@ MAX_BLOCKS = 64
 """Blocks in one history answer."""
 MAX_HEADS = 64
 """Chains in a heartbeat."""
-BLOCKS_HELD = 16
+DIGEST_CACHE_SIZE = 16
 """Size of the block digest cache. One view needs the digest about a dozen times."""
 VIEW_BITS = 63
 """Bits of a view number, limited by the database's integers. Higher views are invalid."""
@@ -310,5 +310,5 @@ def _digest_of(proposal: Proposal) -> bytes:
     )
 
 
-digest_of = memoize_by_identity(_digest_of, BLOCKS_HELD)
+digest_of = memoize_by_identity(_digest_of, DIGEST_CACHE_SIZE)
 """Return the digest that a proposal's votes sign."""

@@ -77,7 +77,7 @@ class Deleverage:
 
     def __init__(self, config: DeleverageConfig | None = None) -> None:
         self.config = config or DeleverageConfig()
-        self._mine = frozenset(
+        self._managed_accounts = frozenset(
             bytes.fromhex(text.removeprefix("0x")) for text in self.config.accounts
         )
 
@@ -87,7 +87,7 @@ class Deleverage:
         decisions: list[Decision] = [
             self._reduce(index, account)
             for account in sorted(view.accounts, key=lambda account: account.account)
-            if account.account in self._mine
+            if account.account in self._managed_accounts
             and account.equity * PPM < self.config.start_ppm * account.requirement
         ]
         return decisions, state

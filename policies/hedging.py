@@ -39,11 +39,11 @@ from policies.lib.view_index import INCREASE, REDUCE, ViewIndex
 
 USD = 10**6
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
-BASIS = 4
+MAX_BASIS_RATIO = 4
 """A long and a short form a basis trade if neither exceeds the other by more than this factor."""
 MAX_TRADES = 4
 """Trades in one decision. Any remainder waits for the next view."""
-Place = tuple[bytes, int, bytes, bytes]
+PositionKey = tuple[bytes, int, bytes, bytes]
 """(account, chain, venue, market)."""
 
 
@@ -107,13 +107,13 @@ class Exposure:
     def __init__(self, view: MarketView, accounts: frozenset[bytes], inventory: bool) -> None:
         self.prices = {price.market: price for price in view.prices}
         self.net: dict[bytes, int] = {}
-        self.sizes: dict[Place, int] = {}
-        self.waiting: dict[Place, int] = {}
-        self.unknown: set[bytes] = set()
+        self.sizes: dict[PositionKey, int] = {}
+        self.waiting: dict[PositionKey, int] = {}
+        self.unpriced: set[bytes] = set()
         """Holdings without a price, whose underlying asset is therefore unknown."""
-        self.counted = accounts or frozenset(venue.account for venue in view.venues)
+        self.hedged_accounts = accounts or frozenset(venue.account for venue in view.venues)
         for account in view.accounts:
-            if account.account not in self.counted:
+            if account.account not in self.hedged_accounts:
                 continue
             for leg in legs_of(account):
                 self._add(leg.market, -leg.size if leg.kind == DEBT else leg.size)
@@ -121,10 +121,10 @@ class Exposure:
                     key = (account.account, leg.chain, leg.venue, leg.market)
                     self.sizes[key] = leg.size
         for venue in view.venues:
-            if venue.account in self.counted and venue.waiting:
+            if venue.account in self.hedged_accounts and venue.waiting:
                 self._add(venue.market, int(venue.waiting))
-                self.waiting[place_of(venue)] = int(venue.waiting)
-                self.sizes[place_of(venue)] = self.sizes.get(place_of(venue), 0) + int(
+                self.waiting[position_key(venue)] = int(venue.waiting)
+                self.sizes[position_key(venue)] = self.sizes.get(position_key(venue), 0) + int(
                     venue.waiting
                 )
         for holding in view.inventory if inventory else ():
@@ -133,18 +133,18 @@ class Exposure:
     def _add(self, market: bytes, size: int) -> None:
         price = self.prices.get(market)
         if price is None or price.price <= 0:
-            self.unknown |= {market} if size else set()
+            self.unpriced |= {market} if size else set()
             return
         asset, worth = underlying_of(price), sizing.value_floor(size, price.price, price.decimals)
         self.net[asset] = self.net.get(asset, 0) + worth
 
     def size_at(self, venue: Venue) -> int:
         """Return a position as it will be once its pending orders are filled."""
-        return self.sizes.get(place_of(venue), 0)
+        return self.sizes.get(position_key(venue), 0)
 
-    def crossed(self, venue: Venue, side: int) -> bool:
+    def would_self_trade(self, venue: Venue, side: int) -> bool:
         """Return whether a trade would match a position or order of one of the hedged accounts."""
-        own_key = place_of(venue)
+        own_key = position_key(venue)
         return any(
             sizes.get(key, 0) * side < 0 and key[1:] == own_key[1:] and key != skipped
             for sizes, skipped in ((self.sizes, own_key), (self.waiting, b""))
@@ -152,7 +152,7 @@ class Exposure:
         )
 
 
-def place_of(venue: Venue) -> Place:
+def position_key(venue: Venue) -> PositionKey:
     """Return the key of a position."""
     return venue.account, venue.chain, venue.venue, venue.market
 
@@ -206,7 +206,7 @@ class Hedging:
         """Return the trades for an asset, or the reason for making none."""
         config, task, name = self.config, task_of(asset), symbol_text(asset)
         fault = index.price_fault(
-            {venue.market for venue in venues} | exposure.unknown, config.max_age_ms
+            {venue.market for venue in venues} | exposure.unpriced, config.max_age_ms
         )
         if fault:
             return Skip(task, fault)
@@ -240,12 +240,12 @@ class Hedging:
         options, faults = list[HedgeOption](), list[str]()
         sizes = [exposure.size_at(venue) for venue in venues]
         longs, shorts = (sum(max(0, direction * size) for size in sizes) for direction in (1, -1))
-        basis = 0 < max(longs, shorts) <= BASIS * min(longs, shorts)
+        basis = 0 < max(longs, shorts) <= MAX_BASIS_RATIO * min(longs, shorts)
         closable = any(size * side < 0 for size in sizes)
         for venue, size in sorted(
-            zip(venues, sizes, strict=True), key=lambda pair: place_of(pair[0])
+            zip(venues, sizes, strict=True), key=lambda pair: position_key(pair[0])
         ):
-            if venue.account not in exposure.counted:
+            if venue.account not in exposure.hedged_accounts:
                 continue
             twice = closable and basis == (size * side < 0)
             choice = self._choice(index, exposure, venue, size, side, need, twice=twice)
@@ -281,7 +281,7 @@ class Hedging:
         action = REDUCE if closes else INCREASE
         if index.stopped(action, venue.chain, venue.market, venue.account):
             return "a breaker stops it"
-        if exposure.crossed(venue, side):
+        if exposure.would_self_trade(venue, side):
             return "it would meet an own position or order there"
         if not closes and (size - int(venue.waiting)) * side < 0:
             return "the position there is being closed"

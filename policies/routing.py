@@ -33,7 +33,7 @@ from policies.api import (
     decoder,
     encoder,
 )
-from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, spare
+from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
 
 Key = tuple[int, bytes]
 IN_USE_MS = 7 * 86_400_000
@@ -120,10 +120,10 @@ class Routing:
         spare_funds = {key: spare(_stock(row), rules[key]) for key, row in holdings.items()}
         decisions: list[Decision] = []
         for key in sorted(holdings):
-            shortfall = order(_stock(holdings[key]), rules[key])
+            shortfall = order_quantity(_stock(holdings[key]), rules[key])
             if shortfall > 0:
                 lasts_ms = _lasts_ms(holdings[key], demand[key]) if key in used else _MAX_WIDE
-                decisions.append(self._fill(key, shortfall, lasts_ms, view, spare_funds))
+                decisions.append(self._replenish(key, shortfall, lasts_ms, view, spare_funds))
         return decisions, _pack(view, demand, used, holdings, decisions)
 
     def _levels(self, key: Key, demand: Demand, in_use: bool, view: MarketView) -> Levels:
@@ -152,7 +152,7 @@ class Routing:
             and lane.bridge.ljust(32, b"\0") not in stopped
         ]
 
-    def _fill(
+    def _replenish(
         self, key: Key, shortfall: int, lasts_ms: int, view: MarketView, spare_funds: dict[Key, int]
     ) -> Decision:
         """Return the best transfer to a short place. Any remainder waits for the next view."""
@@ -203,7 +203,7 @@ class Routing:
         used: dict[Key, int] = {}
         if memory is None:
             return demand, used
-        moved = _own_moves(memory, holdings)
+        moved = _estimate_own_outflows(memory, holdings)
         for before in memory.seen:
             key = (before.chain, before.asset)
             row = holdings.get(key)
@@ -213,7 +213,7 @@ class Routing:
                 outflow = int(before.held) + own - int(row.available)
                 previous = Demand(int(before.mean), int(before.deviation))
                 span = view.now_ms - memory.now_ms
-                demand[key] = previous.after(outflow, span, self.config.weight_ppm)
+                demand[key] = previous.updated(outflow, span, self.config.weight_ppm)
                 used_ms = view.now_ms if outflow > 0 else before.used_ms
                 if used_ms is not None and view.now_ms - used_ms < IN_USE_MS:
                     used[key] = used_ms
@@ -226,7 +226,7 @@ def _lasts_ms(row: Holding, demand: Demand) -> int:
     return max(0, int(row.available) - int(row.reserved)) * 1_000_000 // rate
 
 
-def _own_moves(memory: RoutingMemory, holdings: dict[Key, Holding]) -> dict[Key, int]:
+def _estimate_own_outflows(memory: RoutingMemory, holdings: dict[Key, Holding]) -> dict[Key, int]:
     """Estimate the keeper's own outflows from the proposed moves that now appear in flight."""
     was_in_flight = {(seen.chain, seen.asset): int(seen.in_flight) for seen in memory.seen}
     moved: dict[Key, int] = {}

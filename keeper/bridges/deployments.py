@@ -12,7 +12,7 @@ from keeper.common.units import ChainId
 from keeper.settings.parameters import BridgeClass
 
 
-class OnChain(Protocol):
+class Deployment(Protocol):
     """A bridge's deployment on one chain."""
 
     @property
@@ -20,7 +20,7 @@ class OnChain(Protocol):
         """The chain."""
 
 
-End = TypeVar("End", bound=OnChain)
+End = TypeVar("End", bound=Deployment)
 
 
 class DeployedBridge(Generic[End]):
@@ -43,24 +43,24 @@ class DeployedBridge(Generic[End]):
         security: BridgeClass,
     ) -> None:
         self.asset, self.verifier, self.timing, self.security = asset, verifier, timing, security
-        self._ends = {end.chain: end for end in sorted(ends, key=lambda end: end.chain)}
+        self._deployments = {end.chain: end for end in sorted(ends, key=lambda end: end.chain)}
 
     @property
-    def ends(self) -> tuple[End, ...]:
+    def deployments(self) -> tuple[End, ...]:
         """Return all ends, by chain."""
-        return tuple(self._ends.values())
+        return tuple(self._deployments.values())
 
-    def end(self, chain: ChainId) -> End:
+    def deployment(self, chain: ChainId) -> End:
         """Return the deployment on a chain.
 
         Raises:
             KeyError: the bridge has no deployment for this asset on the chain.
         """
-        return self._ends[chain]
+        return self._deployments[chain]
 
     def crossings(self) -> tuple[Crossing, ...]:
         """Return every ordered pair of chains."""
-        return crossings_between(self._ends, self.asset)
+        return crossings_between(self._deployments, self.asset)
 
     def _pair(self, crossing: Crossing) -> tuple[End, End]:
-        return self._ends[crossing.origin], self._ends[crossing.destination]
+        return self._deployments[crossing.origin], self._deployments[crossing.destination]

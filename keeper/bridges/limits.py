@@ -24,7 +24,7 @@ from keeper.bridges.port import (
     amount_after_fees,
     step_calls,
 )
-from keeper.bridges.shipments import Place, Shipment
+from keeper.bridges.shipments import ChainAsset, Shipment
 from keeper.common.hashing import keccak
 from keeper.common.plan import Step
 from keeper.common.units import PPM, ChainId, ceil_div
@@ -37,7 +37,7 @@ MAX_SHIPMENTS_PER_WINDOW = 256
 """Shipments per window, whatever their outcome. This bounds the stored history."""
 MAX_TASK_BYTES = 64
 """Bytes of a policy's task ID, which is usually a hash."""
-ARGS = {"amount", "asset", "destination", "least_out", "recipient"}
+STEP_ARGS = {"amount", "asset", "destination", "least_out", "recipient"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class RoutingState:
     limits: RoutingLimits
     account: bytes
     now_ms: int
-    available: Mapping[Place, int]
+    available: Mapping[ChainAsset, int]
     quotes: Mapping[tuple[bytes, Crossing], QuotedLane]
     prices: Mapping[bytes, AssetPrice]
     shipments: Sequence[Shipment]
@@ -114,7 +114,7 @@ class ApprovedShipment:
     sends: tuple[BridgeCall, ...]
 
 
-def permit(
+def approve_shipment(
     state: RoutingState, task: bytes, steps: Sequence[Step], ttl_ms: int, reason: str
 ) -> ApprovedShipment | str:
     """Return the approved shipment for an action, or the reason why it is rejected.
@@ -167,7 +167,7 @@ def _parse_step(
         raise ValueError(f"{len(steps)} steps are not one transfer")
     (step,) = steps
     args = dict(step.args)
-    unknown = args.keys() - ARGS
+    unknown = args.keys() - STEP_ARGS
     if unknown:
         raise ValueError(f"a transfer has no {min(unknown)!r}")
     amount, asset, to = (args.get(name) for name in ("amount", "asset", "destination"))

@@ -43,7 +43,7 @@ class MessageReader:
     def __init__(self, raw: bytes) -> None:
         self._raw, self._at = raw, 0
 
-    def take(self, size: int) -> bytes:
+    def read(self, size: int) -> bytes:
         """Return the next bytes.
 
         Raises:
@@ -55,13 +55,13 @@ class MessageReader:
         self._at += size
         return part
 
-    def number(self, size: int) -> int:
+    def read_int(self, size: int) -> int:
         """Return the next big-endian number."""
-        return int.from_bytes(self.take(size), "big")
+        return int.from_bytes(self.read(size), "big")
 
-    def rest(self) -> bytes:
+    def read_remaining(self) -> bytes:
         """Return everything that is left."""
-        return self.take(len(self._raw) - self._at)
+        return self.read(len(self._raw) - self._at)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,11 +104,11 @@ def decode_hyperlane(raw: bytes) -> HyperlaneMessage:
         ValueError: it is too short or of another version.
     """
     reader = MessageReader(raw)
-    if reader.number(1) != HYPERLANE_VERSION:
+    if reader.read_int(1) != HYPERLANE_VERSION:
         raise ValueError("another version of Hyperlane's message")
-    nonce, origin, sender = reader.number(4), reader.number(4), reader.take(32)
-    destination, recipient = reader.number(4), reader.take(32)
-    return HyperlaneMessage(nonce, origin, sender, destination, recipient, reader.rest())
+    nonce, origin, sender = reader.read_int(4), reader.read_int(4), reader.read(32)
+    destination, recipient = reader.read_int(4), reader.read(32)
+    return HyperlaneMessage(nonce, origin, sender, destination, recipient, reader.read_remaining())
 
 
 def checkpoint_digest(origin: int, hook: bytes, root: bytes, index: int, message: bytes) -> bytes:
@@ -133,7 +133,7 @@ def ccip_extra_args(gas_limit: int, out_of_order: bool | None = None) -> bytes:
     return EXTRA_ARGS_V2 + encode(("uint256", "bool"), (gas_limit, out_of_order))
 
 
-def _packed(value: object, layout: Sequence[tuple[str, int]]) -> bytes:
+def _length_prefixed(value: object, layout: Sequence[tuple[str, int]]) -> bytes:
     """Return fields one after the other, each after its length."""
     fields = [(getattr(value, name), size) for name, size in layout]
     return b"".join(len(field).to_bytes(size, "big") + field for field, size in fields)
@@ -163,7 +163,7 @@ class CcipTokens:
             OverflowError: a field is too long for its length prefix.
         """
         head = CCIP_VERSION.to_bytes(1, "big") + self.amount.to_bytes(32, "big")
-        return head + _packed(self, _TOKEN_FIELDS)
+        return head + _length_prefixed(self, _TOKEN_FIELDS)
 
 
 def decode_ccip_tokens(raw: bytes) -> CcipTokens:
@@ -173,11 +173,11 @@ def decode_ccip_tokens(raw: bytes) -> CcipTokens:
         ValueError: it is truncated, of another version, or more than one transfer.
     """
     reader = MessageReader(raw)
-    if reader.number(1) != CCIP_VERSION:
+    if reader.read_int(1) != CCIP_VERSION:
         raise ValueError("another version of CCIP's token transfer")
-    amount = reader.number(32)
-    fields = {name: reader.take(reader.number(size)) for name, size in _TOKEN_FIELDS}
-    if reader.rest():
+    amount = reader.read_int(32)
+    fields = {name: reader.read(reader.read_int(size)) for name, size in _TOKEN_FIELDS}
+    if reader.read_remaining():
         raise ValueError("bytes after the token transfer")
     return CcipTokens(amount, **fields)
 
@@ -226,7 +226,7 @@ class CcipMessage:
         parts = [CCIP_VERSION.to_bytes(1, "big")]
         for name, size in (*_HEAD[1:], *_LIMITS):
             parts.append(int(getattr(self, name)).to_bytes(size, "big"))
-        parts += [self.finality, self.verifiers, _packed(self, _FIELDS)]
+        parts += [self.finality, self.verifiers, _length_prefixed(self, _FIELDS)]
         return b"".join(parts)
 
     @property
@@ -242,14 +242,14 @@ def decode_ccip(raw: bytes) -> CcipMessage:
         ValueError: it is truncated, of another version, or more than one message.
     """
     reader = MessageReader(raw)
-    version, *head = [reader.number(size) for _, size in _HEAD]
+    version, *head = [reader.read_int(size) for _, size in _HEAD]
     if version != CCIP_VERSION:
         raise ValueError("another version of CCIP's message")
     source, destination, number = head
-    execution_gas, receive_gas = (reader.number(size) for _, size in _LIMITS)
-    finality, verifiers = reader.take(4), reader.take(32)
-    fields = {name: reader.take(reader.number(size)) for name, size in _FIELDS}
-    if reader.rest():
+    execution_gas, receive_gas = (reader.read_int(size) for _, size in _LIMITS)
+    finality, verifiers = reader.read(4), reader.read(32)
+    fields = {name: reader.read(reader.read_int(size)) for name, size in _FIELDS}
+    if reader.read_remaining():
         raise ValueError("bytes after the message")
     return CcipMessage(
         source=source,

@@ -71,7 +71,9 @@ class Origin(Protocol):
         """The logs and checks to read."""
         ...
 
-    def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
+    def process_logs(
+        self, logs: Sequence[Log], answers: Sequence[bytes]
+    ) -> tuple[SignedMessage, ...]:
         """Process the logs of new final blocks, and the results of the checks after them.
 
         Raises:
@@ -87,7 +89,7 @@ class Origin(Protocol):
         """Return the deliveries that have enough signatures, oldest first."""
         ...
 
-    def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
+    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
         """Return the signed transfers not known to have arrived, each with its bridge."""
         ...
 
@@ -95,6 +97,6 @@ class Origin(Protocol):
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         ...
 
-    def arrived(self, message_id: bytes) -> None:
+    def mark_arrived(self, message_id: bytes) -> None:
         """Forget a transfer that has arrived."""
         ...

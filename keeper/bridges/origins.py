@@ -42,11 +42,11 @@ def origins_of(bridges: Sequence[Bridge], key: bytes) -> tuple[Origin, ...]:
     routes = [bridge for bridge in signed_bridges if isinstance(bridge, Hyperlane)]
     origins: list[Origin] = []
     if routes:
-        origins += [WarpOrigin(routes, end.chain, key) for end in routes[0].ends]
+        origins += [WarpOrigin(routes, end.chain, key) for end in routes[0].deployments]
     groups: dict[tuple[ChainId, VerifierCommittee, bytes], list[Ccip]] = {}
     for token in signed_bridges:
         if isinstance(token, Ccip):
-            for end in token.ends:
+            for end in token.deployments:
                 group_key = (end.chain, token.committee, end.on_ramp)
                 groups.setdefault(group_key, []).append(token)
     origins += [MessageSigner(tokens, chain, key) for (chain, _, _), tokens in groups.items()]

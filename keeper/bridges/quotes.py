@@ -192,7 +192,7 @@ async def check_routes(
     reads = [_reads(bridge, crossing, account) for bridge, crossing, _ in routes]
     replies = iter(await read_all(used, [read for group in reads for read in group], heads))
     quotes = [
-        _on_chain(bridge, crossing, account, [(read, next(replies)) for read in group])
+        _quote_from_contracts(bridge, crossing, account, [(read, next(replies)) for read in group])
         for (bridge, crossing, _), group in zip(routes, reads, strict=True)
     ]
 
@@ -219,7 +219,7 @@ def _reads(bridge: Bridge, crossing: Crossing, account: bytes) -> tuple[BridgeRe
     )
 
 
-def _on_chain(
+def _quote_from_contracts(
     bridge: Bridge,
     crossing: Crossing,
     account: bytes,

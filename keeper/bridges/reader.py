@@ -6,8 +6,8 @@
 All reads of a pool are pinned to one block hash, and the result is checked to be a valid pool
 state. Only a window of ticks is read, so a quoted sale stops at the window's edge.
 
-A tick is Uniswap's price step, and `MAX_CROSSINGS` counts ticks. For a bridge, a crossing is an
-asset with its origin and destination chains, and a lane is a crossing over one bridge.
+A tick is Uniswap's price step, and `MAX_INITIALIZED_TICKS` counts ticks. For a bridge, a crossing
+is an asset with its origin and destination chains, and a lane is a crossing over one bridge.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,16 +22,16 @@ from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.route.congestion import LaneHistory, with_observations
 from keeper.route.graph import Lane
-from keeper.route.ticks import MAX_CROSSINGS, MAX_TICK, MIN_TICK, TickBook
+from keeper.route.ticks import MAX_INITIALIZED_TICKS, MAX_TICK, MIN_TICK, TickState
 
 log = structlog.get_logger(__name__)
 
-WINDOW = 13_864
+TICK_WINDOW = 13_864
 """Ticks to read on either side of the price: a factor of four."""
 _TICKS_PER_WORD = 256
 _BATCH = 256
 """Calls in one request."""
-_HEAD = (
+_POOL_READS = (
     ("slot0()", ("uint160", "int24", "uint16", "uint16", "uint16", "uint8", "bool")),
     ("liquidity()", ("uint128",)),
     ("tickSpacing()", ("int24",)),
@@ -41,17 +41,21 @@ _TICK = ("uint128", "int128", "uint256", "uint256", "int56", "uint160", "uint32"
 
 
 async def read_ticks(
-    chain: Chain, pool: bytes, at: BlockRef, window: int = WINDOW, max_ticks: int = MAX_CROSSINGS
-) -> TickBook:
+    chain: Chain,
+    pool: bytes,
+    at: BlockRef,
+    window: int = TICK_WINDOW,
+    max_ticks: int = MAX_INITIALIZED_TICKS,
+) -> TickState:
     """Return a Uniswap v3 pool's state at a block.
 
     Raises:
         RemoteFault: the chain cannot be read, or the contract is not such a pool.
     """
-    head = await _calls(chain, [Call(pool, calldata(name)) for name, _ in _HEAD], at)
+    head = await _calls(chain, [Call(pool, calldata(name)) for name, _ in _POOL_READS], at)
     try:
         (price, tick, *_), (liquidity,), (spacing,), (fee,) = (
-            decode_output(types, data) for (_, types), data in zip(_HEAD, head, strict=True)
+            decode_output(types, data) for (_, types), data in zip(_POOL_READS, head, strict=True)
         )
         if spacing <= 0:
             raise ValueError(f"a spacing of {spacing}")
@@ -73,7 +77,7 @@ async def read_ticks(
         reads = [Call(pool, calldata("ticks(int24)", tick)) for tick in ticks]
         net_liquidity = [decode_output(_TICK, data)[1] for data in await _calls(chain, reads, at)]
         crossings = tuple(zip(ticks, net_liquidity, strict=True))
-        return TickBook(spacing, fee, price, tick, liquidity, crossings, first, last)
+        return TickState(spacing, fee, price, tick, liquidity, crossings, first, last)
     except ValueError as error:
         source = f"0x{pool.hex()} on chain {chain.id}"
         raise RemoteFault(source, Reason.REVERTED, f"no Uniswap v3 pool: {error}") from error

@@ -91,7 +91,7 @@ class BridgeRelayer:
             for origin in origins
         ]
 
-    def take(self, frame: bytes) -> Reason | None:
+    def receive_frame(self, frame: bytes) -> Reason | None:
         """Process a peer's frame; return the reason if it is rejected.
 
         A frame for an origin that this keeper does not serve is ignored.
@@ -133,7 +133,7 @@ class BridgeRelayer:
         logs = await chain.history(watch.addresses, state.next_block, head.ref, watch.topics)
         answers = [await chain.call(check.to, check.data, head.ref) for check in watch.checks]
         try:
-            signed = state.origin.read(logs, answers)
+            signed = state.origin.process_logs(logs, answers)
         except ValueError as error:
             state.next_block = watch.start
             raise RemoteFault(f"chain {state.chain}", Reason.ENDPOINT_LIED, str(error)) from error
@@ -162,9 +162,11 @@ class BridgeRelayer:
             for frame in state.origin.frames():
                 self._broadcast(frame)
         ready = state.origin.ready()
-        state.turns.keep((delivery.id for delivery in ready), now)
+        state.turns.set_ready((delivery.id for delivery in ready), now)
         due = {
-            delivery.id for delivery in ready if now >= state.turns.at(delivery.id, delivery.turn)
+            delivery.id
+            for delivery in ready
+            if now >= state.turns.due_at(delivery.id, delivery.turn)
         }
         to_send = due & await self._undelivered(state) if due else due
         async with trio.open_nursery() as nursery:
@@ -190,14 +192,14 @@ class BridgeRelayer:
         except RemoteFault as fault:  # one chain that is down must not stop the others
             log.warning("bridge", message=ready.id.hex(), chain=send.chain, fault=str(fault))
         finally:  # also after a timeout
-            state.turns.tried(ready.id, trio.current_time())
+            state.turns.record_attempt(ready.id, trio.current_time())
 
     async def _undelivered(self, state: _OriginState) -> set[bytes]:
         """Remove the transfers that have arrived according to the destination's newest block.
 
         Returns the IDs of those that have not. Transfers that cannot be checked are left out.
         """
-        undelivered, waiting = set[bytes](), state.origin.waiting()
+        undelivered, waiting = set[bytes](), state.origin.undelivered()
         message_ids = {transfer.id for _, transfer in waiting}
         state.sent_at = {
             message_id: at for message_id, at in state.sent_at.items() if message_id in message_ids
@@ -217,7 +219,7 @@ class BridgeRelayer:
             if bridge.stage(transfer, [answer]) is not Stage.ARRIVED:
                 undelivered.add(transfer.id)
                 continue
-            state.origin.arrived(transfer.id)
+            state.origin.mark_arrived(transfer.id)
             sent = state.sent_at.pop(transfer.id, None)
             if sent is not None:
                 took_s = max(head.timestamp - sent, 0)

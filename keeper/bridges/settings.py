@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from keeper.bridges.across.fees import AcrossApi
-from keeper.bridges.across.lane import Across, AcrossEnd
-from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee
+from keeper.bridges.across.lane import Across, AcrossDeployment
+from keeper.bridges.ccip.config_checks import CcipDeployment, VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.cctp.lane import Cctp, CctpEnd
-from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneEnd
+from keeper.bridges.cctp.lane import Cctp, CctpDeployment
+from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneDeployment
 from keeper.bridges.known import ACROSS_SERVICE, CCTP_SERVICE, is_across_pool
 from keeper.bridges.port import Bridge, LaneTiming
 from keeper.bridges.sections import (
@@ -96,7 +96,9 @@ def _hyperlane(section: HyperlaneSection, verifier: bytes) -> Hyperlane:
     validators, threshold = tuple[bytes, ...](), 0
     if public is None:
         validators, threshold = _quorum(section.validators, section.threshold, "validators")
-    ends = [_hyperlane_end(chain, row, public is None) for chain, row in section.chains.items()]
+    ends = [
+        _hyperlane_deployment(chain, row, public is None) for chain, row in section.chains.items()
+    ]
     _check_chains([end.domain for end in ends], "domain")
     return Hyperlane(
         symbol(section.asset), ends, validators, threshold,
@@ -105,12 +107,14 @@ def _hyperlane(section: HyperlaneSection, verifier: bytes) -> Hyperlane:
     )  # fmt: skip
 
 
-def _hyperlane_end(chain: ChainId, row: HyperlaneChain, validated: bool) -> HyperlaneEnd:
+def _hyperlane_deployment(
+    chain: ChainId, row: HyperlaneChain, validated: bool
+) -> HyperlaneDeployment:
     hook = _required(row.hook, f"chains.{chain}.hook") if validated else None
     module = _required(row.module, f"chains.{chain}.module") if validated else row.module
     addresses = map(_address, (row.router, row.mailbox, hook, module, row.token or None))
     router, mailbox, hook_at, module_at, token = addresses
-    return HyperlaneEnd(
+    return HyperlaneDeployment(
         chain, row.domain, router, mailbox, hook_at, module_at, token, row.first_block
     )
 
@@ -124,7 +128,7 @@ def _ccip(section: CcipSection, verifier: bytes) -> Ccip:
             raise ValueError(f"tag {section.tag!r} is not 4 bytes")
         signers, threshold = _quorum(section.signers, section.threshold, "signers")
         committee = VerifierCommittee(tag, tuple(sorted(signers)), threshold)
-    ends = [_ccip_end(chain, row) for chain, row in section.chains.items()]
+    ends = [_ccip_deployment(chain, row) for chain, row in section.chains.items()]
     _check_chains([end.selector for end in ends], "selector")
     return Ccip(
         symbol(section.asset), section.decimals, ends, committee,
@@ -133,19 +137,19 @@ def _ccip(section: CcipSection, verifier: bytes) -> Ccip:
     )  # fmt: skip
 
 
-def _ccip_end(chain: ChainId, row: CcipChain) -> CcipEnd:
+def _ccip_deployment(chain: ChainId, row: CcipChain) -> CcipDeployment:
     if not 0 < row.selector < 1 << 64:
         raise ValueError(f"selector {row.selector} is not the number of a chain in CCIP")
     numbers = ("selector", "first_block")
     addresses = {
         key: _address(getattr(row, key)) for key in row.__struct_fields__ if key not in numbers
     }
-    return CcipEnd(chain, row.selector, first_block=row.first_block, **addresses)
+    return CcipDeployment(chain, row.selector, first_block=row.first_block, **addresses)
 
 
 def _across(section: AcrossSection) -> Across:
     ends = [
-        AcrossEnd(chain, _address(row.pool), _address(row.token), _address(row.handler))
+        AcrossDeployment(chain, _address(row.pool), _address(row.token), _address(row.handler))
         for chain, row in section.chains.items()
     ]
     _check_chains(section.chains, "section")
@@ -164,7 +168,9 @@ def _across(section: AcrossSection) -> Across:
 
 def _cctp(section: CctpSection) -> Cctp:
     ends = [
-        CctpEnd(chain, row.domain, *map(_address, (row.messenger, row.transmitter, row.token)))
+        CctpDeployment(
+            chain, row.domain, *map(_address, (row.messenger, row.transmitter, row.token))
+        )
         for chain, row in section.chains.items()
     ]
     _check_chains([end.domain for end in ends], "domain")
@@ -254,8 +260,10 @@ def _share_relayer(route: Hyperlane, other: Hyperlane) -> bool:
         return True
     if (route.validators, route.threshold) != (other.validators, other.threshold):
         return False
-    contracts = {end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in route.ends}
+    contracts = {
+        end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in route.deployments
+    }
     other_contracts = {
-        end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in other.ends
+        end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in other.deployments
     }
     return contracts == other_contracts

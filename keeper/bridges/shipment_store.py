@@ -1,7 +1,8 @@
 """Store shipments, the keeper's own bridge transfers, before they are sent; load them at start.
 
 Open shipments are always kept. Ended ones are kept while a spending window counts them, and so are
-the newest `KEPT`, which provide the latency statistics of each lane (one direction of a bridge).
+the newest `RETAINED_SHIPMENTS`, which provide the latency statistics of each lane (one direction of
+a bridge).
 """
 
 import sqlite3
@@ -21,7 +22,7 @@ _TABLES = (
         decided_ms INTEGER NOT NULL, body BLOB NOT NULL)""",
     "CREATE INDEX shipment_open ON shipment (open, decided_ms)",
 )
-KEPT = 512
+RETAINED_SHIPMENTS = 512
 """Ended shipments to keep, at 0.5 kB each: twice the sample for a lane's quantiles."""
 
 
@@ -29,7 +30,8 @@ class ShipmentStore:
     """The table of shipments.
 
     Invariants: a shipment is on disk before any of its transactions is sent; `all` is in decision
-    order; the size is bounded by `KEPT`, the open shipments, and the maximum per spending window.
+    order; the size is bounded by `RETAINED_SHIPMENTS`, the open shipments, and the maximum per
+    spending window.
     """
 
     def __init__(self, store: Store) -> None:
@@ -39,7 +41,7 @@ class ShipmentStore:
     def all(self) -> list[Shipment]:
         """Return every shipment that is kept."""
         rows = self._store.read("SELECT body FROM shipment ORDER BY number")
-        return [_read(body) for (body,) in rows]
+        return [_decode(body) for (body,) in rows]
 
     def put(self, *shipments: Shipment) -> None:
         """Write shipments, new or changed; they are on disk when this returns."""
@@ -48,21 +50,21 @@ class ShipmentStore:
                 rows.execute(
                     "INSERT INTO shipment (id, open, decided_ms, body) VALUES (?, ?, ?, ?)"
                     " ON CONFLICT (id) DO UPDATE SET open = excluded.open, body = excluded.body",
-                    (shipment.id, shipment.open, shipment.decided_ms, _body(shipment)),
+                    (shipment.id, shipment.open, shipment.decided_ms, _encode(shipment)),
                 )
 
-    def forget(self, since_ms: int) -> int:
-        """Delete ended shipments that were decided before a time, except the newest `KEPT`."""
+    def prune(self, since_ms: int) -> int:
+        """Delete ended shipments decided before a time, except the newest `RETAINED_SHIPMENTS`."""
         with self._store.cached() as rows:
             cursor: sqlite3.Cursor = rows.execute(
                 "DELETE FROM shipment WHERE open = 0 AND decided_ms < ? AND number NOT IN"
                 " (SELECT number FROM shipment WHERE open = 0 ORDER BY number DESC LIMIT ?)",
-                (since_ms, KEPT),
+                (since_ms, RETAINED_SHIPMENTS),
             )
             return cursor.rowcount
 
 
-def _body(shipment: Shipment) -> bytes:
+def _encode(shipment: Shipment) -> bytes:
     sent = shipment.transfer
     packed: bytes = msgpack.packb(
         [
@@ -83,7 +85,7 @@ def _body(shipment: Shipment) -> bytes:
     return packed
 
 
-def _read(body: bytes) -> Shipment:
+def _decode(body: bytes) -> Shipment:
     row: list[Any] = msgpack.unpackb(body)
     shipment_id, task, origin, destination, asset, bridge, verifier, *rest = row
     (

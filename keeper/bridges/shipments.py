@@ -30,7 +30,7 @@ BACKOFF_MS = 15_000
 MAX_DOUBLINGS = 7
 """Limits the backoff to about half an hour, because the cause may be fixed."""
 
-Place = tuple[ChainId, bytes]
+ChainAsset = tuple[ChainId, bytes]
 """(chain, asset)."""
 
 
@@ -92,12 +92,12 @@ class Shipment:
         return self.state in (ShipmentState.WANTED, ShipmentState.SENT)
 
     @property
-    def origin(self) -> Place:
+    def origin(self) -> ChainAsset:
         """Return where it leaves."""
         return self.crossing.origin, self.crossing.asset
 
     @property
-    def destination(self) -> Place:
+    def destination(self) -> ChainAsset:
         """Return where it arrives."""
         return self.crossing.destination, self.crossing.asset
 
@@ -224,7 +224,7 @@ def delay_reason(
 
 
 @dataclass(frozen=True, slots=True)
-class PlaceInventory:
+class AssetInventory:
     """The inventory of one asset on one chain, as a policy sees it."""
 
     available: int
@@ -233,11 +233,11 @@ class PlaceInventory:
 
 
 def inventories(
-    balances: Mapping[Place, int],
+    balances: Mapping[ChainAsset, int],
     shipments: Iterable[Shipment],
     observed: Mapping[bytes, ShipmentObservation],
-    promised: Mapping[Place, int],
-) -> dict[Place, PlaceInventory]:
+    promised: Mapping[ChainAsset, int],
+) -> dict[ChainAsset, AssetInventory]:
     """Return the available and incoming amounts for each chain and asset.
 
     Funds that are about to leave are already unavailable, and funds that have arrived at the heads
@@ -260,7 +260,7 @@ def inventories(
         if shipment.destination in incoming and not (left and stage is Stage.ARRIVED):
             incoming[shipment.destination] += shipment.expected_out
     return {
-        place: PlaceInventory(max(available[place], 0), incoming[place], promised.get(place, 0))
+        place: AssetInventory(max(available[place], 0), incoming[place], promised.get(place, 0))
         for place in sorted(balances)
     }
 

@@ -19,7 +19,7 @@ import trio
 
 from keeper.chain.concurrent import gather
 from keeper.chain.port import Chain
-from keeper.chain.provider_limits import RESTS, EndpointRefusal
+from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
 from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
@@ -29,9 +29,9 @@ log = structlog.get_logger(__name__)
 
 MAX_BATCH = 100
 """The initial batch size, which most providers accept over HTTP."""
-_LEARNED_S = 3600.0
+_LEARNED_SIZE_TTL_S = 3600.0
 """A permanent size limit costs one refused batch in this period."""
-_SETTLED_S = 300.0
+_WARM_UP_S = 300.0
 """No daily figure is reported before this time, because a keeper makes many calls at startup."""
 
 request_timeout_s: ContextVar[float] = ContextVar("rpc_request_timeout_s", default=math.inf)
@@ -49,14 +49,14 @@ class AdaptiveBatcher:
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
         self._since: float | None = None
-        self._learned = 0.0
+        self._learned_at = 0.0
         """The time at which `max_batch` was last changed."""
 
     @property
     def calls_a_day(self) -> int:
         """Return the calls per day at the average rate so far; 0 in the first minutes."""
         elapsed = 0.0 if self._since is None else trio.current_time() - self._since
-        return int(self.calls.total() * 86_400 / elapsed) if elapsed >= _SETTLED_S else 0
+        return int(self.calls.total() * 86_400 / elapsed) if elapsed >= _WARM_UP_S else 0
 
     async def run(self) -> None:
         """Keep the connection alive."""
@@ -80,8 +80,11 @@ class AdaptiveBatcher:
         Raises:
             RemoteFault: the endpoint does not answer, or refuses even a single call.
         """
-        if self.max_batch < MAX_BATCH and trio.current_time() >= self._learned + _LEARNED_S:
-            self._learn(2 * self.max_batch)
+        if (
+            self.max_batch < MAX_BATCH
+            and trio.current_time() >= self._learned_at + _LEARNED_SIZE_TTL_S
+        ):
+            self._set_max_batch(2 * self.max_batch)
         initial_size = size = self.max_batch
         while True:
             jobs = [
@@ -92,14 +95,14 @@ class AdaptiveBatcher:
                 return [result for part in await gather(jobs) for result in part]
             except RpcError as error:
                 if size == 1 and len(requests) > 1:
-                    self._learn(initial_size)  # the size was not the cause
-                if size == 1 or len(requests) == 1 or error.refusal in RESTS:
+                    self._set_max_batch(initial_size)  # the size was not the cause
+                if size == 1 or len(requests) == 1 or error.refusal in NEEDS_COOLDOWN:
                     raise
                 size = max(1, min(size, len(requests)) // 2)
-                self._learn(min(size, self.max_batch))
+                self._set_max_batch(min(size, self.max_batch))
 
-    def _learn(self, max_batch: int) -> None:
-        self.max_batch, self._learned = min(max_batch, MAX_BATCH), trio.current_time()
+    def _set_max_batch(self, max_batch: int) -> None:
+        self.max_batch, self._learned_at = min(max_batch, MAX_BATCH), trio.current_time()
 
     async def _send_rate_limited(
         self,
@@ -132,7 +135,7 @@ class AdaptiveBatcher:
                 failures = failures + 1 if len(refused) == len(sent) else 0
                 max_size = (len(sent) + 1) // 2 if failures else max_size
                 was_paced, last_resort = self.limiter.rate < math.inf, self.is_last_resort()
-                if not self.limiter.refused(last.rest_s, failures, last_resort=last_resort):
+                if not self.limiter.refused(last.retry_after_s, failures, last_resort=last_resort):
                     raise last
                 if not was_paced and self.limiter.rate < math.inf and not last_resort:
                     log.warning("endpoint_rate_limited", endpoint=self.name)

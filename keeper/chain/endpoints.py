@@ -25,7 +25,7 @@ import structlog
 import trio
 
 from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
-from keeper.chain.provider_limits import RESTS, EndpointRefusal
+from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, current_priority
 from keeper.chain.rpc import Request, Rpc, RpcError
 from keeper.common.errors import ConfigError, RemoteFault
@@ -36,15 +36,15 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 _LATENCY_EWMA_WEIGHT = 0.2
-_OPEN_AFTER = 3
+_CIRCUIT_OPEN_FAILURES = 3
 """The failures in a row that open an endpoint's circuit."""
-_OPEN_S = 5.0
+_CIRCUIT_OPEN_S = 5.0
 _HEDGE_FACTOR = 3.0
 _HEDGE_FLOOR_S = 0.05
 """A request is hedged after three times the usual latency, and never sooner than this."""
 _BACKOFF_S = {EndpointRefusal.RATE: 1.0, EndpointRefusal.QUOTA: 600.0, EndpointRefusal.KEY: 600.0}
 """The first cooldown when there is no Retry-After. It doubles each time, up to the longest."""
-HEAVY_S = 15.0
+HEAVY_TIMEOUT_S = 15.0
 """Timeout for wide log queries, receipts and proofs. Providers themselves give up after 10 s."""
 _MAX_BACKOFF_S = 3600.0
 """An endpoint is used again within an hour after its plan was topped up."""
@@ -78,19 +78,19 @@ class EndpointHealth:
     last_error: str = ""
     backoff_until: float = 0.0
     backoff_reason: str = ""
-    rest_for: EndpointRefusal | None = None
+    cooldown_cause: EndpointRefusal | None = None
     backoffs: int = 0
     answered_at: float = -math.inf
 
     @property
-    def rests_s(self) -> float:
+    def cooldown_s(self) -> float:
         """Return the remaining cooldown, or 0."""
         return max(0.0, self.backoff_until - trio.current_time())
 
     @property
     def problem(self) -> str:
         """Return why the endpoint is unusable now, or an empty string."""
-        if self.rests_s:
+        if self.cooldown_s:
             return self.backoff_reason
         return self.last_error if self.failures else ""
 
@@ -144,7 +144,7 @@ class Endpoints:
         for endpoint in self.health:
             name = endpoint.rpc.name
             if endpoint.rpc.limiter.is_limiting or (
-                endpoint.rests_s and endpoint.rest_for is EndpointRefusal.RATE
+                endpoint.cooldown_s and endpoint.cooldown_cause is EndpointRefusal.RATE
             ):
                 causes.append(f"the provider {name} is rate-limiting")
             elif endpoint.problem:
@@ -206,10 +206,11 @@ class Endpoints:
     ) -> T:
         """Ask one endpoint, and update its health."""
         urgent = (
-            endpoint.rest_for is EndpointRefusal.RATE and current_priority() is Priority.EXECUTOR
+            endpoint.cooldown_cause is EndpointRefusal.RATE
+            and current_priority() is Priority.EXECUTOR
         )
-        if endpoint.rests_s and not urgent:
-            detail = f"rests for {endpoint.rests_s:.0f} s: {endpoint.backoff_reason}"
+        if endpoint.cooldown_s and not urgent:
+            detail = f"rests for {endpoint.cooldown_s:.0f} s: {endpoint.backoff_reason}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail)
         started = trio.current_time()
         endpoint.requests += 1
@@ -218,12 +219,12 @@ class Endpoints:
             answer = await action(endpoint.rpc)
         except RpcError as error:
             endpoint.failures = 0
-            if error.refusal in RESTS:
+            if error.refusal in NEEDS_COOLDOWN:
                 self._back_off(endpoint, error)
             raise
         except RemoteFault as error:
             if error.reason is not Reason.MISSING_BLOCK:
-                self.failed(endpoint, str(error))
+                self.record_failure(endpoint, str(error))
             raise
         finally:
             request_timeout_s.reset(token)
@@ -234,34 +235,34 @@ class Endpoints:
         )
         return answer
 
-    def failed(self, endpoint: EndpointHealth, reason: str) -> None:
+    def record_failure(self, endpoint: EndpointHealth, reason: str) -> None:
         """Count a failure of an endpoint, and open its circuit after several in a row."""
         if self.failover and len(self.health) > 1 and not endpoint.failures:
             log.warning("endpoint_failover", endpoint=endpoint.rpc.name, error=reason)
         endpoint.failures += 1
         endpoint.failed += 1
         endpoint.last_error = reason
-        if endpoint.failures >= _OPEN_AFTER:
-            endpoint.open_until = trio.current_time() + _OPEN_S
+        if endpoint.failures >= _CIRCUIT_OPEN_FAILURES:
+            endpoint.open_until = trio.current_time() + _CIRCUIT_OPEN_S
 
     def _back_off(self, endpoint: EndpointHealth, error: RpcError) -> None:
         """Start a cooldown: the Retry-After, or an exponential backoff."""
-        if error.refusal is None or endpoint.rests_s:
+        if error.refusal is None or endpoint.cooldown_s:
             return
         pause = (
             _BACKOFF_S[error.refusal] * 2**endpoint.backoffs
-            if error.rest_s is None
-            else error.rest_s
+            if error.retry_after_s is None
+            else error.retry_after_s
         )
         endpoint.backoffs, endpoint.backoff_reason = min(endpoint.backoffs + 1, 12), error.detail
-        endpoint.rest_for = error.refusal
+        endpoint.cooldown_cause = error.refusal
         endpoint.backoff_until = trio.current_time() + min(pause, _MAX_BACKOFF_S)
 
     def mark_dishonest(self, endpoint: EndpointHealth, reason: str) -> None:
         """Count an endpoint whose answer was disproven or outvoted, and ask it last."""
         endpoint.lies += 1
         endpoint.last_error = reason
-        endpoint.open_until = trio.current_time() + _OPEN_S
+        endpoint.open_until = trio.current_time() + _CIRCUIT_OPEN_S
 
     async def first_answer(
         self, action: Callable[[Rpc], Awaitable[T]], attempt_s: float | None = None
@@ -359,8 +360,8 @@ class Endpoints:
                 key = error.reason, error.code
                 errors.setdefault(key, error)
             except RemoteFault as fault:
-                if endpoint.rests_s and endpoint.rest_for is not None:
-                    refusals.add(endpoint.rest_for)
+                if endpoint.cooldown_s and endpoint.cooldown_cause is not None:
+                    refusals.add(endpoint.cooldown_cause)
                 faults.append(fault)
                 return
             votes.setdefault(key, []).append(endpoint)
@@ -443,7 +444,7 @@ class Endpoints:
                 # A slow endpoint does not count as failed; the next probe decides.
                 endpoint.answered_at = -math.inf
             else:
-                self.failed(endpoint, "answers later than the others")
+                self.record_failure(endpoint, "answers later than the others")
         return answers
 
     async def all_answers(

@@ -29,17 +29,17 @@ from keeper.chain.tracker import RETAINED_HEADERS, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 
-_STRIDE = 64
+_CATCH_UP_BLOCKS = 64
 """The number of blocks fetched at once when catching up."""
 _MIN_POLL_S = 0.1
 """The minimum time between polls, so that one endpoint's false head notifications cannot cause
 unlimited requests to the others.
 """
-_EARLY = 0.95
+_POLL_AFTER_SHARE = 0.95
 """The share of the shortest recent block time that passes before the next poll."""
-_LATE = 8
+_POLLS_PER_BLOCK = 8
 """Polls per block time, once a block is due."""
-_BACKS = 3
+_ROLLBACK_POLLS = 3
 """Polls that must agree before an older head counts as a rollback. An endpoint may balance its load
 over several nodes, some of which lag.
 """
@@ -47,9 +47,9 @@ _SLOW_S = 1.5
 """From this block time on, the cached head is served to other callers."""
 UNANSWERED_S = 10.0
 """The chain counts as unreachable after this long without a response, whatever its block time."""
-_FINAL_LAG = 16
+_FINAL_READS_PER_LAG = 16
 """The final block is read again after its lag behind the head divided by this number."""
-FINAL_OLD_S = 3600
+MAX_FINALITY_LAG_S = 3600
 """All known chains finalize within an hour, so an older final block needs the operator's attention.
 """
 _MAX_SAMPLE_S = 8.0
@@ -106,16 +106,16 @@ class ChainFollower:
         self.tracker = Tracker(window)
         self._chain, self._source, self._finality = chain, source, finality
         self._window, self._poll_s, self._stall_s = window, poll_s, stall_s
-        self._hint = trio.Event()
-        self._moved = self._lacked = self._came = 0.0
+        self._poked = trio.Event()
+        self._new_block_at = self._empty_poll_at = self._block_earliest_at = 0.0
         """The times at which a poll last found a new block, at which a later poll last found none,
         and
         at which that block may have appeared at the earliest.
         """
         self._spacing: deque[float] = deque(maxlen=8)
-        self._back = b"", 0
+        self._rollback_candidate = b"", 0
         self._final_due = 0.0
-        self._finals: float | None = None
+        self._finality_stalled_at: float | None = None
         """The time at which finality stalled, or None while it advances."""
 
     def allow_sampling(self) -> None:
@@ -124,7 +124,7 @@ class ChainFollower:
 
     def poke(self) -> None:
         """Look for a new head now."""
-        self._hint.set()
+        self._poked.set()
 
     def expect_final(self, number: int) -> None:
         """Read the final block with the next head if others have seen a later one become final."""
@@ -138,17 +138,17 @@ class ChainFollower:
         return min(self._spacing, default=0.0)
 
     @property
-    def asks_final(self) -> bool:
+    def is_final_due(self) -> bool:
         """Whether the final block will be asked for right after the head."""
         due = trio.current_time() >= self._final_due
         return due and isinstance(self._finality, Tag) and self.tracker.head is not None
 
-    def known(self, level: Level) -> Header | None:
+    def cached_head(self, level: Level) -> Header | None:
         """Return the cached newest block of a level, unless a newer one is due."""
         now = trio.current_time()
         if self.block_s < _SLOW_S:
             return None
-        if level is Level.UNSAFE and now < self._moved + _EARLY * self.block_s:
+        if level is Level.UNSAFE and now < self._new_block_at + _POLL_AFTER_SHARE * self.block_s:
             return self.tracker.head
         if level is Level.FINAL and now < self._final_due:
             return self.tracker.final
@@ -156,24 +156,24 @@ class ChainFollower:
 
     async def run(self, emit: Emit) -> None:
         """Follow until cancelled; return only after a DeepReorg beyond the window."""
-        self._moved = self._lacked = self._came = trio.current_time()
+        self._new_block_at = self._empty_poll_at = self._block_earliest_at = trio.current_time()
         stalled, reason, failing_since = False, "", math.inf
         while True:
-            self._hint, began = trio.Event(), trio.current_time()
+            self._poked, began = trio.Event(), trio.current_time()
             try:
                 before = self.tracker.head
                 if await self._step(emit):
-                    self._seen(before)
+                    self._record_block_time(before)
                     stalled = False
                 else:
-                    self._lacked = began
+                    self._empty_poll_at = began
                 if self.tracker.head is None:
                     return
                 reason, failing_since = "no new block", math.inf
-                await self._settle(emit)
+                await self._update_finality(emit)
             except RemoteFault as fault:
                 reason, failing_since = str(fault), min(failing_since, trio.current_time())
-            idle_s = trio.current_time() - self._moved
+            idle_s = trio.current_time() - self._new_block_at
             halted = idle_s >= max(self._stall_s, 5 * self.block_s)
             unanswered = trio.current_time() - failing_since >= UNANSWERED_S
             if (halted or unanswered) and not stalled:
@@ -182,11 +182,11 @@ class ChainFollower:
             if self.sample_s and failing_since == math.inf:
                 await trio.sleep(self.sample_s)
                 continue
-            with trio.move_on_after(self._pause()):
-                await self._hint.wait()
+            with trio.move_on_after(self._poll_delay()):
+                await self._poked.wait()
                 await trio.sleep_until(began + _MIN_POLL_S)
 
-    def _seen(self, before: Header | None) -> None:
+    def _record_block_time(self, before: Header | None) -> None:
         """Update the block time estimate from a new head.
 
         Polls only bound the time at which a block appeared. Its timestamp is more precise, and is
@@ -194,15 +194,22 @@ class ChainFollower:
         """
         now, head = trio.current_time(), self.tracker.head
         if before is not None and head is not None and head.ref.number > before.ref.number:
-            min_elapsed, max_elapsed = self._lacked - self._moved, now - self._came
+            min_elapsed, max_elapsed = (
+                self._empty_poll_at - self._new_block_at,
+                now - self._block_earliest_at,
+            )
             elapsed = min(max(head.timestamp - before.timestamp, min_elapsed), max_elapsed)
             self._spacing.append(elapsed / (head.ref.number - before.ref.number))
-        self._came, self._moved, self._lacked = self._lacked, now, now
+        self._block_earliest_at, self._new_block_at, self._empty_poll_at = (
+            self._empty_poll_at,
+            now,
+            now,
+        )
 
-    def _pause(self) -> float:
+    def _poll_delay(self) -> float:
         """Return the poll delay: until a block is due, and then a fraction of the block time."""
-        due = self._moved + _EARLY * self.block_s - trio.current_time()
-        return max(self._poll_s, due, self.block_s / _LATE)
+        due = self._new_block_at + _POLL_AFTER_SHARE * self.block_s - trio.current_time()
+        return max(self._poll_s, due, self.block_s / _POLLS_PER_BLOCK)
 
     async def _step(self, emit: Emit) -> bool:
         """Move to the agreed head and emit the events; return whether the head changed."""
@@ -225,8 +232,10 @@ class ChainFollower:
             ahead: Sequence[Header] = [head]
             if head.ref.number > tracked_head.ref.number + 1:
                 last = head
-                if head.ref.number > tracked_head.ref.number + _STRIDE:
-                    (last,) = await self._source.by_number([tracked_head.ref.number + _STRIDE])
+                if head.ref.number > tracked_head.ref.number + _CATCH_UP_BLOCKS:
+                    (last,) = await self._source.by_number(
+                        [tracked_head.ref.number + _CATCH_UP_BLOCKS]
+                    )
                 ahead = await self._source.ancestors(last.ref, tracked_head.ref.number + 1)
             for header in ahead:
                 events = await self._offer(header)
@@ -258,11 +267,11 @@ class ChainFollower:
             or tracked_head.ref == head.ref
             or self.tracker.get(head.ref.hash) is None
         ):
-            self._back = b"", 0
+            self._rollback_candidate = b"", 0
             return False
-        previous_hash, count = self._back
-        self._back = head.ref.hash, count + 1 if previous_hash == head.ref.hash else 1
-        return self._back[1] < _BACKS
+        previous_hash, count = self._rollback_candidate
+        self._rollback_candidate = head.ref.hash, count + 1 if previous_hash == head.ref.hash else 1
+        return self._rollback_candidate[1] < _ROLLBACK_POLLS
 
     @staticmethod
     async def _emit(emit: Emit, events: Sequence[Event] | None) -> bool:
@@ -297,7 +306,7 @@ class ChainFollower:
 
     # finality --------------------------------------------------------------------------------
 
-    async def _settle(self, emit: Emit) -> None:
+    async def _update_finality(self, emit: Emit) -> None:
         """Emit the new final block, or report that finality has stalled."""
         now, head = trio.current_time(), self.tracker.head
         if now < self._final_due or head is None:
@@ -312,15 +321,17 @@ class ChainFollower:
             lag = head.timestamp - final.timestamp
             # Count blocks, because timestamps are misleading after a chain has halted.
             lag_s = (head.ref.number - final.ref.number) * self.block_s
-            self._final_due = now + (lag_s / _FINAL_LAG if isinstance(self._finality, Tag) else 0)
+            self._final_due = now + (
+                lag_s / _FINAL_READS_PER_LAG if isinstance(self._finality, Tag) else 0
+            )
             reason = f"the newest final block is {lag} s older than the head"
-            if lag < FINAL_OLD_S:
-                self._finals = None
+            if lag < MAX_FINALITY_LAG_S:
+                self._finality_stalled_at = None
                 return
-        if self._finals is None:
-            self._finals = now
-        elif now - self._finals >= self._stall_s:
-            self._finals = float("inf")  # reported once, until a block is final again
+        if self._finality_stalled_at is None:
+            self._finality_stalled_at = now
+        elif now - self._finality_stalled_at >= self._stall_s:
+            self._finality_stalled_at = float("inf")  # reported once, until a block is final again
             await emit(Unfinal(self._chain, reason))
 
     async def _final(self) -> Header | None:

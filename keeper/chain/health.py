@@ -32,38 +32,38 @@ class ChainHealth:
     """
 
     def __init__(self, chain: Chain, on_event: Callable[[ChainEvent], None]) -> None:
-        self.chain, self._last_event_at = chain, on_event
+        self.chain, self._listener = chain, on_event
         self.head: BlockRef | None = None
         """The newest block, as long as it is part of the chain."""
         self.time = 0
         """The chain's clock: unix seconds of the newest block seen."""
         self.final: BlockRef | None = None
-        self.stopped, self.unfinal = "", ""
+        self.stall_error, self.finality_error = "", ""
         """Why the chain cannot be followed, and why its finality has stalled; or empty strings."""
 
     async def run(self) -> None:
         """Follow the chain until cancelled."""
         while True:
             await self.chain.run(self._on_event)
-            self.stopped = "the chain went back beyond what it had made final"
+            self.stall_error = "the chain went back beyond what it had made final"
             log.error("deep_reorg", chain=self.chain.id)
             await trio.sleep(RETRY_S)
 
     async def _on_event(self, event: ChainEvent) -> None:
         match event:
             case FinalizedBlock(ref):
-                self.final, self.unfinal = ref, ""
+                self.final, self.finality_error = ref, ""
             case Unfinal(_, reason):
-                self.unfinal = f"nothing becomes final: {reason}"
+                self.finality_error = f"nothing becomes final: {reason}"
                 log.warning("nothing_final", chain=self.chain.id, why=reason)
             case Stalled(_, seconds, reason):
-                self.stopped = f"no new block for {seconds} s: {reason}"
+                self.stall_error = f"no new block for {seconds} s: {reason}"
                 log.warning("chain_stalled", chain=self.chain.id, seconds=seconds, why=reason)
             case DeepReorg(ref):
-                self.stopped = f"reorg below finality at {ref}"
+                self.stall_error = f"reorg below finality at {ref}"
                 log.error("deep_reorg", chain=self.chain.id, block=ref.number)
             case Retract():
                 self.head = None
             case Advance(header):
-                self.head, self.time, self.stopped = header.ref, header.timestamp, ""
-        self._last_event_at(event)
+                self.head, self.time, self.stall_error = header.ref, header.timestamp, ""
+        self._listener(event)

@@ -27,7 +27,7 @@ _CONNECTIONS = 16
 """Per endpoint: enough to hide latency, few enough for public providers' limits."""
 
 _Connection = tuple[trio.abc.Stream, h11.Connection]
-Seal = Callable[[bytes], tuple[str, str]]
+RequestSigner = Callable[[bytes], tuple[str, str]]
 """Returns the HTTP header that authenticates a request body."""
 
 
@@ -37,11 +37,11 @@ class _StaleConnection(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _HttpResponse:
-    """An HTTP response; `rest_s` is its Retry-After in seconds."""
+    """An HTTP response; `retry_after_s` is its Retry-After in seconds."""
 
     status: int
     body: bytes
-    rest_s: float | None = None
+    retry_after_s: float | None = None
 
 
 class HttpRpc:
@@ -57,15 +57,15 @@ class HttpRpc:
         Raises:
             ConfigError: the URL is not http(s).
         """
-        self.seal: Seal | None = None
+        self.sign_request: RequestSigner | None = None
         """Signs every request body, if the server requires it. Unrelated to a committee's seal."""
-        self._at = endpoint_url.parse(url, ("http", "https"))
+        self._url = endpoint_url.parse(url, ("http", "https"))
         self._tls = None
-        if self._at.scheme == "https":
+        if self._url.scheme == "https":
             self._tls = tls or ssl.create_default_context()
-        self.name = self._at.name
-        self._headers = [("Host", self._at.netloc), ("Content-Type", _JSON), *self._at.headers]
-        self._free: list[_Connection] = []
+        self.name = self._url.name
+        self._headers = [("Host", self._url.netloc), ("Content-Type", _JSON), *self._url.headers]
+        self._idle: list[_Connection] = []
         self._limit = trio.CapacityLimiter(_CONNECTIONS)
         self._ids = itertools.count(1)
 
@@ -75,7 +75,7 @@ class HttpRpc:
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
         body = rpc.encode(rpc.frame(next(self._ids), method, params))
-        answer = await self._exchange(body, again=rpc.retryable(method))
+        answer = await self._exchange(body, retryable=rpc.retryable(method))
         return rpc.result(self.name, self._decoded(answer), self._context(answer))
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
@@ -91,13 +91,13 @@ class HttpRpc:
         return rpc.outcomes(self.name, responses, 0, len(requests), self._context(answer))
 
     def _context(self, answer: _HttpResponse) -> rpc.ResponseContext:
-        return rpc.ResponseContext(answer.status, answer.rest_s, self._at.hide)
+        return rpc.ResponseContext(answer.status, answer.retry_after_s, self._url.redact)
 
     def _decoded(self, answer: _HttpResponse) -> Any:
         """Return the JSON of a response. A body that is not JSON is classified by its status."""
         if answer.status == 200 or answer.body.startswith((b"{", b"[")):
             return rpc.decode(self.name, answer.body)
-        rpc_error = rpc.refused(
+        rpc_error = rpc.redacted_error(
             self.name, answer.status, "HTTP status", None, self._context(answer)
         )
         raise (
@@ -109,47 +109,47 @@ class HttpRpc:
     async def aclose(self) -> None:
         """Close idle connections."""
         with trio.CancelScope(shield=True):
-            while self._free:
-                stream, _ = self._free.pop()
+            while self._idle:
+                stream, _ = self._idle.pop()
                 await trio.aclose_forcefully(stream)
 
-    async def _exchange(self, body: bytes, again: bool) -> _HttpResponse:
+    async def _exchange(self, body: bytes, retryable: bool) -> _HttpResponse:
         try:
             self._limit.acquire_nowait()  # `acquire` lets every other task run first
         except trio.WouldBlock:
             await self._limit.acquire()
         try:
-            if self._free:
+            if self._idle:
                 try:
-                    return await self._use(self._free.pop(), body, kept=True)
+                    return await self._use(self._idle.pop(), body, pooled=True)
                 except _StaleConnection as error:
-                    if not again:
+                    if not retryable:
                         raise rpc.endpoint_down(self.name, "connection closed") from error
-            return await self._use(await self._connect(), body, kept=False)
+            return await self._use(await self._connect(), body, pooled=False)
         finally:
             self._limit.release()
 
     async def _connect(self) -> _Connection:
-        return await dial(self._at, self._tls), h11.Connection(h11.CLIENT)
+        return await dial(self._url, self._tls), h11.Connection(h11.CLIENT)
 
-    async def _use(self, connection: _Connection, body: bytes, kept: bool) -> _HttpResponse:
+    async def _use(self, connection: _Connection, body: bytes, pooled: bool) -> _HttpResponse:
         stream, http = connection
         reusable = False
         try:
             answer = await self._round_trip(stream, http, body)
             reusable = http.our_state is h11.DONE and http.their_state is h11.DONE
         except _StaleConnection as error:
-            if kept:
+            if pooled:
                 raise
             raise rpc.endpoint_down(self.name, "connection closed") from error
         except (trio.BrokenResourceError, OSError, h11.RemoteProtocolError) as error:
             raise rpc.endpoint_down(
-                self.name, self._at.hide(str(error)) or type(error).__name__
+                self.name, self._url.redact(str(error)) or type(error).__name__
             ) from None
         finally:
             if reusable:
                 http.start_next_cycle()
-                self._free.append(connection)
+                self._idle.append(connection)
             else:
                 await trio.aclose_forcefully(stream)
         return answer
@@ -158,9 +158,9 @@ class HttpRpc:
         self, stream: trio.abc.Stream, http: h11.Connection, body: bytes
     ) -> _HttpResponse:
         headers = [*self._headers, ("Content-Length", str(len(body)))]
-        if self.seal is not None:
-            headers.append(self.seal(body))
-        request = h11.Request(method="POST", target=self._at.target, headers=headers)
+        if self.sign_request is not None:
+            headers.append(self.sign_request(body))
+        request = h11.Request(method="POST", target=self._url.target, headers=headers)
         out = [http.send(request), http.send(h11.Data(data=body)), http.send(h11.EndOfMessage())]
         try:
             await stream.send_all(b"".join([piece for piece in out if piece]))

@@ -11,7 +11,7 @@ from contextlib import suppress
 import trio
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.follower import FINAL_OLD_S, UNANSWERED_S
+from keeper.chain.follower import MAX_FINALITY_LAG_S, UNANSWERED_S
 from keeper.chain.port import BlockRef, Level
 from keeper.common.errors import RemoteFault
 
@@ -30,9 +30,9 @@ class PassiveChainHealth:
     def __init__(self, chain: EvmChain) -> None:
         self.chain = chain
         self.final: BlockRef | None = None
-        self.unreached = ""
+        self.startup_error = ""
         """The error if no endpoint answered at startup, or an empty string."""
-        self._unfinal, self._suspect, self._final_due = "", False, -math.inf
+        self._finality_error, self._suspect, self._final_due = "", False, -math.inf
 
     @property
     def head(self) -> int | None:
@@ -44,12 +44,12 @@ class PassiveChainHealth:
         """Return why the chain cannot be used, or an empty string."""
         latest, now = self.chain.latest, trio.current_time()
         if latest.number is None:
-            return self.unreached or latest.error or "no block was read yet"
+            return self.startup_error or latest.error or "no block was read yet"
         if now - latest.failing_since >= UNANSWERED_S:
             return f"no new block for {int(now - latest.advanced_at)} s: {latest.error}"
         if self._halted:
             return f"no new block for {int(now - latest.advanced_at)} s: the head does not move"
-        return self._unfinal
+        return self._finality_error
 
     @property
     def _halted(self) -> bool:
@@ -85,8 +85,10 @@ class PassiveChainHealth:
         else:
             self.final, lag = final.ref, self.chain.latest.timestamp - final.timestamp
             problem = f"the newest final block is {lag} s older than the head" * (
-                lag >= FINAL_OLD_S
+                lag >= MAX_FINALITY_LAG_S
             )
-        self._unfinal = f"nothing becomes final: {problem}" if problem and self._suspect else ""
+        self._finality_error = (
+            f"nothing becomes final: {problem}" if problem and self._suspect else ""
+        )
         self._suspect = bool(problem)
         self._final_due = trio.current_time() + (_MAX_RETRY_S if problem else _FINAL_S)

@@ -27,7 +27,7 @@ class EndpointRefusal(StrEnum):
     METHOD = "it does not offer that method"
 
 
-RESTS = frozenset({EndpointRefusal.RATE, EndpointRefusal.QUOTA, EndpointRefusal.KEY})
+NEEDS_COOLDOWN = frozenset({EndpointRefusal.RATE, EndpointRefusal.QUOTA, EndpointRefusal.KEY})
 """These need a cooldown, because further requests would be refused too and may be billed."""
 NEEDS_SMALLER_RANGE = frozenset({EndpointRefusal.RANGE, EndpointRefusal.RESULTS})
 """A request for fewer blocks can succeed."""
@@ -43,7 +43,7 @@ _CODES = {
     -32005: EndpointRefusal.RATE,
 }
 """By HTTP status, which some providers repeat as the code; -32005 is EIP-1474's limit exceeded."""
-_WORDS = (
+_MESSAGE_PATTERNS = (
     (EndpointRefusal.PROOF_WINDOW, r"proof window"),
     (
         EndpointRefusal.BATCH,
@@ -81,7 +81,9 @@ _WORDS = (
         r"api.?key|unauthori[sz]ed|authenticat|forbidden|project.?id|access denied|invalid token",
     ),
 )
-_PATTERNS = tuple((refusal, re.compile(words, re.IGNORECASE)) for refusal, words in _WORDS)
+_PATTERNS = tuple(
+    (refusal, re.compile(words, re.IGNORECASE)) for refusal, words in _MESSAGE_PATTERNS
+)
 
 
 def refusal_of(code: int, text: str, status: int = 200) -> EndpointRefusal | None:
@@ -94,6 +96,6 @@ def refusal_of(code: int, text: str, status: int = 200) -> EndpointRefusal | Non
             send 400 with every error.
     """
     matched = next((refusal for refusal, pattern in _PATTERNS if pattern.search(text)), None)
-    if status == 429 and matched not in RESTS:
+    if status == 429 and matched not in NEEDS_COOLDOWN:
         return EndpointRefusal.RATE
     return matched or _CODES.get(status) or _CODES.get(code)

@@ -42,7 +42,7 @@ _WINDOW_S = 10.0
 """The first estimate of a limit is the throughput over this period."""
 _REPEAT_S = 5.0
 """A second refusal within this period shows a real limit."""
-_FORGET_S = 600.0
+_LIMIT_TTL_S = 600.0
 """A limit without a refusal for this long is dropped, so that a plan upgrade takes effect."""
 _MIN_RATE = 1.0
 _DECREASE_FACTOR = 0.7
@@ -108,7 +108,7 @@ class RateLimiter:
         self._accepted: deque[tuple[float, int]] = deque()
         self._refused_at = self._lowered_at = self._waited_at = -math.inf
         self._retry_after_s = 0.0
-        self._booked_until = -math.inf
+        self._reserved_until = -math.inf
         """The time at which all calls sent so far would have been sent at exactly `rate`."""
         self._queues = {level: trio.Lock() for level in Priority}
 
@@ -127,7 +127,7 @@ class RateLimiter:
                 while (delay := self._delay(level, latest)) > 0:
                     await trio.sleep(delay)
                     self._grow(level, delay)
-        self._book(calls)
+        self._reserve(calls)
 
     def acquire_blocking(self, calls: int) -> None:
         """Like `acquire`, for a caller without an event loop."""
@@ -135,7 +135,7 @@ class RateLimiter:
         while (delay := self._delay(level)) > 0:
             time.sleep(delay)
             self._grow(level, delay)
-        self._book(calls)
+        self._reserve(calls)
 
     def accepted(self, calls: int) -> None:
         """Record calls that the endpoint has answered."""
@@ -175,15 +175,15 @@ class RateLimiter:
         since = self._clock() - seconds
         return sum(calls for at, calls in self._accepted if at > since) / seconds
 
-    def _book(self, calls: int) -> None:
+    def _reserve(self, calls: int) -> None:
         now = self._clock()
-        if now - self._refused_at > _FORGET_S:
+        if now - self._refused_at > _LIMIT_TTL_S:
             self.rate = math.inf
-        booked = max(self._booked_until, now) + calls / self.rate
-        self._booked_until = min(booked, now + _MAX_BACKLOG_S)
+        booked = max(self._reserved_until, now) + calls / self.rate
+        self._reserved_until = min(booked, now + _MAX_BACKLOG_S)
 
     def _delay(self, level: Priority, latest: float = math.inf) -> float:
-        due = max(self._refused_at + _PAUSE_S[level], self._booked_until - _CREDIT_S[level])
+        due = max(self._refused_at + _PAUSE_S[level], self._reserved_until - _CREDIT_S[level])
         delay = max(min(due, latest), self._refused_at + self._retry_after_s) - self._clock()
         return min(delay, _STEP_S) if delay > 1e-6 else 0.0
 
@@ -195,4 +195,4 @@ class RateLimiter:
         growth = min(_MAX_GROWTH, first * 2 ** min(quiet_s / doubling_s, 10))
         factor = 1 + growth * max(0.0, min(waited_s, quiet_s))
         self.rate *= factor
-        self._booked_until = now + max(0.0, self._booked_until - now) / factor
+        self._reserved_until = now + max(0.0, self._reserved_until - now) / factor

@@ -42,7 +42,7 @@ class RpcError(RemoteFault):
         endpoint: its URL without credentials.
         code, message, data: the fields of the error object.
         status: the HTTP status, if any.
-        rest_s: its Retry-After in seconds, if any.
+        retry_after_s: its Retry-After in seconds, if any.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class RpcError(RemoteFault):
         data: Any = None,
         *,
         status: int = 200,
-        rest_s: float | None = None,
+        retry_after_s: float | None = None,
     ) -> None:
         reverted = code == _REVERTED or _EVM_FAILURE.search(message) is not None
         reason = Reason.REVERTED if reverted else Reason.RPC_ERROR
@@ -61,7 +61,7 @@ class RpcError(RemoteFault):
         prefix = f"{refusal.value}: " if refusal else ""
         super().__init__(endpoint, reason, f"{prefix}{code}: {message}")
         self.code, self.message, self.data = code, message, data
-        self.status, self.rest_s = status, rest_s
+        self.status, self.retry_after_s = status, retry_after_s
         self.refusal: EndpointRefusal | None = refusal
 
 
@@ -134,27 +134,31 @@ class ResponseContext:
 
     Args:
         status: the HTTP status.
-        rest_s: the Retry-After in seconds.
-        hide: redacts credentials from the server's text.
+        retry_after_s: the Retry-After in seconds.
+        redact: redacts credentials from the server's text.
     """
 
     status: int = 200
-    rest_s: float | None = None
-    hide: Callable[[str], str] = str
+    retry_after_s: float | None = None
+    redact: Callable[[str], str] = str
 
 
-PLAIN = ResponseContext()
+DEFAULT_CONTEXT = ResponseContext()
 
 
-def refused(endpoint: str, code: int, text: str, data: Any, context: ResponseContext) -> RpcError:
+def redacted_error(
+    endpoint: str, code: int, text: str, data: Any, context: ResponseContext
+) -> RpcError:
     """Return an endpoint's error with its text redacted and safe to display."""
     message = printable(
-        context.hide(text)[:500]
+        context.redact(text)[:500]
     )  # redact first, because a truncated key would not be recognised
-    return RpcError(endpoint, code, message, data, status=context.status, rest_s=context.rest_s)
+    return RpcError(
+        endpoint, code, message, data, status=context.status, retry_after_s=context.retry_after_s
+    )
 
 
-def outcome(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
+def outcome(endpoint: str, answer: Any, context: ResponseContext = DEFAULT_CONTEXT) -> Any:
     """Return the result of a response, or its RpcError as a value.
 
     Raises:
@@ -165,7 +169,7 @@ def outcome(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any
     error = answer.get("error")
     if context.status != 200 and not isinstance(error, dict):  # a gateway, not a node, answers
         text = str(error or answer.get("message") or "HTTP status")
-        rpc_error = refused(endpoint, context.status, text, None, context)
+        rpc_error = redacted_error(endpoint, context.status, text, None, context)
         if context.status >= 500 and rpc_error.refusal is None:
             raise endpoint_down(endpoint, f"HTTP status {context.status}: {rpc_error.message}")
         return rpc_error
@@ -174,13 +178,13 @@ def outcome(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any
             raise malformed(endpoint, "the error is no object")
         code, message = error.get("code"), error.get("message")
         code = code if isinstance(code, int) else 0
-        return refused(endpoint, code, str(message), error.get("data"), context)
+        return redacted_error(endpoint, code, str(message), error.get("data"), context)
     if "result" not in answer:
         raise malformed(endpoint, "neither result nor error")
     return answer["result"]
 
 
-def result(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
+def result(endpoint: str, answer: Any, context: ResponseContext = DEFAULT_CONTEXT) -> Any:
     """Return the result of a response.
 
     Raises:
@@ -194,7 +198,7 @@ def result(endpoint: str, answer: Any, context: ResponseContext = PLAIN) -> Any:
 
 
 def outcomes(
-    endpoint: str, answers: Any, first: int, count: int, context: ResponseContext = PLAIN
+    endpoint: str, answers: Any, first: int, count: int, context: ResponseContext = DEFAULT_CONTEXT
 ) -> list[Any]:
     """Return a batch's outcomes in order of their ids `first`..`first + count − 1`.
 
@@ -210,7 +214,7 @@ def outcomes(
         value = outcome(endpoint, answer, context)
         number = answer.get("id")
         if not isinstance(number, int) or number in by_id:
-            raise malformed(endpoint, f"unexpected answer id {context.hide(repr(number)):.80}")
+            raise malformed(endpoint, f"unexpected answer id {context.redact(repr(number)):.80}")
         by_id[number] = value
     try:
         return [by_id[first + index] for index in range(count)]

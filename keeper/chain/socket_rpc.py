@@ -34,7 +34,7 @@ _PAUSE_S = 0.2
 _MAX_PAUSE_S = 5.0
 _OPEN_S = 10.0
 """The timeout for opening a websocket, enough for TLS and one request over any distance."""
-_SILENT_S = 20.0
+_READ_TIMEOUT_S = 20.0
 """The read timeout. It exceeds the slowest response, and heads are polled every few seconds."""
 _MESSAGES = 64
 """Messages the websocket library may queue before it stops reading from the network."""
@@ -165,23 +165,23 @@ class SocketRpc:
         Raises:
             ConfigError: the URL is neither a websocket nor a path.
         """
-        url = endpoint_url.cleaned(url)
+        url = endpoint_url.strip_url(url)
         scheme = _scheme(url)
-        self._hide: Callable[[str], str] = str
+        self._redact: Callable[[str], str] = str
         if scheme in ("ws", "wss"):
             at = endpoint_url.parse(url, ("ws", "wss"))
-            self.name, self._hide = at.name, at.hide
+            self.name, self._redact = at.name, at.redact
             context = (tls or ssl.create_default_context()) if scheme == "wss" else None
             self._open: Callable[[], AbstractAsyncContextManager[MessageSocket]] = partial(
                 _websocket, at, context
             )
         elif scheme in ("", "ipc"):
             path = url.removeprefix("ipc://")
-            self.name = f"ipc://{endpoint_url.shown(path)}"
+            self.name = f"ipc://{endpoint_url.redact_url(path)}"
             self._open = partial(_ipc, path)
         else:
             raise ConfigError(
-                "endpoint must be a ws(s) URL or a socket path", where=endpoint_url.shown(url)
+                "endpoint must be a ws(s) URL or a socket path", where=endpoint_url.redact_url(url)
             )
         self._ids = itertools.count(1)
         self._link: MessageSocket | None = None
@@ -190,8 +190,8 @@ class SocketRpc:
         self._batches: set[int] = set()
         self._pokes: dict[str, Poke] = {}
         self._early: set[str] = set()
-        self._why = "not connected"
-        self._asked = math.inf
+        self._last_error = "not connected"
+        self._unanswered_since = math.inf
         """The time of the first request that was sent after the last received message."""
 
     async def run(self) -> None:
@@ -204,9 +204,9 @@ class SocketRpc:
                     self._connected.set()
                     await self._read(link)
             except _BROKEN as error:
-                self._why = printable(self._hide(str(error))) or type(error).__name__
+                self._last_error = printable(self._redact(str(error))) or type(error).__name__
             except RemoteFault as fault:
-                self._why = fault.detail
+                self._last_error = fault.detail
             finally:
                 self._drop()
             await trio.sleep(pause)
@@ -214,7 +214,7 @@ class SocketRpc:
 
     def _drop(self) -> None:
         """Fail all pending calls, because their responses can no longer arrive."""
-        self._link, self._asked = None, math.inf
+        self._link, self._unanswered_since = None, math.inf
         self._closed.set()
         self._connected, self._closed = trio.Event(), trio.Event()
         self._pokes.clear()
@@ -225,18 +225,18 @@ class SocketRpc:
 
     async def _next(self, link: MessageSocket) -> bytes:
         """Return the next message; fail if a request has had no response for the read timeout."""
-        while (now := trio.current_time()) < self._asked + _SILENT_S:
-            with trio.move_on_at(min(self._asked, now) + _SILENT_S):
+        while (now := trio.current_time()) < self._unanswered_since + _READ_TIMEOUT_S:
+            with trio.move_on_at(min(self._unanswered_since, now) + _READ_TIMEOUT_S):
                 message = await link.receive()
-                self._asked = math.inf
+                self._unanswered_since = math.inf
                 return message
-        raise trio.BrokenResourceError(f"silent for {_SILENT_S:g} s")
+        raise trio.BrokenResourceError(f"silent for {_READ_TIMEOUT_S:g} s")
 
     async def _read(self, link: MessageSocket) -> None:
         while True:
             message = rpc.decode(self.name, await self._next(link))
             if isinstance(message, list):
-                numbers = [_number(entry) for entry in message if isinstance(entry, dict)]
+                numbers = [_response_id(entry) for entry in message if isinstance(entry, dict)]
                 waiter = next((self._waiting.pop(n) for n in numbers if n in self._waiting), None)
             elif not isinstance(message, dict):
                 raise rpc.malformed(self.name, "message is neither an object nor a list")
@@ -244,7 +244,7 @@ class SocketRpc:
                 self._refused(message)
                 continue
             elif "id" in message:
-                waiter = self._waiting.pop(_number(message), None)
+                waiter = self._waiting.pop(_response_id(message), None)
             else:
                 self._notified(message)
                 continue
@@ -277,25 +277,25 @@ class SocketRpc:
             await self._connected.wait()
         event, responses = trio.Event(), list[Any]()
         self._waiting[number] = (event, responses)
-        self._asked = min(self._asked, trio.current_time())
+        self._unanswered_since = min(self._unanswered_since, trio.current_time())
         try:
             await self._link.send(body)
             await event.wait()
         except _BROKEN as error:
             raise rpc.endpoint_down(
-                self.name, printable(self._hide(str(error))) or type(error).__name__
+                self.name, printable(self._redact(str(error))) or type(error).__name__
             ) from error
         finally:
             self._waiting.pop(number, None)
         if not responses:
-            raise rpc.endpoint_down(self.name, self._why)
+            raise rpc.endpoint_down(self.name, self._last_error)
         return responses[0]
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
         """Return the result of one call."""
         number = next(self._ids)
         body = rpc.encode(rpc.frame(number, method, params))
-        context = rpc.ResponseContext(hide=self._hide)
+        context = rpc.ResponseContext(redact=self._redact)
         return rpc.result(self.name, await self._exchange(number, body), context)
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
@@ -309,7 +309,7 @@ class SocketRpc:
             answers = await self._exchange(numbers[0], rpc.encode(frames))
         finally:
             self._batches.discard(numbers[0])
-        context = rpc.ResponseContext(hide=self._hide)
+        context = rpc.ResponseContext(redact=self._redact)
         return rpc.outcomes(self.name, answers, numbers[0], len(requests), context)
 
     async def follow_heads(self, poke: Poke) -> None:
@@ -336,7 +336,7 @@ class SocketRpc:
         """Do nothing, because `run` closes its own connection."""
 
 
-def _number(message: dict[str, Any]) -> int:
+def _response_id(message: dict[str, Any]) -> int:
     """Return the id of a response. A non-integer id maps to a number that no call uses."""
     response_id = message.get("id")
     return response_id if isinstance(response_id, int) else -1
@@ -344,7 +344,7 @@ def _number(message: dict[str, Any]) -> int:
 
 def is_socket_url(url: str) -> bool:
     """Return whether the URL is a websocket or IPC endpoint."""
-    return _scheme(endpoint_url.cleaned(url)) in ("ws", "wss", "ipc", "")
+    return _scheme(endpoint_url.strip_url(url)) in ("ws", "wss", "ipc", "")
 
 
 def _scheme(url: str) -> str:

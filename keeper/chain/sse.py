@@ -13,7 +13,7 @@ from keeper.web.client import read_body, stream
 
 MAX_EVENT = 1 << 20
 """The size limit of an event, above that of any relayed transaction with its logs."""
-SILENT_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """The idle timeout. Servers send a keep-alive about every 15 s."""
 
 
@@ -51,16 +51,16 @@ class EventStream:
     """A client for one server-sent events URL."""
 
     def __init__(
-        self, url: str, tls: ssl.SSLContext | None = None, silent_s: float = SILENT_S
+        self, url: str, tls: ssl.SSLContext | None = None, idle_timeout_s: float = IDLE_TIMEOUT_S
     ) -> None:
         """Store the URL; `follow` opens the connection.
 
         Raises:
             ConfigError: the URL is not http(s).
         """
-        self._at = endpoint_url.parse(url, ("http", "https"))
-        self._tls, self._silent_s = tls, silent_s
-        self.name = self._at.name
+        self._url = endpoint_url.parse(url, ("http", "https"))
+        self._tls, self._idle_timeout_s = tls, idle_timeout_s
+        self.name = self._url.name
 
     async def follow(self, on_open: Callable[[], None], on_event: Callable[[bytes], None]) -> None:
         """Call `on_open` when the server accepts the request, then `on_event` for every event.
@@ -74,7 +74,9 @@ class EventStream:
             for data in reader.feed(piece):
                 on_event(data)
 
-        events = stream("GET", self._at, headers=headers, tls=self._tls, silent_s=self._silent_s)
+        events = stream(
+            "GET", self._url, headers=headers, tls=self._tls, idle_timeout_s=self._idle_timeout_s
+        )
         try:
             async with events as response:
                 if response.status_code != 200:

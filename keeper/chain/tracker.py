@@ -42,7 +42,7 @@ class Tracker:
         self._chain: list[Header] = []
         self._index: dict[bytes, int] = {}
         self._branch: list[Header] = []
-        self._alien = b""
+        self._conflicting_final = b""
         self.final: Header | None = None
 
     @property
@@ -82,9 +82,9 @@ class Tracker:
         if not self._branch or header.ref.hash != self._branch[-1].parent:
             self._branch = []
         if self._branch:
-            self._follows(header.ref.number, self._branch[-1])
+            self._check_height(header.ref.number, self._branch[-1])
         if header.parent in self._index:
-            self._follows(self._index[header.parent], header)
+            self._check_height(self._index[header.parent], header)
         self._branch.append(header)
         if not self._chain:
             return self._apply(0)
@@ -94,7 +94,7 @@ class Tracker:
         if header.parent in self._index:
             return self._apply(self._index[header.parent] - self._offset + 1)
         if header.ref.number <= self._offset or len(self._branch) > self._size * 4:
-            return self._lost()
+            return self._reset()
         return NeedsParent(header.parent)
 
     def jump(self, header: Header) -> tuple[Event, ...]:
@@ -103,14 +103,14 @@ class Tracker:
         self._index = {header.ref.hash: header.ref.number}
         return (Advance(header),)
 
-    def _follows(self, parent: int, child: Header) -> None:
+    def _check_height(self, parent: int, child: Header) -> None:
         """Reject a block whose number is not its parent's plus one."""
         if child.ref.number != parent + 1:
             self._branch = []
             detail = f"{child.ref} names block {parent} as its parent"
             raise RemoteFault(f"chain {child.ref.chain}", Reason.MALFORMED, detail)
 
-    def _lost(self) -> tuple[Event, ...]:
+    def _reset(self) -> tuple[Event, ...]:
         """Clear the window, because the fork point lies below it."""
         ref = self._branch[0].ref
         self._chain, self._branch, self._index = [], [], {}
@@ -151,9 +151,9 @@ class Tracker:
         if self._chain and header.ref.number < self._offset:
             self.final = header
             return (FinalizedBlock(header.ref),)
-        if header.ref.hash == self._alien:
+        if header.ref.hash == self._conflicting_final:
             return ()
         if self._chain and self._offset <= header.ref.number <= self._chain[-1].ref.number:
-            self._alien = header.ref.hash
+            self._conflicting_final = header.ref.hash
             return (DeepReorg(header.ref, tracked=True),)
         return ()

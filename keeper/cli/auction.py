@@ -15,7 +15,14 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.output import Home, JsonFlag, moment, print_json, print_rows, print_table
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    format_expiry,
+    print_json,
+    print_rows,
+    print_table,
+)
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol_text
 from keeper.flows.certified_state import open_archive
@@ -125,7 +132,11 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         print_table(("order", "state", "keeper", "rebate µUSD"), cells, "Orders")
     if state.in_flight:
         due = [
-            (decision.charge.keeper.hex()[:8], decision.charge.amount, moment(decision.until))
+            (
+                decision.charge.keeper.hex()[:8],
+                decision.charge.amount,
+                format_expiry(decision.until),
+            )
             for decision in state.in_flight
         ]
         print_table(("keeper", "wei", "until"), due, "Pending penalties")

@@ -19,9 +19,9 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
-from keeper.cli.common.onchain import ask, read_secret, send
-from keeper.cli.common.output import Home, JsonFlag, address_of, print_json, print_rows
+from keeper.chain.evm.connect import with_chain
+from keeper.cli.common.onchain import call_view, read_secret, send
+from keeper.cli.common.output import Home, JsonFlag, parse_address_option, print_json, print_rows
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.store import Store
 from keeper.contracts import encode_call
@@ -45,7 +45,7 @@ DEVNET_BOND = "100"
 """The bond of a devnet keeper, in native tokens."""
 
 
-def wei_of(text: str, option: str = "--amount") -> int:
+def parse_wei(text: str, option: str = "--amount") -> int:
     """Parse an amount of the native token into wei.
 
     Raises:
@@ -91,28 +91,28 @@ class _Bonds:
         call = BatchCall(self.contract, encode_call("Bonds", function, *args), value)
         return send(self.settings, self.spec.hub, secret, [call])[0]
 
-    def ask(self, function: str, *args: object) -> Any:
+    def submit(self, function: str, *args: object) -> Any:
         """Call a view function of the contract."""
-        (value,) = ask(self.settings, self.spec.hub, self.contract, "Bonds", function, *args)
+        (value,) = call_view(self.settings, self.spec.hub, self.contract, "Bonds", function, *args)
         return value
 
     def show(self, transaction: str, as_json: bool) -> None:
         """Print the current state of the bond."""
         keeper = self.keys.address
-        amount, locked, until, no_shows, status = self.ask("stake", keeper)
+        amount, locked, until, no_shows, status = self.submit("stake", keeper)
         value: dict[str, Any] = {
             "keeper": to_checksum_address(keeper),
-            "admin": to_checksum_address(self.ask("admin", keeper)),
+            "admin": to_checksum_address(self.submit("admin", keeper)),
             "status": BondStatus(status).name.lower(),
-            "competes": BondStatus(status).stays and amount > 0,
+            "competes": BondStatus(status).can_compete and amount > 0,
             "bond_wei": amount,
             "locked_wei": locked,
-            "claimable_wei": self.ask("claimable", keeper),
+            "claimable_wei": self.submit("claimable", keeper),
             "until": until,
             "no_shows": no_shows,
         }
         if (cooldown := self._cooldown(keeper)) is not None:
-            value |= {"behind_until": cooldown.until, "behind_why": cooldown.why}
+            value |= {"behind_until": cooldown.until, "behind_why": cooldown.reason}
         if transaction:
             value["transaction"] = transaction
         if as_json:
@@ -133,7 +133,7 @@ class _Bonds:
     def has_seat(self) -> bool:
         """Return whether the keeper is in the hub's current committee."""
         committee = self.spec.chain(self.spec.hub).contract("Committee") or b""
-        read = partial(ask, self.settings, self.spec.hub, committee, "Committee")
+        read = partial(call_view, self.settings, self.spec.hub, committee, "Committee")
         return bool(read("is_member", *read("current"), self.keys.address)[0])
 
     def _cooldown(self, keeper: bytes) -> Cooldown | None:
@@ -157,7 +157,7 @@ def join(
 
     The admin key must differ from the operator key. Keep it offline.
     """
-    owner = to_checksum_address(address_of(admin, "--admin"))
+    owner = to_checksum_address(parse_address_option(admin, "--admin"))
     typer.echo(f"Only {owner} will be able to withdraw this bond", err=True)
     sent = join_bond(home, admin, amount)
     _Bonds(home).show(sent, as_json)
@@ -165,9 +165,9 @@ def join(
 
 def join_bond(home: Path, admin: str, amount: str) -> str:
     """Send a home's `join` transaction and return its hash."""
-    owner, value = address_of(admin, "--admin"), wei_of(amount)
+    owner, value = parse_address_option(admin, "--admin"), parse_wei(amount)
     bonds = _Bonds(home)
-    minimum = ask(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")[0]
+    minimum = call_view(bonds.settings, bonds.spec.hub, bonds.contract, "Bonds", "parameters")[0]
     if value < minimum:
         raise ConfigError(
             f"the bond of {amount} is below the minimum of {_tokens(minimum)}",
@@ -182,7 +182,7 @@ def fund_senders(home: Path, amount: str) -> None:
     These accounts send the keeper's transactions that are not urgent.
     An account that holds at least half of the amount is skipped, so a repeat sends nothing.
     """
-    target_wei, bonds = wei_of(amount, "--gas"), _Bonds(home)
+    target_wei, bonds = parse_wei(amount, "--gas"), _Bonds(home)
     operator = bonds.keys.operator
     accounts = [
         role_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
@@ -195,7 +195,7 @@ def fund_senders(home: Path, amount: str) -> None:
         ]
 
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        balances_wei = trio.run(over, bonds.settings.endpoints[chain], chain, balances)
+        balances_wei = trio.run(with_chain, bonds.settings.endpoints[chain], chain, balances)
         sends = [
             BatchCall(account, value=target_wei - balance)
             for account, balance in zip(accounts, balances_wei, strict=True)
@@ -212,15 +212,15 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
         ConfigError: the bond has another admin, which cannot be changed.
     """
     bonds = _Bonds(home)
-    actual = to_checksum_address(bonds.ask("admin", bonds.keys.address))
-    if actual != to_checksum_address(address_of(admin, "--admin")):
+    actual = to_checksum_address(bonds.submit("admin", bonds.keys.address))
+    if actual != to_checksum_address(parse_address_option(admin, "--admin")):
         raise ConfigError(
             f"this keeper already has a bond, and its admin is {actual}, not {admin}",
             where="--admin",
             remedy=f"give that address, or start the keeper with `keeper run --home {home}`",
         )
-    posted = bonds.ask("stake", bonds.keys.address)[0]
-    if posted != wei_of(amount, "--bond"):
+    posted = bonds.submit("stake", bonds.keys.address)[0]
+    if posted != parse_wei(amount, "--bond"):
         notice = f"This keeper already has a bond of {_tokens(posted)}"
         typer.echo(f"{notice}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
 
@@ -228,7 +228,7 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
 def has_bond(home: Path) -> bool:
     """Return whether the keeper of a home has joined."""
     bonds = _Bonds(home)
-    return BondStatus(bonds.ask("stake", bonds.keys.address)[-1]) is not BondStatus.NONE
+    return BondStatus(bonds.submit("stake", bonds.keys.address)[-1]) is not BondStatus.NONE
 
 
 @app.command()
@@ -238,7 +238,7 @@ def post(
     as_json: JsonFlag = False,
 ) -> None:
     """Add to the bond."""
-    value, bonds = wei_of(amount), _Bonds(home)
+    value, bonds = parse_wei(amount), _Bonds(home)
     bonds.show(bonds.send(bonds.keys.operator, "post", bonds.keys.address, value=value), as_json)
 
 
@@ -246,7 +246,7 @@ def post(
 def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Start unbonding. The bond can still be slashed during the unbonding period."""
     bonds = _Bonds(home)
-    *_, until, _, status = bonds.ask("stake", bonds.keys.address)
+    *_, until, _, status = bonds.submit("stake", bonds.keys.address)
     if status == BondStatus.LEAVING:
         raise ConfigError(
             "this bond is already unbonding", remedy=f"keeper bond withdraw, from {_date(until)}"
@@ -264,9 +264,9 @@ def withdraw(
     as_json: JsonFlag = False,
 ) -> None:
     """Withdraw the bond after the unbonding period."""
-    receiver, bonds = address_of(to, "--to"), _Bonds(home)
-    *_, until, _, status = bonds.ask("stake", bonds.keys.address)
-    if BondStatus(status).stays:
+    receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
+    *_, until, _, status = bonds.submit("stake", bonds.keys.address)
+    if BondStatus(status).can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper bond leave")
     try:
         sent = bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
@@ -298,7 +298,7 @@ def claim(
     as_json: JsonFlag = False,
 ) -> None:
     """Claim the rewards for reporting faults and for taking over other keepers' tasks."""
-    receiver, bonds = address_of(to, "--to"), _Bonds(home)
+    receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
     bonds.show(bonds.send(bonds.keys.operator, "claim", receiver), as_json)
 
 

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_table
-from keeper.cli.risk import reported
+from keeper.cli.risk import report_of_tick
 from keeper.common.units import PPM
 from keeper.margin import dump
 from keeper.margin.breaker import LEVELS_BY_RULE, Board, TripRule, explain, next_board, scope_text
@@ -20,10 +20,10 @@ from keeper.margin.report import cascade_reading
 app = typer.Typer(no_args_is_help=True, help="Show the tripped circuit breakers and their causes.")
 
 
-def judged(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
+def evaluate_breakers(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
     """Return a tick file's recorded breaker trips, plus those that its figures would cause."""
     limits = tick.parameters.breakers
-    report = reported(tick, depth)
+    report = report_of_tick(tick, depth)
     readings: list[Reading] = [AgeReading(chain, age) for chain, age in report.ages]
     readings.append(ExposureReading(report.exposure))
     if insurance is not None:
@@ -48,7 +48,7 @@ def list_(
 ) -> None:
     """List the circuit breakers that have tripped."""
     fund = None if insurance is None else insurance * PPM
-    board = judged(dump.read(tick), depth, fund)
+    board = evaluate_breakers(dump.read(tick), depth, fund)
     if as_json:
         rows = [
             {

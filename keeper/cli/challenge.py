@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import trio
 import typer
 
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows
 from keeper.common.errors import ConfigError
@@ -32,7 +32,7 @@ app = typer.Typer()
 async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
     """Return the endpoint's hash of a block, or empty bytes if it does not have the block."""
     request = "eth_getBlockByNumber", [hex(ref.number), False]
-    block = await over(
+    block = await with_chain(
         settings.endpoints[ref.chain], ref.chain, lambda client: client.endpoints.call(*request)
     )
     return bytes.fromhex(block["hash"][2:]) if block else b""

@@ -120,7 +120,7 @@ def address(
     Both change with each committee: run this before every deposit, and keep every descriptor.
     """
     state = load_state(home)
-    spec = _ledger(state.spec, chain)
+    spec = _utxo_chain(state.spec, chain)
     deposit = deposit_address(state, spec, account_id(state.spec, name, index))
     value = {
         "address": deposit.address,
@@ -146,7 +146,7 @@ def ask(
     as_json: JsonFlag = False,
 ) -> None:
     """Request a withdrawal from the keepers. A later request replaces this one."""
-    spec = _ledger(network.load(config.load(home.resolve()).network_file), chain)
+    spec = _utxo_chain(network.load(config.load(home.resolve()).network_file), chain)
     rules = NETWORKS[spec.ledger]
     locking = parse_address(rules, to)
     if len(locking) != 22:
@@ -292,7 +292,7 @@ def _exit_key(state: CertifiedState, account: bytes) -> bytes | None:
     return None
 
 
-def _ledger(spec: NetworkSpec, chain: int) -> ChainSpec:
+def _utxo_chain(spec: NetworkSpec, chain: int) -> ChainSpec:
     matching = [
         candidate for candidate in spec.chains if candidate.ledger and chain in (0, candidate.id)
     ]
@@ -343,7 +343,7 @@ def _request_on_hub(
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     vault = spec.chain(spec.hub).contract("Vault")
-    if vault is None or not spec.has_coins:
+    if vault is None or not spec.has_bitcoin_chain:
         raise ConfigError(
             "this network does not accept bitcoin or litecoin", where=str(settings.network_file)
         )

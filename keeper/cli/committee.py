@@ -57,7 +57,7 @@ Linger = Annotated[float, typer.Option(help="Seconds to keep answering unfinishe
 QuickKeys = Annotated[bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")]
 
 
-def _opened(home: Path) -> tuple[config.Config, keys.Keys]:
+def _open_home(home: Path) -> tuple[config.Config, keys.Keys]:
     settings = config.load(home.resolve())
     return settings, keys.load(settings.keys, settings.password())
 
@@ -83,7 +83,7 @@ def join(
     """Write this operator's card (its signed address), which `create` needs from each member."""
     multiaddr = address.strip().partition("/p2p/")[0]
     endpoint(multiaddr)
-    settings, own_keys = _opened(home)
+    settings, own_keys = _open_home(home)
     card = Card.make(network.load(settings.network_file).id, own_keys, multiaddr)
     _write(out, card.to_json())
     typer.echo(f"{out}: {to_checksum_address(card.address)} {peer_id_text(card.peer_id)}")
@@ -107,7 +107,9 @@ def create(
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
     member_cards = tuple(Card.load(path) for path in cards)
-    plan = CeremonyPlan(spec.id, epoch, spec.under(rules or spec.rule_set).digest(), member_cards)
+    plan = CeremonyPlan(
+        spec.id, epoch, spec.with_rule_set(rules or spec.rule_set).digest(), member_cards
+    )
     _write(out, plan.to_json())
     _show(plan, as_json)
 
@@ -123,16 +125,16 @@ def accept(
     as_json: JsonFlag = False,
 ) -> None:
     """Sign the config hash, take part in the key generation, and store the encrypted share."""
-    settings, own_keys, plan = _agreed(home, plan_file, config_hash)
+    settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
-    files.check_free()
+    files.require_absent()
     outcome = _run(plan, own_keys, settings, CeremonyTiming(join_s=wait, linger_s=linger))
     kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
     files.save(outcome.share, outcome.recovery, settings.password().encode(), kdf_cost)
     others = [card.dial_address for card in plan.cards if card.peer_id != own_keys.peer_id]
     files.addresses.touch(mode=0o600)
     files.addresses.write_text("\n".join(others) + "\n")
-    _print_made("The committee has a key", plan, files, outcome.share, as_json)
+    _print_key("The committee has a key", plan, files, outcome.share, as_json)
 
 
 @app.command()
@@ -157,12 +159,12 @@ def reshare(
     The group key stays the same on every chain. The old share files are renamed: delete them once
     all members have finished, or the old shares remain usable.
     """
-    settings, own_keys, plan = _agreed(home, plan_file, config_hash)
+    settings, own_keys, plan = _load_confirmed_plan(home, plan_file, config_hash)
     files = committee_files.KeyFiles(settings.keys, plan.epoch)
     password = settings.password().encode()
     share = keyfile.load_key_share(files.share, password) if files.share.exists() else None
-    old = share.group if share is not None else _group_of(group_file)
-    terms = plan.terms(old, _members(dealers))
+    old = share.group if share is not None else _read_group_key(group_file)
+    terms = plan.terms(old, _parse_members(dealers))
     if share is None and plan.seat_of(own_keys) in terms.dealers:
         raise ConfigError("this home has no share to deal", where="--dealers")
     timing = CeremonyTiming(join_s=wait, linger_s=linger)
@@ -170,10 +172,10 @@ def reshare(
     kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
     for path in files.replace(outcome.share, outcome.recovery, password, kdf_cost):
         console(err=True).print(f"retired: {path}")
-    _print_made("The key was reshared", plan, files, outcome.share, as_json)
+    _print_key("The key was reshared", plan, files, outcome.share, as_json)
 
 
-def _group_of(path: Path | None) -> GroupKey:
+def _read_group_key(path: Path | None) -> GroupKey:
     if path is None:
         raise ConfigError("no share of this epoch here", remedy="give --group of another member")
     try:
@@ -182,28 +184,28 @@ def _group_of(path: Path | None) -> GroupKey:
         raise ConfigError(f"not a group key: {error}", where=str(path)) from error
 
 
-def _members(text: str) -> tuple[int, ...]:
+def _parse_members(text: str) -> tuple[int, ...]:
     try:
         return tuple(int(part) for part in text.split(","))
     except ValueError as error:
         raise ConfigError(f"{text!r} is not a list of member numbers", where="--dealers") from error
 
 
-def _agreed(
+def _load_confirmed_plan(
     home: Path, plan_file: Path, config_hash: str
 ) -> tuple[config.Config, keys.Keys, CeremonyPlan]:
     """Open the home and the committee file, and have the operator confirm its hash."""
-    settings, own_keys = _opened(home)
+    settings, own_keys = _open_home(home)
     plan = CeremonyPlan.load(plan_file)
     spec = network.load(settings.network_file)
-    known = {spec.under(rule_set).digest() for rule_set in RULE_SETS}
+    known = {spec.with_rule_set(rule_set).digest() for rule_set in RULE_SETS}
     if plan.network != spec.id or plan.parameters not in known:
         raise ConfigError(
             "the committee file is for another network or other parameters",
             where=str(plan_file),
             remedy=f"compare it with {settings.network_file}",
         )
-    _agree(plan, config_hash, plan_file)
+    _confirm_config_hash(plan, config_hash, plan_file)
     return settings, own_keys, plan
 
 
@@ -230,7 +232,7 @@ def _run(
         hello_number=hello_number(network.load(settings.network_file), plan.committee),
     )
     outcome = trio.run(
-        _take_part, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen
+        _run_over_p2p, ceremony, plan, plan.seat_of(own_keys), own_keys.identity, listen
     )
     if isinstance(outcome, Failed):
         raise LocalError(
@@ -241,7 +243,7 @@ def _run(
     return outcome
 
 
-def _print_made(
+def _print_key(
     title: str, plan: CeremonyPlan, files: committee_files.KeyFiles, share: KeyShare, as_json: bool
 ) -> None:
     value = {
@@ -256,7 +258,7 @@ def _print_made(
     print_value(title, value, as_json=as_json)
 
 
-def _agree(plan: CeremonyPlan, config_hash: str, where: Path) -> None:
+def _confirm_config_hash(plan: CeremonyPlan, config_hash: str, where: Path) -> None:
     """Have the operator confirm the config hash, by option or at a prompt."""
     if config_hash:
         if committee_files.digest_of(config_hash, "--config") != plan.config:
@@ -270,12 +272,12 @@ def _agree(plan: CeremonyPlan, config_hash: str, where: Path) -> None:
     typer.confirm("Do all operators see this config hash?", abort=True)
 
 
-async def _take_part(
+async def _run_over_p2p(
     ceremony: Ceremony, plan: CeremonyPlan, seat: int, seed: bytes, listen: str
 ) -> Completed | Failed:
     others = tuple(card.dial_address for i, card in enumerate(plan.cards) if i != seat)
     host = Libp2pNetwork(seed, listen, others)
-    host.allow(frozenset(ceremony.terms.hosts), frozenset())
+    host.set_roles(frozenset(ceremony.terms.hosts), frozenset())
     err = console(err=True)
 
     def on_wait(peers: object) -> None:
@@ -292,7 +294,7 @@ async def _take_part(
 @app.command()
 def status(home: Home, as_json: JsonFlag = False) -> None:
     """Show the shares this home holds, and check each against its public record."""
-    settings, own_keys = _opened(home)
+    settings, own_keys = _open_home(home)
     rows = []
     for files in committee_files.KeyFiles.all(settings.keys):
         share = keyfile.load_key_share(files.share, settings.password().encode())
@@ -313,7 +315,7 @@ def _row(
     record_status = "absent: keeper committee recover, with recovery-E.bin of another member"
     if files.record.exists():
         try:
-            recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY)).open(
+            recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY)).recover_share(
                 Secret(own_keys.identity)
             )
             record_status = (
@@ -337,10 +339,10 @@ def recover(
     home: Home,
 ) -> None:
     """Recover this member's lost share from the ceremony's public record."""
-    settings, own_keys = _opened(home)
+    settings, own_keys = _open_home(home)
     try:
         recovery = Recovery.decode(read_file(record, MAX_RECOVERY))
-        share = recovery.open(Secret(own_keys.identity))
+        share = recovery.recover_share(Secret(own_keys.identity))
     except ValueError as error:
         raise ConfigError(
             f"cannot recover a share from it: {error}",

@@ -26,13 +26,19 @@ from keeper.cli.common.output import (
     print_json,
     print_rows,
 )
-from keeper.cli.devnet_control import advance, down, fund, move_ppm, shock, status
-from keeper.cli.status import page_of
+from keeper.cli.devnet_control import advance, down, fund, parse_price_change_ppm, shock, status
+from keeper.cli.status import dashboard_url
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
 from keeper.devnet import control, playground, rehearsal
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY_LIMIT_UUSD
-from keeper.devnet.feeds import KEPT_FRESH_S, Feeds, markets_of, published_prices, read_series
+from keeper.devnet.feeds import (
+    PLAYGROUND_REPUBLISH_S,
+    Feeds,
+    first_prices,
+    published_prices,
+    read_series,
+)
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, Profile, load_profiles
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.litecoind import mining
@@ -141,8 +147,8 @@ def up(
     options = liquidation.Options(
         seed=seed,
         traders=traders,
-        shock_ppm=0 if scenario == "calm" else move_ppm(shock),
-        prices=tuple(_thinned(read_series(prices))) if prices else (),
+        shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock),
+        prices=tuple(_downsample(read_series(prices))) if prices else (),
         final_s=max((profile.final_blocks * profile.mined_s for profile in profiles), default=0),
     )
     value: dict[str, Any] = {}
@@ -197,14 +203,14 @@ async def _run_chains(folder: Path, progress: Progress) -> None:
             progress.announce(f"in another terminal: cd {folder} && . ./{rehearsal.VARIABLES}")
             progress.announce(f"then: keeper network deploy {rehearsal.PLAN} --key deployer.key")
             progress.announce(f"running in {folder}; Ctrl-C ends it")
-            await Feeds(chains, markets_of(chains), KEPT_FRESH_S).run()
+            await Feeds(chains, first_prices(chains), PLAYGROUND_REPUBLISH_S).run()
 
 
 MAX_SERIES = 40
 """Prices replayed from a file: about one a block, so a replay ends within a minute."""
 
 
-def _thinned(series: list[int]) -> list[int]:
+def _downsample(series: list[int]) -> list[int]:
     """Return at most `MAX_SERIES` prices of a series, including its lowest and its last."""
     if len(series) <= MAX_SERIES:
         return series
@@ -259,11 +265,11 @@ async def _up(
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=coins or scenario == "bitcoin",
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
-                hourly=upgrade.HOURLY if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
+                hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                 playground=keep or scenario == "orders",
-            ) as cluster, mining(cluster.coins):  # fmt: skip
+            ) as cluster, mining(cluster.litecoin_daemons):  # fmt: skip
                 control.write(cluster)
-                page = page_of("127.0.0.1", cluster.keepers[0].http_port)
+                page = dashboard_url("127.0.0.1", cluster.keepers[0].http_port)
                 progress.announce(f"look at keeper 0: {page}")
                 nursery.start_soon(progress.watch, cluster)
                 play = _play_and_keep if keep else _play
@@ -274,7 +280,7 @@ async def _up(
                 if keep:
                     if not as_json:
                         _show(value)
-                    await _keep(cluster, progress)
+                    await _run_playground(cluster, progress)
         nursery.cancel_scope.cancel()
     if not value:
         progress.announce("stopped")
@@ -329,10 +335,10 @@ async def _play_and_keep(
     return value
 
 
-async def _keep(cluster: Cluster, progress: Progress) -> None:
+async def _run_playground(cluster: Cluster, progress: Progress) -> None:
     """Publish prices and fund the playground, then run until cancelled."""
     rpcs = {int(chain): anvil.rpc for chain, anvil in cluster.chains.items()}
-    feeds = Feeds(cluster, await published_prices(cluster.contracts, rpcs), KEPT_FRESH_S)
+    feeds = Feeds(cluster, await published_prices(cluster.contracts, rpcs), PLAYGROUND_REPUBLISH_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(feeds.run)
         progress.announce("funding the keepers' fillers and the liquidity pools")

@@ -15,8 +15,8 @@ from keeper.chain.http import HttpRpc
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import (
     JsonFlag,
-    address_of,
     console,
+    parse_address_option,
     print_json,
     print_table,
     print_value,
@@ -32,11 +32,11 @@ from keeper.devnet.feeds import published_prices
 from keeper.settings import keys
 
 Folder = Annotated[Path, typer.Argument(help="Directory of a running devnet.")]
-SHOCK_S = 30.0
+SHOCK_TIMEOUT_S = 30.0
 MAX_ADVANCE_S = 365 * 86_400
 
 
-def move_ppm(text: str) -> int:
+def parse_price_change_ppm(text: str) -> int:
     """Return a relative move like `-12%` in ppm.
 
     Raises:
@@ -92,7 +92,7 @@ def shock(
 
     During a scenario, this can make the scenario's assertions fail.
     """
-    before, after = trio.run(_shock, control.read(folder), market, move_ppm(move))
+    before, after = trio.run(_shock, control.read(folder), market, parse_price_change_ppm(move))
     value = {"market": market, "from_e8": before, "to_e8": after}
     if not as_json:
         value = {"market": market, "from": f"${before / 1e8:,.2f}", "to": f"${after / 1e8:,.2f}"}
@@ -113,7 +113,7 @@ async def _shock(running: control.Control, market: str, change_ppm: int) -> tupl
         before = prices[market]
         after = before * (PPM + change_ppm) // PPM
         control.request_price(running.folder, market, after)
-        with trio.move_on_after(scaled_timeout(SHOCK_S)):
+        with trio.move_on_after(scaled_timeout(SHOCK_TIMEOUT_S)):
             while prices[market] != after:
                 await trio.sleep(0.25)
                 prices = await published_prices(chains, rpcs)
@@ -163,7 +163,11 @@ def fund(
         with os.fdopen(os.open(key.expanduser(), flags, 0o600), "w") as file:
             file.write(secrets.token_hex(32) + "\n")
         typer.echo(f"Wrote a new unencrypted key to {key}. Use it on devnets only.", err=True)
-    receiver = address_of(address, "ADDRESS") if key is None else keys.address_of(read_secret(key))
+    receiver = (
+        parse_address_option(address, "ADDRESS")
+        if key is None
+        else keys.address_of(read_secret(key))
+    )
     chains = trio.run(playground.faucet, running.specs(), running.chains, receiver, amount)
     value = {
         "address": to_checksum_address(receiver),

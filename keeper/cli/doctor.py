@@ -90,7 +90,7 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     spec, finding = home.descriptor(settings)
     yield finding
     yield from home.permissions(settings)
-    keys, finding = home.opened(settings)
+    keys, finding = home.decrypt_keys(settings)
     yield finding
     yield home.database(settings)
     yield home.policies(settings)
@@ -98,21 +98,21 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     yield from home.ports(settings, status is not None)
     yield from peers.loopback(settings)
     if status is not None:
-        yield from running(status)
-        yield from waiting(status, settings)
+        yield from check_status(status)
+        yield from check_running_policies(status, settings)
     if offline:
         return
-    yield from trio.run(signer.signs, settings.signer)
-    if not settings.alone:
+    yield from trio.run(signer.check_signer, settings.signer)
+    if not settings.standalone:
         yield home.bootstrap(settings, linked=_has_peer(status))
         yield from peers.dial_back(settings, status)
     if spec is not None:
         chain_findings = trio.run(_chains, settings, spec, keys, status is not None)
-        yield from chain_findings.found
+        yield from chain_findings.findings
         for chain, client in sorted(settings.light_client.items()):
             yield trio.run(light_clients.check_trust, ChainId(chain), client, settings.store_file)
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
-        yield machine.clock(time.time(), chain_findings.heads)
+        yield machine.clock(time.time(), chain_findings.head_timestamps)
         yield from trio.run(guard.examine, settings, keys, is_running(settings.home))
 
 
@@ -131,7 +131,7 @@ def _has_peer(status: Any) -> bool:
     )
 
 
-def waiting(status: Any, settings: Config) -> Iterator[Finding]:
+def check_running_policies(status: Any, settings: Config) -> Iterator[Finding]:
     """Check that the running node uses the policies in keeper.toml, which it reads at startup."""
     running_modes = status.get("policies") if isinstance(status, dict) else None
     if running_modes and running_modes != settings.policy_modes:
@@ -143,7 +143,7 @@ def waiting(status: Any, settings: Config) -> Iterator[Finding]:
         )
 
 
-def running(status: Any) -> Iterator[Finding]:
+def check_status(status: Any) -> Iterator[Finding]:
     """Check the status that a running node reports."""
     try:
         reasons = [str(text) for _, text in status["health"]["reasons"]]
@@ -168,7 +168,7 @@ def running(status: Any) -> Iterator[Finding]:
         yield ok("running", f"ready, {linked} peers linked, {dropped} messages dropped")
     if votes:
         yield warning("votes", "; ".join(votes), "ask that member's operator to run keeper doctor")
-    yield from calls(status)
+    yield from check_rpc_usage(status)
     if faults:
         text = ", ".join(f"{name}: {count}" for name, count in faults.items())
         last = str(status.get("policy_fault", ""))
@@ -183,7 +183,7 @@ FREE_CALLS, PAID_CALLS = 37_500, 187_500
 """
 
 
-def calls(status: Any) -> Iterator[Finding]:
+def check_rpc_usage(status: Any) -> Iterator[Finding]:
     """Check the number of daily RPC calls per endpoint."""
     for chain, row in sorted(status.get("chains", {}).items()):
         count = row.get("calls_a_day", 0)

@@ -16,7 +16,7 @@ import typer
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_table, print_value
 from keeper.common.errors import ConfigError
-from keeper.common.files import json_of, read_text
+from keeper.common.files import parse_json, read_text
 from keeper.common.hex_input import read_bytes
 from keeper.common.store import Store
 from keeper.contracts import encode_call
@@ -138,7 +138,7 @@ def verify(
     pairs, committees = _open(home)
     if file is not None:
         try:
-            pair = from_json(json_of(read_text(file)), str(file))
+            pair = from_json(parse_json(read_text(file)), str(file))
         except (OSError, ValueError) as error:
             raise ConfigError(f"cannot read evidence: {error}", where=str(file)) from error
     else:

@@ -72,7 +72,7 @@ def explain_view(
             verdict += ", but late"
     elif Kind.NULLIFY in certificates:
         proof = certificates[Kind.NULLIFY]
-        verdict = "skipped: " + _why(entries)
+        verdict = "skipped: " + _skip_reason(entries)
     elif proof is not None:
         verdict = "notarized, not final"
         if "state missing" in events:
@@ -88,7 +88,7 @@ def explain_view(
     return Explanation(verdict, leader, lines, tuple(m for m in members if m not in signed))
 
 
-def _why(entries: tuple[JournalEntry, ...]) -> str:
+def _skip_reason(entries: tuple[JournalEntry, ...]) -> str:
     for entry in entries:
         if entry.event.startswith("wrong"):
             return f"the leader's block is {entry.event} {entry.detail}".rstrip()
@@ -135,7 +135,7 @@ def run(
         committee = next(
             (committee for committee in journal.committees() if committee.epoch == epoch), None
         )
-        entries = journal.of(epoch, view)
+        entries = journal.entries(epoch, view)
         certificates = {
             kind: proof for kind in Kind if (proof := log.certificate(epoch, kind, view))
         }

@@ -16,7 +16,7 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import ConfigError, LocalError
 from keeper.contracts import encode_call
 from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
@@ -57,10 +57,10 @@ class FirstCommittee:
 def active_bonds(plan: NetworkPlan, spec: NetworkSpec) -> Bonds:
     """Return the keepers whose bond is at stake at the hub's head."""
     urls = next(chain.rpc for chain in plan.chains if chain.id == spec.hub)
-    return trio.run(over, urls, spec.hub, partial(posted_bonds, spec=spec))
+    return trio.run(with_chain, urls, spec.hub, partial(posted_bonds, spec=spec))
 
 
-def of_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommittee:
+def from_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommittee:
     """Return the committee of a ceremony's record, which all of its members signed.
 
     Raises:
@@ -108,7 +108,7 @@ def of_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommitte
     )
 
 
-def of_status(plan: NetworkPlan, spec: NetworkSpec, status: Mapping[str, Any]) -> FirstCommittee:
+def from_status(plan: NetworkPlan, spec: NetworkSpec, status: Mapping[str, Any]) -> FirstCommittee:
     """Return the committee that one keeper's status names; its key cannot be checked.
 
     Raises:

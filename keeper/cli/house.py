@@ -15,7 +15,7 @@ from keeper.cli.common.output import (
     Home,
     Index,
     JsonFlag,
-    moment,
+    format_expiry,
     print_json,
     print_table,
     print_value,
@@ -44,7 +44,7 @@ Name = Annotated[
 ]
 
 
-def number(text: str, decimals: int, where: str) -> int:
+def parse_decimal(text: str, decimals: int, where: str) -> int:
     """Parse a decimal number into its smallest units."""
     try:
         value = Decimal(text.strip().replace("_", "")).scaleb(decimals)
@@ -83,13 +83,13 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
                 "worth_uusd": None if value is None else value.low,
                 "at_risk_uusd": perps.at_risk(spec, records),
                 "credit_uusd": credit.limit,
-                "until": moment(credit.expiry),
+                "until": format_expiry(credit.expiry),
                 "lenders": len(shares.lenders),
-                **_part(shares, account, value),
+                **_provider_share(shares, account, value),
             }
         )
     if as_json:
-        age = {"age_s": state.age_s, "stale": bool(state.staleness)}
+        age = {"age_s": state.age_s, "stale": bool(state.staleness_warning)}
         print_json([row | age for row in rows])
         return
     columns = (
@@ -105,18 +105,18 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     )
     cells = [[_dollars(key, cell) for key, cell in row.items()] for row in rows]
     print_table(columns, cells, f"Liquidity pools at view {state.view.header.view}, dollars")
-    if state.staleness:
-        typer.echo(f"warning: {state.staleness}")
+    if state.staleness_warning:
+        typer.echo(f"warning: {state.staleness_warning}")
 
 
-def _part(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
+def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
     """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
     lender = shares.lenders.get(account, Lender(0))
     low, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
         "yours_uusd": low * lender.shares // total,
         "leaving_uusd": low * lender.leaving // total,
-        "joining_uusd": shares.joining(account),
+        "joining_uusd": shares.unpriced_deposits(account),
     }
 
 
@@ -153,7 +153,7 @@ def lend(
     as_json: JsonFlag = False,
 ) -> None:
     """Deposit into a pool and share its profits and losses. The request cannot be cancelled."""
-    value = number(amount, QUOTE_DECIMALS, "AMOUNT")
+    value = parse_decimal(amount, QUOTE_DECIMALS, "AMOUNT")
     if value <= 0:
         raise ConfigError("lend more than 0 dollars", where="AMOUNT")
     print_value("Liquidity pool", _request(home, chain, key, "lend", index, value), as_json=as_json)
@@ -170,7 +170,7 @@ def leave(
 ) -> None:
     """Withdraw from a pool once open positions allow it. The request cannot be cancelled."""
     text = part.strip().lower()
-    share = PPM if text == "all" else number(text.removesuffix("%"), 4, "PART")
+    share = PPM if text == "all" else parse_decimal(text.removesuffix("%"), 4, "PART")
     if not 0 < share <= PPM or (text != "all" and not text.endswith("%")):
         raise ConfigError(
             f"{part!r} is not a valid part", where="PART", remedy="use all, or a value like 50%"

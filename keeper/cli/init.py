@@ -22,7 +22,7 @@ from keeper.common.files import read_password
 from keeper.common.units import ChainId
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
-from keeper.settings.config import password_given
+from keeper.settings.config import configured_password
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import PRODUCTION_KDF_COST, TEST_KDF_COST
@@ -43,7 +43,7 @@ NO_PATH = Path()
 
 
 _URL = re.compile(r"(?:https?|wss?)://|/")
-_BETWEEN = re.compile(rf",\s*(?={_URL.pattern})")
+_URL_SEPARATOR = re.compile(rf",\s*(?={_URL.pattern})")
 """Separates two URLs, each of which may contain a comma."""
 
 
@@ -64,7 +64,7 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
                 remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545;"
                 f" CHAIN is an ID or one of {', '.join(known.chain_ids())}",
             )
-        urls = [part.strip() for part in _BETWEEN.split(url)]
+        urls = [part.strip() for part in _URL_SEPARATOR.split(url)]
         for endpoint in urls:
             if re.match(r"(https?|wss?)://", endpoint):
                 endpoint_url.parse(endpoint)
@@ -77,7 +77,7 @@ def _without_secrets(value: str) -> str:
     chain = re.match(r"[\w-]{1,16}(=|$|[: ](?=\w+://))", value)
     prefix = chain[0] if chain else ""
     url = value.removeprefix(prefix)
-    return prefix + (endpoint_url.shown(url) if url else "")
+    return prefix + (endpoint_url.redact_url(url) if url else "")
 
 
 def _allow_no_network(context: typer.Context, alone: bool) -> bool:
@@ -151,7 +151,7 @@ def init(
     if len(bridged) > 1:
         row = known.section("cctp", "USDC", bridged)
         bridge = known.section_text(known.section_name("cctp", "USDC"), row)
-    new_keys = home_folder.make(
+    new_keys = home_folder.create(
         home,
         None if alone else network_file,
         endpoints,
@@ -209,7 +209,7 @@ def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Pa
 def _password(password_file: Path | None) -> str:
     if password_file is not None:
         return read_password(password_file.expanduser())
-    password = password_given(None)
+    password = configured_password(None)
     if password is not None:
         return password
     return str(typer.prompt("Password for the keys", hide_input=True, confirmation_prompt=True))

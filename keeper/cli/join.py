@@ -22,7 +22,7 @@ from keeper.cli.bond import (
     fund_senders,
     has_bond,
     join_bond,
-    wei_of,
+    parse_wei,
 )
 from keeper.cli.common.endpoints import check_endpoints
 from keeper.cli.common.output import console, print_rows
@@ -32,7 +32,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
 from keeper.devnet.chains import free_port, mnemonic_key
-from keeper.devnet.launch import KEEPER_FUNDS_WEI, LANE_FUNDS_WEI, PASSWORD
+from keeper.devnet.launch import KEEPER_FUNDS_WEI, PASSWORD, SENDER_FUNDS_WEI
 from keeper.devnet.litecoind import CHAIN
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
@@ -107,7 +107,7 @@ def join(
         descriptor = folder / "network.json" if folder.is_dir() else folder
         if not bond or not config.load(home).network_file.exists():
             chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
-            home_folder.enrol(
+            home_folder.join_network(
                 home, descriptor, chains, p2p_port=p2p_port, bootstrap=peers, address=address
             )
         elif rpc or bootstrap or address:
@@ -136,7 +136,7 @@ def join(
         port_given = (
             getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
         )
-        _make(running, home, p2p_port if port_given else free_port())
+        _create_devnet_home(running, home, p2p_port if port_given else free_port())
     for policy_name in policy or ():
         _set_live(home, policy_name)
     if not has_bond(home):  # an earlier attempt may have stopped before bonding
@@ -150,10 +150,10 @@ def join(
 def _set_live(home: Path, policy: str) -> None:
     """Check a policy, and make it the home's live policy of its kind."""
     from keeper.cli.policy.app import failed_check  # loads the backtester
-    from keeper.cli.policy.options import plain_errors
+    from keeper.cli.policy.options import user_errors
     from keeper.cli.policy.promote import promote_home
 
-    with plain_errors():
+    with user_errors():
         _, target = discovery.resolve(policy)
         name = target if ".py:" in policy else policy
         kind = discovery.describe(target)["kind"]
@@ -178,9 +178,9 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
             where=str(settings.network_file),
             remedy="make a home for that network: keeper init --network",
         )
-    wei_of(bond, "--bond")  # refuse a mistake before anything is sent
+    parse_wei(bond, "--bond")  # refuse a mistake before anything is sent
     if gas:
-        wei_of(gas, "--gas")
+        parse_wei(gas, "--gas")
     check_endpoints(
         {chain.id: settings.endpoints[chain.id] for chain in spec.chains if not chain.ledger}
     )
@@ -193,9 +193,9 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
         fund_senders(home, gas)
 
 
-def _make(running: control.Control, home: Path, p2p_port: int) -> None:
+def _create_devnet_home(running: control.Control, home: Path, p2p_port: int) -> None:
     bridges = running.folder / playground.BRIDGES
-    home_folder.make(
+    home_folder.create(
         home,
         running.folder / "network.json",
         {ChainId(int(chain)): (url,) for chain, url in running.chains.items()}
@@ -218,7 +218,7 @@ async def _fund(running: control.Control, keys: Keys) -> None:
         sends = [
             BatchCall(
                 role_address(keys.operator, role),
-                value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else LANE_FUNDS_WEI,
+                value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else SENDER_FUNDS_WEI,
             )
             for role in SenderRole
         ]

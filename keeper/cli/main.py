@@ -21,7 +21,7 @@ ABOUT = (
     "Start with 'keeper portfolio ADDRESS' to see a wallet's loans, 'keeper init --standalone' to"
     " set up a keeper, or 'keeper devnet up' to watch a network on local chains."
 )
-RECURSION = 1_000
+RECURSION_LIMIT = 1_000
 """Python's default limit. py_ecc, which eth-account imports, raises it to 100,000, and a deeply
 nested response of an endpoint or plug-in would then overflow the C stack and end the process."""
 
@@ -39,7 +39,7 @@ class LazyGroup(TyperGroup):
             if cmd_name in commands:
                 module, summary = commands[cmd_name]
                 command: Any = typer.main.get_command(import_module(f"keeper.cli.{module}").app)
-                sys.setrecursionlimit(RECURSION)
+                sys.setrecursionlimit(RECURSION_LIMIT)
                 command.name, command.short_help = cmd_name, summary
                 command.rich_help_panel = section
                 _use_markdown(command)
@@ -57,10 +57,10 @@ class LazyGroup(TyperGroup):
         except Exception as error:
             usage: Any = error  # the module of UsageError depends on the version of typer
             if hasattr(usage, "format_message"):
-                from keeper.common.endpoint_url import shown
+                from keeper.common.endpoint_url import redact_url
 
                 for url in urls:
-                    usage.message = usage.message.replace(url, shown(url))
+                    usage.message = usage.message.replace(url, redact_url(url))
                 negative = re.fullmatch(r"-[0-9.]", getattr(usage, "option_name", ""))
                 if negative and usage.ctx and usage.ctx.command_path.endswith("account order"):
                     usage.message = "a size is positive; add --short to open a short"

@@ -36,7 +36,7 @@ did not happen, `what_happened` until then and `agreed_state` at it. What is nam
 `proofs` has the committee's signature, which `keeper snapshot verify` checks."""
 
 
-def moment(text: str, now: datetime) -> datetime:
+def parse_time(text: str, now: datetime) -> datetime:
     """Parse an ISO 8601 time, or a local time such as 14:02 at its most recent occurrence.
 
     Raises:
@@ -91,20 +91,20 @@ def server_of(settings: Config) -> "MCPServer[Any]":
 
         A time is like 2026-03-01T14:02+01:00, or 14:02 for its most recent local occurrence.
         """
-        end = moment(until, datetime.now().astimezone()) if until else None
+        end = parse_time(until, datetime.now().astimezone()) if until else None
         at = {} if end is None else {"until": int(end.timestamp() * 1000)}
         return dict(ask("/history", before=before, **at))
 
     @reads
     def agreed_state(at: str) -> dict[str, Any]:
         """Return the consensus state at a time: blocks, totals, decisions and their seal."""
-        when = moment(at, datetime.now().astimezone())
+        when = parse_time(at, datetime.now().astimezone())
         with closing(Store(settings.store_file, read_only=True)) as store:
             result = Archive(store).at(int(when.timestamp() * 1000))
         if result is None:
             return {"error": "this keeper holds no state of that time"}
         final = datetime.fromtimestamp(result.final_ms / 1000).astimezone().isoformat()
-        return dict(_plain(summary(result) | {"final_at": final, "seal": result.seal}))
+        return dict(_json_safe(summary(result) | {"final_at": final, "seal": result.seal}))
 
     @reads
     def liquidations_at(at: str) -> dict[str, Any]:
@@ -113,7 +113,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         `proof` is a file for `keeper snapshot verify`: the committee's signature of the latest view
         at that time. If its list `proof` is empty, that view decided nothing.
         """
-        end_ms = int(moment(at, datetime.now().astimezone()).timestamp() * 1000)
+        end_ms = int(parse_time(at, datetime.now().astimezone()).timestamp() * 1000)
         result = liquidation_history.liquidations_at(settings.home / "records", end_ms)
         happened = ask("/history", until=end_ms)["rows"]
         return result | {"happened_until_then": happened, "proof": ask("/proof", at=end_ms)}
@@ -131,15 +131,15 @@ def server_of(settings: Config) -> "MCPServer[Any]":
     return server
 
 
-def _plain(value: Any) -> Any:
+def _json_safe(value: Any) -> Any:
     """Return a JSON-safe value, with bytes and integers of 2**53 or more as hex strings."""
     match value:
         case bytes():
             return "0x" + value.hex()
         case dict():
-            return {key: _plain(item) for key, item in value.items()}
+            return {key: _json_safe(item) for key, item in value.items()}
         case list() | tuple():
-            return [_plain(item) for item in value]
+            return [_json_safe(item) for item in value]
         case int() if abs(value) >= 1 << 53:
             return hex(value)
         case _:

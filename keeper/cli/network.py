@@ -23,7 +23,7 @@ import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.cli import first_committee
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
@@ -59,7 +59,7 @@ UNSAFE = (
     "UNSAFE: these contracts have known defects that lose funds, and must not hold real money."
     " Deploy a new network; see docs/how-to/upgrade.md."
 )
-WAIT_S = 600.0
+MINING_TIMEOUT_S = 600.0
 """Timeout for mining one chain's contracts: fifty blocks of the slowest chain."""
 
 
@@ -94,11 +94,11 @@ async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
         ]
         feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
         measure = partial(network_plan.measure, feeds=feeds)
-        timings[chain.id] = await over(chain.rpc, chain.id, measure)
+        timings[chain.id] = await with_chain(chain.rpc, chain.id, measure)
     return timings
 
 
-def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
+def _check_plan(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
     """Return the chains' measured block timings, the parameter set, and rows about the tokens.
 
     Raises:
@@ -113,7 +113,7 @@ def _checked(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters,
     tokens = {}
     for chain in plan.chains:
         read = partial(checked_tokens, plan=chain, numbers=parameters)
-        tokens[f"tokens on chain {chain.id}"] = trio.run(over, chain.rpc, chain.id, read)
+        tokens[f"tokens on chain {chain.id}"] = trio.run(with_chain, chain.rpc, chain.id, read)
     return timings, parameters, tokens
 
 
@@ -135,7 +135,7 @@ def verify(
     After `deploy`, it also identifies the contracts and lists their known defects.
     """
     plan = network_plan.read(path)
-    timings, parameters, tokens = _checked(plan)
+    timings, parameters, tokens = _check_plan(plan)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
         for chain, timing in timings.items()
@@ -157,7 +157,7 @@ def verify(
     )
     rows["bond value"] = network_plan.describe_bond_value(plan, timings, parameters)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
-    if _begun(path).exists():
+    if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if _descriptor(path).exists():
         rows |= deployed_rows(plan, descriptor.load(_descriptor(path)))
@@ -186,7 +186,7 @@ def _descriptor(path: Path) -> Path:
     return path.with_suffix(".json")
 
 
-def _begun(path: Path) -> Path:
+def _progress_file(path: Path) -> Path:
     return path.with_suffix(".begun")
 
 
@@ -209,12 +209,12 @@ def deploy(path: File, key: Key) -> None:
             where=str(descriptor_file),
             remedy="keeper network verify",
         )
-    timings, parameters, _ = _checked(plan)
-    secret, progress_file = read_secret(key), _begun(path)
+    timings, parameters, _ = _check_plan(plan)
+    secret, progress_file = read_secret(key), _progress_file(path)
     deployer = BatchSender.account(secret)
     fingerprint = {"plan": _digest(plan), "key": deployer.hex()}
     if not progress_file.exists():
-        start = trio.run(_begin, plan, deployer) | {"parameters": parameters.encode().hex()}
+        start = trio.run(_start_state, plan, deployer) | {"parameters": parameters.encode().hex()}
         progress_file.write_text(json.dumps(start | fingerprint) + "\n")
     started = json.loads(progress_file.read_text())
     if changed := [
@@ -257,7 +257,9 @@ async def _deploy(
             client: EvmChain, chain_plan: ChainPlan = chain, at: DeploymentStart = at
         ) -> ChainSpec:
             existing = await existing_contracts(client, chain_plan)
-            wallet = BatchSender(client.endpoints.ranked()[0].rpc, chain_plan.id, secret, WAIT_S)
+            wallet = BatchSender(
+                client.endpoints.ranked()[0].rpc, chain_plan.id, secret, MINING_TIMEOUT_S
+            )
             return await deploy_chain(
                 wallet,
                 network,
@@ -274,7 +276,7 @@ async def _deploy(
                 receivers=receivers,
                 delays=replace(Delays.production(), timelock=plan.timelock_s),
                 min_bond=plan.min_bond,
-                given=existing,
+                existing=existing,
                 started=at,
                 finality_depth=max(
                     2, 1000 * timings[chain_plan.id].final_s // timings[chain_plan.id].block_ms
@@ -284,7 +286,7 @@ async def _deploy(
             )
 
         typer.echo(f"chain {chain.id}: deploying; this takes several blocks", err=True)
-        spec = await over(chain.rpc, chain.id, work)
+        spec = await with_chain(chain.rpc, chain.id, work)
         feeds = sorted((*spec.feeds, *plan.ledger_feeds(chain.id)), key=lambda feed: feed.market)
         specs.append(replace(spec, feeds=tuple(feeds)))
         typer.echo(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined", err=True)
@@ -306,7 +308,7 @@ async def _deploy(
     )
 
 
-async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
+async def _start_state(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
     """Return the deployment's start nonces and blocks, which are saved before anything is sent."""
     chains, now = {}, 0
     for chain in plan.chains:
@@ -315,7 +317,7 @@ async def _begin(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
             head = await client.head()
             return await client.pending_nonce(account), int(head.ref.number), head.timestamp
 
-        nonce, block, time = await over(chain.rpc, chain.id, where)
+        nonce, block, time = await with_chain(chain.rpc, chain.id, where)
         chains[str(chain.id)], now = {"nonce": nonce, "block": block}, max(now, time)
     network = keccak(plan.id + account + json.dumps(chains).encode()).hex()
     return {"network": network, "genesis_time_ms": 1000 * now, "chains": chains}
@@ -348,14 +350,14 @@ def found(
         raise ConfigError("this plan is not deployed", where=str(_descriptor(path)), remedy=remedy)
     spec = descriptor.load(_descriptor(path))
     if record is not None:
-        first = first_committee.of_record(plan, spec, record)
+        first = first_committee.from_record(plan, spec, record)
     else:
         generated = fetch(host, int(port)).get("generated")
         if not generated:
             raise LocalError(
                 "that keeper has generated no key yet", where=http, remedy="keeper status"
             )
-        first = first_committee.of_status(plan, spec, generated)
+        first = first_committee.from_status(plan, spec, generated)
         typer.echo("The key comes from one keeper. Use --record to verify it.", err=True)
     bonds = [first.bonds[member.address][0] for member in first.committee.members]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
@@ -366,7 +368,7 @@ def found(
     secret = read_secret(key)
     for chain in plan.chains:
         work = partial(
-            first_committee.register, spec=spec, first=first, secret=secret, wait_s=WAIT_S
+            first_committee.register, spec=spec, first=first, secret=secret, wait_s=MINING_TIMEOUT_S
         )
-        trio.run(over, chain.rpc, chain.id, work)
+        trio.run(with_chain, chain.rpc, chain.id, work)
         typer.echo(f"chain {chain.id}: registered", err=True)

@@ -12,7 +12,7 @@ import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import symbol
 from keeper.contracts import artifact, releases
@@ -138,11 +138,14 @@ def deployed_rows(plan: NetworkPlan, spec: NetworkSpec) -> dict[str, Any]:
         raise ConfigError("the plan names other chains than the descriptor beside it")
     versions = {
         chain_spec.id: trio.run(
-            over, urls[chain_spec.id], chain_spec.id, partial(contract_versions, chain=chain_spec)
+            with_chain,
+            urls[chain_spec.id],
+            chain_spec.id,
+            partial(contract_versions, chain=chain_spec),
         )
         for chain_spec in chains
     }
-    on_hub = partial(trio.run, over, urls[spec.hub], spec.hub)
+    on_hub = partial(trio.run, with_chain, urls[spec.hub], spec.hub)
     changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
     founded = on_hub(partial(is_founded, spec=spec))
     release = releases.describe_versions(

@@ -12,7 +12,7 @@ from keeper.contracts.records.perps import MEMBER_FEE_PERCENT
 from keeper.devnet.deploy import FEE_PPM
 
 DAYS_PER_MONTH = 30
-CREDITS_A_DAY = 48
+CREDIT_RENEWALS_PER_DAY = 48
 """Daily renewals of the liquidity pool's credit. The members share their cost."""
 
 
@@ -49,7 +49,7 @@ def member_costs(
         for kind in (CallKind.HEADER, CallKind.VAULT_TRANSFER, CallKind.CREDIT_RENEWAL)
     )
     hub = (header + transfer) * hub_gas
-    venue = (header + CREDITS_A_DAY * credit / members) * venue_gas
+    venue = (header + CREDIT_RENEWALS_PER_DAY * credit / members) * venue_gas
     gas = DAYS_PER_MONTH * (hub + venue)
     margin = (FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100 - transfer * hub_gas / trade) / members
     total = server + rpc + gas

@@ -43,9 +43,9 @@ def try_out(
 def events(as_json: JsonFlag = False) -> None:
     """List the alerts that are sent, with their urgency, title and resolution message."""
     rows = [
-        (name, kind.state.value, kind.title, kind.resolved, f"{kind.quiet_s:.0f}")
+        (name, kind.urgency.value, kind.title, kind.resolved, f"{kind.max_resolve_delay_s:.0f}")
         for name, kind in ALERT_KINDS.items()
-        if kind.state in (Urgency.ACT, Urgency.SOON)
+        if kind.urgency in (Urgency.ACT, Urgency.SOON)
     ]
     columns = ("event", "level", "it begins", "it is over", "quiet, s")
     if as_json:

@@ -13,7 +13,7 @@ import typer
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
-from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.files import finite_number, parse_json, read_text
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import CertifiedState, load_state
 from keeper.settings import config
@@ -27,10 +27,10 @@ from keeper.transactions.batch_sender import BatchCall
 app = typer.Typer(no_args_is_help=True, help="Show and propose governance parameters.")
 
 
-def waiting(state: CertifiedState) -> dict[str, Any] | None:
+def pending_proposal(state: CertifiedState) -> dict[str, Any] | None:
     """Return the pending proposal, or None."""
     proposal = governance.proposal(state.spec, state.tables)
-    governance_state = governance.decode(state.agreed.rules.get(governance.STATE, b""))
+    governance_state = governance.decode(state.agreed.rules.get(governance.STATE_KEY, b""))
     if (
         proposal is None
         or not proposal[1]
@@ -63,8 +63,8 @@ def show(
     With --json the whole parameter set is under "set": edit it and pass it to `propose`.
     """
     state = load_state(home)
-    governance_state = governance.decode(state.agreed.rules.get(governance.STATE, b""))
-    pending = waiting(state)
+    governance_state = governance.decode(state.agreed.rules.get(governance.STATE_KEY, b""))
+    pending = pending_proposal(state)
     if as_json:
         print_json(
             {
@@ -117,7 +117,7 @@ def propose(
     """
     state = load_state(home)
     try:
-        value = json_of(read_text(file), any_figure)
+        value = parse_json(read_text(file), finite_number)
         new = parse(value.get("set", value) if isinstance(value, dict) else value)
     except (OSError, ValueError) as error:
         remedy = "start from `keeper parameters show --json`"

@@ -16,7 +16,7 @@ from keeper.settings import config
 
 app = typer.Typer()
 
-WIDE = 130
+FULL_ID_WIDTH = 130
 """Columns needed for whole peer ids. All ids share a prefix, so a narrow table shows their ends."""
 COLUMNS = ("peer", "role", "link", "round trip", "lateness", "score", "dropped")
 
@@ -66,6 +66,6 @@ def peers(
         print_json(peer_statuses)
         return
     rows = peer_rows(peer_statuses)
-    if console().width < WIDE:
+    if console().width < FULL_ID_WIDTH:
         rows = [(f"…{row[0][-8:]}", *row[1:]) for row in rows]
     print_table(COLUMNS, rows)

@@ -25,7 +25,7 @@ WATCH_S = 15.0
 """Refresh interval. One reading uses about 100 of Hyperliquid's 1,200 rate limit units a minute."""
 
 
-def percent_of(text: str, option: str, lowest: int, highest: int) -> Decimal:
+def parse_percent(text: str, option: str, lowest: int, highest: int) -> Decimal:
     """Return `-20%` or `-20` as a fraction.
 
     Raises:
@@ -66,7 +66,7 @@ def home_sections(settings: config.Config) -> dict[str, dict[str, Any]]:
         sections[name] = {"kind": name, **row}
         if "api_key_file" in row:
             sections[name]["api_key_file"] = settings.home / Path(row["api_key_file"]).expanduser()
-    if not settings.alone:
+    if not settings.standalone:
         host = "127.0.0.1" if settings.http.host in ("0.0.0.0", "::") else settings.http.host  # noqa: S104
         url = f"http://{f'[{host}]' if ':' in host else host}:{settings.http.port}"
         sections["flowkeeper"] = {"kind": "flowkeeper", "url": url}
@@ -103,7 +103,7 @@ def portfolio(
 
     A venue that cannot be read is listed as unknown. The exit status is 1 if none could be read.
     """
-    moves = [percent_of(text, "--move", -99, 1_000) for text in move or ()] or view.MOVES
+    moves = [parse_percent(text, "--move", -99, 1_000) for text in move or ()] or view.MOVES
     settings = None if home is None else config.load(home.expanduser().resolve())
     endpoints: dict[ChainId, list[str]] = {}
     for name, value in _assignments(rpc, "--rpc", "base=https://…"):

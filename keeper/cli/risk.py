@@ -15,7 +15,7 @@ from keeper.cli.common.output import JsonFlag, print_json, print_rows, print_tab
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM
 from keeper.margin import dump
-from keeper.margin.batch import available
+from keeper.margin.batch import available_engines
 from keeper.margin.plot import dollars, percent, svg
 from keeper.margin.report import HEALTH_EDGES, Report, report
 from keeper.settings.parameters import BridgeClass
@@ -37,9 +37,9 @@ def risk(
     as_json: JsonFlag = False,
 ) -> None:
     """Show the liquidations and the bad debt that falling or rising prices would cause."""
-    if engine and engine not in available():
-        raise typer.BadParameter(f"{engine} is not one of {', '.join(available())}")
-    risk_report = reported(dump.read(tick), depth, engine)
+    if engine and engine not in available_engines():
+        raise typer.BadParameter(f"{engine} is not one of {', '.join(available_engines())}")
+    risk_report = report_of_tick(dump.read(tick), depth, engine)
     if plot is not None:
         plot.write_text(svg(risk_report))
     if as_json:
@@ -48,7 +48,7 @@ def risk(
         _print(risk_report)
 
 
-def reported(tick: dump.TickFile, depth: int | None, engine: str = "") -> Report:
+def report_of_tick(tick: dump.TickFile, depth: int | None, engine: str = "") -> Report:
     """Return the risk report of a tick.
 
     Raises:

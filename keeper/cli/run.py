@@ -33,18 +33,18 @@ from p2p.frost.keyfile import PRODUCTION_KDF_COST, TEST_KDF_COST
 
 app = typer.Typer()
 
-_COLLECT_AFTER = 20_000
+_GC_THRESHOLD = 20_000
 """Net new objects between two collections: a few megabytes."""
-_M_ARENA_MAX, _HEAPS = -8, 2
+_M_ARENA_MAX, _MALLOC_ARENAS = -8, 2
 
 
-def share_heaps() -> None:
+def limit_malloc_arenas() -> None:
     """Limit glibc to two malloc arenas (`man 3 mallopt`).
 
     Otherwise each short-lived thread would leave a half-empty arena behind.
     """
     with contextlib.suppress(AttributeError):
-        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, _HEAPS)
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, _MALLOC_ARENAS)
 
 
 def tune_garbage_collector() -> None:
@@ -54,7 +54,7 @@ def tune_garbage_collector() -> None:
     default threshold of 700 they trigger collections that traverse every account again and again.
     """
     gc.freeze()
-    gc.set_threshold(_COLLECT_AFTER)
+    gc.set_threshold(_GC_THRESHOLD)
 
 
 def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
@@ -103,14 +103,14 @@ def run(
     ] = None,
 ) -> None:
     """Run the keeper. Stop it with Ctrl-C or SIGTERM; it resumes from its database."""
-    share_heaps()
+    limit_malloc_arenas()
     tune_garbage_collector()
     with contextlib.ExitStack() as stack:
         log_writer = stack.enter_context(LogWriter(sys.stderr.fileno()))
         start_logging(log_level, as_json=log_json, into=log_writer)
         settings = config.load(home.resolve())
-        own_keys = keys.of(settings)
-        spec = None if settings.alone else network.load(settings.network_file)
+        own_keys = keys.load_from_config(settings)
+        spec = None if settings.standalone else network.load(settings.network_file)
         kdf_cost = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
         stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else FlightRecordFiles(record, stack).open
@@ -125,7 +125,7 @@ def run(
                     if spec is None
                     else Node(current, spec, own_keys, kdf_cost, opener)
                 )
-                log_writer.count_in(node.metrics)
+                log_writer.export_metric(node.metrics)
                 return node
 
             name = f"Keeper {short(own_keys.address)}, {current.node.mode} mode"

@@ -38,7 +38,7 @@ from keeper.cli.status import fetch
 from keeper.common.amounts import dollars
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
-from keeper.common.files import json_of, read_text
+from keeper.common.files import parse_json, read_text
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.flows.standing import file as files
@@ -55,13 +55,13 @@ app = typer.Typer(
 File = Annotated[Path, typer.Argument(help="A statement of account.")]
 MARGINS, SIGN = "margins.json", "sign.json"
 KEY_DIGITS = 64
-WITHOUT = {
+MISSING_FIELD_WARNINGS = {
     "holder": "the statement names no holder, so the party that presents it may not have made it",
     "challenge": "the statement has no challenge, so it may be a copy of an earlier one",
     "date": "the statement's date is unknown; add --network FILE to see it",
 }
 """The warning for each field that a verified statement may lack."""
-LIMITS = (
+DISCLAIMER = (
     "The statement locks no funds. It shows that an owner signed this claim, not that the holder"
     " owns the account."
 )
@@ -114,9 +114,9 @@ def ask(
     except ValueError as error:
         raise ConfigError(str(error), where="the statement") from error
     folder.mkdir(parents=True, exist_ok=True)
-    earlier = _set_aside(folder)
+    earlier = _archive_earlier_files(folder)
     (folder / MARGINS).write_text(json.dumps(body))
-    _private(folder / SIGN, json.dumps(typed_data(claim, secret), indent=1))
+    _write_private(folder / SIGN, json.dumps(typed_data(claim, secret), indent=1))
     count = sum(
         claim.holds(r.equity, r.health_ppm) and r.account in sheet.owners for r in sheet.rows
     )
@@ -124,7 +124,7 @@ def ask(
         "view": sealed.view,
         "accounts": len(sheet.rows),
         "stand so well": count,
-        "lacks": _lacks(claim),
+        "lacks": _missing_fields(claim),
         "next": f"keeper standing prove {folder} --browser --out statement.json",
     }
     if earlier is not None:
@@ -155,7 +155,7 @@ def prove(
 ) -> None:
     """Turn your wallet's signature into a proof that does not reveal your account."""
     try:
-        typed = json_of(read_text(folder / SIGN))
+        typed = parse_json(read_text(folder / SIGN))
         sheet = parse_table(read_text(folder / MARGINS, MAX_BYTES))
         claim = _claim(typed["message"])
     except (OSError, KeyError, TypeError, ValueError) as error:
@@ -213,7 +213,7 @@ def verify(
         if fault is None and expected is not None and not _same_text(actual, expected):
             fault = f"its {name} is {actual!r}, not {expected!r}" if actual else f"it has no {name}"
     if fault is None and network is not None:
-        date, fault = _dated(proof, network, max_age_s)
+        date, fault = _check_date(proof, network, max_age_s)
     options = {"reader": reader, "holder": holder, "challenge": challenge, "max-age": max_age}
     value = {
         "valid": fault is None,
@@ -226,7 +226,7 @@ def verify(
         "holder": claim.holder or None,
         "challenge": claim.challenge or None,
         "one of": len(proof.candidates),
-        "lacks": _lacks(claim) + ([] if date else ["date"]),
+        "lacks": _missing_fields(claim) + ([] if date else ["date"]),
         "not checked": [name for name, expected in options.items() if expected is None],
     }
     if fault is None or as_json:
@@ -236,12 +236,12 @@ def verify(
     if fault is not None:
         raise typer.Exit(1)
     if not as_json:
-        for name in _lacks(claim) + ([] if date else ["date"]):
-            console(err=True).print(f"warning: {WITHOUT[name]}", style="yellow")
+        for name in _missing_fields(claim) + ([] if date else ["date"]):
+            console(err=True).print(f"warning: {MISSING_FIELD_WARNINGS[name]}", style="yellow")
         if skipped := [f"--{name}" for name, expected in options.items() if expected is None]:
             text = f"warning: without {', '.join(skipped)}, an old or copied statement may pass"
             console(err=True).print(text, style="yellow")
-        print_out(LIMITS)
+        print_out(DISCLAIMER)
 
 
 def _same_text(actual: str | None, expected: str) -> bool:
@@ -296,7 +296,7 @@ def _fault_on_hub(
     return files.fault(proof, key)
 
 
-def _lacks(claim: Statement) -> list[str]:
+def _missing_fields(claim: Statement) -> list[str]:
     return [] if claim.is_named else ["holder", "challenge"]
 
 
@@ -309,7 +309,7 @@ def _max_age_s(text: str | None, network: Path | None) -> int | None:
         raise ConfigError(str(error), where="--max-age") from error
 
 
-def _dated(
+def _check_date(
     proof: files.AccountStatement, network: Path, max_age_s: int | None
 ) -> tuple[str | None, str | None]:
     """Return the date of a verified statement, and the reason to reject it, if any."""
@@ -382,7 +382,7 @@ def _signature(path: Path) -> bytes:
     return raw
 
 
-def _set_aside(folder: Path) -> Path | None:
+def _archive_earlier_files(folder: Path) -> Path | None:
     """Move the files of an earlier `ask` to a new subfolder, where `prove` can still use them."""
     if not (folder / SIGN).exists():
         return None
@@ -396,7 +396,7 @@ def _set_aside(folder: Path) -> Path | None:
     return subfolder
 
 
-def _private(path: Path, text: str) -> None:
+def _write_private(path: Path, text: str) -> None:
     """Write a file that only its owner can read: others could use it to get the same signature."""
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
         file.write(text)

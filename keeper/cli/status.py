@@ -13,16 +13,16 @@ from keeper.settings import config
 
 app = typer.Typer()
 
-_EVERYWHERE = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 none is opened
+_WILDCARD_TO_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 none is opened
 
 
 MAX_BODY = 256 << 20
 """Bytes of a response. The largest is a snapshot, which grows with the number of accounts."""
 
 
-def page_of(host: str, port: int) -> str:
+def dashboard_url(host: str, port: int) -> str:
     """Return the URL of a node's dashboard for a browser on the same machine."""
-    host = _EVERYWHERE.get(host, host)
+    host = _WILDCARD_TO_LOOPBACK.get(host, host)
     return f"http://{f'[{host}]' if ':' in host else host}:{port}/"
 
 
@@ -32,7 +32,7 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
     Raises:
         UnreachableError: the node does not answer, or has no such page.
     """
-    url = page_of(host, port) + path.removeprefix("/")
+    url = dashboard_url(host, port) + path.removeprefix("/")
     from keeper.web.client import request_sync  # loads trio, which `--help` does not need
 
     try:
@@ -80,7 +80,7 @@ def status(
         return
     health = value.pop("health")
     reasons = "; ".join(text for _, text in health["reasons"])
-    page = page_of(settings.http.host, settings.http.port)
+    page = dashboard_url(settings.http.host, settings.http.port)
     ready = "yes" if health["ready"] else f"no: {reasons}"
     notes = [("note", text) for _, text in health.get("notes", ())]
     print_rows("Keeper", [("ready", ready), *notes, ("page", page), *rows(value)])

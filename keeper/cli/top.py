@@ -100,7 +100,7 @@ def _ms(value: int | None) -> str:
     return "–" if value is None else f"{value} ms"
 
 
-def _ask(settings: Config, rows: int) -> tuple[Any, Any]:
+def _fetch_overview(settings: Config, rows: int) -> tuple[Any, Any]:
     host, port = settings.http.host, settings.http.port
     overview = fetch(host, port, "/overview")
     return overview, fetch(host, port, f"/positions?count={rows}")["rows"]
@@ -115,7 +115,7 @@ def top(
 ) -> None:
     """Watch a running node's status, its cause and the recommended actions. Stop with Ctrl-C."""
     settings, out = config.load(home.resolve()), console()
-    overview, accounts = _ask(settings, rows)
+    overview, accounts = _fetch_overview(settings, rows)
     if as_json:
         print_json(overview | {"accounts": accounts})
     elif once or not out.is_terminal:
@@ -130,7 +130,7 @@ def _watch(settings: Config, rows: int, out: Console, first: RenderableType) -> 
         while True:
             time.sleep(REFRESH_S)
             try:
-                live.update(render(*_ask(settings, rows)), refresh=True)
+                live.update(render(*_fetch_overview(settings, rows)), refresh=True)
             except UnreachableError:
                 silent = Text("The keeper does not respond. Is `keeper run` running?", style="bold")
                 live.update(Group(silent, first), refresh=True)

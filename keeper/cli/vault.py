@@ -22,20 +22,20 @@ import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
-from keeper.cli.common.onchain import ask, read_secret, send
+from keeper.cli.common.onchain import call_view, read_secret, send
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
-    address_of,
-    moment,
+    format_expiry,
+    parse_address_option,
     print_json,
     print_sent,
     print_table,
 )
-from keeper.cli.network import WAIT_S
+from keeper.cli.network import MINING_TIMEOUT_S
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts import decode_result, encode_call, releases
@@ -53,7 +53,7 @@ Key = Annotated[Path, typer.Option("--key", help="File with the key that pays an
 MIN_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
 """A vote costs more than its estimate if other votes arrive first and make it the deciding one.
 Unused gas costs nothing, so the figure for the Amsterdam hard fork also serves before that fork."""
-AT_ONCE = 20
+MOVES_PER_BATCH = 20
 """Balances moved per batch: about 2 million gas."""
 
 
@@ -65,27 +65,27 @@ class VaultStatus:
         vault: its address.
         successor, ready: the successor and the time at which it takes over; 0 if there is none.
         delay: the migration delay in seconds; 0 for a vault of release 0.1.0, which cannot migrate.
-        held: (account, token) → amount.
+        balances: (account, token) → amount.
     """
 
     vault: bytes
     successor: bytes = bytes(20)
     ready: int = 0
     delay: int = 0
-    held: Mapping[tuple[bytes, bytes], int] = field(default_factory=dict)
+    balances: Mapping[tuple[bytes, bytes], int] = field(default_factory=dict)
 
     def row(self, chain: ChainId) -> dict[str, Any]:
         """Return the JSON row."""
         return {
             "chain": chain,
             "vault": self.vault,
-            "balances": len(self.held),
+            "balances": len(self.balances),
             "successor": self.successor if self.ready else b"",
             "ready": self.ready,
         }
 
 
-async def standings(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
+async def read_vaults(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
     """Return a chain's vaults, the current one last."""
     head, vault, vaults = await client.head(), chain.contract("Vault"), dict[bytes, VaultStatus]()
     while vault is not None and vault not in vaults:
@@ -97,7 +97,7 @@ async def standings(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
         balances = {vaults: amount for vaults, amount in balances.items() if amount}
         (answer,) = await client.calls([Call(vault, encode_call("Vault", "successor"))], head.ref)
         if not answer.ok or not answer.output:
-            vaults[vault] = VaultStatus(vault, held=balances)
+            vaults[vault] = VaultStatus(vault, balances=balances)
             break
         voted_for, ready, delay = decode_result("Vault", "successor", answer.output)
         vaults[vault] = VaultStatus(vault, bytes.fromhex(voted_for[2:]), ready, delay, balances)
@@ -120,14 +120,14 @@ class _ChainVaults:
             chains = ", ".join(str(chain.id) for chain in specs if chain.vault and not chain.ledger)
             raise ConfigError(f"no vault on chain {chain}", where="--chain", remedy=f"of {chains}")
         self.spec, self.id = matching[0], matching[0].id
-        self.vaults: list[VaultStatus] = self.visit(partial(standings, chain=self.spec))
+        self.vaults: list[VaultStatus] = self.on_chain(partial(read_vaults, chain=self.spec))
 
-    def visit(self, work: Any) -> Any:
+    def on_chain(self, work: Any) -> Any:
         """Run a job on the chain and return its result."""
-        return trio.run(over, self.settings.endpoints[self.id], self.id, work)
+        return trio.run(with_chain, self.settings.endpoints[self.id], self.id, work)
 
     @property
-    def present(self) -> VaultStatus:
+    def current(self) -> VaultStatus:
         """The vault that currently receives deposits.
 
         Raises:
@@ -142,13 +142,13 @@ class _ChainVaults:
             )
         return last
 
-    def ask(self, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
+    def submit(self, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
         """Call a view function of a vault."""
-        return ask(self.settings, self.id, vault, "Vault", function, *args)
+        return call_view(self.settings, self.id, vault, "Vault", function, *args)
 
     def send(self, key: bytes, to: bytes, name: str, function: str, *args: object) -> str:
         """Send one call and return its hash."""
-        call = BatchCall(to, encode_call(name, function, *args), least=MIN_GAS)
+        call = BatchCall(to, encode_call(name, function, *args), min_gas=MIN_GAS)
         return send(self.settings, self.id, key, [call])[0]
 
 
@@ -172,7 +172,7 @@ def show(
             "0x" + row["vault"].hex(),
             row["balances"],
             "0x" + row["successor"].hex() if row["ready"] else "",
-            moment(row["ready"]) if row["ready"] else "",
+            format_expiry(row["ready"]) if row["ready"] else "",
         )
         for row in rows
     ]
@@ -183,21 +183,23 @@ def show(
 def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
-    old, spec = vaults.present, vaults.spec
-    queue_delay, exit_delay = vaults.ask(old.vault, "delays")  # of a large payment, and of an exit
-    (breaker,) = vaults.ask(old.vault, "breaker")
+    old, spec = vaults.current, vaults.spec
+    queue_delay, exit_delay = vaults.submit(
+        old.vault, "delays"
+    )  # of a large payment, and of an exit
+    (breaker,) = vaults.submit(old.vault, "breaker")
     hourly_limits = {
-        token.address: vaults.ask(old.vault, "big", token.address)[0] for token in spec.tokens
+        token.address: vaults.submit(old.vault, "big", token.address)[0] for token in spec.tokens
     }
     rules = VaultRules(
         queue_delay, exit_delay, old.delay, hourly_limits, bytes.fromhex(breaker[2:])
     )
 
     async def work(client: EvmChain) -> bytes:
-        wallet = BatchSender(client.endpoints.ranked()[0].rpc, vaults.id, secret, WAIT_S)
+        wallet = BatchSender(client.endpoints.ranked()[0].rpc, vaults.id, secret, MINING_TIMEOUT_S)
         return await deploy_vault(wallet, spec, rules)
 
-    new_vault = vaults.visit(work)
+    new_vault = vaults.on_chain(work)
     if as_json:
         print_json({"chain": vaults.id, "vault": new_vault})
     else:
@@ -213,7 +215,11 @@ def guard(
     home: Home = Path(),
 ) -> None:
     """As the breaker's governor, apply its limits to a new vault. The change is announced first."""
-    vaults, secret, to = _ChainVaults(home, chain), read_secret(key), address_of(vault, "VAULT")
+    vaults, secret, to = (
+        _ChainVaults(home, chain),
+        read_secret(key),
+        parse_address_option(vault, "VAULT"),
+    )
     breaker = vaults.spec.contract("Breaker")
     if breaker is None:
         raise ConfigError(f"chain {chain} has no breaker", where="--chain")
@@ -222,7 +228,9 @@ def guard(
     except LocalError as refused:
         if not any(reason in str(refused) for reason in ("steps: not announced", "steps: expired")):
             raise
-        (change,) = ask(vaults.settings, vaults.id, breaker, "Breaker", "guard_change", to, True)
+        (change,) = call_view(
+            vaults.settings, vaults.id, breaker, "Breaker", "guard_change", to, True
+        )
         vaults.send(secret, breaker, "Breaker", "announce", change)
         typer.echo("announced: repeat the command when the breaker's delay is over")
         return
@@ -237,24 +245,24 @@ def hand_over(
     as_json: JsonFlag = False,
 ) -> None:
     """Vote as this member for a successor vault. A quorum of votes starts the migration delay."""
-    to = bytes(20) if successor == "none" else address_of(successor, "SUCCESSOR")
+    to = bytes(20) if successor == "none" else parse_address_option(successor, "SUCCESSOR")
     vaults = _ChainVaults(home, chain)
-    old = vaults.present
+    old = vaults.current
     if any(to):
-        _check(vaults, old, to)
+        _check_successor(vaults, old, to)
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
     sent = vaults.send(own_keys.operator, old.vault, "Vault", "hand_over", to)
-    voted_for, ready, _ = vaults.ask(old.vault, "successor")
+    voted_for, ready, _ = vaults.submit(old.vault, "successor")
     decided = bool(ready) and bytes.fromhex(voted_for[2:]) == to
     if as_json:
         print_json({"transaction": sent, "decided": decided, "ready": ready if decided else 0})
     elif decided:
-        typer.echo(f"a quorum has voted: balances move there from {moment(ready)} on")
+        typer.echo(f"a quorum has voted: balances move there from {format_expiry(ready)} on")
     else:
         typer.echo("voted; a quorum has not yet")
 
 
-def _check(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
+def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     """Refuse a successor with unknown code, or with weaker limits than the current vault.
 
     Raises:
@@ -267,18 +275,18 @@ def _check(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
         return bytecode
 
     if (
-        releases.release_of("Vault", bytes.fromhex(vaults.visit(code)[2:]))
+        releases.release_of("Vault", bytes.fromhex(vaults.on_chain(code)[2:]))
         != releases.CURRENT_VERSION
     ):
         remedy = "upgrade this keeper to the release that the vault is of, or ask who deployed it"
         raise LocalError("this is not a vault of this release", where=where, remedy=remedy)
-    before = (*vaults.ask(old.vault, "delays"), old.delay)
-    after = (*vaults.ask(to, "delays"), vaults.ask(to, "successor")[2])
+    before = (*vaults.submit(old.vault, "delays"), old.delay)
+    after = (*vaults.submit(to, "delays"), vaults.submit(to, "successor")[2])
     if any(new_delay < old_delay for new_delay, old_delay in zip(after, before, strict=True)):
         raise LocalError(
             f"its delays are {after} s, shorter than the current vault's {before} s", where=where
         )
-    if vaults.ask(to, "breaker") != vaults.ask(old.vault, "breaker"):
+    if vaults.submit(to, "breaker") != vaults.submit(old.vault, "breaker"):
         raise LocalError("it is not bound to the chain's breaker", where=where)
 
 
@@ -286,11 +294,13 @@ def _check(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
 def move(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Move the remaining balances out of replaced vaults. Any account may do this."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
-    balances = [(vault.vault, *balance) for vault in vaults.vaults[:-1] for balance in vault.held]
+    balances = [
+        (vault.vault, *balance) for vault in vaults.vaults[:-1] for balance in vault.balances
+    ]
     sends = [BatchCall(at, encode_call("Vault", "move", *rest)) for at, *rest in balances]
     sent: list[str] = []
-    for first in range(0, len(sends), AT_ONCE):
-        sent += send(vaults.settings, vaults.id, secret, sends[first : first + AT_ONCE])
+    for first in range(0, len(sends), MOVES_PER_BATCH):
+        sent += send(vaults.settings, vaults.id, secret, sends[first : first + MOVES_PER_BATCH])
     if as_json:
         print_json({"moved": len(sent), "transactions": sent})
     elif sent:

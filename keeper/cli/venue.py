@@ -194,7 +194,7 @@ def _check(
                 where=f"{place} on chain {spec.chain}",
                 remedy="look the address up in the venue's own documentation and give it by --set",
             ) from error
-        helper = Helper.of(await outputs(chain, Helper.reads(), (await chain.head()).ref))
+        helper = Helper.decode(await outputs(chain, Helper.reads(), (await chain.head()).ref))
         try:
             scan = await estimate_scan(chain, venue, spec.first_block) if spec.liquidate else None
         except RemoteFault:
@@ -262,7 +262,7 @@ def deploy_helper(
                 remedy="github.com/Arachnid/deterministic-deployment-proxy explains how to"
                 " deploy it",
             )
-        payer = sender_for(keys.of(settings), SenderRole.URGENT)
+        payer = sender_for(keys.load_from_config(settings), SenderRole.URGENT)
         call = close_contract.deploy(target_chain)
         creation = BatchCall(call.to, call.data, gas=on_chain(settings, target_chain, _deploy_gas))
         sent = send(settings, target_chain, payer, [creation])

@@ -12,7 +12,7 @@ import trio
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
@@ -44,7 +44,7 @@ def on_chain(
         UnreachableError: no endpoint responds.
     """
     try:
-        result: T = trio.run(over, settings.endpoints[chain], chain, work)
+        result: T = trio.run(with_chain, settings.endpoints[chain], chain, work)
     except RemoteFault as fault:
         raise UnreachableError(
             f"chain {chain} cannot be asked: {fault}",
@@ -130,7 +130,7 @@ def import_borrowers(
             where=str(file),
         )
     with closing(Store(settings.store_file)) as store:
-        store.hold()
+        store.hold_write_lock()
         try:
             counts = on_chain(
                 settings, spec.chain, lambda chain: _check(chain, spec, store, keys, complete_to)

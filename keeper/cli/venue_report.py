@@ -17,7 +17,7 @@ from keeper.node.dashboard.venues import scoreboard_text
 from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, ScoreboardStore, monthly
 from keeper.settings import config
 
-REASONS = 5
+MAX_REASONS = 5
 """The number of reasons that are listed, most frequent first."""
 
 
@@ -67,7 +67,7 @@ def _report(store: ScoreboardStore, last: int, price: float) -> dict[str, Any]:
     return {
         **summary,
         **monthly(summary, price),
-        "reasons": dict(reasons.most_common(REASONS)),
+        "reasons": dict(reasons.most_common(MAX_REASONS)),
         "last": [asdict(score) for score in scores[:last]],
     }
 

@@ -15,7 +15,7 @@ def calldata(signature: str, *values: Any) -> bytes:
     Raises:
         ValueError: a value is not of its type.
     """
-    types = _types(signature.partition("(")[2][:-1])
+    types = _split_types(signature.partition("(")[2][:-1])
     try:
         return keccak(signature.encode())[:4] + encode(types, values)
     except EncodingError as error:
@@ -32,7 +32,7 @@ def word(address: bytes) -> bytes:
     return address.rjust(32, b"\0")
 
 
-def _types(text: str) -> list[str]:
+def _split_types(text: str) -> list[str]:
     """Split a signature's parameter list into its types, without splitting tuples."""
     types, depth, start = [], 0, 0
     for index, char in enumerate(text):

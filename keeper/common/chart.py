@@ -43,7 +43,7 @@ class LineChart:
         place = f'x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}"'
         self._parts.append(f'<text {place} fill="{fill}">{escape(text)}</text>')
 
-    def level(self, y: float, label: str) -> None:
+    def grid_line(self, y: float, label: str) -> None:
         """Draw a horizontal grid line, labelled on the left."""
         at = self._y(y)
         ends = f'x1="{self._left}" y1="{at:.1f}" x2="{self._right}" y2="{at:.1f}"'

@@ -106,7 +106,7 @@ class Codec(Generic[T]):
         return value
 
 
-class _Form(NamedTuple):
+class _WireForm(NamedTuple):
     """The wire representation of a type.
 
     Args:
@@ -134,12 +134,12 @@ def _split_markers(kind: Any) -> tuple[Any, tuple[Any, ...]]:
 class _FieldSpec(NamedTuple):
     """A field of a dataclass or tuple: its accessor expression, type and default."""
 
-    part: str
+    accessor: str
     kind: Any
     default: Any = None
 
 
-def _items(kind: Any) -> list[_FieldSpec]:
+def _field_specs(kind: Any) -> list[_FieldSpec]:
     if not dataclasses.is_dataclass(kind):
         return [_FieldSpec(f"[{at}]", item_type) for at, item_type in enumerate(get_args(kind))]
     hints = get_type_hints(kind, include_extras=True)
@@ -160,8 +160,8 @@ class _Leaf(NamedTuple):
     """An item of an encoded list: its accessor path, and the name of its `Grouped` group."""
 
     path: str
-    form: _Form
-    joined: str
+    form: _WireForm
+    group: str
 
 
 def _listed(items: Sequence[str]) -> str:
@@ -182,7 +182,7 @@ class _Compiler:
     """Generates expressions and holds the objects that they refer to."""
 
     def __init__(self) -> None:
-        self._named: dict[str, Any] = {}
+        self._namespace: dict[str, Any] = {}
 
     def functions(self, kind: Any) -> tuple[_Function, _Function, Any]:
         """Return the pack function, the read function and the type of the msgpack value."""
@@ -190,25 +190,27 @@ class _Compiler:
         return self._function(form.pack("v")), self._function(form.read("v")), form.shape
 
     def _function(self, expression: str) -> _Function:
-        function: _Function = eval(f"lambda v: {expression}", self._named)  # noqa: S307 - see above
+        function: _Function = eval(f"lambda v: {expression}", self._namespace)  # noqa: S307 - see above
         return function
 
     def _name(self, value: Any = None) -> str:
-        name = f"n{len(self._named)}"
-        self._named[name] = value
+        name = f"n{len(self._namespace)}"
+        self._namespace[name] = value
         return name
 
-    def _form(self, kind: Any) -> _Form:
+    def _form(self, kind: Any) -> _WireForm:
         kind, markers = _split_markers(kind)
         if _Marker.CACHE_ENCODING in markers:
             form = self._form(kind)
             # Cache the values of the parent view, this view and competing proposals.
-            name = self._name(memoize_by_identity(_raw(self._function(form.pack("v"))), most=4))
+            name = self._name(memoize_by_identity(_raw(self._function(form.pack("v"))), maxsize=4))
             return form._replace(pack=(name + "({})").format)
         if _Marker.TEXT in markers:
-            return _Form(str, "str({})".format, "int({})".format)
+            return _WireForm(str, "str({})".format, "int({})".format)
         if _Marker.WORD in markers:
-            return _Form(bytes, "{}.to_bytes(32, 'big')".format, "int.from_bytes({}, 'big')".format)
+            return _WireForm(
+                bytes, "{}.to_bytes(32, 'big')".format, "int.from_bytes({}, 'big')".format
+            )
         origin, inner = get_origin(kind), get_args(kind)
         if origin is tuple and inner[-1] is Ellipsis:
             return self._sequence(self._form(inner[0]))
@@ -218,19 +220,19 @@ class _Compiler:
             return self._optional(inner[0]) if inner[1:] == (NoneType,) else self._union(inner)
         if origin is tuple or dataclasses.is_dataclass(kind):
             return self._row(kind)
-        return _Form(kind)
+        return _WireForm(kind)
 
-    def _sequence(self, item: _Form) -> _Form:
+    def _sequence(self, item: _WireForm) -> _WireForm:
         shape, variable = GenericAlias(tuple, (item.shape, ...)), self._name()
         if item.is_plain:
-            return _Form(shape)
-        return _Form(
+            return _WireForm(shape)
+        return _WireForm(
             shape,
             lambda v: f"[{item.pack(variable)} for {variable} in {v}]",
             lambda v: f"tuple([{item.read(variable)} for {variable} in {v}])",
         )
 
-    def _mapping(self, key: Any, value: Any) -> _Form:
+    def _mapping(self, key: Any, value: Any) -> _WireForm:
         variable = self._name()
         if _Marker.SELF_KEYED in _split_markers(value)[1]:
             item = self._form(value)
@@ -238,13 +240,13 @@ class _Compiler:
         else:
             item = self._form(GenericAlias(tuple, (key, value)))
             packed, read = item.pack(variable), item.read(variable)
-        return _Form(
+        return _WireForm(
             GenericAlias(tuple, (item.shape, ...)),
             lambda v: f"[{packed} for {variable} in sorted({v}.items())]",
             lambda v: f"dict([{read} for {variable} in {v}])",
         )
 
-    def _optional(self, kind: Any) -> _Form:
+    def _optional(self, kind: Any) -> _WireForm:
         """Return the form of an optional value, which is an empty list for None."""
         form = self._form(kind)
         read_value, convert = self._function(form.read("v")), _converter(form.shape)
@@ -253,11 +255,11 @@ class _Compiler:
             return None if packed_value == [] else read_value(convert(packed_value))
 
         name = self._name(read)
-        return _Form(
+        return _WireForm(
             Any, lambda v: f"([] if {v} is None else {form.pack(v)})", (name + "({})").format
         )
 
-    def _union(self, kinds: Sequence[Any]) -> _Form:
+    def _union(self, kinds: Sequence[Any]) -> _WireForm:
         """Return the form of a union whose members have distinguishable encodings."""
         members = [
             (get_origin(_split_markers(kind)[0]) or _split_markers(kind)[0], *self.functions(kind))
@@ -280,12 +282,14 @@ class _Compiler:
                     return read(convert(packed_value))
             raise ValueError(f"{type(packed_value).__name__} not expected")
 
-        return _Form(Any, (self._name(pack) + "({})").format, (self._name(read) + "({})").format)
+        return _WireForm(
+            Any, (self._name(pack) + "({})").format, (self._name(read) + "({})").format
+        )
 
-    def _row(self, kind: Any) -> _Form:
+    def _row(self, kind: Any) -> _WireForm:
         """Return the form of a dataclass or a tuple."""
         leaves = self._leaves(kind)
-        cells = [list(cell) for _, cell in groupby(leaves, lambda leaf: leaf.joined)]
+        cells = [list(cell) for _, cell in groupby(leaves, lambda leaf: leaf.group)]
         is_plain = all(leaf.form.is_plain for leaf in leaves) and len(cells) == len(get_args(kind))
 
         def pack(v: str) -> str:
@@ -305,16 +309,18 @@ class _Compiler:
         joined = [
             GenericAlias(tuple, tuple(shape)) if len(shape) > 1 else shape[0] for shape in shapes
         ]
-        form = _Form(GenericAlias(tuple, tuple(joined)), pack, read)
+        form = _WireForm(GenericAlias(tuple, tuple(joined)), pack, read)
         optional = [
-            item for item in _items(kind) if _Marker.OMIT_DEFAULT in _split_markers(item.kind)[1]
+            item
+            for item in _field_specs(kind)
+            if _Marker.OMIT_DEFAULT in _split_markers(item.kind)[1]
         ]
         return self._truncated(form, optional, len(cells) - len(optional)) if optional else form
 
     def _leaves(self, kind: Any, path: str = "") -> list[_Leaf]:
         """Return the items of an encoded list, with `Inline` fields inlined."""
         leaves: list[_Leaf] = []
-        for part, field_type, _ in _items(kind):
+        for part, field_type, _ in _field_specs(kind):
             inner, markers = _split_markers(field_type)
             if _Marker.INLINE in markers:
                 leaves += self._leaves(inner, path + part)
@@ -329,12 +335,14 @@ class _Compiler:
         """Return the expression that constructs a dataclass or tuple from its leaves."""
         arguments = [
             self._construct(inner, read) if _Marker.INLINE in markers else next(read)
-            for inner, markers in (_split_markers(item.kind) for item in _items(kind))
+            for inner, markers in (_split_markers(item.kind) for item in _field_specs(kind))
         ]
         name = self._name(kind) if dataclasses.is_dataclass(kind) else ""
         return f"{name}({', '.join(arguments)}{'' if name else ','})"
 
-    def _truncated(self, form: _Form, optional: Sequence[_FieldSpec], required: int) -> _Form:
+    def _truncated(
+        self, form: _WireForm, optional: Sequence[_FieldSpec], required: int
+    ) -> _WireForm:
         """Return the form of a list whose last items may be left out."""
         defaults = [self.functions(item.kind)[0](item.default) for item in optional]
         read_full_row, convert = self._function(form.read("v")), _converter(form.shape)
@@ -348,6 +356,6 @@ class _Compiler:
             return read_full_row(convert([*row, *defaults[len(row) - required :]]))
 
         name = self._name(pack)
-        return _Form(
+        return _WireForm(
             list[Any], lambda v: f"{name}({form.pack(v)})", (self._name(read) + "({})").format
         )

@@ -4,7 +4,8 @@
 
 Providers take an API key in the path, in the query, as a password or in a header. Headers are
 written after `#` and joined by `&`. Only the scheme, host and port are ever displayed, and only if
-the URL is unambiguous about them. `EndpointUrl.hide` removes secrets that a server's error repeats.
+the URL is unambiguous about them. `EndpointUrl.redact` removes secrets that a server's error
+repeats.
 """
 
 import base64
@@ -22,7 +23,7 @@ _HEADER = re.compile(r"[A-Za-z0-9-]+")
 _HIDDEN = "…"
 _AUTHORITY = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?")
 _SOCKET_PATH = re.compile(r"(ipc://|\.{0,2}/(?!/)|~/)[^?#@]*|[\w./-]+\.(ipc|sock)")
-AGENT = ("User-Agent", "flowkeeper")
+USER_AGENT = ("User-Agent", "flowkeeper")
 """The gateways of public endpoints refuse requests without a user agent."""
 
 
@@ -49,7 +50,7 @@ class EndpointUrl:
     secrets: tuple[str, ...]
     name: str
 
-    def hide(self, text: str) -> str:
+    def redact(self, text: str) -> str:
         """Return a text from the endpoint with the secrets replaced."""
         for secret in self.secrets:
             text = text.replace(secret, _HIDDEN)
@@ -59,14 +60,14 @@ class EndpointUrl:
         return f"EndpointUrl({self.name})"
 
 
-def cleaned(url: str) -> str:
+def strip_url(url: str) -> str:
     """Strip the whitespace and quotes that often surround a pasted URL."""
     return url.strip().strip("\"'").strip()
 
 
-def shown(url: str) -> str:
+def redact_url(url: str) -> str:
     """Return the part of any URL or socket path that is safe to display, however malformed."""
-    url = cleaned(url)
+    url = strip_url(url)
     if _SOCKET_PATH.fullmatch(url):
         return printable(url)
     scheme = re.match(r"[A-Za-z]{1,8}://", url)
@@ -84,7 +85,7 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
     Raises:
         ConfigError: it has another scheme, no host, an impossible port, or a header without value.
     """
-    url = cleaned(url)
+    url = strip_url(url)
     kinds = f"{schemes[0]}(s)"
     try:
         parts = urlsplit(url)
@@ -92,12 +93,13 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
     except ValueError:  # its message would quote a part of the URL
         raise ConfigError(
             "the endpoint's URL has an invalid host or port",
-            where=shown(url),
+            where=redact_url(url),
             remedy="in a password, write / as %2F, ? as %3F and # as %23",
         ) from None
     if parts.scheme not in schemes or not parts.hostname:
         raise ConfigError(
-            f"endpoint must be {'an' if kinds[0] == 'h' else 'a'} {kinds} URL", where=shown(url)
+            f"endpoint must be {'an' if kinds[0] == 'h' else 'a'} {kinds} URL",
+            where=redact_url(url),
         )
     headers = [_header(pair, url) for pair in parts.fragment.split("&") if pair]
     secrets = [part for part in parts.path.split("/") if len(part) >= _SECRET_LENGTH]
@@ -108,13 +110,13 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
         headers.append(("Authorization", f"Basic {base64.b64encode(pair.encode()).decode()}"))
         secrets += [password, user if len(user) >= _SECRET_LENGTH or not password else ""]
     secrets += [value.split(" ", 1)[-1] for _, value in headers]  # without "Bearer" or "Basic"
-    forms = {form for secret in secrets for form in _forms(secret) if form}
+    forms = {form for secret in secrets for form in _secret_spellings(secret) if form}
     port = port or _PORTS[parts.scheme]
-    name = shown(url)
+    name = redact_url(url)
     if not name.endswith(_HIDDEN):
         name = f"{parts.scheme}://{parts.hostname}:{port}"
-    if all(name.lower() != AGENT[0].lower() for name, _ in headers):
-        headers.append(AGENT)
+    if all(name.lower() != USER_AGENT[0].lower() for name, _ in headers):
+        headers.append(USER_AGENT)
     return EndpointUrl(
         parts.scheme,
         parts.hostname,
@@ -127,7 +129,7 @@ def parse(url: str, schemes: tuple[str, ...] = tuple(_PORTS)) -> EndpointUrl:
     )
 
 
-def _forms(secret: str) -> tuple[str, ...]:
+def _secret_spellings(secret: str) -> tuple[str, ...]:
     """Return the spellings in which a server may repeat a secret."""
     decoded = unquote(secret)
     unpadded = secret.rstrip("=") if len(secret) >= _SECRET_LENGTH else secret
@@ -139,7 +141,7 @@ def _header(pair: str, url: str) -> tuple[str, str]:
     if not _HEADER.fullmatch(name) or not value or not value.isascii() or not value.isprintable():
         raise ConfigError(
             "the text after # must be NAME=VALUE headers",
-            where=shown(url),
+            where=redact_url(url),
             remedy="for instance #Authorization=Bearer KEY",
         )
     return name, value

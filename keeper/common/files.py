@@ -24,7 +24,7 @@ MAX_DEPTH = 16
 Depth is counted before parsing, because the parsers recurse and any library may raise Python's
 recursion limit.
 """
-_MARKS = (
+_BYTE_ORDER_MARKS = (
     (b"\xef\xbb\xbf", "utf-8"),
     (b"\xff\xfe\x00\x00", "utf-32-le"),
     (b"\x00\x00\xfe\xff", "utf-32-be"),
@@ -43,49 +43,51 @@ _TOML_TEXT = re.compile(
     re.DOTALL,
 )
 """The strings and comments of a TOML document."""
-_STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
+_DEPTH_CHANGE = {"[": 1, "{": 1, "]": -1, "}": -1}
 
 
-def read_file(path: Path, most: int = MAX_BYTES) -> bytes:
-    """Return the bytes of a file or pipe that has at most `most` of them.
+def read_file(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
+    """Return the bytes of a file or pipe that has at most `max_bytes` of them.
 
     Raises:
         OSError: the file cannot be read.
         ValueError: the file is larger.
     """
     with path.open("rb") as file:
-        if path.stat().st_size <= most:
+        if path.stat().st_size <= max_bytes:
             # `read(most)` would allocate the whole limit even for a small file.
             parts, size = [], 0
-            while size <= most and (part := file.read(1 << 20)):
+            while size <= max_bytes and (part := file.read(1 << 20)):
                 parts.append(part)
                 size += len(part)
-            if size <= most:
+            if size <= max_bytes:
                 return b"".join(parts)
-    raise ValueError(f"more than {most} bytes")
+    raise ValueError(f"more than {max_bytes} bytes")
 
 
-def read_text(path: Path, most: int = MAX_BYTES) -> str:
+def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
     """Return the text of a file without its byte-order mark. Line endings are unchanged.
 
     Args:
         path: any readable file or pipe.
-        most: the size limit in bytes.
+        max_bytes: the size limit in bytes.
 
     Raises:
         OSError: the file cannot be read.
         ValueError: the file is larger or is not text. The message never quotes its content.
     """
-    return text_of(read_file(path, most))
+    return decode_text(read_file(path, max_bytes))
 
 
-def text_of(raw: bytes) -> str:
+def decode_text(raw: bytes) -> str:
     """Decode bytes by their byte-order mark, otherwise as UTF-8.
 
     Raises:
         ValueError: the bytes are not text in that encoding.
     """
-    mark, encoding = next(((m, e) for m, e in _MARKS if raw.startswith(m)), (b"", "utf-8"))
+    mark, encoding = next(
+        ((m, e) for m, e in _BYTE_ORDER_MARKS if raw.startswith(m)), (b"", "utf-8")
+    )
     if not mark and 0 in raw[:2]:  # UTF-16 without a mark, as `iconv` writes it
         encoding = "utf-16-le" if raw[1:2] == b"\0" else "utf-16-be"
     try:
@@ -125,18 +127,18 @@ def read_json(path: Path) -> Any:
         ConfigError: the file is unreadable, is not JSON, has a fraction, or exceeds a limit.
     """
     try:
-        return json_of(read_text(path))
+        return parse_json(read_text(path))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot be read as JSON: {error}", where=str(path)) from error
 
 
-def json_of(text: str, figure: Callable[[str], Any] | None = None) -> Any:
+def parse_json(text: str, parse_number: Callable[[str], Any] | None = None) -> Any:
     """Parse untrusted JSON.
 
     Args:
         text: the JSON.
-        figure: converts the text of every number, for example `any_figure`. Without it, only
-            integers are allowed.
+        parse_number: converts the text of every number, for example `finite_number`. Without it,
+            only integers are allowed.
 
     Raises:
         ValueError: the text is not JSON, has a forbidden fraction, or is nested too deeply.
@@ -144,16 +146,19 @@ def json_of(text: str, figure: Callable[[str], Any] | None = None) -> Any:
     if not text.strip():
         raise ValueError("the file is empty")
     _check_depth(text)
-    parse_non_integer = figure or _fraction
+    parse_non_integer = parse_number or _reject_fraction
     try:
         return json.loads(
-            text, parse_int=figure, parse_float=parse_non_integer, parse_constant=parse_non_integer
+            text,
+            parse_int=parse_number,
+            parse_float=parse_non_integer,
+            parse_constant=parse_non_integer,
         )
     except json.JSONDecodeError as error:
         raise ValueError(_explain(error)) from None
 
 
-def toml_of(text: str) -> dict[str, Any]:
+def parse_toml(text: str) -> dict[str, Any]:
     """Parse untrusted TOML.
 
     Raises:
@@ -187,12 +192,12 @@ def _check_depth(text: str) -> None:
     """Refuse text whose brackets outside strings are nested more than `MAX_DEPTH` deep."""
     if text.count("[") + text.count("{") <= MAX_DEPTH:
         return
-    depths = accumulate(_STEPS[bracket] for bracket in _NOT_BRACKETS.sub("", text))
+    depths = accumulate(_DEPTH_CHANGE[bracket] for bracket in _NOT_BRACKETS.sub("", text))
     if any(depth > MAX_DEPTH for depth in depths):
         raise ValueError(f"more than {MAX_DEPTH} levels of nested lists and objects")
 
 
-def any_figure(text: str) -> int | float:
+def finite_number(text: str) -> int | float:
     """Return a JSON number as an integer if it is one, otherwise as a float.
 
     Raises:
@@ -205,5 +210,5 @@ def any_figure(text: str) -> int | float:
     return value
 
 
-def _fraction(text: str) -> int:
+def _reject_fraction(text: str) -> int:
     raise ValueError(f"{text[:80]} is not an integer")

@@ -27,10 +27,10 @@ class _ByIdentity(Generic[T]):
         return isinstance(other, _ByIdentity) and self.value is other.value
 
 
-def memoize_by_identity(make: Callable[[T], Result], most: int) -> Callable[[T], Result]:
-    """Wrap `make` in an LRU cache, keyed by identity, that holds up to `most` results."""
+def memoize_by_identity(make: Callable[[T], Result], maxsize: int) -> Callable[[T], Result]:
+    """Wrap `make` in an LRU cache, keyed by identity, that holds up to `maxsize` results."""
 
-    @lru_cache(maxsize=most)
+    @lru_cache(maxsize=maxsize)
     def cached(key: _ByIdentity[T]) -> Result:
         return make(key.value)
 

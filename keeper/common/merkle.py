@@ -41,7 +41,7 @@ class IncrementalTree:
         """The root, equal to `merkle_root` of the leaves."""
         return self._nodes[0]
 
-    def changed(self, leaves: Mapping[int, bytes]) -> "IncrementalTree":
+    def with_leaves(self, leaves: Mapping[int, bytes]) -> "IncrementalTree":
         """Return a copy of the tree with the leaves at the given indices replaced."""
         tree = IncrementalTree(())
         tree._nodes = nodes = list(self._nodes)

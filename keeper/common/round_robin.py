@@ -48,7 +48,7 @@ class RoundRobin(Generic[Name]):
         self._tries: dict[Name, tuple[int, float]] = {}
         """Per item, the number of this keeper's attempts and the time of its next one."""
 
-    def keep(self, ready: Iterable[Name], now: float) -> None:
+    def set_ready(self, ready: Iterable[Name], now: float) -> None:
         """Record the items that are ready now, and drop all others."""
         keys = list(ready)
         batches = len(keys) // self._capacity if self._capacity else 0
@@ -56,14 +56,14 @@ class RoundRobin(Generic[Name]):
         self._ready = {key: self._ready.get(key, (now, self.turn_length)) for key in keys}
         self._tries = {key: tried for key, tried in self._tries.items() if key in self._ready}
 
-    def at(self, key: Name, turn: int) -> float:
+    def due_at(self, key: Name, turn: int) -> float:
         """Return when this keeper may submit the item, if `turn` others go before it."""
         if key in self._tries:
             return self._tries[key][1]
         since, length = self._ready[key]
         return since + turn * length
 
-    def tried(self, key: Name, now: float, pause: float = 0.0) -> None:
+    def record_attempt(self, key: Name, now: float, pause: float = 0.0) -> None:
         """Record an attempt. The next one waits for the others' turns, and at least for `pause`."""
         tries, _ = self._tries.get(key, (0, now))
         next_attempt = now + max(pause, self._round * 2 ** min(tries, self._doublings))

@@ -25,7 +25,7 @@ from keeper.common.errors import StoreBlockedError, StoreError
 
 _META = "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
 
-Steps = Mapping[tuple[int, int], Callable[[sqlite3.Connection], object]]
+Migrations = Mapping[tuple[int, int], Callable[[sqlite3.Connection], object]]
 """Migrations, keyed by (from version, to version)."""
 _Level = Literal["FULL", "NORMAL"]
 
@@ -57,7 +57,7 @@ class Store:
         self._read_only = read_only
         self._folder = None if self.path in ("", ":memory:") or read_only else Path(path).parent
         self._free_space()
-        self._held = False
+        self._holds_write_lock = False
         self._idle_level: _Level | None = None
         """The level of the idle transaction that holds the write lock, if there is one."""
         closed_cleanly = (
@@ -107,7 +107,9 @@ class Store:
                 remedy="check the disk, or restore the file from a backup",
             ) from error
 
-    def table(self, name: str, version: int, *statements: str, steps: Steps | None = None) -> None:
+    def table(
+        self, name: str, version: int, *statements: str, migrations: Migrations | None = None
+    ) -> None:
         """Create a component's tables, or migrate those of an older release to this version.
 
         A read-only file is not modified: its tables are migrated in a temporary copy.
@@ -116,7 +118,7 @@ class Store:
             name: the name of the component's schema.
             version: the version of the tables that `statements` create.
             statements: SQL that creates the tables if they do not exist.
-            steps: a migration from every released version to a newer one.
+            migrations: a migration from every released version to a newer one.
 
         Raises:
             StoreError: a newer release wrote the tables, or a read-only file does not have them.
@@ -137,10 +139,10 @@ class Store:
                     rows.execute(statement)
                 rows.execute("INSERT INTO schema VALUES (?, ?)", (name, version))
             elif version_row[0] != version:
-                self._migrate(rows, name, version_row[0], version, steps or {})
+                self._migrate(rows, name, version_row[0], version, migrations or {})
 
     def _migrate(
-        self, rows: sqlite3.Connection, name: str, stored: int, version: int, steps: Steps
+        self, rows: sqlite3.Connection, name: str, stored: int, version: int, steps: Migrations
     ) -> None:
         while stored != version:
             step = next((step for step in sorted(steps) if step[0] == stored), None)
@@ -161,7 +163,7 @@ class Store:
             self._rows.close()
             self._rows, self._read_only = copy, False
 
-    def hold(self) -> None:
+    def hold_write_lock(self) -> None:
         """Hold the write lock until `close`. Other programs can still read.
 
         A new transaction begins as soon as one ends. An external editor therefore gets a "database
@@ -172,7 +174,7 @@ class Store:
         """
         with self._lock, self._translate_errors():
             self._begin("FULL")
-            self._idle_level, self._held = "FULL", True
+            self._idle_level, self._holds_write_lock = "FULL", True
 
     @contextmanager
     def durable(self) -> Iterator[sqlite3.Connection]:
@@ -199,7 +201,7 @@ class Store:
                     self._rows.execute("ROLLBACK")
                 raise
             finally:
-                if self._held:
+                if self._holds_write_lock:
                     with suppress(
                         sqlite3.OperationalError
                     ):  # the next transaction retries and waits
@@ -234,7 +236,7 @@ class Store:
     def close(self) -> None:
         """Close the database; a second call does nothing."""
         with self._lock:
-            self._held = False
+            self._holds_write_lock = False
             self._rows.close()
 
 

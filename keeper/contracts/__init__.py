@@ -101,14 +101,14 @@ def encode_call(name: str, function: str, *args: object) -> bytes:
     return prefix + encode(types, args)
 
 
-_GROWN = {("Perps", "market")}
+_EXTENDED_RESULTS = {("Perps", "market")}
 """Results, of static types only, that have more fields than in contract version 1."""
 
 
 def decode_result(name: str, function: str, data: bytes) -> tuple[Any, ...]:
     """Return a call's results. Fields that contract version 1 does not return are 0."""
     types = _function(name, function)[2]
-    if data and (name, function) in _GROWN:
+    if data and (name, function) in _EXTENDED_RESULTS:
         data = data.ljust(32 * len(",".join(types).split(",")), b"\0")
     return tuple(decode(types, data))
 

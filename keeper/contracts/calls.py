@@ -53,10 +53,17 @@ def _struct(kind: LeafKind) -> str:
     return f"({','.join(kind.types)})"
 
 
-_WHOLE = (CREDIT_LEAF, RELEASE_LEAF, TRANSFER_LEAF, PENALTY_LEAF, BREAKER_CHANGE, FLOW_OUTCOME)
+_DIRECT_KINDS = (
+    CREDIT_LEAF,
+    RELEASE_LEAF,
+    TRANSFER_LEAF,
+    PENALTY_LEAF,
+    BREAKER_CHANGE,
+    FLOW_OUTCOME,
+)
 """Kinds whose fields are the call's arguments."""
 _BY_SEAL: dict[str, tuple[str, tuple[str, ...]]] = {
-    **{kind.name: (kind.call, kind.types) for kind in _WHOLE},
+    **{kind.name: (kind.call, kind.types) for kind in _DIRECT_KINDS},
     COMMITTEE_CHANGE.name: (COMMITTEE_CHANGE.call, (_struct(COMMITTEE_CHANGE),)),
     "Attestation": ("void", ("bytes32",)),
     "Filled": ("claim", ("bytes32", "address")),
@@ -148,7 +155,7 @@ def execute(
     return Call(decision.chain, decision.contract, _data(AWARD_LEAF.call, types, values))
 
 
-_AT_ONCE: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
+_IMMEDIATE_STEPS: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
     StepKind.OPEN: (
         "increase",
         (("index", "uint256"), ("market", "bytes32"), ("size", "int256"), ("limit", "uint256")),
@@ -180,17 +187,17 @@ _STEPS: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
 }
 
 
-def step_call(step: Step, *, at_once: bool = False) -> Call:
+def step_call(step: Step, *, immediate: bool = False) -> Call:
     """Return the call of a plan step on the reference contracts; missing numbers are 0.
 
     Args:
         step: the plan step.
-        at_once: whether the venue executes trades immediately, as in generation 1.
+        immediate: whether the venue executes trades immediately, as in generation 1.
 
     Raises:
         KeyError: the kind is not one of the reference contracts', or bytes are missing.
     """
-    name, arguments = (_STEPS | _AT_ONCE if at_once else _STEPS)[step.kind]
+    name, arguments = (_STEPS | _IMMEDIATE_STEPS if immediate else _STEPS)[step.kind]
     step_args = dict(step.args) | {"closes": step.kind is StepKind.REDUCE}
     types = [kind for _, kind in arguments]
     values = [step_args.get(key, 0) if "int" in kind else step_args[key] for key, kind in arguments]

@@ -74,13 +74,13 @@ class Aave:
     """A deployment's contracts, with helpers that list reserves and open positions."""
 
     harness: ContractHarness
-    book: Contract
+    addresses_provider: Contract
     pool: Contract
     configurator: Contract
     oracle: Contract
-    data: Contract
-    parts: tuple[str, str]
-    made: Mapping[str, Mapping[str, Any]]
+    data_provider: Contract
+    token_implementations: tuple[str, str]
+    artefacts: Mapping[str, Mapping[str, Any]]
 
     async def list_reserve(
         self, token: Contract, feed: Contract, bps: tuple[int, int, int], fee_bps: int = FEE_BPS
@@ -91,7 +91,7 @@ class Aave:
         """
         await self.oracle.tx("setAssetSources", [token.address], [feed.address])
         rates = encode(("uint16", "uint32", "uint32", "uint32"), RATES)
-        row = (*self.parts, token.address, "a", "a", "v", "v", b"", rates)
+        row = (*self.token_implementations, token.address, "a", "a", "v", "v", b"", rates)
         configurator, asset = self.configurator, token.address
         await configurator.tx("initReserves", [row])
         if bps[1]:
@@ -102,7 +102,7 @@ class Aave:
 
     async def lend(self, token: Contract, amount: int, lender: str | None = None) -> None:
         """Mint and supply an amount."""
-        lender = lender or self.harness.me
+        lender = lender or self.harness.deployer
         await token.tx("mint", lender, amount)
         await token.tx("approve", self.pool.address, MAX_UINT, sender=lender)
         await self.pool.tx("supply", token.address, amount, lender, 0, sender=lender)
@@ -118,11 +118,11 @@ class Aave:
         """Return a user's health factor, 10**18 being one."""
         return int((await self.pool.call("getUserAccountData", user))[5])
 
-    async def share(self, token: Contract) -> Contract:
+    async def a_token(self, token: Contract) -> Contract:
         """Return the aToken of a reserve."""
         address = await self.pool.call("getReserveAToken", token.address)
         return Contract(
-            self.harness, to_checksum_address(address), self.made["ATokenInstance"]["abi"]
+            self.harness, to_checksum_address(address), self.artefacts["ATokenInstance"]["abi"]
         )
 
 
@@ -150,16 +150,16 @@ async def deploy_aave(
         return Contract(harness, to_checksum_address(address), contracts[name]["abi"])
 
     async def place_copy(original: Contract, key: str) -> Contract:
-        return original if at is None else await harness.copied(original, at[key])
+        return original if at is None else await harness.copy_to(original, at[key])
 
     for name in LIBRARIES:
         libraries[f"{name}Logic"] = (await make(f"{name}Logic")).address
-    provider = await make("PoolAddressesProvider", "local", harness.me)
-    await provider.tx("setACLAdmin", harness.me)
+    provider = await make("PoolAddressesProvider", "local", harness.deployer)
+    await provider.tx("setACLAdmin", harness.deployer)
     roles = await make("ACLManager", provider.address)
     await provider.tx("setACLManager", roles.address)
     for role in ROLES:
-        await roles.tx(role, harness.me)
+        await roles.tx(role, harness.deployer)
     oracle = await make("AaveOracle", provider.address, [], [], ZERO_ADDRESS, ZERO_ADDRESS, 10**8)
     oracle = await place_copy(oracle, "oracle")
     await provider.tx("setPriceOracle", oracle.address)
@@ -168,7 +168,7 @@ async def deploy_aave(
     if at is not None:  # the provider adopts an existing proxy
         await provider.tx("setAddressAsProxy", SPARE, logic.address)
         spare = known("PoolInstance", await provider.call("getAddress", SPARE))
-        await harness.copied(spare, at["pool"], slots=0)
+        await harness.copy_to(spare, at["pool"], slots=0)
         await provider.tx("setAddress", POOL, at["pool"])
     await provider.tx("setPoolImpl", logic.address)
     await provider.tx("setPoolConfiguratorImpl", (await make("PoolConfiguratorInstance")).address)
@@ -176,7 +176,7 @@ async def deploy_aave(
     configurator = known("PoolConfiguratorInstance", await provider.call("getPoolConfigurator"))
     data = await place_copy(await make("AaveProtocolDataProvider", provider.address), "data")
     await provider.tx("setPoolDataProvider", data.address)
-    a_token = await make("ATokenInstance", pool.address, ZERO_ADDRESS, harness.me)
+    a_token = await make("ATokenInstance", pool.address, ZERO_ADDRESS, harness.deployer)
     debt = await make("VariableDebtTokenInstance", pool.address, ZERO_ADDRESS)
     await configurator.tx("updateFlashloanPremium", FLASH_BPS)
     return Aave(

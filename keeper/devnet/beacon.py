@@ -223,7 +223,7 @@ class SimulatedBeacon:
         )
         self._seed, self._answers = seed, 0
         self._parents: dict[bytes, bytes] = {}
-        self._highest = 0
+        self._highest_slot = 0
         self._committees: dict[bytes, CommitteeKeys] = {}
 
     # the chain -------------------------------------------------------------------------------
@@ -251,7 +251,7 @@ class SimulatedBeacon:
         if self.faults.stalled:
             return False
         is_known = self.has_block(execution.block_hash)
-        ancestors = self._until(execution.block_hash if is_known else execution.raw[:32])
+        ancestors = self._blocks_up_to(execution.block_hash if is_known else execution.raw[:32])
         if self.blocks and not ancestors:
             return False
         if is_known:
@@ -260,8 +260,8 @@ class SimulatedBeacon:
         self._parents[execution.block_hash] = execution.raw[:32]
         while len(self._parents) > 2 * KEPT_BLOCKS:
             del self._parents[next(iter(self._parents))]
-        is_new_slot = slot > self._highest
-        self._highest = max(slot, self._highest)
+        is_new_slot = slot > self._highest_slot
+        self._highest_slot = max(slot, self._highest_slot)
         self.blocks = (
             [*ancestors[-KEPT_BLOCKS:], self._build_block(slot, execution, ancestors)]
             if is_new_slot
@@ -273,7 +273,7 @@ class SimulatedBeacon:
         """Return whether an execution block was added."""
         return block_hash in self._parents
 
-    def _until(self, block_hash: bytes) -> list[BeaconBlock]:
+    def _blocks_up_to(self, block_hash: bytes) -> list[BeaconBlock]:
         """Return the beacon blocks up to an execution block, which may lie within the last slot."""
         positions = {block.execution.block_hash: index for index, block in enumerate(self.blocks)}
         while block_hash not in positions and block_hash in self._parents:

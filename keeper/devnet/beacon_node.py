@@ -36,7 +36,7 @@ from keeper.chain.rpc import Rpc
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.devnet.beacon import FORK_VERSION, GLOAS_VERSION, SimulatedBeacon
 from keeper.devnet.chains import free_port
-from keeper.devnet.reaper import Guard
+from keeper.devnet.reaper import RegisterChild
 from keeper.settings.sections import LightClientConfig, Root, Version
 from keeper.web.client import get_json
 from keeper.web.server import Response, Route, Server
@@ -49,7 +49,7 @@ SLOTS_PER_EPOCH = 2
 """With one slot per second, a block is final after four to six seconds."""
 EPOCHS_PER_PERIOD = 64
 """A committee serves for two minutes, so a devnet sees many rotations."""
-_CATCH_UP = 256
+_MAX_CATCH_UP_BLOCKS = 256
 """The number of blocks that anvil keeps, which limits how far back the node can catch up."""
 
 
@@ -79,14 +79,14 @@ class BeaconNode:
         try:
             missing = [await self._block("eth_getBlockByNumber", "latest")]
             while missing[-1] and not self._known(missing[-1]):
-                if len(missing) >= _CATCH_UP or int(missing[-1]["number"], 16) <= 1:
+                if len(missing) >= _MAX_CATCH_UP_BLOCKS or int(missing[-1]["number"], 16) <= 1:
                     break
                 missing.append(await self._block("eth_getBlockByHash", missing[-1]["parentHash"]))
         except RemoteFault:
             return  # the chain is unreachable, so no beacon block is produced
         for block in reversed([fetched for fetched in missing if fetched]):
             self.beacon.add(block)
-        for beacon_block in self.beacon.blocks[-_CATCH_UP:]:
+        for beacon_block in self.beacon.blocks[-_MAX_CATCH_UP_BLOCKS:]:
             self.server.routes.setdefault(
                 f"{LIGHT}/bootstrap/0x{beacon_block.root.hex()}", self._bootstrap(beacon_block.root)
             )
@@ -197,7 +197,9 @@ async def serve(rpc_url: str, host: str, port: int, slots_per_epoch: int) -> Non
 
 
 @asynccontextmanager
-async def run_beacon(rpc_url: str, output: Path, guard: Guard) -> AsyncIterator[LightClientConfig]:
+async def run_beacon(
+    rpc_url: str, output: Path, guard: RegisterChild
+) -> AsyncIterator[LightClientConfig]:
     """Run the process for the length of the block; yield what a keeper needs to follow it.
 
     Args:

@@ -35,7 +35,7 @@ from keeper.devnet.contract_harness import Contract
 from keeper.web.server import Response, Route, Server
 
 POLL_S = 0.25
-SLOW_S = 2.0
+ATTESTATION_DELAY_S = 2.0
 """Delay from a burn to its attestation. The real service takes 8 to 20 s."""
 FEE_PPM = 100
 REREAD_BLOCKS = 64
@@ -48,14 +48,14 @@ class CctpAttester:
 
     Args:
         key: the attester's private key, which all contracts trust.
-        places: the contracts, by CCTP domain.
+        contracts: the contracts, by CCTP domain.
         fee_ppm: the fee of a fast transfer.
         allowance: whole USDC left for fast transfers.
         status: an HTTP status other than 200 makes every request fail with it.
     """
 
     key: bytes
-    places: Mapping[int, Contract]
+    contracts: Mapping[int, Contract]
     fee_ppm: int = FEE_PPM
     allowance: int = 10_000_000
     status: int = 200
@@ -64,15 +64,15 @@ class CctpAttester:
     async def run(self, port: int, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled."""
         routes: dict[str, Route] = {
-            f"/v2/messages/{domain}": partial(self._answer) for domain in self.places
+            f"/v2/messages/{domain}": partial(self._answer) for domain in self.contracts
         }
         routes["/v2/fastBurn/USDC/allowance"] = lambda _: self._json({"allowance": self.allowance})
-        for source, destination in permutations(self.places, 2):
+        for source, destination in permutations(self.contracts, 2):
             routes[f"/v2/burn/USDC/fees/{source}/{destination}"] = self._fees
         async with trio.open_nursery() as nursery:
             await nursery.start(Server("127.0.0.1", port, routes).run)
             task_status.started()
-            for contract in self.places.values():
+            for contract in self.contracts.values():
                 nursery.start_soon(self._follow, contract)
 
     def _answer(self, query: str) -> Response:
@@ -107,7 +107,7 @@ class CctpAttester:
             ]
             seen |= {(log["transactionHash"], log["logIndex"]) for log in logs}
             query["fromBlock"] = hex(max(0, head - REREAD_BLOCKS))
-            await trio.sleep(SLOW_S if logs else POLL_S)
+            await trio.sleep(ATTESTATION_DELAY_S if logs else POLL_S)
             self._attest(logs)
 
     def _attest(self, logs: Sequence[Mapping[str, str]]) -> None:

@@ -32,7 +32,7 @@ from keeper.chain.http import HttpRpc
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet.packages import npm
-from keeper.devnet.reaper import Guard, stop_process
+from keeper.devnet.reaper import RegisterChild, stop_process
 
 ANVIL_VERSION = "1.7.1"
 _PINNED = {
@@ -129,7 +129,7 @@ def _fetch(package: str, scratch: Path) -> Path:
 
 
 PORTS = range(20_000, 32_768)
-_given: deque[int] = deque(maxlen=1_000)
+_recent_ports: deque[int] = deque(maxlen=1_000)
 """Recently returned ports, which their callers may not have opened yet."""
 
 
@@ -215,11 +215,11 @@ def free_port() -> int:
     """
     while True:
         port = PORTS.start + secrets.randbelow(len(PORTS))
-        if port in _given:
+        if port in _recent_ports:
             continue
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port))
-            _given.append(port)
+            _recent_ports.append(port)
             return port
 
 
@@ -242,7 +242,7 @@ def _command(binary: Path, spec: AnvilSpec, port: int) -> list[str]:
 
 @asynccontextmanager
 async def run_anvil(
-    binary: Path, spec: AnvilSpec, guard: Guard | None = None
+    binary: Path, spec: AnvilSpec, guard: RegisterChild | None = None
 ) -> AsyncIterator[Anvil]:
     """Run one chain inside the context. On entry it is ready and block 1 is mined.
 

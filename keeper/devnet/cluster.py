@@ -23,7 +23,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil
 from keeper.devnet.litecoind import Litecoind
-from keeper.devnet.reaper import Guard, stop_process
+from keeper.devnet.reaper import RegisterChild, stop_process
 from keeper.settings.keys import Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -56,7 +56,7 @@ class KeeperProcess:
     keys: Keys | None = None
     process: trio.Process | None = None
     restarts: int = 0
-    guard: Guard | None = None
+    guard: RegisterChild | None = None
     command: list[str] = field(default_factory=keeper_command)
 
     async def start(self) -> None:
@@ -113,7 +113,7 @@ class Cluster:
     wallets: dict[ChainId, BatchSender]
     keepers: list[KeeperProcess] = field(default_factory=list)
     light_clients: dict[ChainId, LightClientConfig] = field(default_factory=dict)
-    guard: Guard | None = None
+    guard: RegisterChild | None = None
     policies: Mapping[str, str] = field(default_factory=dict)
     providers: dict[ChainId, str] = field(default_factory=dict)
     """Endpoints that keepers use instead of the chains' own."""
@@ -121,9 +121,9 @@ class Cluster:
     """Extra settings for the first keeper only."""
     bridges: str = ""
     """The `[bridges]` settings of every keeper."""
-    coins: list[Litecoind] = field(default_factory=list)
+    litecoin_daemons: list[Litecoind] = field(default_factory=list)
     """Daemons of the UTXO chain, if the network has one."""
-    price_wanted: bool = False
+    price_requested: bool = False
     """Set when orders wait for the next price, so that the feeds publish it early."""
 
     @property
@@ -138,7 +138,9 @@ class Cluster:
             chain: (self.providers.get(chain, anvil.url),) for chain, anvil in self.chains.items()
         }
         ledgers = [spec.id for spec in self.spec.chains if spec.ledger]
-        return evm_endpoints | dict.fromkeys(ledgers, tuple(coin.url for coin in self.coins))
+        return evm_endpoints | dict.fromkeys(
+            ledgers, tuple(coin.url for coin in self.litecoin_daemons)
+        )
 
     @property
     def hub(self) -> Anvil:

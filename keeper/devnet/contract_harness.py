@@ -1,7 +1,7 @@
 """Deploy and call any contract on a local chain with web3, from its unlocked accounts.
 
 Used by devnets and tests, also on forks. Every transaction waits for its receipt. With interval
-mining, `mining_at_once` avoids waiting a block time for each.
+mining, `automining` avoids waiting a block time for each.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -62,7 +62,7 @@ class Contract:
 
     def data(self, name: str, *args: Any) -> str:
         """Return the data of a call."""
-        return str(self._with(name).encode_abi(name, checksummed(args)))
+        return str(self._web3_contract(name).encode_abi(name, checksummed(args)))
 
     async def tx(self, name: str, *args: Any, sender: str | None = None) -> "TxReceipt":
         """Send a call and return its receipt.
@@ -74,22 +74,22 @@ class Contract:
 
     async def call(self, name: str, *args: Any) -> Any:
         """Return a call's result: one value, or a list of several."""
-        return await self._with(name).functions[name](*checksummed(args)).call()
+        return await self._web3_contract(name).functions[name](*checksummed(args)).call()
 
-    def _with(self, name: str) -> "AsyncContract":
+    def _web3_contract(self, name: str) -> "AsyncContract":
         abi = entries(self.abi, name.partition("(")[0])
         return self.chain.w3.eth.contract(to_checksum_address(self.address), abi=abi)
 
 
 class ContractHarness:
-    """Deploys artefacts from anvil's unlocked accounts. `me` is the first account."""
+    """Deploys artefacts from anvil's unlocked accounts. `deployer` is the first account."""
 
     def __init__(self, anvil: Anvil) -> None:
         self.anvil = anvil
-        self.people = [
+        self.accounts = [
             str(to_checksum_address(address_of(anvil.key(index)))) for index in range(ACCOUNT_COUNT)
         ]
-        self.me = self.people[0]
+        self.deployer = self.accounts[0]
 
     @cached_property
     def w3(self) -> "TrioWeb3":
@@ -107,7 +107,7 @@ class ContractHarness:
             LocalError: it reverted, or is not mined in time.
         """
         request: TxParams = {
-            "from": to_checksum_address(sender or self.me),
+            "from": to_checksum_address(sender or self.deployer),
             "data": HexStr(data),
             "gas": GAS_LIMIT,
         }
@@ -129,7 +129,7 @@ class ContractHarness:
         receipt = await self.send(None, factory.constructor(*checksummed(args)).data_in_transaction)
         return Contract(self, str(receipt["contractAddress"]), abi)
 
-    async def copied(self, original: Contract, address: str, slots: int = SLOTS) -> Contract:
+    async def copy_to(self, original: Contract, address: str, slots: int = SLOTS) -> Contract:
         """Copy a contract to a chosen address, such as its address on a real chain.
 
         The copy has the contract's code and its first storage slots.
@@ -143,22 +143,22 @@ class ContractHarness:
             await call("anvil_setStorageAt", [address, f"0x{slot:064x}", value])
         return Contract(self, str(to_checksum_address(address)), original.abi)
 
-    async def own(self, name: str, *args: Any) -> Contract:
+    async def deploy_own(self, name: str, *args: Any) -> Contract:
         """Deploy one of the project's own contracts."""
         compiled = artifact(name)
         return await self.deploy(compiled.abi, "0x" + compiled.bytecode.hex(), *args)
 
     async def token(self, name: str, decimals: int) -> Contract:
         """Deploy a token that anybody can mint."""
-        return await self.own("DevToken", name, name, decimals)
+        return await self.deploy_own("DevToken", name, name, decimals)
 
     async def feed(self, price_e8: int) -> Contract:
         """Deploy a price feed; `set_answer` moves it."""
-        return await self.own("DevFeed", "USD", price_e8)
+        return await self.deploy_own("DevFeed", "USD", price_e8)
 
 
 @asynccontextmanager
-async def mining_at_once(anvil: Anvil) -> AsyncIterator[None]:
+async def automining(anvil: Anvil) -> AsyncIterator[None]:
     """Mine one block per transaction inside the context, then restore interval mining."""
     await anvil.rpc.call("evm_setIntervalMining", [0])
     await anvil.rpc.call("evm_setAutomine", [True])

@@ -16,7 +16,7 @@ from typing import Any
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.devnet.cluster import Cluster
-from keeper.devnet.launch import address_of_peer
+from keeper.devnet.launch import bootstrap_multiaddr
 from keeper.settings import network
 from keeper.settings.network import ChainSpec, Feed, Token
 
@@ -68,13 +68,13 @@ def write(cluster: Cluster) -> None:
     value = {
         "pid": os.getpid(),
         "chains": {str(chain): anvil.url for chain, anvil in cluster.chains.items()},
-        "coins": [coin.url for coin in cluster.coins],
+        "coins": [coin.url for coin in cluster.litecoin_daemons],
         "keepers": [
             {
                 "index": keeper.index,
                 "home": str(keeper.home),
                 "http_port": keeper.http_port,
-                "address": address_of_peer(keeper),
+                "address": bootstrap_multiaddr(keeper),
             }
             for keeper in cluster.keepers
         ],

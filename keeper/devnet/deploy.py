@@ -22,7 +22,7 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.contract_calls import creation, transaction
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender, created
+from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
 
 HOURLY_LIMIT_UUSD = 10_000_000 * 10**6
 """A vault's hourly limit per token in µUSD, for releases and separately for transfers."""
@@ -74,7 +74,7 @@ class Delays:
     """The contracts' delays in seconds. The defaults suit a devnet.
 
     Args:
-        big: queue delay of a decision above the hourly limit.
+        queue_delay: queue delay of a decision above the hourly limit.
         exit: delay of a withdrawal without keepers.
         escape: time without an outcome after which a flow is refunded.
         timelock: delay of a committee change.
@@ -83,7 +83,7 @@ class Delays:
         hand_over_s: seconds from the votes for a new vault until balances may be moved there.
     """
 
-    big: int = 30
+    queue: int = 30
     exit: int = 120
     escape: int = 7 * 86_400
     timelock: int = 20
@@ -120,15 +120,16 @@ class VaultRules:
     """A vault's constructor arguments and its breaker.
 
     Args:
-        big, exit, hand_over: delays of a queued decision, an exit and a successor, in seconds.
-        sums: token → hourly limit.
+        queue_delay, exit, hand_over: delays of a queued decision, an exit and a successor, in
+            seconds.
+        hourly_limits: token → hourly limit.
         breaker: address of the circuit breaker, or zero.
     """
 
-    big: int
+    queue_delay: int
     exit: int
     hand_over: int
-    sums: Mapping[bytes, int]
+    hourly_limits: Mapping[bytes, int]
     breaker: bytes
 
 
@@ -171,7 +172,7 @@ async def deploy_chain(
     assets: Sequence[tuple[str, int]],
     receivers: Sequence[bytes],
     delays: Delays = Delays(),
-    given: ExistingContracts | None = None,
+    existing: ExistingContracts | None = None,
     started: DeploymentStart | None = None,
     finality_depth: int = 2,
     sequencer: bytes = bytes(20),
@@ -191,7 +192,7 @@ async def deploy_chain(
         assets: (symbol, price in 10**-8 USD) of the tokens to make, six decimals each.
         receivers: accounts of insurance, committee, consistency pool and protocol.
         delays: the contracts' delays.
-        given: existing tokens and feeds to use instead of test contracts.
+        existing: existing tokens and feeds to use instead of test contracts.
         started: the start of an interrupted deployment, whose transactions are not sent again.
         finality_depth: how far below the head the chain's final block usually lies.
         sequencer: a rollup's uptime feed.
@@ -220,7 +221,7 @@ async def deploy_chain(
             REPORTER_PPM,
         )
     awards = contracts["Awards"] = batch.create("Awards", snapshots, bonds)
-    if given is None:
+    if existing is None:
         tokens = [
             Token(symbol(text), batch.create("DevToken", f"Devnet {text}", text, 6), 6)
             for text, _ in assets
@@ -237,8 +238,8 @@ async def deploy_chain(
         }
         prices = [price for _, price in assets]
     else:
-        tokens, prices = list(given.tokens), list(given.prices)
-        feeds = {feed.market: feed.address for feed in given.feeds}
+        tokens, prices = list(existing.tokens), list(existing.prices)
+        feeds = {feed.market: feed.address for feed in existing.feeds}
     contracts["Escrow"] = batch.create("Escrow", snapshots, delays.escape)
     venues = []
     if venue:
@@ -261,7 +262,7 @@ async def deploy_chain(
     contracts["Vault"] = batch.create(
         "Vault",
         snapshots,
-        delays.big,
+        delays.queue,
         delays.exit,
         delays.hand_over_s,
         [
@@ -271,12 +272,16 @@ async def deploy_chain(
         venues,
     )
     batch.call("Vault", contracts["Vault"], "bind", breaker)
-    _limit(batch, breaker, contracts["Vault"], parameters, list(zip(tokens, prices, strict=True)))
+    _add_breaker_limits(
+        batch, breaker, contracts["Vault"], parameters, list(zip(tokens, prices, strict=True))
+    )
     contracts["Intents"] = batch.create("Intents", snapshots, ESCAPE_S)
     for name in ("Escrow", "Intents"):
         batch.call(name, contracts[name], "bind", contracts["Vault"])
     sent = await wallet.send(*batch.sends[next_nonce - batch.first :])
-    read = [Feed(market, at) for market, at in feeds.items()] if given is None else given.feeds
+    read = (
+        [Feed(market, at) for market, at in feeds.items()] if existing is None else existing.feeds
+    )
     return ChainSpec(
         id=wallet.chain,
         contracts=tuple(sorted(contracts.items())),
@@ -295,8 +300,8 @@ async def deploy_vault(wallet: BatchSender, chain: ChainSpec, rules: VaultRules)
     vault = batch.create(
         "Vault",
         chain.contract("Snapshots"),
-        *(rules.big, rules.exit, rules.hand_over),
-        list(rules.sums.items()),
+        *(rules.queue_delay, rules.exit, rules.hand_over),
+        list(rules.hourly_limits.items()),
         [] if venue is None else [venue],
     )
     if any(rules.breaker):
@@ -315,7 +320,7 @@ class _Batch:
     @property
     def next_address(self) -> bytes:
         """The address that the next creation gets."""
-        return created(self._deployer, self.first + len(self.sends))
+        return contract_address(self._deployer, self.first + len(self.sends))
 
     def create(self, name: str, *args: object) -> bytes:
         """Add a creation and return its address."""
@@ -328,7 +333,7 @@ class _Batch:
         self.sends.append(transaction(name, to, function, *args))
 
 
-def _limit(
+def _add_breaker_limits(
     batch: _Batch,
     breaker: bytes,
     vault: bytes,

@@ -1,6 +1,6 @@
 """Keeps the devnet's price feeds fresh, and moves them: by a shock, or along a recorded series.
 
-every `FRESH_S`: set_answer(price) on every feed      shock: the next answer is lower
+every `REPUBLISH_S`: set_answer(price) on every feed      shock: the next answer is lower
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -22,9 +22,9 @@ from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchSender
 from policies.data.series import ReadOptions, read
 
-FRESH_S = 15.0
+REPUBLISH_S = 15.0
 """How often an unchanged price is republished. Keepers reject prices older than two minutes."""
-KEPT_FRESH_S = 4.0
+PLAYGROUND_REPUBLISH_S = 4.0
 """The interval on a devnet started with --keep, where a trader's order waits for the next price."""
 FIRST_PRICES = {"ETH-USD": 3_000 * 10**8, "USDC": 10**8, "LTC": FIRST_PRICE}
 
@@ -34,7 +34,7 @@ class FeedChains(Protocol):
 
     folder: Path
     wallets: dict[ChainId, BatchSender]
-    price_wanted: bool
+    price_requested: bool
 
     @property
     def contracts(self) -> Sequence[ChainSpec]:
@@ -45,17 +45,17 @@ class Feeds:
     """Publishes prices to the test feeds from the deployer's wallets."""
 
     def __init__(
-        self, cluster: FeedChains, prices: dict[str, int], fresh_s: float = FRESH_S
+        self, cluster: FeedChains, prices: dict[str, int], fresh_s: float = REPUBLISH_S
     ) -> None:
         self.cluster, self.prices, self._fresh_s = cluster, dict(prices), fresh_s
 
     async def run(self) -> None:
         """Publish regularly, and at once after orders or `keeper devnet shock`, until cancelled."""
         while True:
-            self.cluster.price_wanted = False
+            self.cluster.price_requested = False
             await self.publish()
             due, requested = trio.current_time() + self._fresh_s, dict[str, int]()
-            while not (requested or self.cluster.price_wanted) and trio.current_time() < due:
+            while not (requested or self.cluster.price_requested) and trio.current_time() < due:
                 await trio.sleep(0.25)
                 requested = take_price_requests(self.cluster.folder)
             self.prices |= {name: requested[name] for name in requested.keys() & self.prices.keys()}
@@ -111,7 +111,7 @@ def read_series(path: Path) -> list[int]:
     return [bar.close for bar in all_series[0]]
 
 
-def markets_of(cluster: FeedChains) -> dict[str, int]:
+def first_prices(cluster: FeedChains) -> dict[str, int]:
     """Return the first prices of a fresh devnet, by symbol."""
     names = {symbol_text(feed.market) for chain in cluster.contracts for feed in chain.feeds}
     return {name: FIRST_PRICES[name] for name in sorted(names)}
@@ -120,7 +120,7 @@ def markets_of(cluster: FeedChains) -> dict[str, int]:
 @asynccontextmanager
 async def publishing_prices(cluster: FeedChains) -> AsyncIterator[tuple[Feeds, trio.Nursery]]:
     """Publish prices inside the context. Other tasks may use the yielded nursery."""
-    feeds = Feeds(cluster, markets_of(cluster))
+    feeds = Feeds(cluster, first_prices(cluster))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(feeds.run)
         yield feeds, nursery

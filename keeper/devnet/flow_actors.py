@@ -24,7 +24,7 @@ from keeper.settings.keys import address_of
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
 GAS_LIMIT = 600_000
-ENDLESS = 2**200
+UNLIMITED_ALLOWANCE = 2**200
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,11 +80,13 @@ class FlowActors:
             token, escrow = self.token(chain), self.contract(chain, "Escrow")
             sends.setdefault(chain, {})[address] = [
                 transaction("DevToken", token, "mint", address, amount, gas=GAS_LIMIT),
-                transaction("DevToken", token, "approve", escrow, ENDLESS, gas=GAS_LIMIT),
+                transaction(
+                    "DevToken", token, "approve", escrow, UNLIMITED_ALLOWANCE, gas=GAS_LIMIT
+                ),
             ]
         await self.send(sends)
 
-    async def enter(
+    async def pledge_or_lock(
         self, flow: Flow, function: str, address: Iterable[bytes] | None = None
     ) -> dict[ChainId, list[MinedCall]]:
         """Let payers pledge or lock their legs of a flow: all of them, or only some."""
@@ -112,18 +114,20 @@ class FlowActors:
         assert address is not None, f"chain {chain} has no {name}"
         return address
 
-    async def ask(self, chain: ChainId, to: bytes, name: str, function: str, *args: object) -> int:
+    async def submit(
+        self, chain: ChainId, to: bytes, name: str, function: str, *args: object
+    ) -> int:
         """Return the integer result of a view function at the head."""
         return int(await view(self.cluster.chains[chain].rpc, name, to, function, *args))
 
     async def token_balance(self, chain: ChainId, address: bytes) -> int:
         """Return a party's token balance on a chain."""
-        return await self.ask(chain, self.token(chain), "DevToken", "balanceOf", address)
+        return await self.submit(chain, self.token(chain), "DevToken", "balanceOf", address)
 
     async def stopped(self, offer: MakerOffer) -> bool:
         """Return whether a breaker stops a maker on the origin or the destination chain."""
         levels = [
-            await self.ask(
+            await self.submit(
                 chain,
                 self.contract(chain, "Breaker"),
                 *("Breaker", "level", offer.scope, int(RestrictedAction.WITHDRAW)),
@@ -136,7 +140,7 @@ class FlowActors:
         """Return the flow's outcome at the head of each chain that holds a leg."""
         chains = {leg.chain: leg.escrow for leg in flow.legs}
         return {
-            chain: await self.ask(chain, escrow, "Escrow", "outcome", flow.id)
+            chain: await self.submit(chain, escrow, "Escrow", "outcome", flow.id)
             for chain, escrow in sorted(chains.items())
         }
 

@@ -44,7 +44,7 @@ from keeper.devnet.litecoind import (
     Litecoind,
     ledger_spec,
     run_litecoind,
-    with_coins,
+    with_litecoin,
 )
 from keeper.devnet.playground import run_bridge
 from keeper.devnet.reaper import run_reaper
@@ -64,9 +64,9 @@ TICK_MS = 500
 BOND_WEI = 100 * 10**18
 PASSWORD = "devnet"
 KEEPER_FUNDS_WEI = 200 * 10**18
-LANE_FUNDS_WEI = 50 * 10**18
+SENDER_FUNDS_WEI = 50 * 10**18
 """Gas funds of each of a keeper's other sending accounts."""
-DEPTH_EACH = 125_000 * 10**6
+LIQUIDATION_LIMIT_PER_ACCOUNT = 125_000 * 10**6
 """µUSD that each funded account adds to the liquidation limit per window."""
 NEGATIVE_GATE_S = 30
 """How long withdrawals stay stopped after a debt that insurance cannot pay. A shock causes one."""
@@ -175,7 +175,7 @@ async def _deploy(
         Parameters.devnet(list(anvils)), anvils[min(anvils)].spec.accounts
     )
     if coins:
-        parameters = with_coins(parameters)
+        parameters = with_litecoin(parameters)
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     markets = [NewMarket(symbol("ETH-USD"), 3_000 * 10**8)]
     wallets = {
@@ -223,12 +223,12 @@ async def _deploy(
     (folder / "password").write_text(PASSWORD + "\n")
     (folder / "password").chmod(0o600)
     spec = descriptor.load(folder / "network.json")
-    return Cluster(folder, anvils, spec, parameters, wallets, coins=coins)
+    return Cluster(folder, anvils, spec, parameters, wallets, litecoin_daemons=coins)
 
 
 def _devnet_parameters(parameters: Parameters, accounts: int) -> Parameters:
     """Return parameters with a short withdrawal stop and a liquidation limit for all traders."""
-    value = max(parameters.liquidation.window_value, accounts * DEPTH_EACH)
+    value = max(parameters.liquidation.window_value, accounts * LIQUIDATION_LIMIT_PER_ACCOUNT)
     return replace(
         parameters,
         liquidation=replace(parameters.liquidation, window_value=value),
@@ -247,7 +247,7 @@ async def _with_litecoin_feed(wallet: BatchSender, hub: ChainSpec) -> ChainSpec:
 async def _make_keepers(cluster: Cluster, count: int) -> None:
     ports = [free_port() for _ in range(2 * count)]
     for index in range(count):
-        bootstrap = tuple(address_of_peer(keeper) for keeper in cluster.keepers[:1])
+        bootstrap = tuple(bootstrap_multiaddr(keeper) for keeper in cluster.keepers[:1])
         http_port, p2p_port = ports[2 * index : 2 * index + 2]
         home = cluster.folder / f"keeper-{index}"
         process = KeeperProcess(index, home, http_port, p2p_port, guard=cluster.guard)
@@ -256,14 +256,14 @@ async def _make_keepers(cluster: Cluster, count: int) -> None:
     await join(cluster, cluster.keepers)
 
 
-def address_of_peer(keeper: KeeperProcess) -> str:
+def bootstrap_multiaddr(keeper: KeeperProcess) -> str:
     """Return the multiaddr from which other keepers bootstrap."""
     return f"/ip4/127.0.0.1/tcp/{keeper.p2p_port}/p2p/{keeper.peer}"
 
 
 def make_home(cluster: Cluster, keeper: KeeperProcess, bootstrap: tuple[str, ...]) -> KeeperProcess:
     """Make a keeper's home as `keeper init` does."""
-    new_keys = home_folder.make(
+    new_keys = home_folder.create(
         keeper.home,
         cluster.folder / "network.json",
         cluster.endpoints,
@@ -292,7 +292,7 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
     transfers = [
         BatchCall(
             role_address(keeper.keys.operator, role),
-            value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else LANE_FUNDS_WEI,
+            value=KEEPER_FUNDS_WEI if role is SenderRole.URGENT else SENDER_FUNDS_WEI,
             gas=21_000,
         )
         for keeper in keepers

@@ -29,7 +29,7 @@ from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol
 from keeper.devnet.chains import free_port
-from keeper.devnet.reaper import Guard, stop_process
+from keeper.devnet.reaper import RegisterChild, stop_process
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import (
@@ -57,7 +57,7 @@ def ledger_spec() -> ChainSpec:
     return ChainSpec(CHAIN, (("Vault", vault),), (Token(LTC, token, 8),), folds=True, ledger=LEDGER)
 
 
-def with_coins(parameters: Parameters) -> Parameters:
+def with_litecoin(parameters: Parameters) -> Parameters:
     """Return a devnet's parameters with litecoin as collateral."""
     margin = parameters.margin
     jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)
@@ -89,7 +89,7 @@ class Litecoind:
     port: int
     wallet: str = ""
 
-    async def ask(self, method: str, *params: Any) -> Any:
+    async def submit(self, method: str, *params: Any) -> Any:
         """Call an RPC method and return its result."""
         return await self.rpc.call(method, params)
 
@@ -99,11 +99,13 @@ class Litecoind:
 
     async def pay(self, address: str, amount: int) -> str:
         """Send units from the wallet to an address; return the transaction's id."""
-        return str(await self.ask("sendtoaddress", address, str(Decimal(amount) / UNITS_PER_COIN)))
+        return str(
+            await self.submit("sendtoaddress", address, str(Decimal(amount) / UNITS_PER_COIN))
+        )
 
     async def received(self, address: str) -> int:
         """Return the confirmed amount that an address of the wallet has received."""
-        return amount_of(await self.ask("getreceivedbyaddress", address, 1))
+        return amount_of(await self.submit("getreceivedbyaddress", address, 1))
 
     async def stop(self) -> None:
         """Terminate the process, and kill it if it does not exit in time."""
@@ -163,7 +165,7 @@ def find_litecoind() -> Path:
 
 @asynccontextmanager
 async def run_litecoind(
-    folder: Path, guard: Guard | None = None, *extra: str, beside: Litecoind | None = None
+    folder: Path, guard: RegisterChild | None = None, *extra: str, beside: Litecoind | None = None
 ) -> AsyncIterator[Litecoind]:
     """Run a daemon inside the context. The first daemon has coins to spend.
 
@@ -199,7 +201,7 @@ async def run_litecoind(
         await _wait_until_ready(daemon)
         if beside is not None:
             await _wait_until_synced(daemon, beside)
-        elif await daemon.ask("getblockcount") == 0:
+        elif await daemon.submit("getblockcount") == 0:
             await _mine_initial_blocks(daemon)
         yield daemon
     finally:
@@ -212,7 +214,7 @@ async def _wait_until_ready(daemon: Litecoind) -> None:
     with trio.move_on_after(_START_S):
         while daemon.process.poll() is None:
             try:
-                await daemon.ask("getblockcount")
+                await daemon.submit("getblockcount")
             except RemoteFault:
                 await trio.sleep(0.05)
             else:
@@ -222,19 +224,19 @@ async def _wait_until_ready(daemon: Litecoind) -> None:
 
 async def _wait_until_synced(daemon: Litecoind, other: Litecoind) -> None:
     with trio.move_on_after(_START_S):
-        height = await other.ask("getblockcount")
-        await daemon.ask("waitforblockheight", height, int(1000 * _START_S))
+        height = await other.submit("getblockcount")
+        await daemon.submit("waitforblockheight", height, int(1000 * _START_S))
         return
     raise UnreachableError("a second litecoind does not follow the first", where=daemon.rpc.name)
 
 
 async def _mine_initial_blocks(daemon: Litecoind) -> None:
     """Mine past coinbase maturity and the extension block, with timestamps some hours ago."""
-    await daemon.ask("createwallet", "devnet")
-    daemon.wallet = await daemon.ask("getnewaddress")
-    await daemon.ask("setmocktime", int(time.time()) - 4 * 3600)
+    await daemon.submit("createwallet", "devnet")
+    daemon.wallet = await daemon.submit("getnewaddress")
+    await daemon.submit("setmocktime", int(time.time()) - 4 * 3600)
     await daemon.mine(_EXTENSION_HEIGHT - 1)
-    await daemon.pay(await daemon.ask("getnewaddress", "", "mweb"), 50 * UNITS_PER_COIN)
+    await daemon.pay(await daemon.submit("getnewaddress", "", "mweb"), 50 * UNITS_PER_COIN)
     await daemon.mine(10)
-    await daemon.ask("setmocktime", 0)
+    await daemon.submit("setmocktime", 0)
     await daemon.mine()

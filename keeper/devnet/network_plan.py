@@ -24,7 +24,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.index.watcher import DECIMALS_SELECTOR, LATEST_ROUND
 from keeper.chain.port import Call, Level
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.files import any_figure, json_of, read_text, toml_of
+from keeper.common.files import finite_number, parse_json, parse_toml, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
@@ -45,7 +45,7 @@ from keeper.settings.parameters.json_format import parse
 
 DAY_S = 86_400
 SLOW_BLOCK_MS = 10_000
-SLOW_COST, FAST_COST = 500_000, 20_000
+SLOW_CHAIN_COST_UUSD, FAST_CHAIN_COST_UUSD = 500_000, 20_000
 """Assumed µUSD for 110,000 gas on a chain with slow blocks, and with fast ones: 1.5 gwei and
 0.06 gwei at 3,000 dollars."""
 MIN_GAS_MULTIPLE = 20
@@ -189,7 +189,7 @@ class BlockTiming:
     block_ms: int
     final_s: int
     has_block_history: bool = True
-    silent_s: Mapping[bytes, int | None] = field(default_factory=dict)
+    feed_age_s: Mapping[bytes, int | None] = field(default_factory=dict)
     prices_e8: Mapping[bytes, int] = field(default_factory=dict)
     descriptions: Mapping[bytes, str] = field(default_factory=dict)
     """The name that each feed gives itself, if it has one."""
@@ -213,7 +213,7 @@ def _token(name: str, row: Any) -> TokenPlan:
     )
 
 
-def _whole(value: object, label: str) -> int:
+def _bounded_integer(value: object, label: str) -> int:
     if type(value) is not int or not 0 <= value <= 100 * PPM:
         raise ValueError(f"{label} {value!r} is no number from 0 to {100 * PPM}")
     return value
@@ -231,7 +231,7 @@ def _amount(raw: Mapping[str, Any], key: str, decimals: int, default: int) -> in
 
 
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
-    seconds = _whole(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
+    seconds = _bounded_integer(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
     if seconds > MAX_HEARTBEAT_S:
         raise ValueError(f"heartbeat_s of {name} is {seconds}: at most {MAX_HEARTBEAT_S}")
     return seconds
@@ -242,8 +242,10 @@ def _market(name: str, row: object) -> MarketPlan:
     fields = row if isinstance(row, Mapping) else {"feed": row}
     if unknown_keys := set(fields) - {"feed", "heartbeat_s", "threshold_ppm", "gap_ppm"}:
         raise ValueError(f"unknown key {min(unknown_keys)!r} of market {name}")
-    threshold = _whole(fields.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}")
-    gap = _whole(fields.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
+    threshold = _bounded_integer(
+        fields.get("threshold_ppm", THRESHOLD_PPM), f"threshold_ppm of {name}"
+    )
+    gap = _bounded_integer(fields.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
     if not 0 < gap <= MAX_GAP_PPM:
         raise ValueError(f"gap_ppm of {name} is {gap}: a jump is from 1 to {MAX_GAP_PPM}")
     feed = _address(fields.get("feed"), f"feed of {name}")
@@ -263,8 +265,8 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         tuple(_token(name, entry) for name, entry in sorted(row.get("tokens", {}).items())),
         tuple(_market(name, entry) for name, entry in sorted(row.get("markets", {}).items())),
         _address(row["sequencer"], "sequencer") if "sequencer" in row else bytes(20),
-        _whole(row.get("fill_fee", FILL_FEE), "fill_fee"),
-        _whole(row.get("transaction_cost", 0), "transaction_cost"),
+        _bounded_integer(row.get("fill_fee", FILL_FEE), "fill_fee"),
+        _bounded_integer(row.get("transaction_cost", 0), "transaction_cost"),
     )
 
 
@@ -275,7 +277,7 @@ def read(path: Path) -> NetworkPlan:
         ConfigError: a value is invalid or missing.
     """
     try:
-        raw = toml_of(read_text(path))
+        raw = parse_toml(read_text(path))
         known = {field.name for field in dataclasses.fields(NetworkPlan)}
         known -= {"folder", "native_e8", "ledgers"}
         if unexpected := (set(raw) ^ known) - _OPTIONAL:
@@ -301,8 +303,8 @@ def read(path: Path) -> NetworkPlan:
             tuple(sorted(chains, key=lambda chain_plan: chain_plan.id)),
             path.parent,
             _amount(raw, "min_bond", 18, MIN_BOND_WEI),
-            _whole(raw.get("payout_s", DAY_S), "payout_s"),
-            _whole(raw.get("timelock_s", Delays.production().timelock), "timelock_s"),
+            _bounded_integer(raw.get("payout_s", DAY_S), "payout_s"),
+            _bounded_integer(raw.get("timelock_s", Delays.production().timelock), "timelock_s"),
             _amount(raw, "native_usd", PRICE_DECIMALS, 0),
             ledgers,
         )
@@ -395,13 +397,13 @@ def _named_set(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> Par
         return _with_costs(main_set(base, timings), plan, timings)
     path = plan.folder / plan.set
     try:
-        return parse(toml_of(read_text(path)) if path.suffix == ".toml" else _json(path))
+        return parse(parse_toml(read_text(path)) if path.suffix == ".toml" else _json(path))
     except ValueError as error:
         raise ConfigError(f"cannot use the set: {error}", where=str(path)) from error
 
 
 def _json(path: Path) -> Any:
-    content = json_of(read_text(path), any_figure)
+    content = parse_json(read_text(path), finite_number)
     return content.get("set", content) if isinstance(content, dict) else content
 
 
@@ -443,7 +445,11 @@ def _with_costs(
     """Return a set with the plan's payout period, bond value, and minimums worth the gas."""
     costs = {
         chain.id: chain.transaction_cost
-        or (SLOW_COST if timings[chain.id].block_ms >= SLOW_BLOCK_MS else FAST_COST)
+        or (
+            SLOW_CHAIN_COST_UUSD
+            if timings[chain.id].block_ms >= SLOW_BLOCK_MS
+            else FAST_CHAIN_COST_UUSD
+        )
         for chain in plan.chains
     }
     chains = tuple(
@@ -568,7 +574,7 @@ def faults(
             reported = timing.descriptions.get(feed, ""), timing.prices_e8.get(feed, 0)
             if mismatch := wrong_feed(parameter_set.margin, name, *reported):
                 yield f"{where}: {mismatch}"
-            silent = timing.silent_s.get(feed, 0)
+            silent = timing.feed_age_s.get(feed, 0)
             if silent is None:
                 yield f"{where}: 0x{feed.hex()} is no feed of {name}"
             elif silent > heartbeat + limits.oracle_age_s:

@@ -48,11 +48,11 @@ class Operator(KeeperProcess):
     machine: Machine = field(default_factory=Machine)
     variables: dict[str, str] = field(default_factory=dict)
     """Shell variables for the commands."""
-    typed: list[str] = field(default_factory=list)
+    command_lines: list[str] = field(default_factory=list)
     address: str = ""
 
     def _command(self, line: str, more: Sequence[str]) -> list[str]:
-        self.typed.append(line)
+        self.command_lines.append(line)
         _, *arguments = [
             Template(argument).substitute(self.variables) for argument in shlex.split(line)
         ]

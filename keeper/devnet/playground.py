@@ -29,7 +29,7 @@ from keeper.devnet.contract_calls import creation, transaction, view
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
-from keeper.transactions.batch_sender import BatchCall, BatchSender, created
+from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 
@@ -52,7 +52,7 @@ async def run_bridge(cluster: Cluster) -> AsyncIterator[None]:
     addresses = {}
     for domain, chain in chains.items():
         wallet = cluster.wallets[chain.id]
-        addresses[domain] = created(wallet.address, await wallet.nonce())
+        addresses[domain] = contract_address(wallet.address, await wallet.nonce())
     async with trio.open_nursery() as nursery:
         for domain, chain in chains.items():
             bridge = creation("DevCctp", domain, chain.tokens[0].address, address_of(key))

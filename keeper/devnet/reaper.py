@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager, suppress
 
 import trio
 
-Guard = Callable[[int], Awaitable[None]]
+RegisterChild = Callable[[int], Awaitable[None]]
 """Registers a process that must stop when this one exits."""
 
 KILL_TIMEOUT_S = 10.0
@@ -36,7 +36,7 @@ async def stop_process(process: trio.Process, timeout_s: float) -> None:
 
 
 @asynccontextmanager
-async def run_reaper() -> AsyncIterator[Guard]:
+async def run_reaper() -> AsyncIterator[RegisterChild]:
     """Run the reaper inside the context, and yield the function that registers a child."""
     process = await trio.lowlevel.open_process(
         [sys.executable, "-m", "keeper.devnet.reaper"],

@@ -22,7 +22,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.contract_calls import creation
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
-from keeper.devnet.reaper import Guard, run_reaper
+from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.transactions.batch_sender import BatchSender
@@ -47,9 +47,9 @@ class Rehearsal:
     anvils: Sequence[Anvil]
     contracts: Sequence[ChainSpec]
     wallets: dict[ChainId, BatchSender]
-    guard: Guard
+    guard: RegisterChild
     host: str
-    price_wanted: bool = False
+    price_requested: bool = False
 
     @property
     def urls(self) -> dict[ChainId, str]:
@@ -69,7 +69,7 @@ class Rehearsal:
             (folder / name).touch(0o600)
             (folder / name).write_text(self.anvils[0].key(account).hex() + "\n")
 
-    def completed(self, template: str, wait_s: int) -> str:
+    def complete_plan(self, template: str, wait_s: int) -> str:
         """Return a new plan with these tokens and feeds, and with short waits.
 
         Args:
@@ -97,7 +97,7 @@ class Rehearsal:
     def write_files(self, wait_s: int) -> None:
         """Write the plan, the keys and the shell variables into the folder."""
         template = network_plan.template("mine", FIRST_CHAIN, list(self.urls.items()))
-        (self.folder / PLAN).write_text(self.completed(template, wait_s))
+        (self.folder / PLAN).write_text(self.complete_plan(template, wait_s))
         self.write_keys(self.folder)
         variables = self.variables | {"KEEPER_PASSWORD": PASSWORD}
         lines = [f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()]

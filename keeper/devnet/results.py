@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from keeper.chain.http import HttpRpc
-from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table, first_table
+from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table, initial_table
 from keeper.common.abi import balance_of
 from keeper.common.quantile import P50, P99, quantile
 from keeper.common.store import Store
@@ -52,7 +52,7 @@ class ChainFacts:
         calls: (contract, succeeded) → transactions sent to it.
         reverted: (transaction, block, call data) of the calls to `Awards` that reverted.
         table: the account table at the end.
-        held: token → the vault's balance according to the token contract.
+        vault_balances: token → the vault's balance according to the token contract.
     """
 
     spec: ChainSpec
@@ -62,7 +62,7 @@ class ChainFacts:
     calls: Counter[tuple[bytes, bool]] = field(default_factory=Counter)
     reverted: list[tuple[str, int, bytes]] = field(default_factory=list)
     table: Table = EMPTY_TABLE
-    held: dict[bytes, int] = field(default_factory=dict)
+    vault_balances: dict[bytes, int] = field(default_factory=dict)
 
     def events(self, contract: str, first_topic: bytes) -> list[ChainLog]:
         """Return the events of one contract with one first topic."""
@@ -92,7 +92,7 @@ async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
                 row["transactionHash"],
             )
         )
-    before = first_table(folds=spec.folds)
+    before = initial_table(folds=spec.folds)
     facts.table = before.apply(IndexedLog(log.address, log.topics, log.data) for log in facts.logs)
     return facts
 
@@ -106,7 +106,9 @@ async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
     for token in spec.tokens:
         if vault is not None:
             call = {"to": "0x" + token.address.hex(), "data": "0x" + balance_of(vault).hex()}
-            facts.held[token.address] = int(await rpc.call("eth_call", [call, "latest"]), 16)
+            facts.vault_balances[token.address] = int(
+                await rpc.call("eth_call", [call, "latest"]), 16
+            )
     return facts
 
 
@@ -168,7 +170,7 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
         store.close()
 
 
-def spread(values: list[float]) -> dict[str, float]:
+def percentiles(values: list[float]) -> dict[str, float]:
     """Return p50 and p99."""
     return {"p50": round(quantile(values, P50), 3), "p99": round(quantile(values, P99), 3)}
 

@@ -37,11 +37,11 @@ HIGH_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
 CREDIT_SLACK_PPM = 1_050_000
 """Credit asked for beyond the venue's own margin: the opening fee counts against it."""
 
-ORDERED_S = 20
+MIN_CREDIT_LIFETIME_S = 20
 """Minimum remaining lifetime of a credit. One from an earlier round may be about to expire."""
-FILLED_S = 90
+FILL_TIMEOUT_S = 90
 """Time for an order's price to arrive (at most 40 s) and for every member to have its turn."""
-POLLED = 32
+ACCOUNTS_PER_POLL = 32
 """Accounts per poll. Polling hundreds twice a second would leave a local chain no time to mine."""
 
 
@@ -115,7 +115,7 @@ class TraderActions:
     def _wallet(self, trader: Trader, chain: ChainId) -> BatchSender:
         return BatchSender(self.cluster.chains[chain].rpc, chain, trader.secret)
 
-    async def _each(
+    async def _send_as_traders(
         self, chain: ChainId, sends: Sequence[tuple[Trader, Sequence[BatchCall]]]
     ) -> list[MinedCall]:
         raws: list[str] = []
@@ -131,7 +131,7 @@ class TraderActions:
 
     async def _fund_on(self, chain: ChainSpec) -> None:
         funds = max(POOL_FUNDS, len(self.traders) * POOL_FUNDS_EACH)
-        wallet, token, vault = self._money(chain)
+        wallet, token, vault = self._wallet_token_vault(chain)
         sends = [
             BatchCall(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
             for trader in self.traders
@@ -145,7 +145,7 @@ class TraderActions:
         ]
         await wallet.send(*sends)
 
-    def _money(self, chain: ChainSpec) -> tuple[BatchSender, bytes, bytes]:
+    def _wallet_token_vault(self, chain: ChainSpec) -> tuple[BatchSender, bytes, bytes]:
         return self.cluster.wallets[chain.id], chain.tokens[0].address, _contract(chain, "Vault")
 
     def _deposit(self, trader: Trader, chain: ChainId) -> int:
@@ -153,19 +153,19 @@ class TraderActions:
             return trader.on_hub
         return trader.on_venue if chain == self.venue.id else 0
 
-    async def deposit_and_ask(self) -> None:
+    async def deposit_and_request_credit(self) -> None:
         """Deposit on every chain, and ask for credit at the venue."""
         await self.deposit()
-        await self.ask_for_credit()
+        await self.request_credit()
 
     async def deposit(self) -> None:
         """Deposit on every chain."""
         await gather([partial(self._deposit_on, chain) for chain in self.cluster.contracts])
 
-    async def ask_for_credit(self) -> None:
+    async def request_credit(self) -> None:
         """Ask for credit at the venue."""
         perps = _contract(self.venue, "Perps")
-        await self._each(
+        await self._send_as_traders(
             self.venue.id,
             [
                 (
@@ -177,8 +177,8 @@ class TraderActions:
         )
 
     async def _deposit_on(self, chain: ChainSpec) -> None:
-        _, token, vault = self._money(chain)
-        await self._each(
+        _, token, vault = self._wallet_token_vault(chain)
+        await self._send_as_traders(
             chain.id,
             [
                 (
@@ -200,17 +200,17 @@ class TraderActions:
         Counting stops after the first batch in which a credit is missing.
         """
         count = 0
-        for at in range(0, len(self.traders), POLLED):
+        for at in range(0, len(self.traders), ACCOUNTS_PER_POLL):
             if count == at:
-                count += await self._credited(self.traders[at : at + POLLED])
+                count += await self._credited(self.traders[at : at + ACCOUNTS_PER_POLL])
         return count
 
     async def _credited(self, traders: Sequence[Trader]) -> int:
         accounts = [self._pool_account, *(trader.account for trader in traders)]
-        (pool_credit, *_), *trader_credits = await self._ask("credit", accounts)
+        (pool_credit, *_), *trader_credits = await self._call_view("credit", accounts)
         rpc = self.cluster.chains[self.venue.id].rpc
         block = await rpc.call("eth_getBlockByNumber", ["latest", False])
-        last = int(block["timestamp"], 16) + ORDERED_S
+        last = int(block["timestamp"], 16) + MIN_CREDIT_LIFETIME_S
         return sum(
             pool_credit > 0 and limit >= trader.credit and expiry >= last
             for (limit, _, expiry, *_), trader in zip(trader_credits, traders, strict=True)
@@ -236,22 +236,24 @@ class TraderActions:
             size = abs(trader.size) if closes else trader.size
             return BatchCall(perps, encode_call("Perps", "order", 0, market, size, closes, 0))
 
-        await self._each(self.venue.id, [(trader, [order(trader)]) for trader in traders])
-        self.cluster.price_wanted = True
+        await self._send_as_traders(
+            self.venue.id, [(trader, [order(trader)]) for trader in traders]
+        )
+        self.cluster.price_requested = True
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
-        with trio.move_on_after(scaled_timeout(FILLED_S)):
+        with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):
             while True:
-                polled, left = left[:POLLED], left[POLLED:]
-                answers = await self._ask("waiting", polled)
+                polled, left = left[:ACCOUNTS_PER_POLL], left[ACCOUNTS_PER_POLL:]
+                answers = await self._call_view("waiting", polled)
                 waiting = [account for account, waits in zip(polled, answers, strict=True) if waits]
                 left = waiting + left
                 if not left:
                     return int(await rpc.call("eth_blockNumber"), 16)
                 await trio.sleep(0.5 if waiting else 0)
-        raise LocalError(f"keepers did not fill {len(traders)} orders in {FILLED_S} s")
+        raise LocalError(f"keepers did not fill {len(traders)} orders in {FILL_TIMEOUT_S} s")
 
-    async def _ask(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
+    async def _call_view(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
         """Return what the venue's view function answers for each account."""
         perps = "0x" + _contract(self.venue, "Perps").hex()
         calls = [encode_call("Perps", function, account).hex() for account in accounts]
@@ -262,11 +264,11 @@ class TraderActions:
             decode_result("Perps", function, bytes.fromhex(answer[2:]))[0] for answer in answers
         ]
 
-    async def ask_back(self, traders: Sequence[Trader], share_ppm: int) -> None:
+    async def request_withdrawals(self, traders: Sequence[Trader], share_ppm: int) -> None:
         """Ask to withdraw a share of what was deposited on the hub."""
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
-        _, token, vault = self._money(hub)
-        await self._each(
+        _, token, vault = self._wallet_token_vault(hub)
+        await self._send_as_traders(
             hub.id,
             [
                 (
@@ -292,7 +294,7 @@ class TraderActions:
     async def tokens_of(self, traders: Sequence[Trader]) -> list[int]:
         """Return these traders' wallet balances on the hub."""
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
-        _, token, _ = self._money(hub)
+        _, token, _ = self._wallet_token_vault(hub)
         answers = await self.cluster.hub.rpc.batch(
             [
                 (

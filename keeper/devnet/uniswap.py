@@ -16,9 +16,9 @@ from keeper.devnet.packages import artifact
 CORE = "@uniswap/v3-core@1.0.1"
 PERIPHERY = "@uniswap/v3-periphery@1.4.4"
 ROUTERS = "@uniswap/swap-router-contracts@1.3.1"
-EDGE = 887_270
+MAX_TICK = 887_270
 """The highest usable tick of a pool with a tick spacing of 10."""
-LATER = 2**40
+NO_DEADLINE = 2**40
 """A deadline, in unix seconds, that never passes."""
 
 
@@ -45,9 +45,9 @@ class Uniswap:
         names = (first.address, second.address, fee)
         await self.positions.tx("createAndInitializePoolIfNecessary", *names, root)
         for token, amount in ((first, left), (second, right)):
-            await token.tx("mint", self.harness.me, amount * 2)
+            await token.tx("mint", self.harness.deployer, amount * 2)
             await token.tx("approve", self.positions.address, MAX_UINT)
-        place = (*names, -EDGE, EDGE, left, right, 0, 0, self.harness.me, LATER)
+        place = (*names, -MAX_TICK, MAX_TICK, left, right, 0, 0, self.harness.deployer, NO_DEADLINE)
         await self.positions.tx("mint", place)
 
     async def pool(self, first: Contract, second: Contract, fee: int = 500) -> Contract:
@@ -67,9 +67,18 @@ class Uniswap:
         if now == root:
             return
         token_in, token_out = (sold, bought) if (root < now) == low else (bought, sold)
-        await token_in.tx("mint", self.harness.me, 10**30)
+        await token_in.tx("mint", self.harness.deployer, 10**30)
         await token_in.tx("approve", self.router.address, MAX_UINT)
-        order = (token_in.address, token_out.address, fee, self.harness.me, LATER, 10**30, 0, root)
+        order = (
+            token_in.address,
+            token_out.address,
+            fee,
+            self.harness.deployer,
+            NO_DEADLINE,
+            10**30,
+            0,
+            root,
+        )
         await self.router.tx("exactInputSingle", order)
 
 

@@ -21,10 +21,10 @@ import trio
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.successors import take_up
-from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.index.successors import merge_successors
+from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.log_ranges import raw_logs
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import ConfigError, StoreError
@@ -65,7 +65,7 @@ class CertifiedState:
     @property
     def parameters(self) -> Parameters:
         """The parameters in force at the view."""
-        state = self.agreed.rules.get(governance.STATE, b"")
+        state = self.agreed.rules.get(governance.STATE_KEY, b"")
         return governance.in_force(Parameters.decode(self.spec.parameters), state)
 
     @property
@@ -80,7 +80,7 @@ class CertifiedState:
         return max(0, int(time.time() - tick_ms / 1000))
 
     @property
-    def staleness(self) -> str:
+    def staleness_warning(self) -> str:
         """A warning if the view is outdated, otherwise an empty string."""
         if (age_s := self.age_s) <= max(STALE_S, STALE_TICKS * self.spec.tick_ms / 1000):
             return ""
@@ -139,7 +139,7 @@ def account_id(spec: NetworkSpec, name: str, index: int) -> bytes:
         raise ConfigError(str(error), where="ACCOUNT", remedy=remedy) from None
 
 
-def _indexed(path: Path, chain: ChainSpec, last: int) -> tuple[Table, int] | None:
+def _stored_table(path: Path, chain: ChainSpec, last: int) -> tuple[Table, int] | None:
     """Return the keeper's stored table up to a block, and the first block that it may lack."""
     try:
         with closing(Store(path, read_only=True)) as store:
@@ -158,7 +158,7 @@ async def _rebuild_table(
         table = await _extend(rpc, chain, ref, *indexed)
         if table.root == ref.account_root:
             return table
-    return await _extend(rpc, chain, ref, first_table(folds=chain.folds), chain.start_block)
+    return await _extend(rpc, chain, ref, initial_table(folds=chain.folds), chain.start_block)
 
 
 async def _extend(
@@ -175,7 +175,7 @@ async def _extend(
     while first <= ref.number:
         at = BlockRef(ref.chain, BlockNumber(ref.number), ref.hash)
         last = min(ref.number, first + LOG_SPAN - 1)
-        last, logs, contracts = await take_up(
+        last, logs, contracts = await merge_successors(
             last, await _read_logs(rpc, contracts, first, at), contracts, successor_logs
         )
         table = table.apply(
@@ -206,7 +206,7 @@ async def _rebuild_tables(
             tables[ref.chain] = table_at(store, spec.chain(ref.chain), ref.number)
             store.close()
             continue
-        indexed = _indexed(settings.store_file, spec.chain(ref.chain), ref.number)
+        indexed = _stored_table(settings.store_file, spec.chain(ref.chain), ref.number)
         if indexed is not None and indexed[0].root == ref.account_root:
             tables[ref.chain] = indexed[0]
             continue
@@ -216,7 +216,7 @@ async def _rebuild_tables(
         ) -> Table:
             return await _rebuild_table(client.endpoints, spec, ref, indexed)
 
-        tables[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
+        tables[ref.chain] = await with_chain(settings.endpoints[ref.chain], ref.chain, read)
     return tables
 
 

@@ -16,7 +16,7 @@ import trio
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.log_ranges import raw_logs
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -67,7 +67,7 @@ async def _read_deliveries(
             async def read(client: EvmChain, ref: CutBlock = ref) -> list[_Log]:
                 return await _escrow_logs(client.endpoints, state.spec.chain(ref.chain), ref)
 
-            logs[ref.chain] = await over(settings.endpoints[ref.chain], ref.chain, read)
+            logs[ref.chain] = await with_chain(settings.endpoints[ref.chain], ref.chain, read)
     lane_flows = flows_by_lane(state.spec, state.tables, logs, offers)
     blocks: dict[ChainId, set[int]] = {}
     for rows in lane_flows.values():
@@ -81,7 +81,7 @@ async def _read_deliveries(
         ) -> dict[Block, int]:
             return await _block_times(client.endpoints, chain, sorted(numbers))
 
-        times |= await over(settings.endpoints[chain], chain, read_times)
+        times |= await with_chain(settings.endpoints[chain], chain, read_times)
     return deliveries(lane_flows, times)
 
 

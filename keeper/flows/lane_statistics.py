@@ -45,8 +45,8 @@ from keeper.contracts.records.escrow import (
     ZERO_ADDRESS,
     FlowLeg,
     decoded,
+    escrowed_legs,
     outcomes,
-    prepared,
 )
 from keeper.contracts.records.events import WORD_BYTES, unsigned
 from keeper.flows.lanes import MakerOffer
@@ -171,7 +171,7 @@ def _committed_flows(
         if spec.id not in tables:
             continue
         flow_outcomes = outcomes(spec, tables[spec.id])
-        for lock in prepared(spec, tables[spec.id]):
+        for lock in escrowed_legs(spec, tables[spec.id]):
             if flow_outcomes.get(lock.flow, (0, 0))[0] == COMMIT:
                 flows.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
     for flow, locked in sorted(flows.items()):

@@ -22,7 +22,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.contracts.port import Tables
-from keeper.contracts.records.escrow import STAGE_PLEDGED, outcome, prepared
+from keeper.contracts.records.escrow import STAGE_PLEDGED, escrowed_legs, outcome
 from keeper.flows.terms import MAX_LEGS
 from keeper.route.congestion import LaneHistory, ObservedDelivery, with_observations
 from keeper.route.graph import Graph, Lane, Place
@@ -101,9 +101,9 @@ def open_obligations(
         if records is None:
             continue
         assets = {token.address: token.asset for token in spec.tokens}
-        for lock in prepared(spec, records, ignored_flows):
+        for lock in escrowed_legs(spec, records, ignored_flows):
             asset = assets.get(lock.leg.token)
-            is_open = lock.stage == STAGE_PLEDGED and not lock.left and not lock.leg.trades
+            is_open = lock.stage == STAGE_PLEDGED and not lock.paid_out and not lock.leg.trades
             if asset is not None and is_open and not outcome(spec, records, lock.flow)[0]:
                 key = (Place(spec.id, asset), lock.leg.payer)
                 totals[key] = totals.get(key, 0) + lock.leg.amount

@@ -17,8 +17,8 @@ from keeper.contracts.records.escrow import (
     REFUNDED_TOPIC,
     STAGE_LOCKED,
     EscrowedLeg,
+    escrowed_legs,
     outcome,
-    prepared,
 )
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.settlement.flow import COMMIT
@@ -30,7 +30,7 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
         lock.index: lock
         for chain in spec.chains
         if chain.id in tables
-        for lock in prepared(chain, tables[chain.id])
+        for lock in escrowed_legs(chain, tables[chain.id])
         if lock.flow == flow
     }
     calls: list[Call] = []
@@ -41,7 +41,7 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
             continue
         if late_mask >> escrowed.index & 1 and escrowed.stage != STAGE_LOCKED:
             calls += _compensation_calls(records, escrowed, legs, late_mask)
-        elif not escrowed.left:
+        elif not escrowed.paid_out:
             calls += [_pay_call(escrowed)] * (2 if result == COMMIT and escrowed.leg.deposit else 1)
         elif result == COMMIT and escrowed.leg.deposit and not _is_refunded(records, escrowed):
             calls.append(_pay_call(escrowed))

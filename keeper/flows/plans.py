@@ -60,7 +60,7 @@ class PlanCheck:
     """The faults of a plan and its flow, and the flow's legs outside the plan."""
 
     faults: tuple[str, ...]
-    beyond: tuple[FlowLeg, ...]
+    extra_legs: tuple[FlowLeg, ...]
 
 
 def planned_to_json(planned: PlannedFlow) -> dict[str, Any]:

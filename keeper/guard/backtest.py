@@ -106,7 +106,7 @@ def highest_trigger(
     settings: GuardSettings, block_s: int, rule: TriggerRule = VOLATILE_RULE
 ) -> int:
     """Return the health factor above which the guard never acts in this model."""
-    return rule.bounds(settings, BRIDGE_S + 2 * block_s + REACTION_S)[0]
+    return rule.trigger_and_target(settings, BRIDGE_S + 2 * block_s + REACTION_S)[0]
 
 
 class _Loan:

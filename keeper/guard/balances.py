@@ -91,7 +91,7 @@ class Balances:
         """Whether an account was recently close to needing help, or a transfer was leaving."""
         return self._clock() < self._urgent_until
 
-    def hurry(self) -> None:
+    def poll_faster(self) -> None:
         """Refresh balances, fees and quotes more often for a while."""
         self._urgent_until = self._clock() + 2 * URGENT_S
 
@@ -109,7 +109,7 @@ class Balances:
                 self.chains[chain], [*tokens.values(), *calls], balances=[self.account]
             )
         except RemoteFault as fault:
-            self._failed(chain, str(fault))
+            self._record_failure(chain, str(fault))
             raise
         outputs = [result.output if result.ok else b"" for result in reading.results]
         token_balances = {
@@ -124,7 +124,7 @@ class Balances:
         )  # fmt: skip
         return funds, outputs[len(tokens) :]
 
-    def _failed(self, chain: ChainId, error: str) -> None:
+    def _record_failure(self, chain: ChainId, error: str) -> None:
         self.funds[chain] = replace(self.funds[chain], read_at=self._clock(), error=error)
 
     async def refresh(self, chain: ChainId) -> None:
@@ -142,7 +142,7 @@ class Balances:
                     self._fees[chain] = await self.chains[chain].fees(), now
                     self.gas.observe(chain, self._fees[chain][0].amsterdam)
         except (RemoteFault, trio.TooSlowError) as fault:
-            self._failed(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
+            self._record_failure(chain, str(fault) or f"no answer within {TIMEOUT_S} s")
 
     def gas_price(self, chain: ChainId) -> int:
         """Return the current price of gas in wei."""

@@ -89,9 +89,9 @@ class RescueTracker:
     ) -> None:
         self._executor, self._balances, self._routes = executor, balances, routes
         self._clock, self._fetch = clock, fetch
-        self._flights: dict[bytes, _TransferState] = {}
+        self._transfer_states: dict[bytes, _TransferState] = {}
         self._refusals: dict[bytes, str] = {}
-        self._final: dict[ChainId, tuple[int, float]] = {}
+        self._final_blocks: dict[ChainId, tuple[int, float]] = {}
 
     async def task(self, rescue: Rescue) -> LedgerTask | None:
         """Return the ledger's entry for the transaction that moves the money."""
@@ -106,7 +106,7 @@ class RescueTracker:
             RemoteFault: nothing was sent, because the chain cannot be reached.
         """
         is_new = not rescue.departure and await self.task(rescue) is None
-        state = self._flight(rescue) if rescue.crossing is not None else None
+        state = self._transfer_state(rescue) if rescue.crossing is not None else None
         if is_new and self._executor.mode is Mode.LIVE:
             if state is not None:
                 state.sent_here = self._clock() - rescue.began_s < SLOW_POLL_S
@@ -132,8 +132,10 @@ class RescueTracker:
         if refused:
             self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
 
-    def _flight(self, rescue: Rescue) -> _TransferState:
-        return self._flights.setdefault(rescue.id, _TransferState(attempt=len(rescue.sends)))
+    def _transfer_state(self, rescue: Rescue) -> _TransferState:
+        return self._transfer_states.setdefault(
+            rescue.id, _TransferState(attempt=len(rescue.sends))
+        )
 
     def _bridge(self, rescue: Rescue) -> Bridge | None:
         assert rescue.crossing is not None
@@ -202,11 +204,11 @@ class RescueTracker:
                 await self._fetch("POST", url)
 
     async def _read_finality(self, chain: ChainId) -> None:
-        number, read_at = self._final.get(chain, (0, NEVER))
+        number, read_at = self._final_blocks.get(chain, (0, NEVER))
         if self._clock() - read_at >= FINALITY_POLL_S:
-            self._final[chain] = number, self._clock()
+            self._final_blocks[chain] = number, self._clock()
             final = await self._balances.chains[chain].head(Level.FINAL)
-            self._final[chain] = final.ref.number, self._clock()
+            self._final_blocks[chain] = final.ref.number, self._clock()
 
     def deadline(self, chain: ChainId) -> int:
         """Return the deadline of a new transaction, by the chain's own clock."""
@@ -216,7 +218,7 @@ class RescueTracker:
 
     def arrival_reads(self, rescue: Rescue) -> list[Call]:
         """Return the views on the destination that show a transfer's stage."""
-        state = self._flights.get(rescue.id)
+        state = self._transfer_states.get(rescue.id)
         bridge = self._bridge(rescue) if state is not None else None
         if state is None or state.transfer is None or bridge is None:
             return []
@@ -258,7 +260,7 @@ class RescueTracker:
         elif rescue.crossing is not None:
             debited = task.outcome.block <= origin.number
             if not debited:
-                self._balances.hurry()
+                self._balances.poll_faster()
             elif task.state is TaskState.FINAL:
                 rescue = rescue.changed(departure=task.outcome.transaction)
             progress = self._transfer_progress(rescue, funds, arrival, debited=debited)
@@ -268,7 +270,7 @@ class RescueTracker:
             phase = Phase.DONE if task.state is TaskState.FINAL else Phase.APPLIED
             progress = RescueProgress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
         if progress.phase in (Phase.DONE, Phase.FAILED):
-            self._flights.pop(rescue.id, None)
+            self._transfer_states.pop(rescue.id, None)
             self._refusals.pop(rescue.id, None)
         return progress
 
@@ -276,7 +278,11 @@ class RescueTracker:
         self, rescue: Rescue, funds: ChainFunds, arrival: Sequence[bytes], *, debited: bool
     ) -> RescueProgress:
         assert rescue.crossing is not None
-        state, bridge, crossing = self._flight(rescue), self._bridge(rescue), rescue.crossing
+        state, bridge, crossing = (
+            self._transfer_state(rescue),
+            self._bridge(rescue),
+            rescue.crossing,
+        )
         if (
             bridge is None
             or state.transfer is None
@@ -299,7 +305,7 @@ class RescueTracker:
             )
         state.checked = True
         # The stage has held since a block that is final now, so no archive state is needed.
-        final = self._final.get(crossing.destination, (0, NEVER))[0] >= state.since
+        final = self._final_blocks.get(crossing.destination, (0, NEVER))[0] >= state.since
         if stage is Stage.ARRIVED:
             phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
             return RescueProgress(rescue, phase, debited, "0x" + rescue.departure.hex())

@@ -94,7 +94,7 @@ def usage_of(
     return Usage(acting, incoming, incoming_repayment, spent + repaid, unused, pending)
 
 
-def backoff(
+def paused_sources(
     rescues: Sequence[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
 ) -> dict[str, str]:
     """Return the sources that failed recently for one account, by id, with the reason."""

@@ -51,7 +51,7 @@ FIRST_CHECK_S = 3.0
 PREPARE_S = 8.0
 MAX_SEARCH_BLOCKS = 200
 """Bounds the log query for a liquidation, since free plans allow ten blocks per call."""
-MAX_SUSPECTS = 1_000
+MAX_POSSIBLY_LIQUIDATED = 1_000
 """Bounds the accounts that may have been liquidated and wait for a check of the logs."""
 
 
@@ -79,13 +79,13 @@ class LendingChain:
         self._block_s = 0
         self._funds = ChainFunds()
         self._advanced_at = 0.0
-        self._final_floor = 0
+        self._last_final_repayment_block = 0
         self._positions: dict[bytes, tuple[LendingMarket, Position]] = {}
         self._allowances: dict[tuple[bytes, bytes], int] = {}
         self._undebited: list[Rescue] = []
         self._reverted: set[bytes] = set()
-        self._suspects: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
-            maxlen=MAX_SUSPECTS
+        self._possibly_liquidated: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
+            maxlen=MAX_POSSIBLY_LIQUIDATED
         )
         self._liquidations: list[LiquidationEvent] = []
 
@@ -121,7 +121,7 @@ class LendingChain:
         """Read the chain once; again only if the first answer shows tokens that are new."""
         services = self._services
         if urgent:
-            services.balances.hurry()
+            services.balances.poll_faster()
         if not self._block_s:
             self._block_s = await self._measure_block_time()
         groups: dict[LendingMarket, list[GuardedAccount]] = defaultdict(list)
@@ -133,11 +133,11 @@ class LendingChain:
         arrivals = await self._read_once(groups, rescues, readings)
         if await self._load(groups, readings):
             arrivals = await self._read_once(groups, rescues, readings)
-        if self._track_new():
+        if self._track_new_debt_tokens():
             with trio.move_on_after(FIRST_CHECK_S):
                 await services.refresh()
             arrivals = await self._read_once(groups, rescues, readings)
-        self._note_suspects(previous, previous_number)
+        self._note_possible_liquidations(previous, previous_number)
         progress = await self._progress(rescues, arrivals)
         seconds = max(MIN_EFFECT_S, BLOCKS_TO_EFFECT * self._block_s)
         finder = funding.SourceFinder(
@@ -205,7 +205,7 @@ class LendingChain:
         ]
         calls += [call for reads in (*market_reads, *arrival_reads) for call in reads]
         funds, all_outputs = await balances.read(self.chain, calls)
-        if funds.number < self._final_floor:
+        if funds.number < self._last_final_repayment_block:
             cause = f"the endpoint is at block {funds.number}, behind a final repayment"
             raise RemoteFault(chain_name(self.chain), Reason.MISSING_BLOCK, cause)
         if funds.number != self._funds.number:
@@ -229,7 +229,7 @@ class LendingChain:
                     self._positions[account.key] = market, position
         return [list(islice(outputs, len(reads))) for reads in arrival_reads]
 
-    def _track_new(self) -> bool:
+    def _track_new_debt_tokens(self) -> bool:
         """Add the balances, allowances and routes of new debt tokens to the readings."""
         services, new = self._services, False
         debts = {
@@ -245,7 +245,7 @@ class LendingChain:
             for route in services.routes.routes:
                 crossing = route.crossing
                 if crossing.destination == self.chain and route.bridge.tokens(crossing)[1] == token:
-                    services.routes.want(route)
+                    services.routes.keep_checked(route)
         return new
 
     async def _progress(
@@ -257,7 +257,9 @@ class LendingChain:
         for rescue, task, arrival in zip(rescues, tasks, arrivals, strict=True):
             progress = by_id[rescue.id] = tracker.progress(rescue, task, self._funds, arrival)
             if progress.phase is Phase.DONE and rescue.crossing is None and task is not None:
-                self._final_floor = max(self._final_floor, task.outcome.block)
+                self._last_final_repayment_block = max(
+                    self._last_final_repayment_block, task.outcome.block
+                )
         self._undebited = [
             entry.rescue
             for entry in by_id.values()
@@ -266,14 +268,14 @@ class LendingChain:
         self._reverted = {key for key, entry in by_id.items() if entry.phase is Phase.REVERTED}
         return by_id
 
-    def _note_suspects(
+    def _note_possible_liquidations(
         self, previous: Mapping[bytes, tuple[LendingMarket, Position]], number: int
     ) -> None:
         """Note accounts whose debt and collateral both fell, as they do in a liquidation."""
         for key, (market, now) in self._positions.items():
             before = previous[key][1] if key in previous else now
             if _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
-                self._suspects.append((key, market, before, number))
+                self._possibly_liquidated.append((key, market, before, number))
 
     async def find_liquidations(self) -> None:
         """Look up in the logs whether the noted accounts were liquidated.
@@ -281,7 +283,7 @@ class LendingChain:
         Raises:
             RemoteFault: the chain cannot be read; the next call tries again.
         """
-        suspects = list(self._suspects)
+        suspects = list(self._possibly_liquidated)
         if not suspects:
             return
         chain = self._services.balances.chains[self.chain]
@@ -298,7 +300,7 @@ class LendingChain:
                     detail = f"its debt was {dollars(before.debt)} before transaction {name}"
                     self._liquidations.append(LiquidationEvent(key, name, detail))
         for _ in suspects:
-            self._suspects.popleft()
+            self._possibly_liquidated.popleft()
 
     async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
         """Ask for receipts, because the ledger may not have noticed a reorg yet."""

@@ -85,7 +85,7 @@ class AccountPlan:
 
 
 @dataclass(slots=True)
-class _Draft:
+class _PlanInProgress:
     """One account while the plan is being made; `covered` is what earlier sources provide."""
 
     account: PlannedAccount
@@ -115,7 +115,7 @@ def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> lis
         accounts: all accounts that have a current reading.
         reserves: by id, the µUSD that are not promised to a pending rescue.
     """
-    drafts = [_Draft(account, _ranked(account, reserves)) for account in accounts]
+    drafts = [_PlanInProgress(account, _ranked_sources(account, reserves)) for account in accounts]
     exposure: dict[str, int] = defaultdict(int)
     for draft in drafts:
         for reserve in {source.reserve for source in draft.ranked}:
@@ -130,7 +130,7 @@ def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> lis
     return [_decision(draft, reserves) for draft in drafts]
 
 
-def _ranked(account: PlannedAccount, reserves: Mapping[str, int]) -> list[FundingSource]:
+def _ranked_sources(account: PlannedAccount, reserves: Mapping[str, int]) -> list[FundingSource]:
     """Order the usable funds: those at the venue, then timely transfers by cost, then by speed."""
     state = account.state
     usable = [
@@ -156,17 +156,21 @@ def _ranked(account: PlannedAccount, reserves: Mapping[str, int]) -> list[Fundin
     return sorted(usable, key=order) if len(usable) > 1 else usable
 
 
-def _set_levels(draft: _Draft, reserves: Mapping[str, int], exposure: Mapping[str, int]) -> None:
+def _set_levels(
+    draft: _PlanInProgress, reserves: Mapping[str, int], exposure: Mapping[str, int]
+) -> None:
     """Add sources until the account's share of them covers one rescue."""
     state, settings = draft.account.state, draft.account.settings
-    draft.trigger, draft.target = state.rule.bounds(settings, 0)
+    draft.trigger, draft.target = state.rule.trigger_and_target(settings, 0)
     counted: set[str] = set()
     for source in draft.ranked:
         if source.reserve in counted:
             continue
         counted.add(source.reserve)
         if draft.share < min(_full_rescue(draft), draft.remaining_limit):
-            draft.trigger, draft.target = state.rule.bounds(settings, source.seconds + REACTION_S)
+            draft.trigger, draft.target = state.rule.trigger_and_target(
+                settings, source.seconds + REACTION_S
+            )
         share = reserves[source.reserve] * state.debt // max(exposure[source.reserve], 1)
         draft.share += min(share, source.capacity)
     draft.full_rescue = _full_rescue(draft)
@@ -176,31 +180,31 @@ ANY_OWN_FUNDS = FundingSource(RescueMethod.REPAY, "", "", NO_DEBT, 0)
 """Stands for any of the keeper's funds when an amount is converted to a health factor."""
 
 
-def _full_rescue(draft: _Draft) -> int:
+def _full_rescue(draft: _PlanInProgress) -> int:
     state = draft.account.state
     if draft.trigger < state.health_ppm < NO_DEBT:
         state = state.shocked(PPM - draft.trigger * PPM // state.health_ppm)
     return state.needs(ANY_OWN_FUNDS, draft.target)
 
 
-def _allocate(drafts: Sequence[_Draft], reserves: dict[str, int]) -> None:
+def _allocate(drafts: Sequence[_PlanInProgress], reserves: dict[str, int]) -> None:
     """Serve every account's first source, then every account's second source, and so on."""
     for method in (RescueMethod.REPAY, RescueMethod.TRANSFER):
         queues = [
             [option for option in draft.ranked if option.method is method] for draft in drafts
         ]
         for rank in range(max(map(len, queues), default=0)):
-            claims: dict[str, list[tuple[_Draft, FundingSource, int]]] = defaultdict(list)
+            claims: dict[str, list[tuple[_PlanInProgress, FundingSource, int]]] = defaultdict(list)
             for draft, queue in zip(drafts, queues, strict=True):
                 if rank < len(queue) and (claim := _claim(draft, queue[rank])) > 0:
                     claims[queue[rank].reserve].append((draft, queue[rank], claim))
             for reserve, group in claims.items():
-                amounts = _level(group, reserves[reserve])
+                amounts = _divide_reserve(group, reserves[reserve])
                 for (draft, source, _), amount in zip(group, amounts, strict=True):
                     reserves[reserve] -= _grant(draft, source, amount)
 
 
-def _missing(draft: _Draft, source: FundingSource, level_ppm: int) -> int:
+def _shortfall(draft: _PlanInProgress, source: FundingSource, level_ppm: int) -> int:
     """Return what an account lacks to reach a level, after other sources and incoming funds."""
     state, usage = draft.account.state, draft.account.usage
     # A transfer that repays by itself is not duplicated, unless liquidation is imminent.
@@ -209,13 +213,13 @@ def _missing(draft: _Draft, source: FundingSource, level_ppm: int) -> int:
     return max(state.needs(source, level_ppm) - draft.covered - incoming, 0)
 
 
-def _claim(draft: _Draft, source: FundingSource) -> int:
+def _claim(draft: _PlanInProgress, source: FundingSource) -> int:
     """Return the amount that an account would take from a source with an unlimited reserve."""
     usage, allowed = draft.account.usage, draft.remaining_limit
     if source.method is RescueMethod.TRANSFER:
         safe_ppm = draft.trigger + draft.account.state.rule.step_ppm
         # A transfer is not worth its fee if this round's funds already restore a full step.
-        if usage.incoming or (draft.actions and not _missing(draft, source, safe_ppm)):
+        if usage.incoming or (draft.actions and not _shortfall(draft, source, safe_ppm)):
             return 0
         repaying = sum(
             action.amount
@@ -224,18 +228,20 @@ def _claim(draft: _Draft, source: FundingSource) -> int:
         )
         allowed -= max(usage.unused - repaying, 0)
         allowed -= source.cost(max(allowed, 0))
-    shortfall = _missing(draft, source, draft.target)
+    shortfall = _shortfall(draft, source, draft.target)
     if allowed < min(shortfall, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
         draft.obstacles.append((Shortage.LIMIT, _limit_text(draft)))
         return 0
     return min(shortfall, source.capacity, allowed)
 
 
-def _level(claims: Sequence[tuple[_Draft, FundingSource, int]], available: int) -> list[int]:
+def _divide_reserve(
+    claims: Sequence[tuple[_PlanInProgress, FundingSource, int]], available: int
+) -> list[int]:
     """Divide a reserve so that the lowest health factors rise to one common level."""
 
     def amounts(level_ppm: int) -> list[int]:
-        return [min(limit, _missing(draft, source, level_ppm)) for draft, source, limit in claims]
+        return [min(limit, _shortfall(draft, source, level_ppm)) for draft, source, limit in claims]
 
     limits = [limit for _, _, limit in claims]
     if sum(limits) <= available:
@@ -249,12 +255,12 @@ def _level(claims: Sequence[tuple[_Draft, FundingSource, int]], available: int) 
     return amounts(low)
 
 
-def _grant(draft: _Draft, source: FundingSource, amount: int) -> int:
+def _grant(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
     """Give an amount to an account, and return how much of the reserve that takes."""
     cost = source.cost(amount)
     if draft.endangered:
         if amount < max(USD, source.minimum, MIN_COST_MULTIPLE * cost):
-            if _missing(draft, source, draft.target) > amount:
+            if _shortfall(draft, source, draft.target) > amount:
                 text = f"only {dollars(amount)} of {source.name} is free for this account"
             else:
                 text = f"{dollars(amount)} of {source.name} would cost {dollars(cost)} to use"
@@ -272,7 +278,7 @@ def _grant(draft: _Draft, source: FundingSource, amount: int) -> int:
     return amount
 
 
-def _add_unwind(draft: _Draft) -> None:
+def _add_unwind(draft: _PlanInProgress) -> None:
     """Sell collateral as the last resort. Transfers do not count, because they may be too late."""
     state = draft.account.state
     if any(action.source.method is RescueMethod.REPAY for action in draft.actions):
@@ -301,11 +307,11 @@ def _add_unwind(draft: _Draft) -> None:
         draft.obstacles.append((Shortage.SOURCE, text))
 
 
-def _limit_text(draft: _Draft) -> str:
+def _limit_text(draft: _PlanInProgress) -> str:
     return f"the daily limit of {dollars(draft.account.settings.daily_limit)} is used up"
 
 
-def _decision(draft: _Draft, reserves: Mapping[str, int]) -> AccountPlan:
+def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
     account = draft.account
     state, usage = account.state, account.usage
     limit = max(account.settings.daily_limit - usage.spent, 0)

@@ -104,7 +104,7 @@ class Position:
         """The penalty of liquidating the whole debt."""
         return self.debt * self.penalty_ppm // PPM
 
-    def held_back(self, symbol: str) -> str:
+    def withdrawal_blocker(self, symbol: str) -> str:
         """Return why the venue releases no part of a collateral, or an empty string."""
         return "" if symbol in self.withdraw_first else self.advice
 

@@ -125,11 +125,11 @@ def assess(
         state = ProtectionState.RESCUING if acts else ProtectionState.UNPROTECTED
         reason = decision.why
     else:
-        state, reason = _at_rest(account, decision, covered)
+        state, reason = _assess_above_trigger(account, decision, covered)
     return Protection(state, reason, covered, shortage, endangered, health < PPM, deadline)
 
 
-def _at_rest(
+def _assess_above_trigger(
     account: PlannedAccount, decision: AccountPlan, covered: int
 ) -> tuple[ProtectionState, str]:
     """Judge an account above its trigger by whether a rescue would be possible."""

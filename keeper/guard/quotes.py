@@ -35,14 +35,14 @@ HEDGE_MOVE_PPM = 50_000
 class BridgeRoute:
     """One direction of one bridge for one token, and its last check.
 
-    `wanted` means that it delivers a token which a guarded account owes.
+    `needed` means that it delivers a token which a guarded account owes.
     """
 
     bridge: Bridge
     crossing: Crossing
     id: str
     name: str
-    wanted: bool = False
+    needed: bool = False
     quote: RouteQuote | None = None
     checked_at: float = NEVER
     inputs: tuple[int, ...] = ()
@@ -71,15 +71,15 @@ class RouteQuotes:
         ]  # fmt: skip
         self.by_id = {route.id: route for route in self.routes}
 
-    def want(self, route: BridgeRoute) -> bool:
+    def keep_checked(self, route: BridgeRoute) -> bool:
         """Keep a route checked from now on; return whether that is new."""
-        new, route.wanted = not route.wanted, True
+        new, route.needed = not route.needed, True
         self._balances.track(route.crossing.origin, route.bridge.tokens(route.crossing)[0])
         return new
 
     async def refresh(self) -> None:
         """Check all wanted routes if one is due; one batch costs no more than one route."""
-        needed_routes = [route for route in self.routes if route.wanted]
+        needed_routes = [route for route in self.routes if route.needed]
         funds = self._balances.funds
         ready = [route for route in needed_routes if funds[route.crossing.origin].read_at > NEVER]
         if any(map(self._is_due, ready)):
@@ -195,7 +195,10 @@ class OrderQuotes:
                 quote if order.position.withdraw_first == position.withdraw_first else None
             )
             order.checked_at, order.quoted_debt = self._clock(), position.debt
-            order.quoted_health, order.quoted_collateral = position.health_ppm, _held(position)
+            order.quoted_health, order.quoted_collateral = (
+                position.health_ppm,
+                _collateral_value(position),
+            )
 
     def _is_due(self, order: _Order) -> bool:
         position, age = order.position, self._clock() - order.checked_at
@@ -208,7 +211,7 @@ class OrderQuotes:
         if order.used or abs(position.debt - order.quoted_debt) * 20 > order.quoted_debt:
             return age >= ORDER_RETRY_S
         # A hedge order is needed at any health factor, and its size follows the collateral's value.
-        moved = abs(_held(position) - order.quoted_collateral) * PPM
+        moved = abs(_collateral_value(position) - order.quoted_collateral) * PPM
         tolerated = PRICE_MOVE_PPM if faulty else HEDGE_MOVE_PPM
         if order.signed.order.max_sold and moved > order.quoted_collateral * tolerated:
             return age >= ORDER_RETRY_S
@@ -219,5 +222,5 @@ class OrderQuotes:
         return age >= (ORDER_FAULTY_S if faulty else ORDER_IDLE_S)
 
 
-def _held(position: Position) -> int:
+def _collateral_value(position: Position) -> int:
     return sum(part.value for part in position.collaterals)

@@ -23,7 +23,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
 from keeper.guard.formatting import dollars
-from keeper.guard.history import backoff, phase_of, route_record, usage_of
+from keeper.guard.history import paused_sources, phase_of, route_record, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.pairs import HedgeInputs
@@ -117,8 +117,8 @@ class Guard:
         self.hedging = HedgeMonitor(MarginStore(store.database), blocking)
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
-        self._known: dict[bytes, _AccountRecord] = {}
-        self._watches: dict[GuardedVenue, _VenueLoop] = {}
+        self._records: dict[bytes, _AccountRecord] = {}
+        self._loops: dict[GuardedVenue, _VenueLoop] = {}
         self._executing: dict[bytes, trio.CancelScope] = {}
         self._version: tuple[int, int] | None = None
         self.owners: frozenset[bytes] = frozenset()
@@ -133,7 +133,7 @@ class Guard:
     @property
     def accounts(self) -> list[GuardedAccount]:
         """The guarded accounts."""
-        return [record.account for record in self._known.values()]
+        return [record.account for record in self._records.values()]
 
     def reload(self) -> None:
         """Load the changes that commands made to the accounts."""
@@ -145,25 +145,25 @@ class Guard:
 
     def watch(self, accounts: Sequence[GuardedAccount]) -> None:
         """Replace the set of guarded accounts."""
-        previous, self._known = self._known, {}
+        previous, self._records = self._records, {}
         self.owners = frozenset(account.owner for account in accounts)
-        for loop in self._watches.values():
+        for loop in self._loops.values():
             loop.accounts = []
         for account in accounts:
-            record = self._known[account.key] = previous.pop(account.key, _AccountRecord(account))
+            record = self._records[account.key] = previous.pop(account.key, _AccountRecord(account))
             record.account = account
             try:
-                self._watch_of(self.venues.for_account(account)).accounts.append(account)
+                self._loop_of(self.venues.for_account(account)).accounts.append(account)
             except ValueError as error:
                 record.error = str(error)
         for removed in previous.values():
             self._metrics.remove(removed.account)
         for rescue in self.journal.open():
             if (venue := self.venues.for_rescue(rescue)) is not None:
-                self._watch_of(venue)
+                self._loop_of(venue)
 
-    def _watch_of(self, venue: GuardedVenue) -> _VenueLoop:
-        return self._watches.setdefault(venue, _VenueLoop(venue))
+    def _loop_of(self, venue: GuardedVenue) -> _VenueLoop:
+        return self._loops.setdefault(venue, _VenueLoop(venue))
 
     async def run(self) -> None:
         """Guard until cancelled."""
@@ -172,29 +172,29 @@ class Guard:
                 nursery.start_soon(self.venues.run)
                 while True:
                     self.reload()
-                    for loop in self._watches.values():
+                    for loop in self._loops.values():
                         if not loop.running:
                             loop.running = True
-                            nursery.start_soon(self._keep_watching, loop, nursery)
+                            nursery.start_soon(self._run_loop, loop, nursery)
                     await trio.sleep(RELOAD_S)
 
-    async def _keep_watching(self, loop: _VenueLoop, nursery: trio.Nursery) -> None:
+    async def _run_loop(self, loop: _VenueLoop, nursery: trio.Nursery) -> None:
         while True:
             started = trio.current_time()
             try:
                 async with loop.lock:
                     pause = await self._round(loop, nursery)
             except Exception as error:  # noqa: BLE001 one venue's failure must not end the guard
-                self._fail(loop, error)
+                self._record_failure(loop, error)
                 pause = RETRY_S
             await trio.sleep_until(started + pause)
 
-    def _fail(self, loop: _VenueLoop, error: Exception) -> None:
+    def _record_failure(self, loop: _VenueLoop, error: Exception) -> None:
         expected = isinstance(error, RemoteFault | ValueError)
         text = str(error) if expected else f"internal error: {error!r}"
         if isinstance(error, trio.TooSlowError):
             expected, text = True, f"the venue did not answer within {READ_TIMEOUT_S:.0f} s"
-        affected = [self._known[account.key] for account in loop.accounts]
+        affected = [self._records[account.key] for account in loop.accounts]
         if not affected or affected[0].error != text:
             log.warning("guard_waits", accounts=len(affected), error=text, exc_info=not expected)
         for record in affected:
@@ -203,7 +203,7 @@ class Guard:
 
     async def _round(self, loop: _VenueLoop, nursery: trio.Nursery) -> float:
         """Read one venue and act on it; return the time until its next reading."""
-        rescues = self._open_at(loop)
+        rescues = self._open_rescues_at(loop)
         if not loop.accounts and not rescues:
             return RELOAD_S
         for rescue in rescues:
@@ -212,13 +212,13 @@ class Guard:
         await self._record(reading)
         self._plan(loop)
         # Another venue's task may plan again at any await, but only these accounts are verified.
-        acting = self._acting(loop)
+        acting = self._accounts_with_actions(loop)
         if await self._finds_reorg(loop, acting):
             self._plan(loop)
         for transfers in (False, True):  # a transfer waits for its quote, and a repayment must not
-            await self._start(loop, acting, nursery, transfers=transfers)
+            await self._start_rescues(loop, acting, nursery, transfers=transfers)
         await self.hedging.save()
-        statuses = [self._status(self._known[account.key]) for account in loop.accounts]
+        statuses = [self._status(self._records[account.key]) for account in loop.accounts]
         self._metrics.update(statuses)
         loop.urgent = any(
             status.planned.state.health_ppm * PPM < status.decision.trigger_ppm * NEAR_PPM
@@ -228,7 +228,7 @@ class Guard:
         busy = self.live and any(map(_needs_every_block, statuses))
         return reading.pause_s or (min(reading.interval_s, IDLE_S) if busy else IDLE_S)
 
-    def _open_at(self, loop: _VenueLoop) -> list[Rescue]:
+    def _open_rescues_at(self, loop: _VenueLoop) -> list[Rescue]:
         return [
             rescue for rescue in self.journal.open() if self.venues.for_rescue(rescue) is loop.venue
         ]
@@ -239,7 +239,7 @@ class Guard:
         loop.reading = reading
         now = self._clock()
         for key, account_reading in reading.accounts.items():
-            record = self._known.get(key)
+            record = self._records.get(key)
             if record is None:
                 continue
             if isinstance(account_reading, str):
@@ -260,12 +260,12 @@ class Guard:
             if progress.phase in (Phase.DONE, Phase.FAILED):
                 state = RescueState.DONE if progress.phase is Phase.DONE else RescueState.FAILED
                 rescue = rescue.ended(state, now_s, progress.detail)
-                self._closed(rescue)
+                self._on_rescue_closed(rescue)
             if rescue != self.journal.rescues.get(rescue.id):
                 changed.append(rescue)
         await self.journal.save(changed, now_s)
 
-    def _closed(self, rescue: Rescue) -> None:
+    def _on_rescue_closed(self, rescue: Rescue) -> None:
         self.progress.pop(rescue.id, None)
         if (scope := self._executing.pop(rescue.id, None)) is not None:
             scope.cancel()
@@ -279,7 +279,7 @@ class Guard:
     def reserves(self, preferred: VenueReading | None = None) -> dict[str, Reserve]:
         """Return the keeper's funds, without the amounts that pending rescues will take."""
         reserves: dict[str, Reserve] = {}
-        for reading in (*(loop.reading for loop in self._watches.values()), preferred):
+        for reading in (*(loop.reading for loop in self._loops.values()), preferred):
             reserves.update(reading.reserves if reading else {})
         promised: dict[str, int] = defaultdict(int)
         for rescue in self.journal.open():
@@ -299,11 +299,11 @@ class Guard:
             by_account[rescue.account].append(rescue)
         routes = route_record(self.journal.rescues.values(), self.progress, now_s)
         readings, inputs = {}, {}
-        for key, record in self._known.items():
+        for key, record in self._records.items():
             if record.reading is None:
                 continue
             account_rescues, sources = by_account.get(key, ()), []
-            paused = backoff(account_rescues, self.progress, now_s)
+            paused = paused_sources(account_rescues, self.progress, now_s)
             for source in (*record.reading.sources, *record.reading.reductions):
                 reason = (
                     routes.blocked.get(source.id) or source.unusable or paused.get(source.id, "")
@@ -319,18 +319,18 @@ class Guard:
             )
         reserves = self.reserves(loop.reading if loop else None)
         values = {key: reserve.value for key, reserve in reserves.items()}
-        fresh = {key for key in inputs if now_s - self._known[key].read_at <= STALE_S}
+        fresh = {key for key in inputs if now_s - self._records[key].read_at <= STALE_S}
         hedge_inputs = HedgeInputs(now_s, readings, fresh, self.journal.rescues.values())
         inputs, decisions = self.hedging.plan(inputs, values, hedge_inputs)
         for key, decision in decisions.items():
-            self._known[key].planned, self._known[key].decision = inputs[key], decision
+            self._records[key].planned, self._records[key].decision = inputs[key], decision
 
-    def _acting(self, loop: _VenueLoop) -> list[_AccountRecord]:
+    def _accounts_with_actions(self, loop: _VenueLoop) -> list[_AccountRecord]:
         """Return the accounts of the venue's last reading for which the plan has actions."""
         assert loop.reading is not None
         records = []
         for key, reading in loop.reading.accounts.items():
-            record = self._known.get(key)
+            record = self._records.get(key)
             if record is None or record.decision is None or isinstance(reading, str):
                 continue
             if record.decision.actions:
@@ -360,7 +360,7 @@ class Guard:
             )
         return bool(undone)
 
-    async def _start(
+    async def _start_rescues(
         self,
         loop: _VenueLoop,
         acting: Sequence[_AccountRecord],
@@ -392,13 +392,13 @@ class Guard:
             rescues = [draft.ended(RescueState.RECORDED, now_s, result) for draft in drafts]
         await self.journal.save(rescues, now_s)
         for rescue in rescues:
-            current_record = self._known.get(rescue.account)
+            current_record = self._records.get(rescue.account)
             owner = "0x" + current_record.account.owner.hex() if current_record else ""
             log.info("guard", account=owner, mode=self.mode.value, why=rescue.why)
             if rescue.state is RescueState.OPEN:
                 self._execute(loop, rescue, nursery)
             elif rescue.state is RescueState.FAILED:
-                self._closed(rescue)
+                self._on_rescue_closed(rescue)
 
     def _execute(self, loop: _VenueLoop, rescue: Rescue, nursery: trio.Nursery) -> None:
         """Start the task that drives an open rescue, unless it has one."""
@@ -420,14 +420,14 @@ class Guard:
         """Read and plan once without sending anything. Only a running guard stores progress."""
 
         async def read_all() -> None:
-            for loop in list(self._watches.values()):
+            for loop in list(self._loops.values()):
                 try:
                     async with loop.lock:
-                        reading = await self._read(loop, self._open_at(loop))
+                        reading = await self._read(loop, self._open_rescues_at(loop))
                         if loop.running:  # a venue reports the end of a rescue only once
                             await self._record(reading)
                 except (RemoteFault, ValueError, trio.TooSlowError) as error:
-                    self._fail(loop, error)
+                    self._record_failure(loop, error)
 
         await read_all()  # shows which routes and orders need a quote
         await self.venues.refresh()
@@ -438,7 +438,7 @@ class Guard:
         """Return the plan for one account if prices moved against all accounts at once."""
         planned_by_key = {
             account_key: record.planned
-            for account_key, record in self._known.items()
+            for account_key, record in self._records.items()
             if record.planned
         }
         inputs = [
@@ -451,12 +451,12 @@ class Guard:
 
     def status_of(self, key: bytes) -> AccountStatus | None:
         """Return the current status of one account, or None if it is not guarded."""
-        record = self._known.get(key)
+        record = self._records.get(key)
         return None if record is None else self._status(record)
 
     def statuses(self) -> list[AccountStatus]:
         """Return the current status of every account."""
-        return [self._status(record) for record in self._known.values()]
+        return [self._status(record) for record in self._records.values()]
 
     def _status(self, record: _AccountRecord) -> AccountStatus:
         if record.planned is None or record.decision is None:

@@ -1,4 +1,4 @@
-"""`guard.db`: guarded accounts, their owners' unwind orders, and rescues.
+"""`save_account.db`: guarded accounts, their owners' unwind orders, and rescues.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. An
 unwind order is an owner's signed permission for such a sale. In table and column names, `ward`
@@ -47,14 +47,14 @@ class GuardStore:
         """Return every guarded account."""
         return self._read(GuardedAccount, "SELECT body FROM guard_ward ORDER BY key")
 
-    def guard(self, account: GuardedAccount) -> None:
+    def save_account(self, account: GuardedAccount) -> None:
         """Add an account, or replace its settings."""
         row = account.key, _encode(account)
         with self._store.durable() as rows:
             rows.execute("INSERT OR REPLACE INTO guard_ward VALUES (?, ?)", row)
         self._edits += 1
 
-    def leave(self, account: GuardedAccount) -> None:
+    def remove_account(self, account: GuardedAccount) -> None:
         """Remove an account and its order. Its rescues stay."""
         with self._store.durable() as rows:
             rows.execute("DELETE FROM guard_ward WHERE key = ?", (account.key,))
@@ -78,7 +78,7 @@ class GuardStore:
         rows = self._store.read("SELECT ward, body FROM guard_order")
         return {key: decode(body) for key, body in rows}
 
-    def take_order(self, account: GuardedAccount, signed: SignedOrder) -> None:
+    def save_order(self, account: GuardedAccount, signed: SignedOrder) -> None:
         """Store an unwind order in place of the previous one."""
         row = account.key, _encode(signed)
         with self._store.durable() as rows:
@@ -110,15 +110,17 @@ class GuardStore:
 
 
 def _encode(record: object) -> bytes:
-    return msgspec.msgpack.encode(_plain(msgspec.to_builtins(record, builtin_types=(bytes,))))
+    return msgspec.msgpack.encode(
+        _large_ints_as_text(msgspec.to_builtins(record, builtin_types=(bytes,)))
+    )
 
 
-def _plain(value: Any) -> Any:
+def _large_ints_as_text(value: Any) -> Any:
     match value:
         case dict():
-            return {name: _plain(part) for name, part in value.items()}
+            return {name: _large_ints_as_text(part) for name, part in value.items()}
         case list() | tuple():
-            return [_plain(part) for part in value]
+            return [_large_ints_as_text(part) for part in value]
         case int() if value >= MAX_INTEGER:
             return str(value)
     return value

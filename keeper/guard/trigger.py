@@ -38,7 +38,7 @@ class TriggerRule:
         """Return the automatic trigger for funds that need `seconds`."""
         return next((ppm for limit, ppm in self.levels if seconds <= limit), self.levels[-1][1])
 
-    def bounds(self, settings: GuardSettings, seconds: int) -> tuple[int, int]:
+    def trigger_and_target(self, settings: GuardSettings, seconds: int) -> tuple[int, int]:
         """Return (trigger, target) for an account whose slowest needed funds take `seconds`.
 
         The owner's floor and target can raise both values and never lower them.
@@ -50,7 +50,7 @@ class TriggerRule:
         lowest = max(automatic + self.step_ppm, trigger + self.step_ppm // 2)
         return trigger, max(settings.target_ppm, lowest)
 
-    def holds_s(self, health_ppm: int) -> int:
+    def survives_s(self, health_ppm: int) -> int:
         """Return the longest time of `levels` over which the worst fall leaves an account alive."""
         return max((seconds for seconds, ppm in self.levels if health_ppm >= ppm), default=0)
 

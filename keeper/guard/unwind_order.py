@@ -116,7 +116,7 @@ def helper_of(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
 def order_data(order: UnwindOrder, helper: bytes, chain: ChainId) -> dict[str, Any]:
     """Return the EIP-712 data of an order."""
     domain = ("Unwind", str(order.version), int(chain), "0x" + helper.hex())
-    return _typed(domain, "Order", _ORDER[order.version], order.row())
+    return _typed_data(domain, "Order", _ORDER[order.version], order.row())
 
 
 def permit_data(
@@ -124,10 +124,10 @@ def permit_data(
 ) -> dict[str, Any]:
     """Return the EIP-2612 data that lets the helper take an aToken with this name and nonce."""
     values = ("0x" + order.owner.hex(), "0x" + helper.hex(), UNLIMITED, nonce, order.until)
-    return _typed((name, "1", int(chain), "0x" + token.hex()), "Permit", _PERMIT, values)
+    return _typed_data((name, "1", int(chain), "0x" + token.hex()), "Permit", _PERMIT, values)
 
 
-def _typed(
+def _typed_data(
     domain: tuple[Any, ...], kind: str, members: str, values: tuple[Any, ...]
 ) -> dict[str, Any]:
     types = {

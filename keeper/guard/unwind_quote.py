@@ -37,17 +37,17 @@ from keeper.venues.collateral_sales import Sales
 from keeper.venues.port import outputs
 from keeper.venues.routes.port import RouteSource
 from keeper.venues.tokens import decode_symbol, symbol_read
-from keeper.venues.uniswap_v3 import Dex, candidates, quoted_amount, router_read
+from keeper.venues.uniswap_v3 import Dex, candidate_paths, quoted_amount, router_read
 
 _DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""
 _PRICE_MARGIN_PPM = 5_000
 """A sale may be this much cheaper than quoted without lifting the health factor over the limit."""
 _HEALTH_MARGIN_PPM = 2_000
-_HOP = 23
+_HOP_BYTES = 23
 """Bytes that each pool adds to a path: a fee and a token."""
-_MAX_PATH = 20 + 3 * _HOP
-_GONE = "the position no longer has the order's debt and collateral"
+_MAX_PATH = 20 + 3 * _HOP_BYTES
+_POSITION_CHANGED = "the position no longer has the order's debt and collateral"
 _REFUSALS = {
     "too late": "the order has expired",
     "expired": "the order has expired",
@@ -120,7 +120,7 @@ class UnwindQuote:
         if debt is None or sold is None or not self.capacity:
             return 0
         if _sells_beyond_debt(order, position):
-            return min(self.capacity, _covered(order, debt, sold))
+            return min(self.capacity, _worst_case_proceeds(order, debt, sold))
         if self.whole_only:
             return debt.amount if self.can_close(position) else 0
         # A cheaper sale raises the health factor more, so assume the cheapest one. Except in a
@@ -181,7 +181,7 @@ class UnwindQuote:
         if route is None:
             return data
         if self.sale is None or debt is None or sold is None:
-            raise ValueError(_GONE)
+            raise ValueError(_POSITION_CHANGED)
         sale = replace(self.sale, debt=debt, sold=sold)  # at the latest oracle prices
         units = debt.amount if amount == UNLIMITED else amount
         return await sale.call_data(route, units, data, sender)
@@ -236,7 +236,7 @@ async def _quote(
         debt = debt or await _debt_token(chain, signed)
         quote = replace(quote, proceeds=debt and replace(debt, amount=0))
     if debt is None or sold is None:
-        return replace(quote, reason=_GONE)
+        return replace(quote, reason=_POSITION_CHANGED)
     if dex is None:
         return replace(quote, reason="the venue has no Uniswap v3 router and quoter")
     if order.executor not in (bytes(20), sender):
@@ -273,13 +273,13 @@ async def _quote(
         quote, needs_permit=needs_permit, router02=bool(router02.ok and router02.output)
     )
     sellable = min(sold.amount, unsold, UNLIMITED if needs_permit else allowance)
-    largest = _covered(order, debt, replace(sold, amount=sellable))
+    largest = _worst_case_proceeds(order, debt, replace(sold, amount=sellable))
     if quote.proceeds is None or remaining < debt.amount:
         largest = min(largest, debt.amount, remaining)
     via = [hub for hub in (wrapped.output[12:32], known.tokens(chain.id).get("USDC")) if hub]
-    paths = candidates(debt.token, sold.token, via)
+    paths = candidate_paths(debt.token, sold.token, via)
     if order.version == 1 and not quote.router02:
-        paths = [path for path in paths if len(path) == 20 + _HOP]
+        paths = [path for path in paths if len(path) == 20 + _HOP_BYTES]
     sizes = sorted({largest // divisor for divisor in _DIVISORS} - {0})
     offers, premium_bps = await _uniswap_offers(
         chain, dex, factory.output[12:32], paths, signed, debt, sold, sizes, at
@@ -290,7 +290,7 @@ async def _quote(
         reader = BlockReader(chain, head)
         offers = await _with_routes(quote, position, offers, routes, sizes, premium_bps, reader)
     problems = [f"{name}: {problem}" for name, problem in sales.problems.items()]
-    fitting = _fitting(order, offers)
+    fitting = _within_slippage(order, offers)
     if not fitting:
         reason = f"there is no route from {sold.symbol} to {debt.symbol}"
         if offers:
@@ -305,7 +305,7 @@ async def _quote(
         dollars = replace(debt, amount=quote.capacity).value // PPM
         problems.insert(0, f"only ${dollars:,} sell at once within the order's slippage")
     quote = replace(quote, warning="; ".join(problems))
-    if position.debts and (blocked := position.held_back(sold.symbol)):
+    if position.debts and (blocked := position.withdrawal_blocker(sold.symbol)):
         quote = replace(quote, whole_only=True, reason="" if quote.can_close(position) else blocked)
     return quote if quote.reason else await _simulated(chain, quote, position, at)
 
@@ -334,7 +334,7 @@ async def _with_routes(
                 for offer in route_offers
                 if offer.amount not in best or offer.cost_ppm < best[offer.amount].cost_ppm
             ]
-            if fitting := _fitting(order, cheaper):
+            if fitting := _within_slippage(order, cheaper):
                 trial = replace(quote, offers=fitting)
                 trial = await _simulated(reader.chain, trial, position, reader.head.ref)
                 if trial.reason:
@@ -344,13 +344,13 @@ async def _with_routes(
             best.update((offer.amount, offer) for offer in cheaper)
 
     await add({"": sale.sales.unwrapping})
-    filled = {offer.amount for offer in _fitting(order, list(best.values()))}
+    filled = {offer.amount for offer in _within_slippage(order, list(best.values()))}
     if table and not filled.issuperset(sizes[-1:]):
         await add(await sale.optional_sources(table))
     return [best[size] for size in sorted(best)]
 
 
-def _fitting(order: UnwindOrder, offers: Sequence[SaleOffer]) -> tuple[SaleOffer, ...]:
+def _within_slippage(order: UnwindOrder, offers: Sequence[SaleOffer]) -> tuple[SaleOffer, ...]:
     return tuple(offer for offer in offers if offer.cost_ppm < order.slip_bps * 100)
 
 
@@ -359,7 +359,7 @@ def _sells_beyond_debt(order: UnwindOrder, position: Position) -> bool:
     return order.max_sold > 0 and all(debt.token == order.debt for debt in position.debts)
 
 
-def _covered(order: UnwindOrder, debt: TokenPosition, sold: TokenPosition) -> int:
+def _worst_case_proceeds(order: UnwindOrder, debt: TokenPosition, sold: TokenPosition) -> int:
     """Return the debt token units that collateral raises at the order's worst price."""
     return max(debt.units(sold.value * PPM // (PPM + order.slip_bps * 100)) - 1, 0)
 
@@ -406,9 +406,9 @@ async def _uniswap_offers(
     """Return the cheapest path for each size that one can fill, and the flash loan premium."""
     hops = sorted({hop for path in paths for hop in _hops(path)})
     reads = [
-        Call(factory, calldata("getPool(address,address,uint24)", hop[:20], hop[_HOP:], fee))
+        Call(factory, calldata("getPool(address,address,uint24)", hop[:20], hop[_HOP_BYTES:], fee))
         for hop in hops
-        for fee in [int.from_bytes(hop[20:_HOP], "big")]
+        for fee in [int.from_bytes(hop[20:_HOP_BYTES], "big")]
     ]
     reads.append(Call(signed.helper, calldata("pool()")))
     *pool_outputs, lender = await outputs(chain, reads, at)
@@ -463,7 +463,7 @@ async def _simulated(
 
 
 def _hops(path: bytes) -> list[bytes]:
-    return [path[start : start + _HOP + 20] for start in range(0, len(path) - 20, _HOP)]
+    return [path[start : start + _HOP_BYTES + 20] for start in range(0, len(path) - 20, _HOP_BYTES)]
 
 
 def _find(parts: Sequence[TokenPosition], token: bytes) -> TokenPosition | None:

@@ -105,7 +105,7 @@ def _verified_signature(name: str, typed: dict[str, Any], signature: bytes, owne
     return signature
 
 
-async def signing_of(
+async def read_signing_inputs(
     chain: EvmChain, pool: bytes, position: Position, collateral: str, debt: str
 ) -> SigningInputs:
     """Return the facts for an order that sells one collateral for one debt, given by symbol.
@@ -114,8 +114,8 @@ async def signing_of(
         RemoteFault: the chain cannot be read.
         ValueError: the position has no such tokens, or no helper is deployed.
     """
-    sold = _named(position.collaterals, collateral, "collateral")
-    owed = _named(position.debts, debt, "debt")
+    sold = _token_by_symbol(position.collaterals, collateral, "collateral")
+    owed = _token_by_symbol(position.debts, debt, "debt")
     owner, at = position.owner, (await chain.head()).ref
     reads = [
         aave_v3.reserve_data_read(aave_v3.AaveDeployment(chain.id, pool, b"", b""), sold.token),
@@ -150,7 +150,7 @@ async def signing_of(
     )  # fmt: skip
 
 
-def _named(parts: tuple[TokenPosition, ...], symbol: str, side: str) -> TokenPosition:
+def _token_by_symbol(parts: tuple[TokenPosition, ...], symbol: str, side: str) -> TokenPosition:
     for part in parts:
         if part.symbol.lower() == symbol.strip().lower():
             return part

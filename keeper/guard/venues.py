@@ -77,7 +77,7 @@ class LendingVenues:
     def _current_orders(self) -> Mapping[bytes, SignedOrder]:
         if (version := self._store.version()) != self._version:
             if self._version is not None:  # a command may have moved funds on any chain
-                self.balances.hurry()
+                self.balances.poll_faster()
             self._orders, self._version = self._store.orders(), version
             self._order_quotes.keep_only(list(self._orders))
         return self._orders

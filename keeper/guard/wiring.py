@@ -118,7 +118,7 @@ def roles_of(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
     return (SenderRole.SETTLEMENT, SenderRole.URGENT) if liquidates else (SenderRole.SETTLEMENT,)
 
 
-def guard_of(
+def build_guard(
     config: Config,
     chains: Mapping[ChainId, Chain],
     executor: Executor,

@@ -19,7 +19,7 @@ import numpy as np
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM
 from keeper.margin import numpy_engine
-from keeper.margin.columns import Margins, table
+from keeper.margin.columns import Margins, book_columns
 from keeper.margin.engine import Engine, Row
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
@@ -28,7 +28,7 @@ from keeper.settings.parameters import RiskGroup
 NUMBA, NUMPY, PYTHON = "numba", "numpy", "python"
 
 
-def available() -> list[str]:
+def available_engines() -> list[str]:
     """Return the installed engines, fastest first."""
     try:
         import numba
@@ -62,7 +62,7 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
     Args:
         book: the accounts.
         marks: prices, funding and ages of the tick.
-        engine: one of `available()`.
+        engine: one of `available_engines()`.
 
     Raises:
         Unpriced: a key has no price or parameters.
@@ -70,14 +70,16 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
     """
     if engine == PYTHON:
         return _with_reference(book, marks, Margins.empty(len(book)), range(len(book)))
-    if engine != NUMPY and engine not in available():  # `available` imports numba, which is slow
-        raise ValueError(f"engine {engine!r} is not one of {', '.join(available())}")
+    if (
+        engine != NUMPY and engine not in available_engines()
+    ):  # `available` imports numba, which is slow
+        raise ValueError(f"engine {engine!r} is not one of {', '.join(available_engines())}")
     run: Callable[..., tuple[Margins, np.ndarray]] = numpy_engine.margins
     if engine == NUMBA:
         from keeper.margin import numba_engine
 
         run = numba_engine.margins
-    margins, outside_guards = run(book, table(book, marks))
+    margins, outside_guards = run(book, book_columns(book, marks))
     return _with_reference(book, marks, margins, [int(i) for i in np.flatnonzero(outside_guards)])
 
 

@@ -85,13 +85,13 @@ class TripRule(StrEnum):
     PAUSE = "pause"
 
 
-Grades = tuple[tuple[RestrictedAction, BreakerLevel], ...]
-_ENTRY = (
+ActionLevels = tuple[tuple[RestrictedAction, BreakerLevel], ...]
+_NO_NEW_EXPOSURE = (
     (RestrictedAction.OPEN, BreakerLevel.STOP),
     (RestrictedAction.INCREASE, BreakerLevel.STOP),
 )
-REDUCE_ONLY: Grades = (*_ENTRY, (RestrictedAction.WITHDRAW, BreakerLevel.STOP))
-LEVELS_BY_RULE: dict[TripRule, Grades] = {
+REDUCE_ONLY: ActionLevels = (*_NO_NEW_EXPOSURE, (RestrictedAction.WITHDRAW, BreakerLevel.STOP))
+LEVELS_BY_RULE: dict[TripRule, ActionLevels] = {
     TripRule.ORACLE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW)),
     TripRule.STATE_AGE: REDUCE_ONLY,
     TripRule.CURSE: tuple((action, BreakerLevel.CURSED) for action in RestrictedAction),
@@ -102,11 +102,11 @@ LEVELS_BY_RULE: dict[TripRule, Grades] = {
         (RestrictedAction.LIQUIDATE, BreakerLevel.SLOW),
     ),
     TripRule.OUTFLOW: ((RestrictedAction.WITHDRAW, BreakerLevel.STOP),),
-    TripRule.EXPOSURE: _ENTRY,
+    TripRule.EXPOSURE: _NO_NEW_EXPOSURE,
     TripRule.PAUSE: (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP)),
 }
-NO_PRICE: Grades = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
-GRACE_LEVELS: Grades = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
+NO_PRICE: ActionLevels = (*REDUCE_ONLY, (RestrictedAction.LIQUIDATE, BreakerLevel.STOP))
+GRACE_LEVELS: ActionLevels = ((RestrictedAction.LIQUIDATE, BreakerLevel.STOP),)
 WITH_HYSTERESIS = frozenset(
     {TripRule.ORACLE, TripRule.STATE_AGE, TripRule.CASCADE, TripRule.EXPOSURE}
 )
@@ -150,7 +150,7 @@ class Trip:
 
     rule: TripRule
     scope: bytes
-    grades: Grades
+    grades: ActionLevels
     since: int
     until: int
     why: str
@@ -235,7 +235,11 @@ def _evaluate(
     """Return the effects of a reading as (rule, scope, trip), where None means a reset."""
 
     def trip(
-        rule: TripRule, scope: bytes, reason: str, until: int = NO_END, grades: Grades | None = None
+        rule: TripRule,
+        scope: bytes,
+        reason: str,
+        until: int = NO_END,
+        grades: ActionLevels | None = None,
     ) -> TripUpdate:
         if rule in WITH_HYSTERESIS:
             until = now + limits.hold_s
@@ -307,7 +311,7 @@ def _percent(ppm: int) -> str:
 
 def _oracle_fault(
     reading: OracleReading, limits: BreakerParameters
-) -> tuple[str | None, Grades | None]:
+) -> tuple[str | None, ActionLevels | None]:
     """Return the fault of a price, and its levels if they differ from the rule's defaults."""
     name = scope_text(reading.market)
     if reading.price <= 0:
@@ -372,7 +376,7 @@ def allowed(
     return level, tuple(reasons)
 
 
-def grades_of(board: Board) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
+def strictest_levels(board: Board) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
     """Return the strictest level per (scope, action) that is not closed."""
     levels: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
     for trip in board:
@@ -382,7 +386,7 @@ def grades_of(board: Board) -> dict[tuple[bytes, RestrictedAction], BreakerLevel
     return levels
 
 
-def grades_on(
+def levels_on_chain(
     board: Board, chain: ChainId, bridge_class: int
 ) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
     """Return the strictest level per (scope, action) that one chain's Breaker must enforce.
@@ -403,7 +407,7 @@ def grades_on(
 
 def changes(old: Board, new: Board) -> list[tuple[bytes, RestrictedAction, BreakerLevel]]:
     """Return the updates for the contracts as (scope, action, new level), in sorted order."""
-    before, after = grades_of(old), grades_of(new)
+    before, after = strictest_levels(old), strictest_levels(new)
     keys = sorted(before.keys() | after.keys())
     new_levels = [(key, after.get(key, BreakerLevel.CLOSED)) for key in keys]
     return [

@@ -80,7 +80,7 @@ class BookColumns:
     initial_scenario_ppm: int
 
 
-def table(book: Positions, marks: Marks) -> BookColumns:
+def book_columns(book: Positions, marks: Marks) -> BookColumns:
     """Return the rates and parameters for a book at the given prices, as arrays.
 
     Raises:

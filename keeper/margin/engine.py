@@ -30,7 +30,7 @@ from typing import Protocol
 from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import memoize_by_identity
 from keeper.common.units import PPM, ChainId
-from keeper.margin.latency import root_up
+from keeper.margin.latency import sqrt_ceil
 from keeper.margin.marks import Marks, Rate
 from keeper.margin.portfolio import (
     GROUP_COUNT,
@@ -146,7 +146,7 @@ def compare_risk(a: RiskRankable, b: RiskRankable) -> int:
 
 def ratios(rate: Rate, size: int) -> tuple[int, int]:
     """Return a perp's maintenance and initial ratios in ppm, including concentration and λ."""
-    added = -(-rate.concentration * root_up(abs(size)) // CONCENTRATION_UNIT)
+    added = -(-rate.concentration * sqrt_ceil(abs(size)) // CONCENTRATION_UNIT)
     keep = max(rate.maintenance, rate.maintenance_floor + added)
     open_ = max(rate.initial, rate.initial_floor + added)
     return keep + rate.latency, open_ + rate.latency
@@ -229,10 +229,10 @@ class Engine:
                 sums[2] += cost
                 costs += cost
                 deltas[rate.group] -= notional
-        keep, open_ = self._offset(hedges, deltas, premium)
+        keep, open_ = self._netted_requirements(hedges, deltas, premium)
         return self._account(venues, initial_equity, keep + costs, open_ + costs)
 
-    def _offset(
+    def _netted_requirements(
         self, hedges: Mapping[int, list[int]], deltas: Sequence[int], premium: int
     ) -> tuple[int, int]:
         """Return the maintenance and initial requirements, without leg costs.

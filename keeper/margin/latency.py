@@ -34,7 +34,7 @@ def bucket(latency: LatencyParameters, time_s: int) -> int | None:
     return index if index < len(latency.bucket_s) else None
 
 
-def root_up(value: int) -> int:
+def sqrt_ceil(value: int) -> int:
     """Return the square root rounded up."""
     return isqrt(value - 1) + 1 if value > 0 else 0
 
@@ -48,4 +48,4 @@ def latency_haircut(
         return PPM
     sigma = max(underlying.sigma_ewma_ppm, 2 * underlying.sigma_long_ppm) * latency.k
     variance = ceil_div(sigma * sigma * latency.bucket_s[index], SECONDS_PER_MINUTE)
-    return min(PPM, underlying.jump_ppm[index] + root_up(variance))
+    return min(PPM, underlying.jump_ppm[index] + sqrt_ceil(variance))

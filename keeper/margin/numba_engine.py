@@ -18,8 +18,8 @@ from keeper.margin.engine import CONCENTRATION_UNIT, FUNDING_UNIT, HEALTH_LIMIT
 from keeper.margin.positions import Positions
 from keeper.settings.parameters import RiskGroup
 
-_LIMIT, _RATIO, _BIG = col.VALUE_LIMIT, col.RATIO_LIMIT, HEALTH_LIMIT
-_WHOLE = HEALTH_LIMIT // PPM - 1
+_LIMIT, _RATIO, _HEALTH_LIMIT = col.VALUE_LIMIT, col.RATIO_LIMIT, HEALTH_LIMIT
+_MAX_HEALTH_QUOTIENT = HEALTH_LIMIT // PPM - 1
 _KIND, _PRICE, _DIVISOR, _SCALE, _WEIGHT = col.KIND, col.PRICE, col.DIVISOR, col.SCALE, col.WEIGHT
 _MAINTENANCE, _MAINTENANCE_FLOOR, _INITIAL, _INITIAL_FLOOR = 5, 6, 7, 8
 _CONCENTRATION, _LATENCY, _FUNDING, _UNDERLYING, _GROUP, _VENUE, _CHAIN = 9, 10, 11, 12, 13, 14, 15
@@ -54,7 +54,7 @@ def _ppm_floor(value, rate):  # type: ignore[no-untyped-def]  # numba compiles i
 
 
 @nb.njit(inline="always")
-def _root_up(value):  # type: ignore[no-untyped-def]  # numba compiles it
+def _sqrt_ceil(value):  # type: ignore[no-untyped-def]  # numba compiles it
     root = np.int64(np.sqrt(np.float64(value)))
     if root * root > value:
         root -= 1
@@ -68,12 +68,12 @@ def _root_up(value):  # type: ignore[no-untyped-def]  # numba compiles it
 @nb.njit(inline="always")
 def _health(equity, requirement):  # type: ignore[no-untyped-def]  # numba compiles it
     if requirement == 0:
-        return _BIG if equity >= 0 else -_BIG
+        return _HEALTH_LIMIT if equity >= 0 else -_HEALTH_LIMIT
     quotient = equity // requirement
-    if quotient > _WHOLE:
-        return _BIG
-    if quotient < -_WHOLE:
-        return -_BIG
+    if quotient > _MAX_HEALTH_QUOTIENT:
+        return _HEALTH_LIMIT
+    if quotient < -_MAX_HEALTH_QUOTIENT:
+        return -_HEALTH_LIMIT
     rest = equity - quotient * requirement
     part = np.int64(np.float64(rest) * _PPM / np.float64(requirement))
     left = rest * _PPM - part * requirement
@@ -163,7 +163,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                         notional = value + (1 if rest > 0 else 0)
                     added = np.int64(0)
                     if rates[k, _CONCENTRATION] != 0:
-                        added = -((-rates[k, _CONCENTRATION] * _root_up(abs(s))) // _CONC_UNIT)
+                        added = -((-rates[k, _CONCENTRATION] * _sqrt_ceil(abs(s))) // _CONC_UNIT)
                     keep = (
                         max(rates[k, _MAINTENANCE], rates[k, _MAINTENANCE_FLOOR] + added)
                         + rates[k, _LATENCY]
@@ -255,7 +255,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
             r0 = d0 - q0 * _PPM
             r1 = d1 - q1 * _PPM
             r2 = d2 - q2 * _PPM
-            gain = np.int64(_BIG)
+            gain = np.int64(_HEALTH_LIMIT)
             for x in range(shocks.shape[0]):
                 a, b, c = shocks[x, 0], shocks[x, 1], shocks[x, 2]
                 high = q0 * a + q1 * b + q2 * c

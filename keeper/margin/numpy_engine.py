@@ -42,7 +42,7 @@ def ppm_ceil(value: Ints, rate: Ints | int) -> Ints:
     return -ppm_floor(-value, rate)
 
 
-def root_up(value: Ints) -> Ints:
+def sqrt_ceil(value: Ints) -> Ints:
     """Return the square root rounded up, for 0 ≤ value < 2^62."""
     root = np.sqrt(value.astype(np.float64)).astype(np.int64)
     root -= root * root > value
@@ -103,7 +103,7 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     profit = np.where(pnl > 0, ppm_floor(pnl, table.positive_pnl_ppm), pnl)
     initial_equity = np.where(perp, profit, weighed)
 
-    added = -(-field[col.CONCENTRATION] * root_up(np.where(perp, np.abs(size), 0)))
+    added = -(-field[col.CONCENTRATION] * sqrt_ceil(np.where(perp, np.abs(size), 0)))
     added = -(-added // CONCENTRATION_UNIT)
     keep = np.maximum(field[col.MAINTENANCE], field[col.MAINTENANCE_FLOOR] + added)
     open_ = np.maximum(field[col.INITIAL], field[col.INITIAL_FLOOR] + added)
@@ -124,18 +124,18 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     costs = per_account(cost)
     premium = per_account(np.where(debt, -weighed + value, 0))
     groups = [np.where(field[col.GROUP] == g, np.where(collateral, 0, value), 0) for g in range(3)]
-    loss = _worst([per_account(g) for g in groups], table)
+    loss = _worst_scenario_loss([per_account(g) for g in groups], table)
     nets = _hedges(owner, field, live, np.where(live, notional, 0), keep, open_, size, count, table)
     worst_open = ppm_ceil(loss, table.initial_scenario_ppm) - premium
     out.requirement = np.maximum(np.maximum(nets[0], loss - premium), 0) + costs
     out.initial_requirement = np.maximum(np.maximum(nets[1], worst_open), 0) + costs
     out.health = health(out.equity, out.requirement)
-    out.local = _local(owner, field, equity, mmr, count, table)
+    out.local = _meets_local_requirements(owner, field, equity, mmr, count, table)
     bad[owner[wrong]] = True
     return out, bad
 
 
-def _worst(deltas: list[Ints], table: BookColumns) -> Ints:
+def _worst_scenario_loss(deltas: list[Ints], table: BookColumns) -> Ints:
     """Return the largest loss over the scenarios."""
     quotients = [delta // PPM64 for delta in deltas]
     rest = [delta - w * PPM64 for delta, w in zip(deltas, quotients, strict=True)]
@@ -182,7 +182,7 @@ def _hedges(
     return sums[0], sums[1]
 
 
-def _local(
+def _meets_local_requirements(
     owner: Ints, field: Ints, equity: Ints, mmr: Ints, count: int, table: BookColumns
 ) -> Bools:
     """Return whether every venue of an account holds its local fraction."""

@@ -43,7 +43,7 @@ def svg(report: Report) -> str:
     chart = LineChart(title, (WIDTH, HEIGHT), (TOP, RIGHT, BOTTOM, LEFT), "#fff")
     chart.text(LEFT, 22, title, fill="#000")
     for decade in range(decades + 1):
-        chart.level(y(10**decade * PPM), dollars(10**decade * PPM))
+        chart.grid_line(y(10**decade * PPM), dollars(10**decade * PPM))
     for move in (-widest, -widest // 2, 0, widest // 2, widest):
         chart.tick(x(move), percent(move))
     moves = [(-p.fall_ppm, p) for p in reversed(report.points)]

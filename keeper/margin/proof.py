@@ -18,7 +18,7 @@ from dataclasses import asdict, dataclass
 
 from eth_abi.exceptions import EncodingError, ParseError
 
-from keeper.common.files import json_of
+from keeper.common.files import parse_json
 from keeper.common.hashing import abi_hash, leaf_hash, type_hash
 from keeper.common.merkle import verify_proof
 
@@ -174,7 +174,7 @@ def loads(text: str) -> SealedFact:
         ValueError: the text is not a proof file of this version.
     """
     try:
-        body = json_of(text)
+        body = parse_json(text)
         if body.pop("format") != "flowkeeper-proof" or body.pop("version") != VERSION:
             raise ValueError("another format or version")
         numbers = {name: body[name] for name in ("epoch", "view", "rx", "s", "group_key")}

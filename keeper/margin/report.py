@@ -18,7 +18,7 @@ import numpy as np
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId
 from keeper.margin import cascade, stress
-from keeper.margin.batch import available, evaluate_book
+from keeper.margin.batch import available_engines, evaluate_book
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
@@ -123,7 +123,7 @@ def report(
         limits: the breakers' probes.
         depth: µUSD that moves the price by a factor e; 0: that of the parameters (cascade.py).
         returns: price moves to take VaR and ES over (−0.1 is a fall of a tenth).
-        engine: one of `batch.available()`, or the best.
+        engine: one of `batch.available_engines()`, or the best.
 
     Raises:
         Unpriced: a leg has no price or parameters.
@@ -132,7 +132,7 @@ def report(
     if depth < 0:
         raise ValueError(f"a market depth of {depth} µUSD is negative")
     depth = depth or cascade.market_depth(cascade.book_sizes(book), marks)
-    chosen = engine or available()[0]
+    chosen = engine or available_engines()[0]
     margins = evaluate_book(book, marks, chosen)
     falling, rising = cascade.curves(margins)
     liquidatable = (margins.equity < margins.requirement) | ~margins.local

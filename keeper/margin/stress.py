@@ -28,9 +28,9 @@ from keeper.margin.marks import Marks
 from keeper.margin.numpy_engine import health
 
 Floats = npt.NDArray[np.float64]
-STEPS = 64
+MAX_CASCADE_STEPS = 64
 """A cascade that has not converged after this many iterations counts as a 100 % drop."""
-WIDTH_PPM = 10_000
+SLOPE_WIDTH_PPM = 10_000
 """The price move over which the slope of LaR is measured."""
 
 
@@ -64,8 +64,8 @@ class Curve:
 
     def multiplier_ppm(self, fall_ppm: int, depth: int) -> int:
         """Return LaR′ / depth after a drop, in ppm. Above one, a cascade is self-sustaining."""
-        more = self.liquidated(fall_ppm + WIDTH_PPM) - self.liquidated(fall_ppm)
-        return more * PPM * PPM // (WIDTH_PPM * depth)
+        more = self.liquidated(fall_ppm + SLOPE_WIDTH_PPM) - self.liquidated(fall_ppm)
+        return more * PPM * PPM // (SLOPE_WIDTH_PPM * depth)
 
     def cascade_ppm(self, shock_ppm: int, depth: int) -> int:
         """Return the total price drop after the liquidations that a shock triggers.
@@ -75,7 +75,7 @@ class Curve:
             depth: µUSD that moves the price by a factor e.
         """
         fall = shock_ppm
-        for _ in range(STEPS):
+        for _ in range(MAX_CASCADE_STEPS):
             left = (PPM - shock_ppm) * exp(-self.liquidated(fall) / depth)
             further = PPM - int(left)
             if further <= fall:
@@ -116,9 +116,11 @@ def _sums(values: Ints) -> Ints:
 def worst_multiplier_ppm(lar_curve: Curve, depth: int, to_ppm: int, steps: int = 60) -> int:
     """Return the largest `multiplier_ppm` over `steps` evenly spaced drops up to `to_ppm`."""
     falls = np.array([to_ppm * i // steps for i in range(steps)], np.int64)
-    low, high = (lar_curve.at.searchsorted(falls + more, side="right") for more in (0, WIDTH_PPM))
+    low, high = (
+        lar_curve.at.searchsorted(falls + more, side="right") for more in (0, SLOPE_WIDTH_PPM)
+    )
     largest = int((lar_curve.notional[high] - lar_curve.notional[low]).max())
-    return largest * PPM * PPM // (WIDTH_PPM * depth)
+    return largest * PPM * PPM // (SLOPE_WIDTH_PPM * depth)
 
 
 def value_at_risk(losses: Floats, level: float) -> tuple[float, float]:

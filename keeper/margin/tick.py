@@ -87,7 +87,7 @@ def assess(book: Positions, marks: Marks, engine: str = PYTHON) -> Tick:
         totals, watched = _screened(book, marks, threshold)
     else:
         margins = evaluate_book(book, marks, engine)
-        totals, watched = margins.totals(), _below(book, margins, threshold)
+        totals, watched = margins.totals(), _below_threshold(book, margins, threshold)
     return Tick(
         count=len(book),
         equity=totals[0],
@@ -139,7 +139,7 @@ def sum_by_key(book: Positions, values: Ints) -> list[int]:
     return sums
 
 
-def _below(book: Positions, margins: Margins, threshold: int) -> list[WatchedAccount]:
+def _below_threshold(book: Positions, margins: Margins, threshold: int) -> list[WatchedAccount]:
     low = np.flatnonzero((margins.health < threshold) | ~margins.local)
     watched = []
     for index in map(int, low):
@@ -166,7 +166,7 @@ def watched_of(index: int, account: bytes, margin: AccountMargin) -> WatchedAcco
     )
 
 
-class _Spec(NamedTuple):
+class _ScreenRate(NamedTuple):
     """The rate fields that screening needs. Concentration applies to sizes outside ± `quiet`."""
 
     kind: int
@@ -179,14 +179,16 @@ class _Spec(NamedTuple):
     open: int
 
 
-def _spec(rate: Rate, scale: int) -> _Spec:
+def _screen_rate(rate: Rate, scale: int) -> _ScreenRate:
     if rate.kind != LegKind.PERP:
-        return _Spec(rate.kind, rate.price, rate.divisor, rate.weight, scale, 0, 0, 0)
+        return _ScreenRate(rate.kind, rate.price, rate.divisor, rate.weight, scale, 0, 0, 0)
     headroom = min(rate.maintenance - rate.maintenance_floor, rate.initial - rate.initial_floor)
     root = headroom * CONCENTRATION_UNIT // max(1, rate.concentration)
     quiet = root * root if rate.concentration else NEVER
     keep, open_ = rate.maintenance + rate.latency, rate.initial + rate.latency
-    return _Spec(rate.kind, rate.price, rate.divisor, rate.funding, quiet, -quiet, keep, open_)
+    return _ScreenRate(
+        rate.kind, rate.price, rate.divisor, rate.funding, quiet, -quiet, keep, open_
+    )
 
 
 def requirement_factor(parameters: MarginParameters) -> int:
@@ -235,7 +237,7 @@ class MarginScreen:
 
     def __init__(self, rates: list[Rate], scales: list[int], parameters: MarginParameters) -> None:
         self._rates, self._cost = rates, parameters.leg_cost
-        self._specs = [tuple(_spec(r, s)) for r, s in zip(rates, scales, strict=True)]
+        self._specs = [tuple(_screen_rate(r, s)) for r, s in zip(rates, scales, strict=True)]
         self._min_ratio = requirement_factor(parameters)
 
     def sums(self, legs: Iterable[tuple[int, int, int, int]]) -> tuple[int, int, int, int]:

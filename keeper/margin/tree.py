@@ -175,7 +175,7 @@ class Tree:
                 base[index] = changes[index]
         self._leaves.update(leaf for leaf in changes.values() if leaf != ZERO)
         for height in range(self.depth):
-            indices = self._raise_level(height, indices)
+            indices = self._rehash_parents(height, indices)
         return self.root
 
     def _grow(self) -> None:
@@ -183,7 +183,7 @@ class Tree:
         self.depth += 1
         self._zeros = zero_roots(self.depth + 1)
 
-    def _raise_level(self, height: int, indices: Sequence[int]) -> list[int]:
+    def _rehash_parents(self, height: int, indices: Sequence[int]) -> list[int]:
         """Hash the parents of changed nodes of one level and return their indices."""
         below, above, zero = self._levels[height], self._levels[height + 1], self._zeros[height]
         parents = list(dict.fromkeys([index >> 1 for index in indices]))

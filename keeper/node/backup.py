@@ -181,13 +181,13 @@ class _LimitedStream:
     """A stream that refuses to go past a limit. tarfile reads headers of any size into memory."""
 
     def __init__(self, file: gzip.GzipFile) -> None:
-        self._file, self.left = file, _MAX_HEADER
+        self._file, self.remaining = file, _MAX_HEADER
 
     def read(self, size: int) -> bytes:
-        if self.left < 0:
+        if self.remaining < 0:
             raise ValueError(f"it has a header or trailer of more than {_MAX_HEADER >> 10} KiB")
         data = self._file.read(size)
-        self.left -= len(data)
+        self.remaining -= len(data)
         return data
 
 
@@ -199,7 +199,7 @@ def _unpack(source: Path, home: Path) -> None:
             for count, member in enumerate(archive, 1):
                 total += member.size
                 _check(member, count, total)
-                stream.left = member.size + _MAX_HEADER
+                stream.remaining = member.size + _MAX_HEADER
                 if member.name in (f"keys/{RESTORED_FILE}", f"keys/{SIGNED_MARKER_FILE}"):
                     continue  # markers of an earlier restore; the new ones replace them
                 file = archive.extractfile(member)

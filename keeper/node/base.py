@@ -8,12 +8,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.light_client.service import configured
+from keeper.chain.light_client.service import light_client_of
 from keeper.chain.port import Chain
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.guard.wiring import guard_of
+from keeper.guard.wiring import build_guard
 from keeper.node.dashboard.accounts import Accounts
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.guard import GuardDashboard
@@ -50,10 +50,10 @@ class BaseNode(ABC):
         self.loop_lag = LoopLagMonitor(self.metrics)
         self.store = Store(config.store_file)
         try:
-            self.store.hold()
+            self.store.hold_write_lock()
             self.archive = Archive(self.store)
             self.light_clients = {
-                chain: configured(chain, config.light_client[chain], self.store)
+                chain: light_client_of(chain, config.light_client[chain], self.store)
                 for chain in chains
                 if chain in config.light_client
             }
@@ -88,7 +88,7 @@ class BaseNode(ABC):
 
     def _add_guard(self, chains: Mapping[ChainId, Chain]) -> None:
         funds = account_of(self.keys, SenderRole.SETTLEMENT)
-        self.guard = guard_of(self.config, chains, self.executor, funds, self.metrics)
+        self.guard = build_guard(self.config, chains, self.executor, funds, self.metrics)
         self._guard_dashboard = GuardDashboard(
             self.guard,
             self._events,

@@ -7,7 +7,7 @@ from keeper.chain.port import Chain
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node.components import NodeComponents
-from keeper.node.duties.bitcoin_payments import Payer, Seat
+from keeper.node.duties.bitcoin_payments import BitcoinPayer, Seat
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.bitcoin_lock import BitcoinLock
 from keeper.transactions.request import Mode
@@ -29,7 +29,7 @@ def bitcoin_chains(
     }
 
 
-def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> Payer:
+def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> BitcoinPayer:
     """Return the payment signer for the UTXO vaults of committees that this keeper was in."""
     chains = {
         chain: watcher.chain
@@ -38,4 +38,6 @@ def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> Payer:
     }
     lock = BitcoinLock(parts.store, parts.home / "keys")
     sends = parts.executor.mode is Mode.LIVE
-    return Payer(parts.network, chains, lock, parts.p2p, seats, parts.random_bytes, sends=sends)
+    return BitcoinPayer(
+        parts.network, chains, lock, parts.p2p, seats, parts.random_bytes, sends=sends
+    )

@@ -60,4 +60,4 @@ class NodeComponents:
     def announce_cut(self, snapshot: Snapshot) -> None:
         """Pass the block numbers of a finalized snapshot's cut to the watchers."""
         for ref in snapshot.header.cut:
-            self.watchers[ref.chain].agree(ref.number)
+            self.watchers[ref.chain].mark_agreed(ref.number)

@@ -12,9 +12,9 @@ from types import TracebackType
 
 from keeper.common.metrics import Metrics
 
-QUEUE = 4096
+MAX_QUEUED_LINES = 4096
 """Lines queued for a slow reader: minutes of a busy keeper, about a megabyte."""
-END_S = 1.0
+SHUTDOWN_TIMEOUT_S = 1.0
 """The timeout for writing the last lines at shutdown."""
 
 
@@ -23,7 +23,7 @@ class LogWriter:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._queue: queue.Queue[str | None] = queue.Queue(QUEUE)
+        self._queue: queue.Queue[str | None] = queue.Queue(MAX_QUEUED_LINES)
         self._thread = threading.Thread(target=self._write_all, name="log", daemon=True)
         self.lost = 0
 
@@ -38,12 +38,12 @@ class LogWriter:
         trace: TracebackType | None,
     ) -> None:
         try:
-            self._queue.put(None, timeout=END_S)
+            self._queue.put(None, timeout=SHUTDOWN_TIMEOUT_S)
         except queue.Full:
             return  # no reader: the thread ends with the process
-        self._thread.join(END_S)
+        self._thread.join(SHUTDOWN_TIMEOUT_S)
 
-    def count_in(self, metrics: Metrics) -> None:
+    def export_metric(self, metrics: Metrics) -> None:
         """Export the number of lost lines as a metric."""
         lost = metrics.gauge("keeper_log_lost_lines", "Log lines that could not be written.")
         lost.set_function(lambda: self.lost)

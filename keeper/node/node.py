@@ -89,7 +89,7 @@ class Node(BaseNode):
                 where=str(config.home / "keeper.toml"),
                 remedy=f'add [chains.{missing[0]}] with rpc = ["http://…"]',
             )
-        self._work, self._record = work, record
+        self._kdf_cost, self._record = work, record
         super().__init__(config, keys, (chain.id for chain in network.chains))
 
     def _compose(self) -> None:
@@ -99,7 +99,7 @@ class Node(BaseNode):
         }
         contracts = dict(self.chains)
         """The chains that have contracts and gas."""
-        if network.has_coins:
+        if network.has_bitcoin_chain:
             from keeper.node.bitcoin import bitcoin_chains  # loaded only for UTXO chains
 
             hub = self.chains[network.hub]
@@ -149,7 +149,7 @@ class Node(BaseNode):
         )
         self.venues = self._venue_manager(config, contracts, keys.address)
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
-        self.epochs = EpochManager(self.parts, config, self._work)
+        self.epochs = EpochManager(self.parts, config, self._kdf_cost)
         self.equivocations = 0
         network_status = NetworkStatus(
             self.parts,
@@ -192,7 +192,7 @@ class Node(BaseNode):
 
     def _native_price(self, chain: ChainId) -> int:
         """Return the price of a chain's native token from any feed that has it, or 0."""
-        market = self.config.coins.get(chain)
+        market = self.config.native_token_markets.get(chain)
         prices = (price for watcher in self.watchers.values() for price in watcher.prices)
         return next((price.price_e8 for price in prices if price.market == market), 0)
 
@@ -262,7 +262,7 @@ class Node(BaseNode):
 
     def _admit_now(self) -> None:
         bonded = self.epochs.registry.bonded_peers()
-        self.p2p.allow(self.epochs.member_peers(), bonded)
+        self.p2p.set_roles(self.epochs.member_peers(), bonded)
 
     async def _until_indexed(self, chains: Iterable[ChainId]) -> None:
         """Return once the index of each of these chains holds a final block."""

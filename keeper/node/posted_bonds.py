@@ -28,5 +28,5 @@ async def posted_bonds(client: EvmChain, spec: NetworkSpec) -> Bonds:
     return {
         keeper: (results["stake", keeper][0], results["peer", keeper])
         for keeper in keepers
-        if BondStatus(results["stake", keeper][-1]).stays
+        if BondStatus(results["stake", keeper][-1]).can_compete
     }

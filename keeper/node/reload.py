@@ -40,7 +40,7 @@ async def run_reloading(
 
     async def watch(current: config.Config, scope: trio.CancelScope, event: trio.Event) -> None:
         nonlocal latest
-        latest = await _requested(current)
+        latest = await _wait_for_request(current)
         event.set()
         scope.cancel()
 
@@ -53,7 +53,7 @@ async def run_reloading(
             nursery.cancel_scope.cancel()
 
 
-async def _requested(current: config.Config) -> config.Config:
+async def _wait_for_request(current: config.Config) -> config.Config:
     """Wait for a request that comes with usable settings. Any other is left unanswered."""
     request, reported = current.home / REQUEST_FILE, ""
     while True:
@@ -61,7 +61,7 @@ async def _requested(current: config.Config) -> config.Config:
         if not request.exists():
             continue
         try:
-            settings = _checked(current)
+            settings = _load_validated(current)
         except ConfigError as error:
             if str(error) != reported:
                 reported = str(error)
@@ -72,9 +72,9 @@ async def _requested(current: config.Config) -> config.Config:
         return settings
 
 
-def _checked(current: config.Config) -> config.Config:
+def _load_validated(current: config.Config) -> config.Config:
     settings, config_path = config.load(current.home), str(current.home / "keeper.toml")
-    if not settings.alone or settings.signer != current.signer:
+    if not settings.standalone or settings.signer != current.signer:
         raise ConfigError("a new network or signer needs a restart", where=config_path)
     bridges_of_home(settings)
     venues_of(settings.venues, config_path)

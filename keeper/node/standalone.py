@@ -90,7 +90,7 @@ class StandaloneNode(BaseNode):
             self._venue_statuses,
             self._events,
             ledger,
-            self.executor.unsigned,
+            self.executor.signer_errors,
             self._guard_dashboard.native_price,
         )
         self.recorder.on_entry = self.dashboard.on_record_entry
@@ -186,7 +186,7 @@ class StandaloneNode(BaseNode):
 
     def _unreached(self, chain: ChainId, reason: str) -> None:
         """Record why a chain cannot be followed yet; empty once it can."""
-        self.chain_health[chain].unreached = reason
+        self.chain_health[chain].startup_error = reason
 
     def _chain_status(self, chain: ChainId) -> dict[str, Any]:
         """Return what /status shows of a chain."""

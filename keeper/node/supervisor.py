@@ -89,7 +89,7 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
         try:
             await make().run()
         except* StoreBlockedError as group:
-            blocked = _first(group)
+            blocked = _first_error(group)
         if blocked is None:
             return
         log.warning("node_waits", error=str(blocked))
@@ -97,9 +97,9 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
         log.info("node_goes_on")
 
 
-def _first(group: BaseExceptionGroup[StoreBlockedError]) -> StoreBlockedError:
+def _first_error(group: BaseExceptionGroup[StoreBlockedError]) -> StoreBlockedError:
     error = group.exceptions[0]
-    return _first(error) if isinstance(error, BaseExceptionGroup) else error
+    return _first_error(error) if isinstance(error, BaseExceptionGroup) else error
 
 
 async def _until_writable(config: Config, error: StoreBlockedError, outage: StorageOutage) -> None:
@@ -127,7 +127,7 @@ def _writable(file: Path, outage: StorageOutage) -> bool:
             probe.flush()
             os.fsync(probe.fileno())
         with closing(Store(file)) as store:
-            store.hold()
+            store.hold_write_lock()
             outage.save_alerts(store)
     except (OSError, StoreBlockedError):
         return False

@@ -10,7 +10,7 @@ from pathlib import Path
 from keeper.common.errors import ConfigError
 from keeper.settings.config import SYSTEMD_CREDENTIAL
 
-FILES = 65_536
+MAX_OPEN_FILES = 65_536
 """The open file limit: one per peer, endpoint and browser connection, plus the database."""
 TEMPLATE = """\
 [Unit]
@@ -86,6 +86,6 @@ def render(home: Path, user: str, password: Path | None = None) -> str:
         home=home,
         user=user,
         command=f"{sys.executable} -m keeper",
-        files=FILES,
+        files=MAX_OPEN_FILES,
         credential="" if password is None else f"LoadCredential={SYSTEMD_CREDENTIAL}:{password}\n",
     )

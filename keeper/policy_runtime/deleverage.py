@@ -171,10 +171,10 @@ class DeleverageRunner(PolicyLoop):
         chain, at_once = self._chains[leg.chain], True
         try:
             at_once = await fill_fee(chain, leg.venue) is None
-            call = step_call(reduction.step(), at_once=at_once)
+            call = step_call(reduction.step(), immediate=at_once)
             head = await chain.head()
             intent = DELEVERAGE_PROFILE.intent(
-                key, call, head.timestamp + DELEVERAGE_PROFILE.life_s, act.why
+                key, call, head.timestamp + DELEVERAGE_PROFILE.lifetime_s, act.why
             )
             outcome = await self._executor.submit(intent, settled=False)
         except LocalError:  # an earlier run submitted another amount; wait for that
@@ -219,5 +219,5 @@ def deleverage_runner(
 
     policy = configured_policy(node, config, KIND, "own")
     chains = {chain: watcher.chain for chain, watcher in node.watchers.items()}
-    executor = node.executor.up_to(Mode(config.mode_of(KIND)))
+    executor = node.executor.limited_to(Mode(config.mode_of(KIND)))
     return DeleverageRunner(node.network, owner, policy, executor, chains, build_view)

@@ -53,7 +53,7 @@ POLL_S = 2.0
 """The poll interval for the venues."""
 ASSUMED_LATENCY_MS = 45_000
 """The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
-SPARE_PPM = 50_000
+UNUSED_CREDIT_PPM = 50_000
 """The share of the credit kept unused, because prices move before an order is filled."""
 COOLDOWN_S = 30.0
 """The cooldown after a venue rejects an order."""
@@ -160,7 +160,7 @@ class Hedger(PolicyLoop):
                 if spec.contract("Perps") is not None and spec.id in self._chains:
                     readers.start_soon(read_one, spec)
         if self._executor.mode is Mode.LIVE:
-            self._renew(nursery)
+            self._renew_credit(nursery)
         if not venues or self._unknown_orders:
             return
         view = msgspec.structs.replace(
@@ -273,7 +273,7 @@ class Hedger(PolicyLoop):
         im_ppm, fee_ppm, max_funding_ppm, scale = terms[4], terms[6], terms[8], terms[9]
         free = 0
         if exposure is not None and not self._in_cooldown(place):
-            free = credit[0] * (PPM - SPARE_PPM) // PPM - exposure[0] + min(0, exposure[2])
+            free = credit[0] * (PPM - UNUSED_CREDIT_PPM) // PPM - exposure[0] + min(0, exposure[2])
         orders, now = self._sent.get(place, []), trio.current_time()
         waits_ms = [int((now - order.since) * 1000) for order in orders if not order.block]
         return Venue(
@@ -287,7 +287,7 @@ class Hedger(PolicyLoop):
             waiting=Wide(sum(order.size for order in orders)),
         )
 
-    def _renew(self, nursery: trio.Nursery) -> None:
+    def _renew_credit(self, nursery: trio.Nursery) -> None:
         """Renew credit that is about to expire."""
         now = trio.current_time()
         for place, (limit, left_s) in self._credits.items():
@@ -305,7 +305,7 @@ class Hedger(PolicyLoop):
         try:
             head = await client.head()
             key = keccak(b"credit" + account + chain.to_bytes(8, "big") + bytes(head.ref.hash))
-            deadline = head.timestamp + HEDGE_PROFILE.life_s
+            deadline = head.timestamp + HEDGE_PROFILE.lifetime_s
             call = ContractCall(chain, perps, data)
             await self._executor.submit(
                 HEDGE_PROFILE.intent(key, call, deadline, "credit to stay neutral with"),
@@ -371,7 +371,9 @@ class Hedger(PolicyLoop):
             head = await chain.head()
             call = step_call(hedge_step.step)
             key = keccak(act.task + place[1].to_bytes(8, "big") + name)
-            intent = HEDGE_PROFILE.intent(key, call, head.timestamp + HEDGE_PROFILE.life_s, act.why)
+            intent = HEDGE_PROFILE.intent(
+                key, call, head.timestamp + HEDGE_PROFILE.lifetime_s, act.why
+            )
             outcome = await self._executor.submit(intent, settled=False)
         except (LocalError, RemoteFault) as fault:
             trade["state"] = str(fault)
@@ -445,7 +447,7 @@ def _decode_or_none(name: str, result: Simulation) -> Any:
     return decode_result("Perps", name, result.output)[0]
 
 
-def hedger_of(
+def build_hedger(
     node: NodeContext, config: Config, setting: EpochSetting, costs: ExecutionCosts
 ) -> Hedger | None:
     """Return the hedger, or None if no hedging policy is configured.
@@ -476,7 +478,7 @@ def hedger_of(
         owner,
         account_of(node.keys, SenderRole.SETTLEMENT),
         configured_policy(node, config, KIND, KIND),
-        node.executor.up_to(Mode(config.mode_of(KIND))),
+        node.executor.limited_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in node.watchers.items()},
         build_view,
         int(settings.get("credit", 0)),

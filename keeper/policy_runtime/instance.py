@@ -55,11 +55,11 @@ class PolicyInstance:
         )
         self._last_logged = ""
         self._kind, self._venue, self._home, self._store = kind, venue, home, store
-        self._record, self._place = record, f"{kind}/{venue}/{policy.target}"
+        self._record, self._state_key = record, f"{kind}/{venue}/{policy.target}"
         store.table(
             "policy_state", 1, "CREATE TABLE policy_state (place TEXT PRIMARY KEY, state BLOB)"
         )
-        rows = store.read("SELECT state FROM policy_state WHERE place = ?", (self._place,))
+        rows = store.read("SELECT state FROM policy_state WHERE place = ?", (self._state_key,))
         self.host = PolicyHost(policy, state=rows[0][0] if rows else b"")
 
     async def run(self) -> None:
@@ -76,10 +76,10 @@ class PolicyInstance:
             with self._store.cached() as rows:
                 rows.execute(
                     "INSERT OR REPLACE INTO policy_state VALUES (?, ?)",
-                    (self._place, outcome.state),
+                    (self._state_key, outcome.state),
                 )
         if outcome.fault:
-            self._failed(view, outcome.fault)
+            self._report_fault(view, outcome.fault)
         for decision in outcome.decisions:
             log.debug("policy", view=view.view, decision=type(decision).__name__, why=decision.why)
         self._record(Viewed(view, self._venue, before))
@@ -97,7 +97,7 @@ class PolicyInstance:
         )
         return outcome
 
-    def _failed(self, view: MarketView, fault: str) -> None:
+    def _report_fault(self, view: MarketView, fault: str) -> None:
         """Count a fault, and log it only if it changed, because it may recur every second."""
         self._faults.labels(self._kind, fault.partition(":")[0]).inc()
         text = self.host.last_fault

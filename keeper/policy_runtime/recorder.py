@@ -46,7 +46,7 @@ log = structlog.get_logger(__name__)
 
 MAX_QUEUED = 256
 """Entries that wait for the disk: half a minute of a busy node."""
-GATHER_S = 2.0
+BATCH_S = 2.0
 """How long entries are collected, because writing them together is cheaper."""
 MAX_REMEMBERED = 4_096
 """Awards and expectations remembered so that each is written once: far more than can be open."""
@@ -101,7 +101,7 @@ class CompetitionRecorder:
                 entries = [await self._queue.receive(), *self._drain_queue()]
                 with trio.CancelScope(shield=True):  # dequeued entries must be written
                     await trio.to_thread.run_sync(self._write, entries)
-                await aligned_sleep(GATHER_S)
+                await aligned_sleep(BATCH_S)
         finally:
             self._write(self._drain_queue())
             if self._folder is not None:
@@ -117,7 +117,7 @@ class CompetitionRecorder:
     def put(self, entry: Entry) -> None:
         """Queue one entry; never waits."""
         if isinstance(entry, Decided):
-            self._expect(entry)
+            self._remember_expected_profit(entry)
         self.on_entry(entry)
         try:
             self._queue_sender.send_nowait((entry, self._missed))
@@ -132,14 +132,14 @@ class CompetitionRecorder:
                 self._lost.inc()
                 continue
             if after_a_gap:
-                self._folder.gap()
+                self._folder.mark_gap()
             try:
                 self._folder.append(entry)
             except OSError as error:
                 self._fail(error)
             except Exception as error:  # noqa: BLE001 such as a number too large for the format
                 self._lost.inc()
-                self._folder.gap()
+                self._folder.mark_gap()
                 log.warning("record_lost", entry=type(entry).__name__, error=repr(error))
 
     def _fail(self, error: OSError) -> None:
@@ -150,7 +150,7 @@ class CompetitionRecorder:
         self._folder = None
         log.warning("record_lost", error=str(error))
 
-    def _expect(self, entry: Decided) -> None:
+    def _remember_expected_profit(self, entry: Decided) -> None:
         for decision in entry.decisions:
             if isinstance(decision, Act):
                 _remember(self._expected, decision.task, decision.profit)

@@ -62,7 +62,7 @@ async def _apply(host: PolicyHost, home: Path, kind: str) -> str:
         description = await trio.to_thread.run_sync(describe, host.spec.target)
     except (ConfigError, PolicyFault) as fault:
         return str(fault)
-    fixed = fixed_changes(description["schema"], current, updated)
+    fixed = non_updatable_changes(description["schema"], current, updated)
     if fixed:
         return f"{', '.join(fixed)} cannot change while the node runs"
     result = await host.reload(updated)
@@ -74,7 +74,7 @@ async def _apply(host: PolicyHost, home: Path, kind: str) -> str:
     return ""
 
 
-def fixed_changes(
+def non_updatable_changes(
     schema: Mapping[str, Any], current: Mapping[str, Any], updated: Mapping[str, Any]
 ) -> list[str]:
     """Return the fields that differ and are not marked updatable."""

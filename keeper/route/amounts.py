@@ -18,7 +18,7 @@ from keeper.route.graph import Edge, Lane, Place, max_input, output_for
 
 DUST_RATIO = 10**6
 """An intermediate place may keep 1/DUST_RATIO of its inflow, or the output of one input unit."""
-_TRIES = 64
+_MAX_ITERATIONS = 64
 """Each iteration caps at least one edge. A route with more bottlenecks is rejected."""
 
 
@@ -41,7 +41,7 @@ class SizedRoute:
     hops: tuple[Hop, ...] = ()
 
 
-def amounts(
+def size_route(
     flows: Mapping[Edge, float],
     ends: tuple[Place, Place],
     amount: int,
@@ -56,9 +56,9 @@ def amounts(
         exposure: the maximum that the lanes of each verifier may carry.
     """
     caps: dict[Edge, int] = {}
-    for _ in range(_TRIES):
-        route = _filled(flows, ends, amount, dict(exposure), caps)
-        new_caps = _cut(route.hops, ends[1])
+    for _ in range(_MAX_ITERATIONS):
+        route = _allocate(flows, ends, amount, dict(exposure), caps)
+        new_caps = _caps_for_stranded(route.hops, ends[1])
         if not new_caps:
             return route
         caps |= new_caps
@@ -82,24 +82,24 @@ def stranded(hops: Sequence[Hop], destination: Place) -> dict[Place, int]:
         place: leftover
         for place, leftover in remaining.items()
         if leftover > inflow[place] // DUST_RATIO
-        and leftover > max(_unit(hop) for hop in _into(hops, place))
+        and leftover > max(_last_unit_output(hop) for hop in _hops_into(hops, place))
     }
 
 
-def _into(hops: Sequence[Hop], place: Place) -> list[Hop]:
+def _hops_into(hops: Sequence[Hop], place: Place) -> list[Hop]:
     return [hop for hop in hops if hop.edge.destination == place]
 
 
-def _unit(hop: Hop) -> int:
+def _last_unit_output(hop: Hop) -> int:
     """Return the output of the last input unit. A smaller leftover cannot be avoided."""
     return hop.min_out - output_for(hop.edge, hop.amount - 1)
 
 
-def _cut(hops: Sequence[Hop], destination: Place) -> dict[Edge, int]:
+def _caps_for_stranded(hops: Sequence[Hop], destination: Place) -> dict[Edge, int]:
     """Return new caps for edges into places with stranded funds, most expensive edge first."""
     caps: dict[Edge, int] = {}
     for place, leftover in stranded(hops, destination).items():
-        for hop in sorted(_into(hops, place), key=_marginal_rate):
+        for hop in sorted(_hops_into(hops, place), key=_marginal_rate):
             part = min(leftover, hop.min_out)
             leftover -= part
             if part:
@@ -128,7 +128,7 @@ def _min_input(edge: Edge, min_output: int, cap: int) -> int:
     return low
 
 
-def _filled(
+def _allocate(
     flows: Mapping[Edge, float],
     ends: tuple[Place, Place],
     amount: int,
@@ -141,7 +141,7 @@ def _filled(
     ready_ms: dict[Place, int] = {}
     hops: list[Hop] = []
     sent = 0
-    for place in _order(flows, origin):
+    for place in _topological_order(flows, origin):
         outgoing = sorted(
             ((share, edge) for edge, share in flows.items() if edge.origin == place),
             key=lambda pair: (pair[0], pair[1].key()),
@@ -165,7 +165,7 @@ def _filled(
     return SizedRoute(balances.get(destination, 0), sent, tuple(hops))
 
 
-def _order(flows: Mapping[Edge, float], origin: Place) -> list[Place]:
+def _topological_order(flows: Mapping[Edge, float], origin: Place) -> list[Place]:
     """Return the places in topological order."""
     in_degree: dict[Place, int] = {}
     for edge in flows:

@@ -5,7 +5,7 @@
 
 A pool's best response has a closed form. Let D be the log distance between the pool's price and
 that of ν, and g = −ln γ the fee. The pool does not trade while |D| ≤ g, and the soft threshold S =
-sign(D)·max(|D|−g, 0) gives the direction and size of the trade. `Curves` use one square root
+sign(D)·max(|D|−g, 0) gives the direction and size of the trade. `ProductPools` use one square root
 instead (x = √(kν₂/ν₁), clipped). A tick range is a constant product over virtual reserves, clipped
 to where the range runs out.
 
@@ -31,24 +31,24 @@ from keeper.route.pools import (
 )
 
 Floats = NDArray[np.float64]
-Places = NDArray[np.int64]
+Indices = NDArray[np.int64]
 
 
 @dataclass(frozen=True, slots=True)
-class Curves:
+class ProductPools:
     """Constant-product pools and tick ranges: x₁x₂ = k over virtual reserves, x₁ in [low, high].
 
-    `mean` is √k, `up` is √γ, `down` its inverse, and `fee` 1/γ − 1.
+    `mean` is √k, `sqrt_gamma` is √γ, `inverse_sqrt_gamma` its inverse, and `fee` 1/γ − 1.
     """
 
-    tokens: Places
-    pools: Places
+    tokens: Indices
+    pools: Indices
     first: Floats
     second: Floats
     gamma: Floats
     mean: Floats
-    up: Floats
-    down: Floats
+    sqrt_gamma: Floats
+    inverse_sqrt_gamma: Floats
     fee: Floats
     low: Floats | None
     high: Floats | None
@@ -60,8 +60,8 @@ class Curves:
         mid = roots.take(self.tokens[1])
         mid *= (1.0 / roots).take(self.tokens[0])
         mid *= self.mean
-        after = mid * self.up
-        mid *= self.down
+        after = mid * self.sqrt_gamma
+        mid *= self.inverse_sqrt_gamma
         np.maximum(after, self.first, out=after)
         np.minimum(after, mid, out=after)
         if self.low is not None and self.high is not None:
@@ -71,24 +71,24 @@ class Curves:
         np.subtract(self.first, after, out=flows[0])
         np.divide(flows[0], after, out=flows[1])
         flows[1] *= -self.second
-        return _charged(flows, self.fee)
+        return _add_fee(flows, self.fee)
 
 
 @dataclass(frozen=True, slots=True)
-class Pairs:
+class WeightedPairs:
     """Weighted pools of two tokens.
 
-    `powers` are (w₂, −w₁), `spot` the log spot price, `still` −ln γ, `fee` 1/γ − 1.
+    `powers` are (w₂, −w₁), `spot` the log spot price, `fee_band` −ln γ, `fee` 1/γ − 1.
     """
 
-    tokens: Places
-    pools: Places
+    tokens: Indices
+    pools: Indices
     reserves: Floats
     shares: Floats
     powers: Floats
     spot: Floats
     gamma: Floats
-    still: Floats
+    fee_band: Floats
     fee: Floats
 
     def respond(self, prices: Floats, loads: Floats) -> Floats:
@@ -98,13 +98,13 @@ class Pairs:
         distance = logs.take(self.tokens[1])
         distance -= logs.take(self.tokens[0])
         distance += self.spot
-        clipped = np.minimum(distance, self.still)
-        np.maximum(clipped, -self.still, out=clipped)
+        clipped = np.minimum(distance, self.fee_band)
+        np.maximum(clipped, -self.fee_band, out=clipped)
         distance -= clipped
         flows = self.powers * distance
         np.expm1(flows, out=flows)
         flows *= -self.reserves
-        return _charged(flows, self.fee)
+        return _add_fee(flows, self.fee)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,8 +115,8 @@ class WeightedPools:
     linear and increasing, so κ is exact after sorting the 2n breakpoints.
     """
 
-    tokens: Places
-    pools: Places
+    tokens: Indices
+    pools: Indices
     reserves: Floats
     shares: Floats
     gamma: Floats
@@ -136,7 +136,7 @@ class WeightedPools:
         rise = np.where(high > low, high - low, 1.0)
         kappa = left + (right - left) * np.clip(-low / rise, 0.0, 1.0)
         shift = self._shift(base, fee_band, kappa)
-        return _charged(-self.reserves * np.expm1(shift), self.fee)
+        return _add_fee(-self.reserves * np.expm1(shift), self.fee)
 
     def _shift(self, base: Floats, fee_band: Floats, kappa: Floats) -> Floats:
         full: Floats = np.clip(0.0, kappa + base - fee_band, kappa + base)
@@ -151,8 +151,8 @@ class WeightedPools:
 class ConstantSumPools:
     """Constant-sum pools. The best response buys all of the more valuable token, or nothing."""
 
-    tokens: Places
-    pools: Places
+    tokens: Indices
+    pools: Indices
     reserves: Floats
     gamma: Floats
 
@@ -172,12 +172,12 @@ class ConstantSumPools:
 class Lanes:
     """Bridge lanes. The best response sends while the marginal gain exceeds the cost."""
 
-    tokens: Places
-    pools: Places
+    tokens: Indices
+    pools: Indices
     gain: Floats
     capacity: Floats
     curvature: Floats
-    group: Places
+    group: Indices
     load: Floats
 
     def respond(self, prices: Floats, loads: Floats) -> Floats:
@@ -195,9 +195,9 @@ class Lanes:
             0.0,
             self.capacity,
         )
-        return np.stack((-sent, self.carried(sent)))
+        return np.stack((-sent, self.output(sent)))
 
-    def carried(self, sent: Floats) -> Floats:
+    def output(self, sent: Floats) -> Floats:
         """Return the output for each input amount."""
         out: Floats = self.gain * sent - np.where(
             np.isinf(self.curvature), 0.0, sent * sent / (2.0 * self.curvature)
@@ -205,19 +205,19 @@ class Lanes:
         return out
 
 
-Bank = Curves | Pairs | WeightedPools | ConstantSumPools | Lanes
+PoolBatch = ProductPools | WeightedPairs | WeightedPools | ConstantSumPools | Lanes
 """Pools of one kind as arrays. `tokens` is indexed by (slot, pool); `pools` holds each pool's
 index in the problem.
 """
 
 
-def _charged(flows: Floats, fee: Floats) -> Floats:
+def _add_fee(flows: Floats, fee: Floats) -> Floats:
     """Add the fee to the inputs, in place, and return the flows."""
     flows += flows * ((flows < 0) * fee)
     return flows
 
 
-def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
+def batches_of(pools: Iterable[Pool]) -> tuple[PoolBatch, ...]:
     """Return the pools as arrays, with one batch per kind.
 
     Raises:
@@ -244,15 +244,15 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
                 constant_sums.append((index, pool))
             case BridgePool():
                 lanes.append((index, pool))
-    batches: list[Bank] = [_curves(curves)] if curves else []
+    batches: list[PoolBatch] = [_curves(curves)] if curves else []
     if pairs:
         batches.append(_pairs(pairs))
-    batches += [_means(rows) for _, rows in sorted(weighted.items())]
+    batches += [_weighted_pools(rows) for _, rows in sorted(weighted.items())]
     if constant_sums:
         batches.append(
             ConstantSumPools(
                 _tokens(constant_sums),
-                _places(constant_sums),
+                _pool_indices(constant_sums),
                 np.array([pool.reserves for _, pool in constant_sums]).T.copy(),
                 np.array([pool.gamma for _, pool in constant_sums]),
             )
@@ -261,7 +261,7 @@ def banks_of(pools: Iterable[Pool]) -> tuple[Bank, ...]:
         batches.append(
             Lanes(
                 _tokens(lanes),
-                _places(lanes),
+                _pool_indices(lanes),
                 np.array([pool.gain for _, pool in lanes]),
                 np.array([pool.capacity for _, pool in lanes]),
                 np.array([pool.curvature for _, pool in lanes]),
@@ -309,11 +309,11 @@ def _ranges(index: int, pool: ConcentratedPool) -> list[tuple[float, ...]]:
     return rows
 
 
-def _curves(rows: list[tuple[float, ...]]) -> Curves:
+def _curves(rows: list[tuple[float, ...]]) -> ProductPools:
     table = np.array(rows)
     bounded = bool((table[:, 6] > 0).any())
     gamma = table[:, 5].copy()
-    return Curves(
+    return ProductPools(
         table[:, :2].T.astype(np.int64).copy(),
         table[:, 2].astype(np.int64),
         table[:, 3].copy(),
@@ -328,7 +328,7 @@ def _curves(rows: list[tuple[float, ...]]) -> Curves:
     )
 
 
-def _pairs(rows: list[tuple[int, WeightedPool]]) -> Pairs:
+def _pairs(rows: list[tuple[int, WeightedPool]]) -> WeightedPairs:
     reserves = np.array([pool.reserves for _, pool in rows]).T.copy()
     weights = np.array([pool.weights for _, pool in rows]).T
     shares = weights / weights.sum(axis=0)
@@ -336,15 +336,17 @@ def _pairs(rows: list[tuple[int, WeightedPool]]) -> Pairs:
     spot = np.log(shares[0] / shares[1]) - np.log(reserves[0] / reserves[1])
     powers = np.stack((shares[1], -shares[0]))
     fee_band, fee = -np.log(gamma), 1.0 / gamma - 1.0
-    return Pairs(_tokens(rows), _places(rows), reserves, shares, powers, spot, gamma, fee_band, fee)
+    return WeightedPairs(
+        _tokens(rows), _pool_indices(rows), reserves, shares, powers, spot, gamma, fee_band, fee
+    )
 
 
-def _means(rows: list[tuple[int, WeightedPool]]) -> WeightedPools:
+def _weighted_pools(rows: list[tuple[int, WeightedPool]]) -> WeightedPools:
     weights = np.array([pool.weights for _, pool in rows]).T
     gamma = np.array([pool.gamma for _, pool in rows])
     return WeightedPools(
         _tokens(rows),
-        _places(rows),
+        _pool_indices(rows),
         np.array([pool.reserves for _, pool in rows]).T.copy(),
         weights / weights.sum(axis=0),
         gamma,
@@ -352,9 +354,9 @@ def _means(rows: list[tuple[int, WeightedPool]]) -> WeightedPools:
     )
 
 
-def _tokens(rows: Iterable[tuple[int, Pool]]) -> Places:
+def _tokens(rows: Iterable[tuple[int, Pool]]) -> Indices:
     return np.array([pool.tokens for _, pool in rows], dtype=np.int64).T.copy()
 
 
-def _places(rows: Iterable[tuple[int, Pool]]) -> Places:
+def _pool_indices(rows: Iterable[tuple[int, Pool]]) -> Indices:
     return np.array([index for index, _ in rows], dtype=np.int64)

@@ -17,7 +17,7 @@ import numpy as np
 from scipy import sparse
 from scipy.optimize import linprog
 
-from keeper.route.best_response import Floats, Lanes, Places
+from keeper.route.best_response import Floats, Indices, Lanes
 from keeper.route.cfmm import PoolMarket
 
 _TOLERANCE = 1e-10
@@ -25,13 +25,13 @@ _TOLERANCE = 1e-10
 
 def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Floats, ...] | None:
     """Return the best combination of several solutions' flows, or None if the solver fails."""
-    pools = sum(batch.tokens.shape[1] for batch in market.banks)
+    pools = sum(batch.tokens.shape[1] for batch in market.batches)
     columns = pools * len(answers)
     entries: list[Floats] = []
     rows, column_indices = [], []
     loads, groups, loaded = [], [], []
     first = 0
-    for batch_index, batch in enumerate(market.banks):
+    for batch_index, batch in enumerate(market.batches):
         pool_count = batch.tokens.shape[1]
         for solution_index, flows in enumerate(answers):
             column = solution_index * pools + first + np.arange(pool_count)
@@ -49,7 +49,7 @@ def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Fl
     unit = abs(net).max(axis=1).toarray().ravel()
     unit[unit <= 0] = 1.0
     parts = [-sparse.diags(1.0 / unit) @ net, sparse.hstack([sparse.eye(pools)] * len(answers))]
-    limits = [market.held / unit, np.ones(pools)]
+    limits = [market.holdings / unit, np.ones(pools)]
     if len(market.limits):
         full = np.where(market.limits > 0, market.limits, 1.0)
         used = _matrix(loads, groups, loaded, (len(full), columns))
@@ -71,7 +71,7 @@ def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Fl
     weights = np.maximum(result.x, 0.0).reshape(len(answers), pools)
     weights /= np.maximum(weights.sum(axis=0), 1.0)
     mixed, first = [], 0
-    for batch_index, batch in enumerate(market.banks):
+    for batch_index, batch in enumerate(market.batches):
         share = weights[:, first : first + batch.tokens.shape[1]]
         mixed.append(
             sum(part * flows[batch_index] for part, flows in zip(share, answers, strict=True))
@@ -82,8 +82,8 @@ def blend(market: PoolMarket, answers: Sequence[tuple[Floats, ...]]) -> tuple[Fl
 
 def _matrix(
     entries: Sequence[Floats],
-    rows: Sequence[Places],
-    columns: Sequence[Places],
+    rows: Sequence[Indices],
+    columns: Sequence[Indices],
     shape: tuple[int, int],
 ) -> sparse.csr_matrix:
     if not entries:

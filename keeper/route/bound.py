@@ -97,7 +97,7 @@ def _dual(market: PoolMarket, prices: Sequence[int], loads: Sequence[int]) -> tu
     theta: Floats = np.array([load / FIXED_POINT_ONE for load in loads])
     value, *_ = market.dual(nu, theta)
     flows = market.respond(nu, theta)
-    terms = float(nu @ np.abs(market.held)) + float(theta @ market.limits)
-    for batch, flow in zip(market.banks, flows, strict=True):
+    terms = float(nu @ np.abs(market.holdings)) + float(theta @ market.limits)
+    for batch, flow in zip(market.batches, flows, strict=True):
         terms += float((nu[batch.tokens] * np.abs(flow)).sum())
     return value, terms * ROUNDING

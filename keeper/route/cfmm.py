@@ -18,13 +18,13 @@ from dataclasses import dataclass
 import numpy as np
 
 from keeper.route.best_response import (
-    Bank,
     ConstantSumPools,
-    Curves,
     Floats,
+    Indices,
     Lanes,
-    Places,
-    banks_of,
+    PoolBatch,
+    ProductPools,
+    batches_of,
 )
 from keeper.route.pools import Problem
 
@@ -32,7 +32,7 @@ OPTIMALITY_GAP = 1e-7
 """Relative distance between a solution and its bound that counts as optimal."""
 _LBFGS_MEMORY = 12
 _ROUNDS = 2
-_WAVES = 12
+_PROPAGATION_ROUNDS = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +40,9 @@ class PoolMarket:
     """A problem in columnar form, which can be built once and solved repeatedly."""
 
     worth: Floats
-    held: Floats
+    holdings: Floats
     limits: Floats
-    banks: tuple[Bank, ...]
+    batches: tuple[PoolBatch, ...]
 
     @property
     def size(self) -> int:
@@ -51,21 +51,21 @@ class PoolMarket:
 
     def respond(self, prices: Floats, loads: Floats) -> tuple[Floats, ...]:
         """Return each batch's best flows."""
-        return tuple(batch.respond(prices, loads) for batch in self.banks)
+        return tuple(batch.respond(prices, loads) for batch in self.batches)
 
     def net(self, flows: tuple[Floats, ...]) -> Floats:
         """Return Ψ, the net trade of each token."""
         total = np.zeros(self.size)
-        for batch, flow in zip(self.banks, flows, strict=True):
+        for batch, flow in zip(self.batches, flows, strict=True):
             total += np.bincount(batch.tokens.ravel(), flow.ravel(), self.size)
         return total
 
-    def carried(self, flows: tuple[Floats, ...]) -> Floats:
+    def limit_usage(self, flows: tuple[Floats, ...]) -> Floats:
         """Return how much of each limit the flows use."""
         used = np.zeros(len(self.limits))
         if not len(used):
             return used
-        for batch, flow in zip(self.banks, flows, strict=True):
+        for batch, flow in zip(self.batches, flows, strict=True):
             if isinstance(batch, Lanes):
                 limited = batch.group >= 0
                 used += np.bincount(
@@ -76,9 +76,13 @@ class PoolMarket:
     def dual(self, prices: Floats, loads: Floats) -> tuple[float, Floats, Floats]:
         """Return g(ν, θ) and its gradient in ν and in θ."""
         flows = self.respond(prices, loads)
-        slack = self.held + self.net(flows)
-        headroom = self.limits - self.carried(flows)
-        return float(prices @ slack - self.worth @ self.held + loads @ headroom), slack, headroom
+        slack = self.holdings + self.net(flows)
+        headroom = self.limits - self.limit_usage(flows)
+        return (
+            float(prices @ slack - self.worth @ self.holdings + loads @ headroom),
+            slack,
+            headroom,
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,11 +105,11 @@ class Solution:
     flows: tuple[Floats, ...]
     shortfall: float
     solver: str
-    banks: tuple[Bank, ...]
+    batches: tuple[PoolBatch, ...]
 
     def by_pool(self) -> Iterator[tuple[int, list[int], list[float]]]:
         """Yield (pool index, tokens, flows). A pool with tick ranges yields one entry per range."""
-        for batch, flow in zip(self.banks, self.flows, strict=True):
+        for batch, flow in zip(self.batches, self.flows, strict=True):
             tokens, flows = batch.tokens.T.tolist(), flow.T.tolist()
             yield from zip(batch.pools.tolist(), tokens, flows, strict=True)
 
@@ -119,9 +123,9 @@ def market_of(problem: Problem) -> PoolMarket:
     """Return the problem in columnar form."""
     return PoolMarket(
         np.array(problem.worth, dtype=np.float64),
-        np.array(problem.held, dtype=np.float64),
+        np.array(problem.holdings, dtype=np.float64),
         np.array(problem.limits, dtype=np.float64),
-        banks_of(problem.pools),
+        batches_of(problem.pools),
     )
 
 
@@ -130,10 +134,10 @@ def evaluate(
 ) -> Solution:
     """Evaluate trades: compute their value, bound and overspending."""
     net = market.net(flows)
-    overspent = np.maximum(-(net + market.held), 0.0)
-    over_limit = np.maximum(market.carried(flows) - market.limits, 0.0)
-    volume = np.abs(market.held)
-    for batch, flow in zip(market.banks, flows, strict=True):
+    overspent = np.maximum(-(net + market.holdings), 0.0)
+    over_limit = np.maximum(market.limit_usage(flows) - market.limits, 0.0)
+    volume = np.abs(market.holdings)
+    for batch, flow in zip(market.batches, flows, strict=True):
         volume += np.bincount(batch.tokens.ravel(), np.abs(flow).ravel(), market.size)
     bound = market.dual(prices, loads)[0]
     return Solution(
@@ -144,21 +148,21 @@ def evaluate(
         flows,
         float((overspent / np.maximum(volume, 1e-300)).max(initial=0.0)),
         solver,
-        market.banks,
+        market.batches,
     )
 
 
-def first_prices(market: PoolMarket) -> Floats:
+def initial_prices(market: PoolMarket) -> Floats:
     """Return initial prices: the known values, propagated to other tokens by spot prices."""
     prices = market.worth.copy()
     if (prices > 0).all():
         return prices
-    for _ in range(_WAVES):
+    for _ in range(_PROPAGATION_ROUNDS):
         known = prices > 0
         if known.all():
             break
         offers = np.zeros(market.size)
-        for batch in market.banks:
+        for batch in market.batches:
             for bought, sold, rate in _rates(batch):
                 usable = known[bought] & ~known[sold]
                 np.maximum.at(offers, sold[usable], (rate * prices[bought])[usable])
@@ -168,11 +172,11 @@ def first_prices(market: PoolMarket) -> Floats:
     return np.where(prices > 0, prices, prices[prices > 0].min() * 1e-3)
 
 
-def _rates(batch: Bank) -> list[tuple[Places, Places, Floats]]:
+def _rates(batch: PoolBatch) -> list[tuple[Indices, Indices, Floats]]:
     """Return (token bought, token sold, bought per sold) of the spot trades of a batch."""
     if isinstance(batch, Lanes):
         return [(batch.tokens[1], batch.tokens[0], batch.gain)]
-    if isinstance(batch, Curves):
+    if isinstance(batch, ProductPools):
         weighed = np.stack((batch.first, batch.second))
     elif isinstance(batch, ConstantSumPools):
         weighed = np.ones(batch.reserves.shape)
@@ -192,13 +196,13 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
     from scipy.optimize import minimize  # imported lazily to save 40 MB
 
     tokens = market.size
-    scale = first_prices(market) if start is None else start
+    scale = initial_prices(market) if start is None else start
     loads = np.full(len(market.limits), max(float(scale.max(initial=0.0)), 1e-300))
     units = np.concatenate((scale, loads))
     lower = np.concatenate((np.maximum(market.worth / scale, 1e-9), np.zeros(len(loads))))
     point = np.maximum(np.concatenate((np.ones(tokens), np.zeros(len(loads)))), lower)
     value, *_ = market.dual(scale, np.zeros(len(loads)))
-    size = max(abs(value), float(scale @ np.abs(market.held)), 1e-300)
+    size = max(abs(value), float(scale @ np.abs(market.holdings)), 1e-300)
 
     def dual(scaled_point: Floats) -> tuple[float, Floats]:
         full = scaled_point * units

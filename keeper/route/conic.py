@@ -23,13 +23,13 @@ from numpy.typing import NDArray
 from scipy import sparse
 
 from keeper.route.best_response import (
-    Bank,
     ConstantSumPools,
-    Curves,
     Floats,
+    Indices,
     Lanes,
-    Pairs,
-    Places,
+    PoolBatch,
+    ProductPools,
+    WeightedPairs,
     WeightedPools,
 )
 from keeper.route.cfmm import PoolMarket, Solution, evaluate
@@ -52,9 +52,9 @@ class _Model:
     right: list[Floats] = field(default_factory=list)
     cones: list[object] = field(default_factory=list)
 
-    def new(self, count: int) -> Places:
+    def add_variables(self, count: int) -> Indices:
         """Return the positions of new variables."""
-        indices: Places = np.arange(self.columns, self.columns + count)
+        indices: Indices = np.arange(self.columns, self.columns + count)
         self.columns += count
         return indices
 
@@ -75,12 +75,12 @@ class _Model:
 class _VariableBlock:
     """The indices of a batch's input and output variables per (slot, pool), and their units."""
 
-    bank: Bank
-    tendered: Places
-    received: Places
-    paid: Floats
-    got: Floats
-    bend: Places | None = None
+    batch: PoolBatch
+    tendered: Indices
+    received: Indices
+    input_unit: Floats
+    output_unit: Floats
+    slippage: Indices | None = None
 
 
 def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) -> Solution:
@@ -90,16 +90,16 @@ def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) 
         ArithmeticError: the solver found no solution.
     """
     model = _Model()
-    blocks = [_block(model, batch) for batch in market.banks]
+    blocks = [_block(model, batch) for batch in market.batches]
     unit = _units(market)
     balance, limits = _coupling(model, market, blocks, unit)
     cost = np.zeros(model.columns)
     for block in blocks:
-        worth = market.worth[block.bank.tokens]
-        np.add.at(cost, block.tendered.ravel(), (worth * block.paid).ravel())
-        np.add.at(cost, block.received.ravel(), -(worth * block.got).ravel())
-        if block.bend is not None:
-            np.add.at(cost, block.bend, worth[1] * block.got[1])
+        worth = market.worth[block.batch.tokens]
+        np.add.at(cost, block.tendered.ravel(), (worth * block.input_unit).ravel())
+        np.add.at(cost, block.received.ravel(), -(worth * block.output_unit).ravel())
+        if block.slippage is not None:
+            np.add.at(cost, block.slippage, worth[1] * block.output_unit[1])
     size = max(float(np.abs(cost).max(initial=0.0)), 1e-300)
     solution = _run(model, cost / size, regularisation)
     point = np.array(solution.x)
@@ -147,8 +147,8 @@ def _run(model: _Model, cost: Floats, regularisation: float) -> clarabel.Default
 
 def _units(market: PoolMarket) -> Floats:
     """Return the scale of each token's row: its largest reserve in any pool."""
-    unit = np.abs(market.held).copy()
-    for batch in market.banks:
+    unit = np.abs(market.holdings).copy()
+    for batch in market.batches:
         reserves = (
             np.stack((batch.capacity, batch.capacity))
             if isinstance(batch, Lanes)
@@ -158,8 +158,8 @@ def _units(market: PoolMarket) -> Floats:
     return np.where(unit > 0, unit, 1.0)
 
 
-def _reserves(batch: Curves | Pairs | WeightedPools | ConstantSumPools) -> Floats:
-    if isinstance(batch, Curves):
+def _reserves(batch: ProductPools | WeightedPairs | WeightedPools | ConstantSumPools) -> Floats:
+    if isinstance(batch, ProductPools):
         return np.stack((batch.first, batch.second))
     return batch.reserves
 
@@ -171,29 +171,29 @@ def _coupling(
     terms = []
     shared = []
     for block in blocks:
-        tokens = block.bank.tokens
-        terms.append((tokens, block.tendered, block.paid / unit[tokens]))
-        terms.append((tokens, block.received, -block.got / unit[tokens]))
-        if isinstance(block.bank, Lanes) and block.bend is not None:
-            terms.append((tokens[1], block.bend, block.got[1] / unit[tokens[1]]))
-            limited = np.flatnonzero(block.bank.group >= 0)
-            group = block.bank.group[limited]
-            load = block.bank.load[limited] * block.paid[0, limited] / market.limits[group]
+        tokens = block.batch.tokens
+        terms.append((tokens, block.tendered, block.input_unit / unit[tokens]))
+        terms.append((tokens, block.received, -block.output_unit / unit[tokens]))
+        if isinstance(block.batch, Lanes) and block.slippage is not None:
+            terms.append((tokens[1], block.slippage, block.output_unit[1] / unit[tokens[1]]))
+            limited = np.flatnonzero(block.batch.group >= 0)
+            group = block.batch.group[limited]
+            load = block.batch.load[limited] * block.input_unit[0, limited] / market.limits[group]
             shared.append((group, block.tendered[0, limited], load))
     cone: list[object] = [clarabel.NonnegativeConeT(market.size)]
-    balance = model.add(cone, market.held / unit, *terms)
+    balance = model.add(cone, market.holdings / unit, *terms)
     if not len(market.limits):
         return balance, model.rows
     cone = [clarabel.NonnegativeConeT(len(market.limits))]
     return balance, model.add(cone, np.ones(len(market.limits)), *shared)
 
 
-def _block(model: _Model, batch: Bank) -> _VariableBlock:
+def _block(model: _Model, batch: PoolBatch) -> _VariableBlock:
     if isinstance(batch, Lanes):
         return _lanes(model, batch)
     slots, count = batch.tokens.shape
-    tendered = model.new(slots * count).reshape(slots, count)
-    received = model.new(slots * count).reshape(slots, count)
+    tendered = model.add_variables(slots * count).reshape(slots, count)
+    received = model.add_variables(slots * count).reshape(slots, count)
     variables = np.concatenate((tendered.ravel(), received.ravel()))
     positive: list[object] = [clarabel.NonnegativeConeT(len(variables))]
     model.add(
@@ -202,27 +202,27 @@ def _block(model: _Model, batch: Bank) -> _VariableBlock:
         (np.arange(len(variables)), variables, -np.ones(len(variables))),
     )
     reserves = _reserves(batch)
-    if isinstance(batch, Curves):
-        _products(model, batch, tendered, received)
+    if isinstance(batch, ProductPools):
+        _add_products(model, batch, tendered, received)
     elif isinstance(batch, ConstantSumPools):
-        _totals(model, batch, tendered, received)
-    elif isinstance(batch, Pairs | WeightedPools):
-        _means(model, batch, tendered, received)
+        _add_constant_sums(model, batch, tendered, received)
+    elif isinstance(batch, WeightedPairs | WeightedPools):
+        _add_weighted(model, batch, tendered, received)
     return _VariableBlock(batch, tendered, received, reserves / batch.gamma, reserves)
 
 
-def _after(row: Places, a: Places, b: Places, sign: float) -> list[_Term]:
+def _reserve_terms(row: Indices, a: Indices, b: Indices, sign: float) -> list[_Term]:
     """Return A's entries for sign·x, x = 1 + a − b (a is tendered after the fee)."""
     signs = np.full(a.shape, sign)
     return [(row, a, -signs), (row, b, signs)]
 
 
-def _products(model: _Model, batch: Curves, a: Places, b: Places) -> None:
+def _add_products(model: _Model, batch: ProductPools, a: Indices, b: Indices) -> None:
     """Add x₁x₂ ≥ 1 as ‖(x₁ − x₂, 2)‖ ≤ x₁ + x₂, and the bounds of tick ranges."""
     count = a.shape[1]
     row = 3 * np.arange(count)
-    terms = [*_after(row, a[0], b[0], 1.0), *_after(row, a[1], b[1], 1.0)]
-    terms += [*_after(row + 1, a[0], b[0], 1.0), *_after(row + 1, a[1], b[1], -1.0)]
+    terms = [*_reserve_terms(row, a[0], b[0], 1.0), *_reserve_terms(row, a[1], b[1], 1.0)]
+    terms += [*_reserve_terms(row + 1, a[0], b[0], 1.0), *_reserve_terms(row + 1, a[1], b[1], -1.0)]
     model.add([clarabel.SecondOrderConeT(3)] * count, np.tile((2.0, 0.0, 2.0), count), *terms)
     if batch.low is None or batch.high is None:
         return
@@ -231,10 +231,10 @@ def _products(model: _Model, batch: Curves, a: Places, b: Places) -> None:
     row_index = np.arange(count)
     for slot, lower in ((0, first), (1, second)):
         cone: list[object] = [clarabel.NonnegativeConeT(count)]
-        model.add(cone, 1.0 - lower, *_after(row_index, a[slot], b[slot], 1.0))
+        model.add(cone, 1.0 - lower, *_reserve_terms(row_index, a[slot], b[slot], 1.0))
 
 
-def _totals(model: _Model, batch: ConstantSumPools, a: Places, b: Places) -> None:
+def _add_constant_sums(model: _Model, batch: ConstantSumPools, a: Indices, b: Indices) -> None:
     count = a.shape[1]
     row_index = np.arange(count)
     share = batch.reserves / batch.reserves.sum(axis=0)
@@ -242,18 +242,20 @@ def _totals(model: _Model, batch: ConstantSumPools, a: Places, b: Places) -> Non
     for slot in (0, 1):
         terms += [(row_index, a[slot], -share[slot]), (row_index, b[slot], share[slot])]
         cone: list[object] = [clarabel.NonnegativeConeT(count)]
-        model.add(cone, np.ones(count), *_after(row_index, a[slot], b[slot], 1.0))
+        model.add(cone, np.ones(count), *_reserve_terms(row_index, a[slot], b[slot], 1.0))
     model.add([clarabel.NonnegativeConeT(count)], np.zeros(count), *terms)
 
 
-def _means(model: _Model, batch: Pairs | WeightedPools, a: Places, b: Places) -> None:
+def _add_weighted(
+    model: _Model, batch: WeightedPairs | WeightedPools, a: Indices, b: Indices
+) -> None:
     """Add Π xᵢ^wᵢ ≥ 1 as a generalised power cone over (x, 1)."""
     slots, count = a.shape
     row = (slots + 1) * np.arange(count)
     right = np.ones((slots + 1) * count)
     terms = []
     for slot in range(slots):
-        terms += _after(row + slot, a[slot], b[slot], 1.0)
+        terms += _reserve_terms(row + slot, a[slot], b[slot], 1.0)
     if slots == 2:
         cones = [clarabel.PowerConeT(float(share)) for share in batch.shares[0]]
     else:
@@ -263,13 +265,13 @@ def _means(model: _Model, batch: Pairs | WeightedPools, a: Places, b: Places) ->
 
 def _lanes(model: _Model, batch: Lanes) -> _VariableBlock:
     count = len(batch.gain)
-    sent = model.new(count)
+    sent = model.add_variables(count)
     row_index = np.arange(count)
     capacity = np.maximum(batch.capacity, 1e-300)
     ones = np.ones(count)
     model.add([clarabel.NonnegativeConeT(count)], np.zeros(count), (row_index, sent, -ones))
     model.add([clarabel.NonnegativeConeT(count)], ones, (row_index, sent, ones))
-    slippage = model.new(count)
+    slippage = model.add_variables(count)
     model.add([clarabel.NonnegativeConeT(count)], np.zeros(count), (row_index, slippage, -ones))
     curved = np.flatnonzero(np.isfinite(batch.curvature))
     if len(curved):
@@ -295,9 +297,9 @@ def _lanes(model: _Model, batch: Lanes) -> _VariableBlock:
 def _flows(block: _VariableBlock, point: Floats) -> Floats:
     """Return a batch's flows; a lane's output is computed from its input."""
     tendered = np.maximum(point[block.tendered], 0.0)
-    if isinstance(block.bank, Lanes):
-        sent = np.minimum(tendered[0] * block.paid[0], block.bank.capacity)
-        return np.stack((-sent, block.bank.carried(sent)))
+    if isinstance(block.batch, Lanes):
+        sent = np.minimum(tendered[0] * block.input_unit[0], block.batch.capacity)
+        return np.stack((-sent, block.batch.output(sent)))
     received = np.maximum(point[block.received], 0.0)
-    flows: Floats = received * block.got - tendered * block.paid
+    flows: Floats = received * block.output_unit - tendered * block.input_unit
     return flows

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import ChainId, symbol, symbol_text
 from keeper.route.graph import Graph, Lane, Place, SwapPool, TickSwap
-from keeper.route.ticks import TickBook
+from keeper.route.ticks import TickState
 from keeper.settings.parameters import BridgeClass
 
 MAX_BYTES = 1 << 26
@@ -49,7 +49,7 @@ def parse_graph(text: str, where: str) -> Graph:
         ConfigError: the text is not a graph.
     """
     try:
-        raw = json_of(text, any_figure)
+        raw = parse_json(text, finite_number)
         return Graph(
             tuple(_swap(row) for row in raw.get("swaps", ())),
             tuple(_lane(row) for row in raw.get("lanes", ())),
@@ -101,8 +101,8 @@ def swap_to_json(swap: SwapPool | TickSwap) -> dict[str, Any]:
         "sqrt_price": str(book.sqrt_price),
         "tick": book.tick,
         "liquidity": str(book.liquidity),
-        "ticks": [[tick, str(net)] for tick, net in book.crossings],
-        "words": [book.first, book.last],
+        "ticks": [[tick, str(net)] for tick, net in book.initialized_ticks],
+        "words": [book.first_word, book.last_word],
     }
 
 
@@ -155,8 +155,8 @@ def _swap(row: dict[str, Any]) -> SwapPool | TickSwap:
     )
 
 
-def _book(row: dict[str, Any]) -> TickBook:
-    return TickBook(
+def _book(row: dict[str, Any]) -> TickState:
+    return TickState(
         _integer(row["spacing"]),
         _integer(row["fee_ppm"]),
         _integer(row["sqrt_price"]),

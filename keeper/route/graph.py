@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.route import pools as shapes
-from keeper.route.ticks import TickBook, sell
+from keeper.route.ticks import TickState, sell
 from keeper.settings.parameters import BridgeClass
 
 _EXACT = Context(prec=60)
@@ -60,7 +60,7 @@ class TickSwap:
     chain: ChainId
     venue: bytes
     assets: tuple[bytes, bytes]
-    book: TickBook
+    book: TickState
     latency_ms: int = 0
 
     @property
@@ -106,7 +106,7 @@ class Lane:
         return max(self.capacity - self.queue, 0)
 
 
-Way = SwapPool | TickSwap | Lane
+PoolOrLane = SwapPool | TickSwap | Lane
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ class Edge:
 
     origin: Place
     destination: Place
-    way: Way
+    way: PoolOrLane
 
     @property
     def latency_ms(self) -> int:
@@ -144,7 +144,7 @@ class Graph:
         return tuple(sorted(places))
 
 
-def edges_of(way: Way) -> tuple[Edge, ...]:
+def edges_of(way: PoolOrLane) -> tuple[Edge, ...]:
     """Return the directions of a swap (two) or a lane (one)."""
     if isinstance(way, Lane):
         origin, destination = Place(way.origin, way.asset), Place(way.destination, way.asset)
@@ -153,7 +153,7 @@ def edges_of(way: Way) -> tuple[Edge, ...]:
     return Edge(first, second, way), Edge(second, first, way)
 
 
-def fault_of(way: Way) -> str:
+def fault_of(way: PoolOrLane) -> str:
     """Return why a pool or lane is invalid or unusable, or an empty string."""
     if not 0 <= way.fee_ppm < PPM:
         return "its fee rate is negative or at least 100 %"
@@ -200,7 +200,9 @@ def output_for(edge: Edge, amount: int) -> int:
     )
 
 
-def shape_of(way: Way, index: dict[Place, int], group: int, limit: int) -> shapes.Pool:
+def solver_model_of(
+    way: PoolOrLane, index: dict[Place, int], group: int, limit: int
+) -> shapes.Pool:
     """Return the optimiser's model of a swap or a lane, without the lane's fixed fee.
 
     Omitting the fee only raises the bound. The fee is deducted when the integer amounts are

@@ -56,7 +56,7 @@ class _Rows:
     def __init__(self, columns: int) -> None:
         self.columns = columns
         self.rows: list[int] = []
-        self.places: list[int] = []
+        self.column_indices: list[int] = []
         self.entries: list[float] = []
         self.low: list[float] = []
         self.high: list[float] = []
@@ -64,7 +64,7 @@ class _Rows:
     def add(self, terms: Sequence[tuple[int, float]], low: float, high: float) -> None:
         """Add low ≤ Σ entry·x ≤ high."""
         self.rows += [len(self.low)] * len(terms)
-        self.places += [column for column, _ in terms]
+        self.column_indices += [column for column, _ in terms]
         self.entries += [entry for _, entry in terms]
         self.low.append(low)
         self.high.append(high)
@@ -72,7 +72,7 @@ class _Rows:
     def matrix(self) -> sparse.csr_matrix:
         """Return the rows, compressed."""
         shape = (len(self.low), self.columns)
-        return sparse.csr_matrix((self.entries, (self.rows, self.places)), shape=shape)
+        return sparse.csr_matrix((self.entries, (self.rows, self.column_indices)), shape=shape)
 
 
 def search(paths: Sequence[Path], task: RebalancingProblem, nodes: int) -> MilpSolution:
@@ -126,7 +126,7 @@ def _model(
     max_flows: dict[Lane, float] = {}
     for lane in used:
         cost[slot[lane]] = (lane.fee_fixed + gas.get(lane.origin, 0)) / unit
-        max_flows[lane] = _linked(rows, paths, task, lane, slot[lane], through[lane], unit)
+        max_flows[lane] = _add_usage_rows(rows, paths, task, lane, slot[lane], through[lane], unit)
     for chain, amount in task.surplus:
         terms = [(index, 1.0) for index, path in enumerate(paths) if path[0].origin == chain]
         fees = [
@@ -141,15 +141,15 @@ def _model(
             terms = [(index, gain_of(paths[index])) for index in ending]
             rows.add(terms, amount / unit, highspy.kHighsInf)
             into = {slot[lane]: max_flows[lane] for lane in used if lane.destination == chain}
-            _counted(rows, into, amount)
+            _add_lane_count_cut(rows, into, amount)
     for verifier, limit in task.exposure:
         rows.add(sorted(exposure_terms.get(verifier, {}).items()), 0.0, max(limit, 0) / unit)
     if cases:
-        _tail(rows, cost, exposure_terms, task, unit)
+        _add_cvar(rows, cost, exposure_terms, task, unit)
     return cost, rows
 
 
-def _linked(
+def _add_usage_rows(
     rows: _Rows,
     paths: Sequence[Path],
     task: RebalancingProblem,
@@ -185,7 +185,7 @@ def _linked(
     return max_flow
 
 
-def _counted(rows: _Rows, into: dict[int, float], amount: int) -> None:
+def _add_lane_count_cut(rows: _Rows, into: dict[int, float], amount: int) -> None:
     """Add the cut on the minimum number of lanes that a need requires."""
     count, carried = 0, 0.0
     for max_flow in sorted(into.values(), reverse=True):
@@ -196,7 +196,7 @@ def _counted(rows: _Rows, into: dict[int, float], amount: int) -> None:
     rows.add([(slot, 1.0) for slot in into], float(count), highspy.kHighsInf)
 
 
-def _tail(
+def _add_cvar(
     rows: _Rows,
     cost: Floats,
     exposure_terms: dict[bytes, dict[int, float]],

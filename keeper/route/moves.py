@@ -60,7 +60,7 @@ def fee_ppm(lane: Lane) -> int:
 
 
 @dataclass(slots=True)
-class MoveStore:
+class Allocation:
     """Integer amounts per path, always within capacities, surpluses and exposure limits.
 
     A lane's fixed fee is paid once, by the first path that takes it.
@@ -72,7 +72,7 @@ class MoveStore:
     payers: dict[Lane, Path] = field(default_factory=dict)
     capacities: dict[Lane, int] = field(default_factory=dict)
 
-    def fixed(self, path: Path) -> int:
+    def fixed_fees(self, path: Path) -> int:
         """Estimate a path's fixed fees. Any shortfall is topped up later."""
         return sum(lane.fee_fixed for lane in path if self.payers.get(lane, path) == path)
 
@@ -101,7 +101,7 @@ class MoveStore:
             amount = max(amount - ceil_div(amount * fee_ppm(lane), PPM) - fixed, 0)
         return amount
 
-    def short(self, chain: ChainId, amount: int) -> int:
+    def shortfall(self, chain: ChainId, amount: int) -> int:
         """Return the unmet part of a need."""
         return amount - sum(
             self.arrives(path) for path in self.sent if path[-1].destination == chain
@@ -117,7 +117,7 @@ class MoveStore:
 
 def round_to_integers(
     paths: Sequence[Path], amounts: Sequence[float], task: RebalancingProblem
-) -> MoveStore:
+) -> Allocation:
     """Round to integer amounts that respect every limit and meet the needs as far as possible.
 
     Args:
@@ -125,25 +125,25 @@ def round_to_integers(
         amounts: the amount of each path after fixed fees. Paths without one stay unused.
         task: the needs and limits.
     """
-    store = MoveStore(dict(task.surplus), dict(task.exposure))
+    store = Allocation(dict(task.surplus), dict(task.exposure))
     used_paths = [
         (path, int(amount)) for path, amount in zip(paths, amounts, strict=True) if amount >= 1
     ]
     for path, amount in used_paths:
-        store.send(path, amount + store.fixed(path))
+        store.send(path, amount + store.fixed_fees(path))
     for chain, amount in task.need:
         for path, _ in used_paths:
-            shortfall = store.short(chain, amount)
+            shortfall = store.shortfall(chain, amount)
             if shortfall > 0 and path[-1].destination == chain:
                 store.send(path, shortfall + ceil_div(shortfall, 100) + len(path))
     return store
 
 
 def tightened_task(
-    current: RebalancingProblem, store: MoveStore, task: RebalancingProblem
+    current: RebalancingProblem, store: Allocation, task: RebalancingProblem
 ) -> RebalancingProblem | None:
     """Return a stricter task if the integer amounts miss a need or the CVaR limit, else None."""
-    shortfalls = [max(store.short(chain, amount), 0) for chain, amount in task.need]
+    shortfalls = [max(store.shortfall(chain, amount), 0) for chain, amount in task.need]
     cvar_excess = 0
     if task.cvar_limit:
         tail = cvar(exposure_of(store.moves()), task.cases, task.alpha_ppm)

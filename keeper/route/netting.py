@@ -22,7 +22,7 @@ from keeper.common.units import ChainId
 
 
 @dataclass(frozen=True, slots=True)
-class WantedMove:
+class TransferRequest:
     """A request to move an amount of one asset between chains."""
 
     origin: ChainId
@@ -30,7 +30,7 @@ class WantedMove:
     amount: int
 
 
-def net(intents: Sequence[WantedMove]) -> tuple[int, ...]:
+def net(intents: Sequence[TransferRequest]) -> tuple[int, ...]:
     """Return how much of each intent cancels against others; every chain's sum is zero."""
     if not intents:
         return ()
@@ -60,7 +60,7 @@ def net(intents: Sequence[WantedMove]) -> tuple[int, ...]:
     return _balanced(intents, amounts)
 
 
-def _balanced(intents: Sequence[WantedMove], amounts: list[int]) -> tuple[int, ...]:
+def _balanced(intents: Sequence[TransferRequest], amounts: list[int]) -> tuple[int, ...]:
     """Reduce the amounts until every chain's sum is exactly zero.
 
     Rounding leaves imbalances of single units. An excess into a chain is deducted from an intent

@@ -22,21 +22,21 @@ from keeper.route.amounts import Hop
 from keeper.route.bound import BoundProof
 from keeper.route.files import parse_place, place_text
 from keeper.route.graph import Edge, Graph, Lane, Place, edges_of
-from keeper.route.quote import Quote, RouteRequest, limits_of, priced, usable
+from keeper.route.quote import Quote, RouteRequest, limits_of, priced_places, usable
 
 MAX_ROWS = 4_096
 """The limit on each of a plan's hops, prices and loads: far more than any route has."""
 _WORD_LIMIT = 1 << 256
 Name = TypeVar("Name", bytes, Place)
-Ends = tuple[bytes, Place, Place]
+EdgeId = tuple[bytes, Place, Place]
 """Identifies a directed edge: venue or bridge, origin, destination."""
 
 
 @dataclass(frozen=True, slots=True)
-class PlannedWay:
+class PlannedHop:
     """One hop of a plan, with its input and minimum output."""
 
-    ends: Ends
+    ends: EdgeId
     amount: int
     least_out: int
 
@@ -54,7 +54,7 @@ class ClaimedPlan:
     """
 
     request: RouteRequest
-    steps: tuple[PlannedWay, ...]
+    steps: tuple[PlannedHop, ...]
     sent: int
     delivered: int
     prices: tuple[tuple[Place, int], ...]
@@ -69,10 +69,10 @@ def plan_of(graph: Graph, quote: Quote) -> ClaimedPlan:
     verifiers = (verifier for verifier, _ in limits_of(request))
     return ClaimedPlan(
         request,
-        tuple(PlannedWay(_ends(hop.edge), hop.amount, hop.min_out) for hop in quote.hops),
+        tuple(PlannedHop(_edge_id(hop.edge), hop.amount, hop.min_out) for hop in quote.hops),
         quote.sent,
         quote.delivered,
-        tuple(zip(priced(usable_graph, request), certificate.prices, strict=True)),
+        tuple(zip(priced_places(usable_graph, request), certificate.prices, strict=True)),
         tuple(zip(verifiers, certificate.loads, strict=True)),
         certificate.bound,
     )
@@ -81,7 +81,7 @@ def plan_of(graph: Graph, quote: Quote) -> ClaimedPlan:
 def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
     """Resolve a plan against the reader's graph, or describe the hop or price that is missing."""
     ways = (*graph.swaps, *graph.lanes)
-    edges = {_ends(edge): edge for way in ways for edge in edges_of(way)}
+    edges = {_edge_id(edge): edge for way in ways for edge in edges_of(way)}
     ready: dict[Place, int] = {}
     hops = []
     for step in plan.steps:
@@ -93,7 +93,7 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
         ready[edge.destination] = max(ready.get(edge.destination, 0), done_ms)
         hops.append(Hop(edge, step.amount, step.least_out, done_ms))
     usable_graph, left_out = usable(graph, plan.request)
-    prices, places = dict(plan.prices), priced(usable_graph, plan.request)
+    prices, places = dict(plan.prices), priced_places(usable_graph, plan.request)
     unpriced = [place_text(place) for place in places if place not in prices]
     if unpriced:
         return f"its certificate has no price for {', '.join(unpriced)}"
@@ -105,7 +105,7 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
     return Quote(plan.request, tuple(hops), plan.sent, plan.delivered, certificate, "", left_out)
 
 
-def _ends(edge: Edge) -> Ends:
+def _edge_id(edge: Edge) -> EdgeId:
     venue = edge.way.bridge if isinstance(edge.way, Lane) else edge.way.venue
     return venue, edge.origin, edge.destination
 
@@ -156,7 +156,7 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
         row = exact_fields(value, "request hops sent delivered certificate")
         request = _request(row["request"])
         certificate = exact_fields(row["certificate"], "prices loads bound")
-        loads = _named(certificate["loads"], _verifier, _fraction)
+        loads = _parse_mapping(certificate["loads"], _verifier, _fraction)
         if [name for name, _ in loads] != [name for name, _ in limits_of(request)]:
             raise ValueError("loads of other verifiers than are limited")
         return ClaimedPlan(
@@ -164,7 +164,7 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
             tuple(map(_step, _rows(row["hops"]))),
             bounded_integer(row["sent"], 0),
             bounded_integer(row["delivered"], 0),
-            _named(certificate["prices"], parse_place, _fraction),
+            _parse_mapping(certificate["prices"], parse_place, _fraction),
             loads,
             bounded_integer(certificate["bound"]),
         )
@@ -187,13 +187,13 @@ def exact_fields(value: object, names: str) -> Mapping[str, Any]:
     return value
 
 
-def bounded_integer(value: object, least: int = 1, most: int = _WORD_LIMIT) -> int:
-    """Return the value if it is an integer in [`least`, `most`).
+def bounded_integer(value: object, minimum: int = 1, limit: int = _WORD_LIMIT) -> int:
+    """Return the value if it is an integer in [`minimum`, `limit`).
 
     Raises:
         ValueError: it is not.
     """
-    if type(value) is not int or not least <= value < most:
+    if type(value) is not int or not minimum <= value < limit:
         raise ValueError(f"{str(value)[:80]!r} is not a valid amount")
     return value
 
@@ -208,15 +208,15 @@ def _request(value: object) -> RouteRequest:
         destination,
         bounded_integer(row["amount"]),
         bounded_integer(row["deadline_ms"], 0),
-        _named(row["limits"], _verifier, lambda limit: bounded_integer(limit, 0)),
+        _parse_mapping(row["limits"], _verifier, lambda limit: bounded_integer(limit, 0)),
         frozenset(read_bytes(bridge, 20) for bridge in _rows(row["exclude"])),
     )
 
 
-def _step(value: object) -> PlannedWay:
+def _step(value: object) -> PlannedHop:
     row = exact_fields(value, "venue from to amount least_out")
     ends = read_bytes(row["venue"], 20), parse_place(row["from"]), parse_place(row["to"])
-    return PlannedWay(ends, bounded_integer(row["amount"]), bounded_integer(row["least_out"]))
+    return PlannedHop(ends, bounded_integer(row["amount"]), bounded_integer(row["least_out"]))
 
 
 def _rows(value: object) -> list[Any]:
@@ -225,7 +225,7 @@ def _rows(value: object) -> list[Any]:
     return value
 
 
-def _named(
+def _parse_mapping(
     value: object, name: Callable[[str], Name], number: Callable[[Any], int]
 ) -> tuple[tuple[Name, int], ...]:
     if not isinstance(value, dict) or len(value) > MAX_ROWS:

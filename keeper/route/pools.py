@@ -103,13 +103,13 @@ class Problem:
 
     Args:
         worth: c, the value of one received unit of each token.
-        held: h, the amount of each token that may be spent.
+        holdings: h, the amount of each token that may be spent.
         pools: the available pools and lanes.
         limits: the maximum total that the lanes of each group may carry.
     """
 
     worth: tuple[float, ...]
-    held: tuple[float, ...]
+    holdings: tuple[float, ...]
     pools: tuple[Pool, ...]
     limits: tuple[float, ...] = ()
 

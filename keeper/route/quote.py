@@ -14,7 +14,7 @@ verifier is the party that could compromise it. A cursed lane is halted. A way i
 
 from dataclasses import dataclass
 
-from keeper.route.amounts import Hop, SizedRoute, amounts, stranded
+from keeper.route.amounts import Hop, SizedRoute, size_route, stranded
 from keeper.route.bound import FIXED_POINT_ONE, BoundProof, certify, check_bound
 from keeper.route.cfmm import Solution
 from keeper.route.graph import (
@@ -22,12 +22,12 @@ from keeper.route.graph import (
     Graph,
     Lane,
     Place,
-    Way,
+    PoolOrLane,
     edges_of,
     fault_of,
     max_input,
     output_for,
-    shape_of,
+    solver_model_of,
 )
 from keeper.route.path import best_path
 from keeper.route.pools import Problem
@@ -118,14 +118,14 @@ def _fault(lane: Lane, request: RouteRequest) -> str:
     return ""
 
 
-def name_of(way: Way) -> str:
+def name_of(way: PoolOrLane) -> str:
     """Return a short name for an operator."""
     if isinstance(way, Lane):
         return f"bridge 0x{way.bridge.hex()[:8]} {way.origin}→{way.destination}"
     return f"pool 0x{way.venue.hex()[:8]} on {way.chain}"
 
 
-def priced(graph: Graph, request: RouteRequest) -> tuple[Place, ...]:
+def priced_places(graph: Graph, request: RouteRequest) -> tuple[Place, ...]:
     """Return the places that a certificate over a usable graph prices, in its order."""
     return tuple(sorted({*graph.places(), request.origin, request.destination}))
 
@@ -137,12 +137,13 @@ def limits_of(request: RouteRequest) -> tuple[tuple[bytes, int], ...]:
 
 def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     """Return the optimiser's problem of a request over a usable graph."""
-    places, limits = priced(graph, request), limits_of(request)
+    places, limits = priced_places(graph, request), limits_of(request)
     index = {place: at for at, place in enumerate(places)}
     group = {verifier: at for at, (verifier, _) in enumerate(limits)}
-    pools = [shape_of(swap, index, -1, 0) for swap in graph.swaps]
+    pools = [solver_model_of(swap, index, -1, 0) for swap in graph.swaps]
     pools += [
-        shape_of(lane, index, group.get(lane.verifier, -1), lane.available) for lane in graph.lanes
+        solver_model_of(lane, index, group.get(lane.verifier, -1), lane.available)
+        for lane in graph.lanes
     ]
     worth = tuple(float(place == request.destination) for place in places)
     holdings = tuple(float(request.amount) * (place == request.origin) for place in places)
@@ -166,7 +167,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
     solution = solve(problem)
     best = _within_deadline(usable_graph, request, solution)
     for _ in range(_MAX_ATTEMPTS):  # drop each lane whose fixed fee costs more than it saves
-        smallest_lane = _smallest(best)
+        smallest_lane = _smallest_fixed_fee_lane(best)
         if smallest_lane is None:
             break
         reduced_graph = _without(usable_graph, smallest_lane)
@@ -191,7 +192,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
 def _within_deadline(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
     """Size a solution. While a path misses the deadline, drop its slowest edge and solve again."""
     for _ in range(_MAX_ATTEMPTS):
-        route = _whole(_acyclic(_shares(graph, request, solution), request), request)
+        route = _size_flows(_acyclic(_edge_inputs(graph, request, solution), request), request)
         late = _slowest(route, request)
         if late is None:
             return route
@@ -206,21 +207,23 @@ def _single_path(graph: Graph, request: RouteRequest) -> SizedRoute:
     """Return the amounts of the best single path."""
     ends = request.origin, request.destination
     path = best_path(graph, ends, request.amount, request.deadline_ms, request.exposure)
-    return _whole(dict.fromkeys(path, 1.0), request)
+    return _size_flows(dict.fromkeys(path, 1.0), request)
 
 
-def _whole(flows: dict[Edge, float], request: RouteRequest) -> SizedRoute:
-    return amounts(flows, (request.origin, request.destination), request.amount, request.exposure)
+def _size_flows(flows: dict[Edge, float], request: RouteRequest) -> SizedRoute:
+    return size_route(
+        flows, (request.origin, request.destination), request.amount, request.exposure
+    )
 
 
-def _without(graph: Graph, way: Way) -> Graph:
+def _without(graph: Graph, way: PoolOrLane) -> Graph:
     return Graph(
         tuple(swap for swap in graph.swaps if swap is not way),
         tuple(lane for lane in graph.lanes if lane is not way),
     )
 
 
-def _smallest(route: SizedRoute) -> Lane | None:
+def _smallest_fixed_fee_lane(route: SizedRoute) -> Lane | None:
     """Return the least-used lane with a fixed fee, if the route has two or more lanes."""
     lanes = [(hop.amount, hop.edge.way) for hop in route.hops if isinstance(hop.edge.way, Lane)]
     paying = [(amount, lane) for amount, lane in lanes if lane.fee_fixed]
@@ -229,9 +232,9 @@ def _smallest(route: SizedRoute) -> Lane | None:
     return min(paying, key=lambda pair: pair[0])[1]
 
 
-def _shares(graph: Graph, request: RouteRequest, solution: Solution) -> dict[Edge, float]:
+def _edge_inputs(graph: Graph, request: RouteRequest, solution: Solution) -> dict[Edge, float]:
     """Return the input of each edge, without solver noise."""
-    ways: tuple[Way, ...] = (*graph.swaps, *graph.lanes)
+    ways: tuple[PoolOrLane, ...] = (*graph.swaps, *graph.lanes)
     inputs: dict[Edge, float] = {}
     outputs: dict[Edge, float] = {}
     for index, _, flows in solution.by_pool():
@@ -335,7 +338,7 @@ def _cycle(flows: dict[Edge, float]) -> list[Edge]:
     return []
 
 
-def _slowest(route: SizedRoute, request: RouteRequest) -> Way | None:
+def _slowest(route: SizedRoute, request: RouteRequest) -> PoolOrLane | None:
     """Return the slowest pool or lane of a path that misses the deadline, or None."""
     if not request.deadline_ms:
         return None
@@ -375,7 +378,7 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
     balances: dict[Place, int] = {request.origin: request.amount}
     ready: dict[Place, int] = {}
     verifier_limits = dict(request.exposure)
-    used: set[Way] = set()
+    used: set[PoolOrLane] = set()
     for hop in answer.hops:
         edge = hop.edge
         if edge.way not in ways or edge not in edges_of(edge.way):

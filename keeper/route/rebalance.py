@@ -49,9 +49,9 @@ __all__ = [
 
 MAX_LANES = 2
 """A third lane adds another fee, risk and delay, and the number of paths grows exponentially."""
-PER_PAIR = 8
+MAX_DETOURS_PER_PAIR = 8
 """Two-lane paths kept per (surplus, need) pair, cheapest first. All direct lanes are kept."""
-NODES = 500
+MAX_NODES = 500
 """The branch-and-bound node limit. Problems with sixteen chains need at most a hundred nodes."""
 _MAX_ATTEMPTS = 4
 
@@ -105,7 +105,7 @@ def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...
         pair = (path[0].origin, path[-1].destination)
         if len(path) > 1:
             detour_counts[pair] = detour_counts.get(pair, 0) + 1
-        if len(path) == 1 or detour_counts[pair] <= PER_PAIR:
+        if len(path) == 1 or detour_counts[pair] <= MAX_DETOURS_PER_PAIR:
             paths.append(path)
     return tuple(paths)
 
@@ -119,7 +119,7 @@ def _rank(path: Path, gas: dict[ChainId, int]) -> tuple[int, int]:
     return fees, sum(lane.fee_fixed + gas.get(lane.origin, 0) for lane in path)
 
 
-def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = NODES) -> Rebalance:
+def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = MAX_NODES) -> Rebalance:
     """Return the cheapest set of moves that meets the task.
 
     The same lanes, task and solver version give the same plan, however fast the machine is.

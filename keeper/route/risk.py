@@ -52,13 +52,15 @@ def hazards_of(
     return tuple(sorted(worst.items()))
 
 
-def scenarios(verifiers: Sequence[tuple[bytes, int]], together: int = 2) -> tuple[Scenario, ...]:
-    """Return the failures of up to `together` verifiers, assuming that they are independent.
+def scenarios(
+    verifiers: Sequence[tuple[bytes, int]], max_failures: int = 2
+) -> tuple[Scenario, ...]:
+    """Return the failures of up to `max_failures` verifiers, assuming that they are independent.
 
     The scenario in which no verifier fails has no loss and is omitted.
     """
     failures = []
-    for count in range(1, together + 1):
+    for count in range(1, max_failures + 1):
         for group in combinations(sorted(verifiers), count):
             probability = 10**12
             for _, ppm in group:

@@ -17,11 +17,11 @@ from keeper.route.pools import BridgePool, ConstantSum, Problem
 _BRIDGE_SHARE = 4
 """If over one in this many pools is a lane, near-linear lanes make the dual router the slower one.
 """
-_SMALL = 500
+_SMALL_PROBLEM_POOLS = 500
 """Below this size the conic router is quick whatever the shape."""
 
 
-def is_kinked(problem: Problem) -> bool:
+def has_nonsmooth_dual(problem: Problem) -> bool:
     """Return whether some best response jumps, so that the dual has no gradient there."""
     return any(
         isinstance(pool, ConstantSum) or (isinstance(pool, BridgePool) and pool.linear)
@@ -38,9 +38,11 @@ def solve(problem: Problem) -> Solution:
     """
     market = market_of(problem)
     lanes = sum(isinstance(pool, BridgePool) for pool in problem.pools)
-    lane_heavy = lanes * _BRIDGE_SHARE > len(problem.pools) and len(problem.pools) > _SMALL
+    lane_heavy = (
+        lanes * _BRIDGE_SHARE > len(problem.pools) and len(problem.pools) > _SMALL_PROBLEM_POOLS
+    )
     solutions: list[Solution] = []
-    if not (lane_heavy or is_kinked(problem)):
+    if not (lane_heavy or has_nonsmooth_dual(problem)):
         solutions.append(solve_dual(market))
         if abs(solutions[0].gap) <= OPTIMALITY_GAP:
             return solutions[0]
@@ -53,7 +55,7 @@ def solve(problem: Problem) -> Solution:
             solutions.append(solve_conic(market, regularisation))
         except ArithmeticError:  # try the next regularisation
             continue
-        best = _joined(market, solutions, solutions[-1].flows)
+        best = _with_tightest_bound(market, solutions, solutions[-1].flows)
         if abs(best.gap) <= OPTIMALITY_GAP:
             return best
     if not solutions:
@@ -61,11 +63,13 @@ def solve(problem: Problem) -> Solution:
     responses = [market.respond(solution.prices, solution.loads) for solution in solutions]
     mixed = blend(market, [*(solution.flows for solution in solutions), *responses])
     candidates = [solution.flows for solution in solutions] + ([mixed] if mixed is not None else [])
-    joined = [_joined(market, solutions, flows) for flows in candidates]
+    joined = [_with_tightest_bound(market, solutions, flows) for flows in candidates]
     return min(joined, key=lambda solution: abs(solution.gap))
 
 
-def _joined(market: PoolMarket, solutions: list[Solution], flows: tuple[Floats, ...]) -> Solution:
+def _with_tightest_bound(
+    market: PoolMarket, solutions: list[Solution], flows: tuple[Floats, ...]
+) -> Solution:
     """Evaluate trades at the prices of the solution with the tightest bound."""
     tight = min(solutions, key=lambda solution: solution.bound)
     return evaluate(market, tight.prices, tight.loads, flows, "conic")

@@ -20,10 +20,10 @@ from keeper.route.pools import Range
 
 MIN_TICK, MAX_TICK = -887_272, 887_272
 """The ticks at which the price 1.0001**tick reaches 2**±128."""
-MAX_CROSSINGS = 4_096
+MAX_INITIALIZED_TICKS = 4_096
 """Ticks with liquidity kept per pool: the deepest pools have some two thousand."""
 _TICKS_PER_WORD = 256
-_ONE = 1 << 96
+_Q96 = 1 << 96
 _WORD_LIMIT = 1 << 256
 _DIGITS = Context(prec=100)
 _STEPS = tuple(
@@ -62,7 +62,7 @@ def tick_at(sqrt_price: int) -> int:
     """Return the greatest tick whose price is not above this one."""
     if not MIN_SQRT <= sqrt_price < MAX_SQRT:
         raise ValueError(f"price {sqrt_price} is outside every tick")
-    guess = math.floor(2 * math.log(sqrt_price / _ONE) / math.log(1.0001))
+    guess = math.floor(2 * math.log(sqrt_price / _Q96) / math.log(1.0001))
     guess = min(max(guess, MIN_TICK), MAX_TICK - 1)
     while sqrt_ratio(guess) > sqrt_price:
         guess -= 1
@@ -72,7 +72,7 @@ def tick_at(sqrt_price: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class TickBook:
+class TickState:
     """A Uniswap v3 pool's state at one block.
 
     Args:
@@ -80,8 +80,9 @@ class TickBook:
         fee_ppm: deducted from the input.
         sqrt_price, tick: the current price and tick.
         liquidity: the active liquidity.
-        crossings: (tick, liquidity added when the price rises through it), ascending.
-        first, last: the range of bitmap words that were read; ticks outside it are unknown.
+        initialized_ticks: (tick, liquidity added when the price rises through it), ascending.
+        first_word, last_word: the range of bitmap words that were read; ticks outside it are
+            unknown.
 
     Raises:
         ValueError: the state is invalid.
@@ -92,21 +93,25 @@ class TickBook:
     sqrt_price: int
     tick: int
     liquidity: int
-    crossings: tuple[tuple[int, int], ...]
-    first: int
-    last: int
+    initialized_ticks: tuple[tuple[int, int], ...]
+    first_word: int
+    last_word: int
 
     def __post_init__(self) -> None:
-        if self.spacing <= 0 or not 0 <= self.fee_ppm < PPM or len(self.crossings) > MAX_CROSSINGS:
+        if (
+            self.spacing <= 0
+            or not 0 <= self.fee_ppm < PPM
+            or len(self.initialized_ticks) > MAX_INITIALIZED_TICKS
+        ):
             raise ValueError("invalid pool: bad tick spacing or fee, or too many ticks")
         at = tick_at(self.sqrt_price)
         # A price that fell exactly to a tick has already crossed it.
         if at != self.tick and (at - 1, sqrt_ratio(at)) != (self.tick, self.sqrt_price):
             raise ValueError(f"price {self.sqrt_price} is not in tick {self.tick}")
-        ticks = [tick for tick, _ in self.crossings]
+        ticks = [tick for tick, _ in self.initialized_ticks]
         inside = range(
-            self.first * _TICKS_PER_WORD * self.spacing,
-            (self.last + 1) * _TICKS_PER_WORD * self.spacing,
+            self.first_word * _TICKS_PER_WORD * self.spacing,
+            (self.last_word + 1) * _TICKS_PER_WORD * self.spacing,
         )
         if ticks != sorted(set(ticks)) or any(
             tick % self.spacing or tick not in inside or not MIN_TICK <= tick <= MAX_TICK
@@ -119,28 +124,28 @@ class TickBook:
     def spans(self) -> list[tuple[int, int, int]]:
         """Return (lower tick, upper tick, liquidity) of every range read, rising."""
         word_width = self.spacing * _TICKS_PER_WORD
-        bottom = max(self.first * word_width, MIN_TICK)
-        top = min((self.last + 1) * word_width, MAX_TICK)
-        here = bisect_right(self.crossings, (self.tick, _WORD_LIMIT))
+        bottom = max(self.first_word * word_width, MIN_TICK)
+        top = min((self.last_word + 1) * word_width, MAX_TICK)
+        here = bisect_right(self.initialized_ticks, (self.tick, _WORD_LIMIT))
         spans, upper, amount = [], self._next(here, top), self.liquidity
-        for tick, net in self.crossings[:here][::-1]:
+        for tick, net in self.initialized_ticks[:here][::-1]:
             spans.append((tick, upper, amount))
             upper, amount = tick, amount - net
         spans = [(bottom, upper, amount), *spans[::-1]]
         amount = self.liquidity
-        for index in range(here, len(self.crossings)):
-            tick, net = self.crossings[index]
+        for index in range(here, len(self.initialized_ticks)):
+            tick, net = self.initialized_ticks[index]
             amount += net
             spans.append((tick, self._next(index + 1, top), amount))
         return [span for span in spans if span[0] < span[1]]
 
     def _next(self, index: int, top: int) -> int:
-        return self.crossings[index][0] if index < len(self.crossings) else top
+        return self.initialized_ticks[index][0] if index < len(self.initialized_ticks) else top
 
     def ranges(self) -> tuple[Range, ...]:
         """Return the ranges as the optimiser takes them."""
         return tuple(
-            Range((sqrt_ratio(low) / _ONE) ** 2, (sqrt_ratio(high) / _ONE) ** 2, float(amount))
+            Range((sqrt_ratio(low) / _Q96) ** 2, (sqrt_ratio(high) / _Q96) ** 2, float(amount))
             for low, high, amount in self.spans()
             if amount
         )
@@ -148,9 +153,9 @@ class TickBook:
     @property
     def price(self) -> float:
         """Return token 1 per token 0."""
-        return (self.sqrt_price / _ONE) ** 2
+        return (self.sqrt_price / _Q96) ** 2
 
-    def stop(self, tick: int, down: bool) -> tuple[int, int | None]:
+    def next_tick(self, tick: int, down: bool) -> tuple[int, int | None]:
         """Return the tick where the next step ends at the latest, and the liquidity added there.
 
         It is the next one with liquidity in this word of the bitmap, or the word's end.
@@ -159,20 +164,20 @@ class TickBook:
         word = compressed_tick // _TICKS_PER_WORD
         if down:
             end = word * _TICKS_PER_WORD * self.spacing
-            at = bisect_right(self.crossings, (tick, _WORD_LIMIT)) - 1
-            if at >= 0 and self.crossings[at][0] >= end:
-                return self.crossings[at]
+            at = bisect_right(self.initialized_ticks, (tick, _WORD_LIMIT)) - 1
+            if at >= 0 and self.initialized_ticks[at][0] >= end:
+                return self.initialized_ticks[at]
             return max(end, MIN_TICK), None
         end = (word * _TICKS_PER_WORD + _TICKS_PER_WORD - 1) * self.spacing
-        at = bisect_left(self.crossings, (compressed_tick * self.spacing, -_WORD_LIMIT))
-        if at < len(self.crossings) and self.crossings[at][0] <= end:
-            return self.crossings[at]
+        at = bisect_left(self.initialized_ticks, (compressed_tick * self.spacing, -_WORD_LIMIT))
+        if at < len(self.initialized_ticks) and self.initialized_ticks[at][0] <= end:
+            return self.initialized_ticks[at]
         return min(end, MAX_TICK), None
 
-    def knows(self, tick: int, down: bool) -> bool:
+    def is_word_loaded(self, tick: int, down: bool) -> bool:
         """Return whether the bitmap word that a step from this tick needs was read."""
         word = (tick // self.spacing + (0 if down else 1)) // _TICKS_PER_WORD
-        return self.first <= word <= self.last
+        return self.first_word <= word <= self.last_word
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +190,7 @@ class Sale:
     crossed: int
 
 
-def sell(book: TickBook, amount: int, down: bool) -> Sale:
+def sell(book: TickState, amount: int, down: bool) -> Sale:
     """Simulate selling an amount of token 0 if `down`, otherwise of token 1.
 
     Raises:
@@ -196,8 +201,8 @@ def sell(book: TickBook, amount: int, down: bool) -> Sale:
     limit = MIN_SQRT + 1 if down else MAX_SQRT - 1
     price, tick, liquidity = book.sqrt_price, book.tick, book.liquidity
     remaining, amount_out, crossed = amount, 0, 0
-    while remaining and price != limit and book.knows(tick, down):
-        end, net = book.stop(tick, down)
+    while remaining and price != limit and book.is_word_loaded(tick, down):
+        end, net = book.next_tick(tick, down)
         ratio = sqrt_ratio(end)
         target = max(ratio, limit) if down else min(ratio, limit)
         start = price
@@ -223,10 +228,10 @@ def _step(price: int, target: int, liquidity: int, left: int, fee_ppm: int) -> t
         after = target
         paid = needed + ceil_div(needed * fee_ppm, PPM - fee_ppm)
     else:
-        after = _moved(price, liquidity, useful, down)
+        after = _next_sqrt_price(price, liquidity, useful, down)
         paid = left  # the remainder is taken as the fee
     if down:
-        return after, paid, liquidity * (price - after) // _ONE
+        return after, paid, liquidity * (price - after) // _Q96
     return after, paid, (liquidity << 96) * (after - price) // after // price
 
 
@@ -237,10 +242,10 @@ def _amount0(low: int, high: int, liquidity: int) -> int:
 
 def _amount1(low: int, high: int, liquidity: int) -> int:
     """Return token 1 between two prices, rounded up."""
-    return ceil_div(liquidity * (high - low), _ONE)
+    return ceil_div(liquidity * (high - low), _Q96)
 
 
-def _moved(price: int, liquidity: int, amount: int, down: bool) -> int:
+def _next_sqrt_price(price: int, liquidity: int, amount: int, down: bool) -> int:
     """Return the price after an input, rounded against the trader."""
     if not down:
         return price + (amount << 96) // liquidity

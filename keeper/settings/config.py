@@ -24,7 +24,7 @@ from typing import Annotated, Any
 import msgspec
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_password, read_text, toml_of
+from keeper.common.files import parse_toml, read_password, read_text
 from keeper.common.sections import convert
 from keeper.common.sections import readable_error as readable_error
 from keeper.common.units import ChainId, symbol
@@ -139,7 +139,7 @@ class Config(Section, frozen=True, kw_only=True):
         unmatched = set(self.light_client) - set(self.chains)
         if unmatched:
             raise ValueError(f"light_client.{min(unmatched)} has no matching section in [chains]")
-        if self.alone:
+        if self.standalone:
             return
         for row in self.chains.values():
             symbol(row.coin)  # raises ValueError for an invalid symbol
@@ -161,7 +161,7 @@ class Config(Section, frozen=True, kw_only=True):
         return {chain: row.send for chain, row in self.chains.items()}
 
     @property
-    def coins(self) -> dict[ChainId, bytes]:
+    def native_token_markets(self) -> dict[ChainId, bytes]:
         """The market that prices each chain's native coin."""
         return {chain: symbol(row.coin) for chain, row in self.chains.items()}
 
@@ -190,7 +190,7 @@ class Config(Section, frozen=True, kw_only=True):
         return f"{self.node.mode} mode{''.join(lower)}"
 
     @property
-    def alone(self) -> bool:
+    def standalone(self) -> bool:
         """Whether this keeper runs standalone, without a network."""
         return not self.p2p.listen and not self.network_file.exists()
 
@@ -221,7 +221,7 @@ class Config(Section, frozen=True, kw_only=True):
         Raises:
             ConfigError: no password is configured and there is no terminal.
         """
-        password = password_given(self.password_file)
+        password = configured_password(self.password_file)
         if password is None:
             password = _prompt_password(self.keys)
         if password is None:
@@ -233,7 +233,7 @@ class Config(Section, frozen=True, kw_only=True):
         return password
 
 
-def password_given(path: Path | None) -> str | None:
+def configured_password(path: Path | None) -> str | None:
     """Return the password from the file, the systemd credential or the environment, or None.
 
     A trailing newline, which editors and shells often add, is removed.
@@ -266,7 +266,7 @@ def load(home: Path) -> Config:
     """
     path = home / "keeper.toml"
     try:
-        raw = toml_of(read_text(path))
+        raw = parse_toml(read_text(path))
     except FileNotFoundError as error:
         raise ConfigError(
             "there is no keeper here", where=str(path), remedy="create one with `keeper init`"

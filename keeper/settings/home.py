@@ -33,7 +33,7 @@ def find_home() -> Path:
     return default if os.environ.get("KEEPER_HOME") or os.path.isdir(default) else Path()
 
 
-def make(
+def create(
     home: Path,
     network_file: Path | None,
     endpoints: dict[ChainId, tuple[str, ...]],
@@ -161,7 +161,7 @@ def _settings(
     return text
 
 
-def enrol(
+def join_network(
     home: Path,
     network_file: Path,
     endpoints: dict[ChainId, tuple[str, ...]],

@@ -15,7 +15,7 @@ from typing import Any
 from coincurve import PrivateKey
 
 from keeper.common.errors import KeyFileError
-from keeper.common.files import read_json, read_text, text_of, toml_of
+from keeper.common.files import decode_text, parse_toml, read_json, read_text
 from keeper.common.hashing import keccak
 from keeper.settings.config import Config
 from keeper.settings.sections import SignerSection
@@ -95,7 +95,7 @@ def read_api_key(path: Path) -> dict[str, str]:
         KeyFileError: it is missing, other users can read it, or it has other content.
     """
     try:
-        credentials = toml_of(text_of(read_private(path.expanduser())))
+        credentials = parse_toml(decode_text(read_private(path.expanduser())))
     except ValueError:
         credentials = {}  # the parser's message could quote the secret
     if credentials.keys() - {"password"} != {"api_key", "secret"}:
@@ -143,7 +143,7 @@ def create(
     return keys
 
 
-def of(settings: Config) -> Keys:
+def load_from_config(settings: Config) -> Keys:
     """Decrypt the keys of a home.
 
     Raises:

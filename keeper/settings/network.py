@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from keeper.common.errors import ConfigError
-from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import ChainId, symbol, symbol_text
@@ -160,11 +160,11 @@ class NetworkSpec:
         return number if self.generation == GENERATION_1 else timestamp
 
     @property
-    def has_coins(self) -> bool:
+    def has_bitcoin_chain(self) -> bool:
         """Whether a ledger of the Bitcoin family is among the chains."""
         return any(spec.ledger for spec in self.chains)
 
-    def under(self, rule_set: int) -> "NetworkSpec":
+    def with_rule_set(self, rule_set: int) -> "NetworkSpec":
         """Return the descriptor that a committee with this rule set signs."""
         return replace(self, rule_set=rule_set)
 
@@ -327,7 +327,7 @@ def load(path: Path) -> NetworkSpec:
         ConfigError: the file is missing, is not JSON, or has an invalid value.
     """
     try:
-        value = json_of(read_text(path), any_figure)
+        value = parse_json(read_text(path), finite_number)
     except FileNotFoundError as error:
         raise ConfigError(
             "there is no network descriptor",

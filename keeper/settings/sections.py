@@ -13,7 +13,7 @@ from typing import Annotated, Self
 
 import msgspec
 
-from keeper.common.endpoint_url import shown
+from keeper.common.endpoint_url import redact_url
 from keeper.common.hex_input import read_bytes
 from keeper.common.sections import Section as Section
 
@@ -171,7 +171,7 @@ class ChainSection(Section, frozen=True):
         for url in (*self.rpc, *self.send):
             if not is_url(url, "https?|wss?") and not re.fullmatch(r"[^\s\"'`:]+", url):
                 raise ValueError(
-                    f"{shown(url)!r} is not a URL: write http://, https://, ws:// or wss:// "
+                    f"{redact_url(url)!r} is not a URL: write http://, https://, ws:// or wss:// "
                     "and a host, without spaces or quotes, or the path of a socket"
                 )
 
@@ -269,7 +269,8 @@ class SignerSection(Section, frozen=True):
             raise ValueError(f"{min(unknown)!r} is not one of {', '.join(SENDER_ROLES)}")
         if (self.accounts or self.url) and not is_url(self.url):
             raise ValueError(
-                f"{shown(self.url)!r} is not a signer URL: write http:// or https:// and a host"
+                f"{redact_url(self.url)!r} is not a signer URL:"
+                " write http:// or https:// and a host"
             )
 
 

@@ -18,7 +18,7 @@ from keeper.settings.sections import ChainSection, Http, NodeSection, P2p, Secti
 from p2p.transport.multiaddrs import is_loopback, public_address, wildcard_for
 
 WIDTH = 100
-NEW_HOMES = "closer"
+DEFAULT_LIQUIDATION_POLICY = "closer"
 """The liquidation policy for a new home (a keeper's directory). Existing homes keep theirs.
 
 `policies/closer.py` is the built-in policy that earned most on every backtested day
@@ -95,7 +95,7 @@ def render(
             p2p=P2p() if p2p_port is None else _p2p(p2p_port, bootstrap, address),
             http=Http(http_port),
             chains={chain: ChainSection(urls) for chain, urls in endpoints.items()},
-            policies={"liquidation": NEW_HOMES},
+            policies={"liquidation": DEFAULT_LIQUIDATION_POLICY},
         )
     )
 

@@ -47,18 +47,18 @@ STATES_KEPT = 64
 """Adopted states kept: the 16 views that consensus keeps, competing blocks, and some headroom. The
 least recently used is evicted, so a parent survives any number of failed views on top of it.
 """
-BODIES_KEPT = 1024
+MAX_REVEALS_KEPT = 1024
 """Bid reveals kept for attachment: 31 bidders over the rounds of half a minute."""
 
 
 class StateStorage(Protocol):
     """Persists states across restarts. `keeper.snapshot.archive.Archive` implements it."""
 
-    def keep(self, digest: bytes, snapshot: Snapshot) -> None:
+    def save_state(self, digest: bytes, snapshot: Snapshot) -> None:
         """Store the state after a block."""
         ...
 
-    def drop(self, digest: bytes) -> None:
+    def delete_state(self, digest: bytes) -> None:
         """Delete the state after a block."""
         ...
 
@@ -72,7 +72,7 @@ DerivationResult = tuple[Snapshot, dict[bytes, bytes]] | MissingInputs
 class DerivationWorker(Protocol):
     """Derives in the background. `keeper.node.epoch.derivation_thread` implements it."""
 
-    def ask(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
+    def submit(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result of `work`, or None while it runs. The caller then retries."""
         ...
 
@@ -108,7 +108,7 @@ class SnapshotApplication:
         """Keep a body (a bid reveal) that a proposal may have to attach; return its hash."""
         digest = keccak(body)
         self.bodies[digest] = body
-        while len(self.bodies) > BODIES_KEPT:
+        while len(self.bodies) > MAX_REVEALS_KEPT:
             self.bodies.pop(next(iter(self.bodies)))
         return digest
 
@@ -181,7 +181,7 @@ class SnapshotApplication:
         if self._worker is None or len(parent.state.registry) < BACKGROUND_ACCOUNTS:
             result: DerivationResult | None = work()
         else:
-            result = self._worker.ask(key, work)
+            result = self._worker.submit(key, work)
         self.retry_needed |= result is None or isinstance(result, MissingInputs)
         return result
 
@@ -226,12 +226,12 @@ class SnapshotApplication:
         self.missing.pop(digest, None)
         self.states[digest] = snapshot
         if self._storage is not None:
-            self._storage.keep(digest, snapshot)
+            self._storage.save_state(digest, snapshot)
         while len(self.states) > STATES_KEPT:
             oldest = next(iter(self.states))
             del self.states[oldest]
             if self._storage is not None:
-                self._storage.drop(oldest)
+                self._storage.delete_state(oldest)
 
     def restore(self, digest: bytes, snapshot: Snapshot) -> None:
         """Make a final snapshot the one possible parent."""
@@ -303,7 +303,7 @@ def decode_payload(payload: bytes) -> Payload | None:
     return parts
 
 
-_FIELDS = {
+_REASON_BY_FIELD = {
     "cut": Reason.WRONG_CUT,
     "price_root": Reason.WRONG_PRICES,
 }
@@ -316,7 +316,7 @@ def _difference(payload: bytes, expected: bytes) -> Wrong:
         return Wrong(Reason.MALFORMED, "payload")
     for name in SnapshotHeader.__slots__:
         if getattr(received[0], name) != getattr(correct[0], name):
-            return Wrong(_FIELDS.get(name, Reason.WRONG_HEADER), name)
+            return Wrong(_REASON_BY_FIELD.get(name, Reason.WRONG_HEADER), name)
     if received[1] != correct[1]:
         differing = sorted({d.kind for d in set(received[1]) ^ set(correct[1])})
         return Wrong(Reason.WRONG_DECISIONS, " ".join(differing))

@@ -2,8 +2,8 @@
 
     view → digest, header, state, decisions, root       seal → (rx, ry, s)       leaf → view
 
-Only the newest final state is kept in full. Older headers and decisions are kept for `HISTORY`
-views, so that decisions can be relayed late and proofs can be built.
+Only the newest final state is kept in full. Older headers and decisions are kept for
+`HISTORY_VIEWS` views, so that decisions can be relayed late and proofs can be built.
 
 The states after non-final blocks are kept until the block is final or can no longer become final. A
 vote is synced to the same file after its block's state was written. After any outage of a quorum,
@@ -27,18 +27,18 @@ _SELECT = "SELECT digest, header, decisions, root, seal, final_ms, sealed_ms FRO
 
 _COUNT = "SELECT count(*), count(seal) FROM snapshots"
 
-_DECIDED = (
+_CREATE_DECIDED = (
     "CREATE TABLE decided (leaf BLOB NOT NULL, view INTEGER NOT NULL, PRIMARY KEY (leaf, view))"
     " WITHOUT ROWID",
     "CREATE INDEX decided_in ON decided (view)",
 )
 
-_KEPT = (
+_CREATE_KEPT_STATES = (
     "CREATE TABLE kept_states (digest BLOB PRIMARY KEY, view INTEGER NOT NULL,"
     " header BLOB NOT NULL, decisions BLOB NOT NULL, root BLOB NOT NULL, book BLOB NOT NULL)"
 )
 
-HISTORY = 20_000
+HISTORY_VIEWS = 20_000
 """Views kept: nearly three hours at two views a second, far beyond any decision's expiry."""
 
 
@@ -81,19 +81,22 @@ class Archive:
             " final_ms INTEGER NOT NULL, sealed_ms INTEGER)",
             "CREATE TABLE newest_book (one INTEGER PRIMARY KEY CHECK (one = 1),"
             " view INTEGER NOT NULL, book BLOB NOT NULL)",
-            *_DECIDED,
-            _KEPT,
-            steps={(1, 2): _migrate_to_leaf_index, (2, 3): lambda rows: rows.execute(_KEPT)},
+            *_CREATE_DECIDED,
+            _CREATE_KEPT_STATES,
+            migrations={
+                (1, 2): _migrate_to_leaf_index,
+                (2, 3): lambda rows: rows.execute(_CREATE_KEPT_STATES),
+            },
         )
 
     def _select(self, where: str, arguments: tuple[object, ...] = ()) -> list[ArchivedView]:
         rows = self._store.read(f"{_SELECT} {where}", arguments)
-        return [_archived(row) for row in rows]
+        return [_archived_view(row) for row in rows]
 
     def add(self, digest: bytes, snapshot: Snapshot, now_ms: int) -> None:
         """Store a snapshot that became final at `now_ms`, and make its state the newest."""
         header = snapshot.header
-        oldest = header.view - HISTORY
+        oldest = header.view - HISTORY_VIEWS
         with self._store.cached() as rows:
             added = rows.execute(
                 "INSERT OR IGNORE INTO snapshots VALUES (?, ?, ?, ?, ?, NULL, ?, NULL)",
@@ -121,9 +124,9 @@ class Archive:
             pruned = rows.execute(f"{_COUNT} WHERE view < ?", (oldest,)).fetchone()
             for table in ("snapshots", "decided"):
                 rows.execute(f"DELETE FROM {table} WHERE view < ?", (oldest,))  # noqa: S608 - our own table names
-        self._count(added.rowcount - pruned[0], -pruned[1])
+        self._adjust_counts(added.rowcount - pruned[0], -pruned[1])
 
-    def keep(self, digest: bytes, snapshot: Snapshot) -> None:
+    def save_state(self, digest: bytes, snapshot: Snapshot) -> None:
         """Store the state after a block that may become final."""
         with self._store.cached() as rows:
             rows.execute(
@@ -138,7 +141,7 @@ class Archive:
                 ),
             )
 
-    def drop(self, digest: bytes) -> None:
+    def delete_state(self, digest: bytes) -> None:
         """Delete the state after a block that can no longer be a parent."""
         with self._store.cached() as rows:
             rows.execute("DELETE FROM kept_states WHERE digest = ?", (digest,))
@@ -171,9 +174,9 @@ class Archive:
                 "UPDATE snapshots SET seal = ?, sealed_ms = ? WHERE view = ? AND seal IS NULL",
                 (raw, now_ms, view),
             )
-        self._count(0, sealed.rowcount)
+        self._adjust_counts(0, sealed.rowcount)
 
-    def _count(self, finals: int, seals: int) -> None:
+    def _adjust_counts(self, finals: int, seals: int) -> None:
         if self._counts is not None:
             self._counts = self._counts[0] + finals, self._counts[1] + seals
 
@@ -260,13 +263,13 @@ def _index_leaves(rows: sqlite3.Connection, view: int, leaves: Sequence[bytes]) 
 
 def _migrate_to_leaf_index(rows: sqlite3.Connection) -> None:
     """Migrate to version 2, which indexes leaves so that a lookup need not read every view."""
-    for statement in _DECIDED:
+    for statement in _CREATE_DECIDED:
         rows.execute(statement)
     for view, decisions in rows.execute("SELECT view, decisions FROM snapshots").fetchall():
         _index_leaves(rows, view, [decision.leaf for decision in DECISIONS_CODEC.decode(decisions)])
 
 
-def _archived(row: tuple[Any, ...]) -> ArchivedView:
+def _archived_view(row: tuple[Any, ...]) -> ArchivedView:
     digest, header, decisions, root, seal, final_ms, sealed_ms = row
     numbers = None
     if seal is not None:

@@ -17,7 +17,7 @@ from keeper.common.codec import Codec, Inline
 from keeper.common.units import ChainId, ceil_div
 from keeper.snapshot.decisions import Context, CutBlock
 
-STATE = "pace"
+STATE_KEY = "pace"
 """Key of the block rates in the agreed state."""
 SPAN_S = 600
 """Minimum age of the older cut once the network has run that long, so that bursts average out."""

@@ -2,9 +2,9 @@
 
 A decision is in flight from the view that makes it until its contract executes it or it expires.
 
-Each kind has its own limit in `IN_FLIGHT`, so requests of one kind cannot starve another, and the
-limits sum to less than the agreed state can hold. Untrusted requests are ordered by a hash of the
-view, so no account can choose to be first.
+Each kind has its own limit in `MAX_IN_FLIGHT`, so requests of one kind cannot starve another, and
+the limits sum to less than the agreed state can hold. Untrusted requests are ordered by a hash of
+the view, so no account can choose to be first.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -14,7 +14,7 @@ from keeper.common.hashing import keccak
 from keeper.snapshot.decisions import Context
 from keeper.snapshot.state import MAX_OUTSTANDING
 
-IN_FLIGHT: Mapping[str, int] = {
+MAX_IN_FLIGHT: Mapping[str, int] = {
     "Transfer": 1_024,  # a venue that settles all its accounts at once
     "Release": 512,  # pays a withdrawal
     "Credit": 512,
@@ -44,7 +44,7 @@ def free_slots(context: Context, kind: str, limit: int) -> int:
     """Return how many decisions of a kind may be made now, up to `limit`."""
     in_flight = sum(decision.kind == kind for decision in context.outstanding)
     free = MAX_OUTSTANDING - len(context.outstanding)
-    return max(0, min(limit, IN_FLIGHT[kind] - in_flight, free))
+    return max(0, min(limit, MAX_IN_FLIGHT[kind] - in_flight, free))
 
 
 def shuffled(

@@ -63,7 +63,7 @@ def level(
         and decision.fields[1] == action
         and isinstance(decision.fields[2], int)
     ]
-    levels += _in_force(context, action, chain, relevant)
+    levels += _contract_levels(context, action, chain, relevant)
     return max(levels, default=BreakerLevel.CLOSED)
 
 
@@ -101,7 +101,7 @@ def without_gain(engine: Engine, leg: Leg) -> Leg:
     return replace(leg, quote=leg.quote - gain)
 
 
-def _in_force(
+def _contract_levels(
     context: Context, action: RestrictedAction, chain: ChainId, scopes: set[bytes]
 ) -> Iterator[BreakerLevel]:
     """Yield the levels that the chain's own breaker contract shows at the cut."""

@@ -26,7 +26,7 @@ from keeper.common.legs import Leg
 from keeper.common.merkle import IncrementalTree, merkle_root
 from keeper.common.units import ChainId
 from keeper.contracts.leaves import header_leaf
-from keeper.contracts.records.committee import last_moment
+from keeper.contracts.records.committee import last_valid_time
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.margin.engine import AccountMargin
 from keeper.margin.incremental import IncrementalMargins
@@ -49,7 +49,7 @@ from keeper.snapshot.header import PAYLOAD_CODEC, VERSION, SnapshotHeader, Total
 from keeper.snapshot.holdings import LegSources, legs_at
 from keeper.snapshot.marks import engine_of
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
-from keeper.snapshot.prices import agree_prices, longest_ages_ms
+from keeper.snapshot.prices import agree_prices, max_ages_by_market
 from keeper.snapshot.registry import register, state_tree, without_empty
 from keeper.snapshot.state import EMPTY_STATE, MAX_OUTSTANDING, SnapshotState
 
@@ -129,7 +129,9 @@ class Snapshot:
 
     def parameters(self, setting: EpochSetting) -> Parameters:
         """Return the governed parameters that were in force in this view."""
-        return governance.in_force(setting.parameters, self.state.rules.get(governance.STATE, b""))
+        return governance.in_force(
+            setting.parameters, self.state.rules.get(governance.STATE_KEY, b"")
+        )
 
     @property
     def cut(self) -> dict[ChainId, CutBlock]:
@@ -151,7 +153,7 @@ class MissingInputs:
 
 def genesis(setting: EpochSetting) -> Snapshot:
     """Return the state before the first view."""
-    rules = {rule.name: rule.initial() for rule in setting.rules} | {governance.STATE: b""}
+    rules = {rule.name: rule.initial() for rule in setting.rules} | {governance.STATE_KEY: b""}
     state = replace(EMPTY_STATE, rules=rules)
     zero = bytes(32)
     header = SnapshotHeader(
@@ -200,7 +202,7 @@ def derive(
         bodies: candidates for attachment, by hash.
     """
     if parent.header.epoch == setting.epoch and setting.is_last(parent.state):
-        return _after_the_last(setting, parent, view, tick), {}
+        return _empty_successor(setting, parent, view, tick), {}
     prepared = _context(setting, tables, parent, view, tick, observed)
     if isinstance(prepared, MissingInputs):
         return prepared
@@ -247,7 +249,7 @@ def _run(
         return rule.after_failure(context, state), ()
 
 
-def _after_the_last(setting: EpochSetting, parent: Snapshot, view: int, tick: int) -> Snapshot:
+def _empty_successor(setting: EpochSetting, parent: Snapshot, view: int, tick: int) -> Snapshot:
     """Return a snapshot without decisions, which only helps to finalize the epoch's last one."""
     header = replace(parent.header, view=view, tick=tick, previous=parent.header.hash())
     root = merkle_root(decision_leaves(setting, header, ()))
@@ -265,7 +267,7 @@ def _in_flight_after(
     if epoch == setting.epoch:
         return in_flight
     ends = {
-        spec.id: last_moment(spec, tables[spec.id], epoch)
+        spec.id: last_valid_time(spec, tables[spec.id], epoch)
         for spec in setting.network.chains
         if spec.id in tables
     }
@@ -306,7 +308,7 @@ def _context(
         return MissingInputs(blocks=tuple(missing_blocks))
     now_ms = network.genesis_time_ms + tick * network.tick_ms
     state = governance.advance(
-        parent.state.rules.get(governance.STATE, b""),
+        parent.state.rules.get(governance.STATE_KEY, b""),
         network,
         at_cut,
         now_ms // 1000,
@@ -315,24 +317,24 @@ def _context(
     )
     parameters = governance.in_force(setting.parameters, state)
     prices = agree_prices(
-        longest_ages_ms(network, parameters.breakers.oracle_age_s),
+        max_ages_by_market(network, parameters.breakers.oracle_age_s),
         parent.state.prices,
         observed,
         quorum=setting.quorum,
         now_ms=now_ms,
     )
     before, in_flight = parent.state.rules, _in_flight_after(setting, parent, at_cut)
-    unspent = before.get(forgery.UNSPENT, b"")
+    unspent = before.get(forgery.UNSPENT_KEY, b"")
     legitimate = concatenate(
         (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
     )
-    forged = forgery.advance(before.get(forgery.STATE, b""), at_cut, legitimate, now_ms // 1000)
+    forged = forgery.advance(before.get(forgery.STATE_KEY, b""), at_cut, legitimate, now_ms // 1000)
     sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))
     if setting.rule_set >= 2:
         sources = replace(
             sources,
             corrections=collateral_corrections(network, at_cut, forged, before),
-            dust=dust.advance(before.get(dust.STATE, b""), parameters, prices),
+            dust=dust.advance(before.get(dust.STATE_KEY, b""), parameters, prices),
         )
     cache = parent.cache
     live = cache.margins if cache else None
@@ -342,7 +344,7 @@ def _context(
         network=network,
         parameters=parameters,
         governance_state=state,
-        block_rates=block_rate.advance(parent.state.rules.get(block_rate.STATE, b""), cut),
+        block_rates=block_rate.advance(parent.state.rules.get(block_rate.STATE_KEY, b""), cut),
         epoch=setting.epoch,
         rule_set=setting.rule_set,
         view=view,
@@ -371,11 +373,11 @@ def _context(
             unspent, [d.leaf for d in without_expiry if is_expired(d, clocks)]
         )
     optional = {
-        forgery.STATE: forged.encode(),
-        forgery.UNSPENT: unspent,
-        dust.STATE: sources.dust.encode() if sources.dust else b"",
+        forgery.STATE_KEY: forged.encode(),
+        forgery.UNSPENT_KEY: unspent,
+        dust.STATE_KEY: sources.dust.encode() if sources.dust else b"",
     }
-    states = {governance.STATE: state, block_rate.STATE: context.block_rates}
+    states = {governance.STATE_KEY: state, block_rate.STATE_KEY: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
     outstanding = still_outstanding(in_flight, at_cut, clocks)
     still_open = {decision.leaf for decision in outstanding}
@@ -464,7 +466,7 @@ def _watch_leaf(epoch: int, account: bytes, margin: AccountMargin) -> bytes:
     return watch_leaf(account, margin.equity, margin.imr, margin.mmr, margin.health_ppm, epoch)
 
 
-Watch = tuple[Mapping[bytes, int], IncrementalTree]
+MarginTree = tuple[Mapping[bytes, int], IncrementalTree]
 """Each account's index among the leaves, and their Merkle tree."""
 
 
@@ -472,11 +474,11 @@ def watch_root(context: Context) -> bytes:
     """Return the Merkle root of the margins that third parties can prove (see `watched`)."""
     margins, epoch, parameters = context.margins, context.epoch, context.parameters
 
-    def make() -> Watch:
+    def make() -> MarginTree:
         leaves = watch_leaves(parameters, epoch, margins)
         return {account: at for at, account in enumerate(sorted(margins))}, IncrementalTree(leaves)
 
-    def renew(cache: Watch, changed: frozenset[bytes]) -> Watch:
+    def renew(cache: MarginTree, changed: frozenset[bytes]) -> MarginTree:
         indices, tree = cache
         if (
             len(margins) != len(indices)
@@ -484,7 +486,7 @@ def watch_root(context: Context) -> bytes:
             or not indices.keys() >= changed
         ):
             return make()
-        return indices, tree.changed(
+        return indices, tree.with_leaves(
             {indices[account]: _watch_leaf(epoch, account, margins[account]) for account in changed}
         )
 

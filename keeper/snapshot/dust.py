@@ -19,7 +19,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 
-STATE = "dust"
+STATE_KEY = "dust"
 """Key of the thresholds in the agreed state."""
 DUST_UUSD = PPM
 """One dollar, in µUSD."""

@@ -22,7 +22,7 @@ from keeper.common.codec import Codec
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import GIVEN_TOPIC, WORD_BYTES, address_at, unsigned
 
-STATE = "forged"
+STATE_KEY = "forged"
 """Key of the forgeries in the agreed state. It is absent until there is one."""
 BLOCK_RELEASES_S = 7 * 86_400
 """An account that received a forged credit or bonus gets no release for this long, which gives
@@ -31,7 +31,7 @@ RECOVERY_S = 3_600
 """The same for an account that received tokens. They are collected again in less time."""
 MAX_RECIPIENTS = 4_096
 """Maximum affected accounts that are tracked. Each costs the attacker a transaction."""
-UNSPENT = "unspent"
+UNSPENT_KEY = "unspent"
 """Key in the agreed state of the leaves that were given up but can still be used."""
 WITHOUT_EXPIRY = frozenset(
     {"Attestation", "BreakerChange", "Filled", "FlowOutcome", "Stay", "Stop", "Unfilled"}
@@ -40,8 +40,8 @@ WITHOUT_EXPIRY = frozenset(
 MAX_UNSPENT = 4_096
 """Unspent leaves remembered, newest first. Relayers deliver nearly every decision, so there are
 few; one that is used after it was forgotten causes a needless key rotation."""
-_UNSPENT = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
-unspent_leaves = lru_cache(maxsize=8)(_UNSPENT.decode)
+_UNSPENT_CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...], blank=())
+unspent_leaves = lru_cache(maxsize=8)(_UNSPENT_CODEC.decode)
 _CODEC = Codec[Mapping[bytes, int]](Mapping[bytes, int], blank={})
 _ADDRESS_BYTES = 20
 
@@ -73,11 +73,11 @@ class Forgery:
     """The known forgeries.
 
     Args:
-        found: those that this view sees first.
+        new_effects: those that this view sees first.
         recipients: account → unix second until which nothing is released to it.
     """
 
-    found: tuple[SealEffect, ...] = ()
+    new_effects: tuple[SealEffect, ...] = ()
     recipients: Mapping[bytes, int] = field(default_factory=dict)
 
     def is_recent(self, account: bytes, now_s: int) -> bool:
@@ -123,11 +123,13 @@ def with_unspent(state: bytes, given_up: Sequence[bytes]) -> bytes:
     """Return the state of unspent leaves after the rules have given up some more."""
     if not given_up:
         return state
-    return _UNSPENT.encode(tuple(dict.fromkeys((*given_up, *unspent_leaves(state))))[:MAX_UNSPENT])
+    return _UNSPENT_CODEC.encode(
+        tuple(dict.fromkeys((*given_up, *unspent_leaves(state))))[:MAX_UNSPENT]
+    )
 
 
 def _logged_effects(chain: ChainId, table: Table) -> Iterator[SealEffect]:
-    for event, rows in sorted(table.over.items()):
+    for event, rows in sorted(table.finished.items()):
         if event[_ADDRESS_BYTES:] != GIVEN_TOPIC:
             continue
         for (leaf, account), (_, data) in sorted(rows.items()):

@@ -26,14 +26,14 @@ from keeper.settings.parameters.change_limits import refused_change, wait_s
 from keeper.settings.parameters.parameter_set import has_optional
 
 PROPOSED_TOPIC = type_hash("ParametersProposed(uint64,bytes)")
-STATE = "parameters"
+STATE_KEY = "parameters"
 """Key of the governance state in the agreed state."""
-NOTICE = 5
+NOTICE_DELAYS = 5
 """Minimum notice for a new rule set, in `step_delay_s`: about two weeks if that is three days.
 Operators need that time to install a release.
 """
 _RULES = "rules"
-_ANNOUNCED = Codec[tuple[str, int, int]](tuple[str, int, int])
+_ANNOUNCEMENT_CODEC = Codec[tuple[str, int, int]](tuple[str, int, int])
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ def advance(
     rules = announced(raw)
     if rules is not None:
         number, requested_due = rules
-        due = max(requested_due, proposed_at + NOTICE * current.breakers.step_delay_s)
+        due = max(requested_due, proposed_at + NOTICE_DELAYS * current.breakers.step_delay_s)
         return replace(before, settled=settled, why="", rule_set=number, due=due).encode()
     wait = wait_s(proposed_at, now, current.breakers)
     if wait is None:
@@ -126,13 +126,13 @@ def _proposed(raw: bytes, rule_set: int) -> Parameters:
 
 def announcement(rule_set: int, due: int) -> bytes:
     """Return the proposal bytes that announce a rule set for a given time."""
-    return _ANNOUNCED.encode((_RULES, rule_set, due))
+    return _ANNOUNCEMENT_CODEC.encode((_RULES, rule_set, due))
 
 
 def announced(raw: bytes) -> tuple[int, int] | None:
     """Return (number, time) of an announced rule set, or None for a parameter proposal."""
     try:
-        label, number, due = _ANNOUNCED.decode(raw)
+        label, number, due = _ANNOUNCEMENT_CODEC.decode(raw)
     except ValueError:
         return None
     return (number, due) if label == _RULES else None

@@ -32,7 +32,7 @@ MAX_LEG = 2**127 - 1
 
 
 @dataclass(frozen=True, slots=True)
-class AccountRecords:
+class FilteredRecords:
     """One chain's records, restricted to some accounts and to records that name no account."""
 
     table: Table
@@ -95,8 +95,8 @@ def legs_at(
     old_legs = before[1]
     if not changed:
         return old_legs
-    filtered = {chain: AccountRecords(table, changed) for chain, table in tables.items()}
-    from_records, legs = accounts(network, filtered, rules, whole=tables), dict(old_legs)
+    filtered = {chain: FilteredRecords(table, changed) for chain, table in tables.items()}
+    from_records, legs = accounts(network, filtered, rules, all_tables=tables), dict(old_legs)
     for account in changed:
         if account_legs := _adjusted(current, account, from_records.get(account, ())):
             legs[account] = account_legs

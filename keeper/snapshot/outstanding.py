@@ -17,7 +17,9 @@ from keeper.contracts.records.perps import CREDIT_SET_TOPIC
 from keeper.contracts.records.vault import EXIT_TOPIC
 from keeper.snapshot.decisions import Context, Decision
 
-NEED_VOTES = {kind.name: kind for kind in (COMMITTEE_CHANGE, PENALTY_LEAF, REVOCATION_LEAF)}
+KINDS_NEEDING_VOTES = {
+    kind.name: kind for kind in (COMMITTEE_CHANGE, PENALTY_LEAF, REVOCATION_LEAF)
+}
 """The kinds that contracts accept only with the finality votes of a view that contains them."""
 REPEAT_VIEWS = 16
 """The interval for repeating those. It is short, because a revocation stops a thief."""
@@ -64,7 +66,7 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
     """Return the outstanding decisions of this epoch that this view contains again.
 
     A view that is finalized only by a descendant has no finality votes. Without repetition, its
-    decisions of the kinds in `NEED_VOTES` could not be relayed until they expired.
+    decisions of the kinds in `KINDS_NEEDING_VOTES` could not be relayed until they expired.
     """
     if context.rule_set < 2 or context.view % REPEAT_VIEWS:
         return []
@@ -72,9 +74,9 @@ def decisions_to_repeat(context: Context) -> list[Decision]:
     return [
         decision
         for decision in context.outstanding
-        if decision.kind in NEED_VOTES
+        if decision.kind in KINDS_NEEDING_VOTES
         and decision.leaf
-        == NEED_VOTES[decision.kind].leaf(
+        == KINDS_NEEDING_VOTES[decision.kind].leaf(
             network, epoch, decision.chain, decision.contract, *decision.fields
         )
     ]

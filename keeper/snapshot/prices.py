@@ -21,7 +21,7 @@ CLOCK_SLACK_MS = 15_000
 """Allowed skew of a block timestamp ahead of our clock. Ethereum allows 15 s."""
 
 
-def longest_ages_ms(network: NetworkSpec, oracle_age_s: int) -> dict[bytes, int]:
+def max_ages_by_market(network: NetworkSpec, oracle_age_s: int) -> dict[bytes, int]:
     """Return each market's maximum price age: the governed age plus its longest heartbeat."""
     max_ages_ms: dict[bytes, int] = {}
     for chain in network.chains:

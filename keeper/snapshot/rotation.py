@@ -29,10 +29,10 @@ from keeper.contracts.leaves import COMMITTEE_CHANGE, REVOCATION_LEAF
 from keeper.contracts.records.committee import (
     bonded,
     committee_of,
-    one_a_peer,
     pending,
-    registered_as,
+    registered_epoch,
     revoked,
+    unique_by_peer_id,
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot import clock, governance
@@ -134,10 +134,12 @@ class CommitteeRule(DecisionRule):
             current = Rotation(
                 context.epoch, context.tick, excluded=before.excluded, stolen=before.stolen
             )
-        forged_epochs = {effect.epoch for effect in context.forgery.found} | set(current.stolen)
+        forged_epochs = {effect.epoch for effect in context.forgery.new_effects} | set(
+            current.stolen
+        )
         stolen = tuple(sorted(epoch for epoch in forged_epochs if epoch >= context.epoch - 1))
         current = replace(current, stolen=stolen)
-        if registered_as(context.network, context.tables, context.epoch + 1) is not None:
+        if registered_epoch(context.network, context.tables, context.epoch + 1) is not None:
             return replace(current, closed=True).encode(), ()
         if not current.group_key:
             current = _advance_selection(context, current)
@@ -161,7 +163,7 @@ def _advance_selection(context: Context, current: Rotation) -> Rotation:
     if context.tick < current.begins + rules.ceremony_ticks:
         return current
     until = context.tick + rules.barred_ticks
-    excluded = dict(current.excluded) | dict.fromkeys(_to_blame(context, committee), until)
+    excluded = dict(current.excluded) | dict.fromkeys(_absent_keepers(context, committee), until)
     longest = sorted(excluded.items(), key=lambda entry: (-entry[1], entry[0]))[:MAX_EXCLUDED]
     return replace(current, selected=(), begins=0, rule_set=1, excluded=tuple(sorted(longest)))
 
@@ -169,7 +171,7 @@ def _advance_selection(context: Context, current: Rotation) -> Rotation:
 def _select(context: Context, current: Rotation) -> Rotation:
     excluded = tuple(entry for entry in current.excluded if entry[1] > context.tick)
     rules = context.parameters.rotation
-    ready, due = _ready(context, current)
+    ready, due = _upgraded_members(context, current)
     current = replace(current, excluded=excluded, ready=ready)
     too_early = context.tick < current.since + rules.epoch_ticks or _coins_must_move(
         context, current
@@ -184,7 +186,7 @@ def _select(context: Context, current: Rotation) -> Rotation:
 
 def _coins_must_move(context: Context, current: Rotation) -> bool:
     """Return whether another rotation would strand coins that are still under the previous key."""
-    if context.rule_set < 2 or not context.network.has_coins:
+    if context.rule_set < 2 or not context.network.has_bitcoin_chain:
         return False
     began_s = (context.network.genesis_time_ms + current.since * context.network.tick_ms) // 1000
     within_wait = context.now_ms // 1000 < began_s + COIN_WAIT_S
@@ -227,7 +229,7 @@ def _revocations(context: Context, current: Rotation) -> tuple[Decision, ...]:
     return tuple(decisions[: free_slots(context, REVOCATION_LEAF.name, len(decisions))])
 
 
-def _ready(context: Context, current: Rotation) -> tuple[tuple[bytes, ...], bool]:
+def _upgraded_members(context: Context, current: Rotation) -> tuple[tuple[bytes, ...], bool]:
     """Return the members that have the announced rules, and whether these are due."""
     announced = governance.decode(context.governance_state)
     if not announced.announces_next(context.rule_set):
@@ -270,7 +272,7 @@ def next_members(
         for keeper, (stake, peer) in bonds.items()
         if keeper not in excluded and (stake >= price or keeper in old or keeper in selected_peers)
     }
-    candidates = one_a_peer(eligible, selected_peers, old)
+    candidates = unique_by_peer_id(eligible, selected_peers, old)
 
     def rank(keeper: bytes) -> tuple[bool, int, bool, bytes]:
         return (keeper not in selected_peers, -candidates[keeper][0], keeper not in old, keeper)
@@ -310,7 +312,7 @@ def _reported_key(context: Context, committee: Committee) -> int:
     return max((key for key, count in reports.items() if count > context.faults), default=0)
 
 
-def _to_blame(context: Context, committee: Committee) -> tuple[bytes, ...]:
+def _absent_keepers(context: Context, committee: Committee) -> tuple[bytes, ...]:
     """Return the keepers to blame for a ceremony that timed out.
 
     These are the keepers that f + 1 members report absent. If there are none, it is the newcomer

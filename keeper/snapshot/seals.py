@@ -79,7 +79,7 @@ class SealedView:
         """Return the proof of the header, the first leaf."""
         return self._proofs.of(0)
 
-    def certify(self, leaf: bytes) -> ProvenDecision:
+    def prove(self, leaf: bytes) -> ProvenDecision:
         """Return a decision with its proof.
 
         Raises:

@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from web3.eth import AsyncEth
     from web3.types import TxParams
 
-POLL_S, PART = 0.1, 8
+POLL_S, POLL_DIVISOR = 0.1, 8
 """The pause between receipt queries is an eighth of the time waited so far, and at least POLL_S."""
-RECEIPT_S = 30.0
+RECEIPT_TIMEOUT_S = 30.0
 """The default timeout, which suits a local chain."""
-A_SECOND = 50
+MIN_MINED_PER_S = 50
 """A lower bound on the transactions that a local chain mines per second; it extends the timeout."""
 _RESEND_S = 2.0
 """Unmined transactions are sent again after this time, and then each time it has doubled."""
@@ -64,17 +64,17 @@ class BatchCall:
         value: native token sent along.
         gas: a fixed gas limit for `BatchSender`; 0 means that it is estimated. `CliSender` always
             estimates.
-        least: the minimum gas limit, for a call that other people's transactions can make dearer.
+        min_gas: the minimum gas limit, for a call that other people's transactions can make dearer.
     """
 
     to: bytes | None
     data: bytes = b""
     value: int = 0
     gas: int = 0
-    least: int = 0
+    min_gas: int = 0
 
 
-def created(deployer: bytes, nonce: int) -> bytes:
+def contract_address(deployer: bytes, nonce: int) -> bytes:
     """Return the address of the contract that a deployer's transaction `nonce` creates."""
     return keccak(rlp.encode([deployer, rlp.integer(nonce)]))[12:]
 
@@ -85,9 +85,11 @@ class BatchSender:
     `wait_s` is the timeout for the receipts of one batch.
     """
 
-    def __init__(self, rpc: Rpc, chain: ChainId, secret: bytes, wait_s: float = RECEIPT_S) -> None:
+    def __init__(
+        self, rpc: Rpc, chain: ChainId, secret: bytes, wait_s: float = RECEIPT_TIMEOUT_S
+    ) -> None:
         self.rpc, self.chain, self._secret, self._wait_s = rpc, chain, secret, wait_s
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self.address = address_of(secret)
 
     @cached_property
@@ -111,7 +113,7 @@ class BatchSender:
         Raises:
             LocalError: the gas of a call cannot be estimated on the current state.
         """
-        ready = await self._ready(sends)
+        ready = await self._estimate_independent(sends)
         if len(ready) < len(sends):
             raise LocalError(
                 f"cannot estimate the gas of call {len(ready) + 1} before earlier ones are mined",
@@ -119,7 +121,7 @@ class BatchSender:
             )
         return await self._signed(ready)
 
-    async def _ready(self, sends: Sequence[BatchCall]) -> list[BatchCall]:
+    async def _estimate_independent(self, sends: Sequence[BatchCall]) -> list[BatchCall]:
         """Return the first calls, with their gas limits, that do not have to wait for others.
 
         A call has to wait if it reverts on the current state, or if its contract does not exist
@@ -156,7 +158,7 @@ class BatchSender:
                 description = f"a transaction reverted in simulation: {error.message}"
                 raise LocalError(description, where=self.rpc.name) from error
             # The unmined transactions before a call may make it dearer. Unused gas costs nothing.
-            gas = max(send.least, 2 * estimate if ready and send.to else estimate * 5 // 4)
+            gas = max(send.min_gas, 2 * estimate if ready and send.to else estimate * 5 // 4)
             gas = gas_limit(estimate, gas)
             ready.append(replace(send, gas=max(estimate, min(gas, int(block["gasLimit"], 16)))))
         return ready
@@ -193,15 +195,15 @@ class BatchSender:
             LocalError: one was refused, reverted, or is not mined in time.
         """
         mined: list[MinedCall] = []
-        async with self._turn:  # concurrent callers would read the same nonce
+        async with self._lock:  # concurrent callers would read the same nonce
             while len(mined) < len(sends):
-                raws = await self._signed(await self._ready(sends[len(mined) :]))
+                raws = await self._signed(await self._estimate_independent(sends[len(mined) :]))
                 mined += await broadcast(self.rpc, raws, wait_s=self._wait_s)
         return mined
 
 
 async def broadcast(
-    rpc: Rpc, raws: Sequence[str], *, must_succeed: bool = True, wait_s: float = RECEIPT_S
+    rpc: Rpc, raws: Sequence[str], *, must_succeed: bool = True, wait_s: float = RECEIPT_TIMEOUT_S
 ) -> list[MinedCall]:
     """Send raw transactions in one batch and wait for every receipt.
 
@@ -215,7 +217,7 @@ async def broadcast(
         if isinstance(answer, RpcError):
             raise LocalError(f"a transaction was refused: {answer}", where=rpc.name)
     mined: dict[str, MinedCall] = {}
-    wait_s += len(raws) / A_SECOND
+    wait_s += len(raws) / MIN_MINED_PER_S
     began, resend_s = trio.current_time(), _RESEND_S
     with trio.move_on_after(wait_s):
         while len(mined) < len(hashes):
@@ -224,7 +226,7 @@ async def broadcast(
                 requests = [("eth_getTransactionReceipt", [tx_hash]) for tx_hash in missing]
                 for tx_hash, receipt in zip(missing, await rpc.batch(requests), strict=True):
                     if isinstance(receipt, dict):
-                        mined[tx_hash] = _sent(tx_hash, receipt)
+                        mined[tx_hash] = _mined_call(tx_hash, receipt)
                 unmined = [
                     raw for raw, tx_hash in zip(raws, hashes, strict=True) if tx_hash not in mined
                 ]
@@ -232,7 +234,7 @@ async def broadcast(
                     resend_s *= 2
                     await _resend(rpc, unmined)
             if len(mined) < len(hashes):
-                await trio.sleep(max(POLL_S, (trio.current_time() - began) / PART))
+                await trio.sleep(max(POLL_S, (trio.current_time() - began) / POLL_DIVISOR))
     if len(mined) < len(hashes):
         raise LocalError(
             f"{len(hashes) - len(mined)} transactions were not mined in {wait_s:g} s",
@@ -286,7 +288,7 @@ def _hex(raw: bytes) -> str:
     return "0x" + raw.hex()
 
 
-def _sent(transaction: str, receipt: dict[str, Any]) -> MinedCall:
+def _mined_call(transaction: str, receipt: dict[str, Any]) -> MinedCall:
     contract = receipt.get("contractAddress")
     return MinedCall(
         transaction,

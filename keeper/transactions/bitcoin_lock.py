@@ -58,7 +58,7 @@ class BitcoinLock:
             "CREATE TABLE coin_payment (decision BLOB PRIMARY KEY, what BLOB NOT NULL)",
             "CREATE TABLE coin_lock_began (one INTEGER PRIMARY KEY CHECK (one = 1))",
         )
-        self._began = bool(store.read("SELECT one FROM coin_lock_began"))
+        self._initialized = bool(store.read("SELECT one FROM coin_lock_began"))
 
     def acquire(self, claims: Sequence[Claim], unspent: Collection[bytes]) -> tuple[bool, ...]:
         """Lock UTXOs to decisions; return for each claim whether its payment may be signed.
@@ -67,7 +67,7 @@ class BitcoinLock:
             claims: the payments of one view, which are stored in one disk write.
             unspent: all UTXOs in the agreed state, on any ledger.
         """
-        if not self._began:
+        if not self._initialized:
             self._begin(unspent)
         with self._store.durable() as rows:
             return tuple([_lock(rows, claim, unspent) for claim in claims])
@@ -86,9 +86,9 @@ class BitcoinLock:
                     [(coin,) for coin in sorted(unspent)],
                 )
             rows.execute("INSERT INTO coin_lock_began VALUES (1)")
-        self._began = True
+        self._initialized = True
 
-    def forget(self, unspent: Collection[bytes]) -> None:
+    def release_spent(self, unspent: Collection[bytes]) -> None:
         """Delete the locks of UTXOs whose spend is deeply confirmed, and their related locks.
 
         Args:

@@ -66,7 +66,7 @@ class BidStore:
         rows = self._store.read(query, (self._venue,))
         return [BundleBid(tx_hash, raw, last, int(tip)) for tx_hash, raw, last, tip in rows]
 
-    def end(self, bid: BundleBid) -> None:
+    def remove(self, bid: BundleBid) -> None:
         """Delete a bid whose outcome is known."""
         with self._store.durable() as rows:
             rows.execute("DELETE FROM price_bids WHERE hash = ?", (bid.transaction,))
@@ -86,7 +86,7 @@ def relay_of(url: str, signer: Signer) -> HttpRpc:
         return "X-Flashbots-Signature", f"{address}:0x{signature.hex()}"
 
     relay = HttpRpc(url)
-    relay.seal = seal
+    relay.sign_request = seal
     return relay
 
 

@@ -42,10 +42,10 @@ _NONCE_TRIES = 3
 """A running keeper may use the same account, and take the nonce just before the command."""
 _NONCE_CLASH = re.compile("nonce too low|underpriced", re.IGNORECASE)
 _NO_FUNDS = re.compile("insufficient funds", re.IGNORECASE)
-_EAGER = Schedule()
+_FEE_SCHEDULE = Schedule()
 
 
-class Notes:
+class PendingTransactions:
     """A small file of signed transactions that were not seen mined, keyed by their call."""
 
     def __init__(self, path: Path) -> None:
@@ -100,7 +100,7 @@ class CliSender:
 
     chain: EvmChain
     signer: Sender
-    notes: Notes
+    notes: PendingTransactions
     report: Callable[[str], None]
 
     async def resumes(self, sends: Sequence[BatchCall]) -> bool:
@@ -109,7 +109,7 @@ class CliSender:
         Raises:
             RemoteFault: the chain cannot be read.
         """
-        names = [self._name(send) for send in sends]
+        names = [self._call_key(send) for send in sends]
         raws = [raw for name in names if (raw := self.notes.find(name)) is not None]
         if not raws:
             return False
@@ -119,7 +119,7 @@ class CliSender:
             return True
         head = await self.chain.head()
         if self.notes.find(names[-1]) is None:  # an approval, which another command may have used
-            is_resumed = (await self._try(sends[-1], head)).ok
+            is_resumed = (await self._simulate(sends[-1], head)).ok
         else:
             block = await self.chain.block(mined[-1].block.hash)
             is_resumed = block is None or head.timestamp < block.timestamp + REPORT_S
@@ -136,7 +136,7 @@ class CliSender:
             RemoteFault: the chain cannot be asked.
         """
         await self.resumes(sends)
-        names = [self._name(send) for send in sends]
+        names = [self._call_key(send) for send in sends]
         raws: list[bytes] = []
         for send, name in zip(sends, names, strict=True):
             noted = self.notes.find(name)
@@ -166,17 +166,19 @@ class CliSender:
         """Estimate, sign and send a call. If it depends on the earlier ones, wait for them."""
         assert send.to is not None, "a command creates no contract directly"
         head = await self.chain.head()
-        simulation = await self._try(send, head)
+        simulation = await self._simulate(send, head)
         if not simulation.ok and earlier:
             await self._confirm(earlier)
             head = await self.chain.head()
-            simulation = await self._try(send, head)
+            simulation = await self._simulate(send, head)
         if not simulation.ok:
             raise LocalError(f"it would revert: {simulation.reason}")
         gas = fees.gas_limit(
-            simulation.gas, max(send.least, ppm_ceil(simulation.gas, _EAGER.gas_ppm))
+            simulation.gas, max(send.min_gas, ppm_ceil(simulation.gas, _FEE_SCHEDULE.gas_ppm))
         )
-        offer = fees.first_offer(_EAGER, fees.cautious_fees(await self.chain.fees(), head.base_fee))
+        offer = fees.first_offer(
+            _FEE_SCHEDULE, fees.cautious_fees(await self.chain.fees(), head.base_fee)
+        )
         tries = 0
         while True:
             nonce = await self.chain.pending_nonce(self.signer.address)
@@ -210,13 +212,13 @@ class CliSender:
 
     async def _confirm(self, raws: Sequence[bytes]) -> None:
         """Wait until the transactions are mined; if one reverted, drop all notes and raise."""
-        for receipt in await self._mined(raws):
+        for receipt in await self._wait_for_receipts(raws):
             if not receipt.succeeded:
                 for name in self.notes.names(raws):
                     self.notes.drop(name)
                 raise LocalError(f"transaction 0x{receipt.transaction.hex()} reverted")
 
-    def _name(self, send: BatchCall) -> str:
+    def _call_key(self, send: BatchCall) -> str:
         """Return the key of a call in the notes file."""
         prefix = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
         return keccak(prefix + (send.to or b"") + send.data).hex()
@@ -232,7 +234,7 @@ class CliSender:
                 remedy="repeat the command",
             )
 
-    async def _try(self, send: BatchCall, head: Header) -> Simulation:
+    async def _simulate(self, send: BatchCall, head: Header) -> Simulation:
         """Simulate a call at the head."""
         assert send.to is not None, "an owner deploys nothing"
         call = Call(send.to, send.data, self.signer.address, send.value)
@@ -251,7 +253,7 @@ class CliSender:
         )
         return RemoteFault(fault.culprit, fault.reason, detail)
 
-    async def _mined(self, raws: Sequence[bytes]) -> list[Receipt]:
+    async def _wait_for_receipts(self, raws: Sequence[bytes]) -> list[Receipt]:
         hashes = [keccak(raw) for raw in raws]
         displaced, check_at = set[bytes](), trio.current_time() + _TAKEN_S
         with trio.move_on_after(WAIT_S):

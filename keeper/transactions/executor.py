@@ -87,7 +87,7 @@ class Executor:
             for (chain, role), signer in self._capabilities.signers.items()
         }
 
-    def up_to(self, mode: Mode) -> Self:
+    def limited_to(self, mode: Mode) -> Self:
         """Return this executor limited to a lower mode, with the same ledger and no keys."""
         order = list(Mode)
         if order.index(mode) >= order.index(self.mode):
@@ -105,7 +105,7 @@ class Executor:
         """Return the signers; one account can sign on several chains."""
         return {worker.signer for worker in self._workers.values()}
 
-    def unsigned(self) -> dict[bytes, str]:
+    def signer_errors(self) -> dict[bytes, str]:
         """Return the accounts that cannot sign now, and why."""
         return {
             signer.address: signer.last_error for signer in self._signers() if signer.last_error
@@ -179,7 +179,7 @@ class Executor:
     ) -> list[TaskOutcome]:
         if not self._capabilities.accepts:
             return [TaskOutcome(intent.key, Status.REFUSED, Reason.MODE_OFF) for intent in intents]
-        if not self._capabilities.rehearses:
+        if not self._capabilities.simulates:
             return [self._not_sent(intent, Status.RECORDED) for intent in intents]
         first, prepared = intents[0], None
         worker = self._workers.get((first.chain, first.role))
@@ -187,7 +187,7 @@ class Executor:
         if stored[0] is None:
             with priority(Priority.EXECUTOR):
                 if worker is not None and certified is None:
-                    prepared = await worker.preparer.one(first, intents[1:])
+                    prepared = await worker.preparer.prepare(first, intents[1:])
                 simulation = await self._simulation(first, certified, prepared)
                 if on_simulated is not None:
                     chain = self._chains[first.chain]
@@ -217,7 +217,7 @@ class Executor:
                     else Hints(schedule, prepared)
                 )
         await self._journal.write(*map(self._planned, intents))
-        worker.hurry()
+        worker.start_new_tasks()
         return [await self.wait(intent.key, settled=settled) for intent in intents]
 
     def _planned(self, intent: Intent) -> NewTask:

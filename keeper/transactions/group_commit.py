@@ -34,12 +34,12 @@ class _Write:
     changes: Sequence[Change]
     done: trio.Event = field(default_factory=trio.Event)
     error: LocalError | None = None
-    moved: list[LedgerTask] = field(default_factory=list)
+    changed_tasks: list[LedgerTask] = field(default_factory=list)
 
 
 @dataclass(slots=True, eq=False)
 class _TaskWaiter:
-    holds: Callable[[LedgerTask], bool]
+    predicate: Callable[[LedgerTask], bool]
     done: trio.Event = field(default_factory=trio.Event)
     task: LedgerTask | None = None
 
@@ -54,7 +54,7 @@ class GroupCommit:
 
     def __init__(self, ledger: TransactionLedger, clock: Callable[[], float] = time.time) -> None:
         self._ledger, self._clock = ledger, clock
-        self._gathered: list[_Write] = []
+        self._queue: list[_Write] = []
         self._work = trio.Event()
         self._limit = trio.CapacityLimiter(1)
         self._waiters: dict[bytes, list[_TaskWaiter]] = {}
@@ -64,11 +64,11 @@ class GroupCommit:
         while True:
             await self._work.wait()
             self._work = trio.Event()
-            batch, self._gathered = self._gathered, []
+            batch, self._queue = self._queue, []
             await trio.to_thread.run_sync(self._commit, batch, limiter=self._limit)
             for write in batch:
                 write.done.set()
-                for task in write.moved:
+                for task in write.changed_tasks:
                     self._wake_waiters(task)
 
     def _commit(self, batch: Sequence[_Write]) -> None:
@@ -85,7 +85,7 @@ class GroupCommit:
             for change in write.changes:
                 if isinstance(change, StateChange | NonceReleased):
                     task = self._ledger.task(change.key)
-                    write.moved += [task] if task else []
+                    write.changed_tasks += [task] if task else []
 
     async def write(self, *changes: Change) -> list[LedgerTask]:
         """Write changes to disk, and return the tasks that they moved or whose nonce they released.
@@ -94,12 +94,12 @@ class GroupCommit:
             LocalError: the ledger refuses them.
         """
         write = _Write(changes)
-        self._gathered.append(write)
+        self._queue.append(write)
         self._work.set()
         await write.done.wait()
         if write.error is not None:
             raise write.error
-        return write.moved
+        return write.changed_tasks
 
     async def task(self, key: bytes) -> LedgerTask | None:
         """Return a task as it is on disk."""
@@ -138,6 +138,6 @@ class GroupCommit:
 
     def _wake_waiters(self, task: LedgerTask) -> None:
         for waiter in self._waiters.get(task.intent.key, ()):
-            if waiter.holds(task):
+            if waiter.predicate(task):
                 waiter.task = task
                 waiter.done.set()

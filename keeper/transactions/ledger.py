@@ -28,7 +28,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Receipt
 from keeper.common.errors import LocalError, StoreError
 from keeper.common.reasons import Reason
-from keeper.common.store import Steps, Store
+from keeper.common.store import Migrations, Store
 from keeper.common.units import ChainId, Wei
 from keeper.transactions import gas_history
 from keeper.transactions.fees import FeeOffer
@@ -216,11 +216,11 @@ class TransactionLedger:
         self._store = store
         self._first_write_at: int | None = None
         """The time of this process's first write."""
-        steps: Steps = {
+        steps: Migrations = {
             (1, 2): lambda rows: rows.execute(_PAID),
             (2, 3): lambda rows: rows.execute(gas_history.TABLE),
         }
-        store.table("execution", _VERSION, *_TABLES, steps=steps)
+        store.table("execution", _VERSION, *_TABLES, migrations=steps)
         self._gas_used, self._gas_changed = gas_history.recent(store), False
         self.gas = GasEstimates(lambda: self._gas_used)
         """Follows the receipts that are stored, without reading the database."""

@@ -44,7 +44,7 @@ class ChainObservation:
         accepted: whether the last broadcast of the newest attempt was accepted. An endpoint may not
             show pending transactions: it may balance several nodes, and rollups have no mempool.
         would_revert: why it would now revert, if a private relay holds it; otherwise empty.
-        held: the nonces of the account's open tasks, except released ones.
+        held_nonces: the nonces of the account's open tasks, except released ones.
     """
 
     head: int
@@ -58,7 +58,7 @@ class ChainObservation:
     block_ms: int
     accepted: bool = False
     would_revert: str = ""
-    held: frozenset[int] = frozenset()
+    held_nonces: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,9 +122,9 @@ def _released(
     task: LedgerTask, nonce: int, observed: ChainObservation, schedule: Schedule
 ) -> Action:
     """Cancel only if no task has taken the nonce, and it blocks later ones or has expired."""
-    blocks_others = any(other > nonce for other in observed.held)
+    blocks_others = any(other > nonce for other in observed.held_nonces)
     expired = deadline_passed(task.intent.deadline, observed.head, observed.time)
-    if nonce not in observed.held and (blocks_others or expired):
+    if nonce not in observed.held_nonces and (blocks_others or expired):
         return Cancel(bump(schedule, observed.market, task.attempts[-1].offer))
     return NoAction()
 

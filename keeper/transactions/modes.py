@@ -9,7 +9,7 @@
 `capabilities_for` is the only function that interprets a mode, and the only one that creates a
 signer.
 
-An intent is a request for one transaction. `rehearses` is the column "simulates".
+An intent is a request for one transaction. `simulates` is the column "simulates".
 """
 
 from collections.abc import Callable, Mapping
@@ -30,7 +30,7 @@ class Capabilities:
     """The capabilities of a mode. Without signers nothing can be sent."""
 
     accepts: bool = False
-    rehearses: bool = False
+    simulates: bool = False
     signers: Mapping[Account, Sender] = field(default_factory=dict)
 
     @property
@@ -51,11 +51,11 @@ def capabilities_for(mode: Mode, keys: Mapping[Account, KeySource]) -> Capabilit
         case Mode.SHADOW:
             return Capabilities(accepts=True)
         case Mode.DRY:
-            return Capabilities(accepts=True, rehearses=True)
+            return Capabilities(accepts=True, simulates=True)
         case Mode.LIVE:
             signers = {account: sender_of(source()) for account, source in keys.items()}
             _check_owners(signers)
-            return Capabilities(accepts=True, rehearses=True, signers=signers)
+            return Capabilities(accepts=True, simulates=True, signers=signers)
 
 
 def _check_owners(signers: Mapping[Account, Sender]) -> None:

@@ -55,7 +55,7 @@ class Preparer:
         self._queue: list[_PreparationRequest] = []
         self._slots = trio.Semaphore(_CONCURRENT)
 
-    async def all(
+    async def prepare_batch(
         self, intents: Sequence[Intent], dependents: Mapping[bytes, Sequence[Intent]] | None = None
     ) -> tuple[Preflight, dict[bytes, PreparedTransaction]]:
         """Prepare these intents with one preflight. `dependents` follow the intent with their key.
@@ -94,7 +94,9 @@ class Preparer:
     def _call(self, intent: Intent) -> Call:
         return Call(intent.to, intent.data, self._sender, intent.value)
 
-    async def one(self, intent: Intent, dependents: Sequence[Intent] = ()) -> PreparedTransaction:
+    async def prepare(
+        self, intent: Intent, dependents: Sequence[Intent] = ()
+    ) -> PreparedTransaction:
         """Prepare an intent in one preflight with those of concurrent callers.
 
         Raises:
@@ -121,7 +123,7 @@ class Preparer:
         served, self._queue = self._queue[:MAX_IN_FLIGHT], self._queue[MAX_IN_FLIGHT:]
         try:
             dependents = {waiter.intent.key: waiter.dependents for waiter in served}
-            _, prepared = await self.all([waiter.intent for waiter in served], dependents)
+            _, prepared = await self.prepare_batch([waiter.intent for waiter in served], dependents)
             for waiter in served:
                 waiter.result = prepared[waiter.intent.key]
         except RemoteFault as fault:

@@ -41,13 +41,13 @@ class TransactionProfile:
 
     Args:
         role: the sender role whose account sends it.
-        life_s: seconds within which it must be mined.
+        lifetime_s: seconds within which it must be mined.
         cap_usd: the maximum gas cost in dollars.
         kind: the gas estimate that its receipts update.
     """
 
     role: SenderRole
-    life_s: int
+    lifetime_s: int
     cap_usd: int
     kind: CallKind | None = None
 

@@ -15,7 +15,7 @@ from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_di
 
 TRANSFER = type_hash("Transfer(address,address,uint256)")
 NATIVE = b""
-COIN_LOGS = b"\xff" * 19 + b"\xfe"
+NATIVE_TRANSFER_LOG_ADDRESS = b"\xff" * 19 + b"\xfe"
 """The address that logs native token transfers since the Amsterdam fork (EIP-7708)."""
 
 Coin = tuple[ChainId, bytes]
@@ -58,7 +58,7 @@ def net_flows(receipts: Iterable[Receipt], holder: bytes) -> dict[Coin, int]:
                 continue
             amount = int.from_bytes(log.data, "big")
             sign = (log.topics[2] == topic) - (log.topics[1] == topic)
-            coin = native if log.address == COIN_LOGS else (chain, log.address)
+            coin = native if log.address == NATIVE_TRANSFER_LOG_ADDRESS else (chain, log.address)
             net[coin] = net.get(coin, 0) + sign * amount
     return {coin: units for coin, units in net.items() if units}
 

@@ -35,12 +35,14 @@ TIMEOUT_S = 5.0
 """The request timeout. A KMS signs in about 0.1 s, and a waiting sender misses blocks."""
 POLL_S = 12.0
 """The health check interval while idle, so that an alert is raised within half a minute."""
-TEXT = "Flowkeeper asks whether this key signs."
-_SHOWN = 3
+TEST_MESSAGE = "Flowkeeper asks whether this key signs."
+_MAX_LISTED_ACCOUNTS = 3
 """The maximum number of other accounts listed in an error."""
 _MAX_ERROR_CHARS = 200
 """The maximum bytes of the service's response quoted in an error."""
-_LOAD = "load that key there, or name an account that it has in [signer] of keeper.toml"
+_MISSING_KEY_REMEDY = (
+    "load that key there, or name an account that it has in [signer] of keeper.toml"
+)
 
 
 class NotSigned(RemoteFault):
@@ -67,7 +69,7 @@ class RemoteSigner(Sender):
 
     def __init__(self, url: str, address: bytes) -> None:
         super().__init__(address)
-        self._at = parse(url, ("http", "https"))
+        self._url = parse(url, ("http", "https"))
         self._key = ""
 
     async def run(self) -> None:
@@ -82,7 +84,7 @@ class RemoteSigner(Sender):
             if self.last_error:
                 await self.check()
             else:
-                await self._find()
+                await self._find_key()
 
     async def check(self) -> None:
         """Request a test signature of a text that is not a transaction.
@@ -90,7 +92,7 @@ class RemoteSigner(Sender):
         Raises:
             NotSigned: the service failed to sign.
         """
-        await self._seal(text_preimage(TEXT))
+        await self._sign_message(text_preimage(TEST_MESSAGE))
 
     async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
@@ -98,31 +100,33 @@ class RemoteSigner(Sender):
         Raises:
             NotSigned: the service does not sign.
         """
-        return with_signature(envelope, await self._seal(preimage(envelope)))
+        return with_signature(envelope, await self._sign_message(preimage(envelope)))
 
-    async def _seal(self, message: bytes) -> bytes:
+    async def _sign_message(self, message: bytes) -> bytes:
         """Return the verified ECDSA signature r ‖ s ‖ v of a message's hash."""
-        with self._noted():
-            key = self._key or await self._find()
+        with self._recording_errors():
+            key = self._key or await self._find_key()
             body = {"data": "0x" + message.hex()}
             status, answer = await self._request("POST", SIGN + key, body)
             if status == 404:  # the key was removed after it was listed
                 self._key = ""
-                raise self._fault(f"it has no key of {self._who} any more", _LOAD)
+                raise self._fault(
+                    f"it has no key of {self._address_hex} any more", _MISSING_KEY_REMEDY
+                )
             if status != 200:
                 raise self._refusal(status, answer)
             signature = _canonical(answer)
             if signer_of(keccak(message), signature) != self.address:
                 raise self._fault(
-                    f"its signature is not that of {self._who}",
+                    f"its signature is not that of {self._address_hex}",
                     "it must sign the hash of what it is sent, as web3signer does in mode eth1",
                 )
         self.last_error = ""
         return signature
 
-    async def _find(self) -> str:
+    async def _find_key(self) -> str:
         """Return the service's identifier for the key."""
-        with self._noted():
+        with self._recording_errors():
             status, answer = await self._request("GET", KEYS)
             if status in (401, 403):
                 raise self._refusal(status, answer)
@@ -133,15 +137,20 @@ class RemoteSigner(Sender):
                     "correct url in [signer] of keeper.toml, or start it as `web3signer … eth1 …`",
                 )
             if self.address not in names:
-                others = ", ".join(f"0x{name.hex()}" for name in list(names)[:_SHOWN]) or "nobody"
-                raise self._fault(f"it has no key of {self._who}, but of {others}", _LOAD)
+                others = (
+                    ", ".join(f"0x{name.hex()}" for name in list(names)[:_MAX_LISTED_ACCOUNTS])
+                    or "nobody"
+                )
+                raise self._fault(
+                    f"it has no key of {self._address_hex}, but of {others}", _MISSING_KEY_REMEDY
+                )
         self._key = names[self.address]
         return self._key
 
     async def _request(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         """Return the status and body of the response."""
         try:
-            response = await request(method, self._at, path=path, json=body, timeout_s=TIMEOUT_S)
+            response = await request(method, self._url, path=path, json=body, timeout_s=TIMEOUT_S)
         except RemoteFault as fault:
             if fault.detail.startswith("no answer in"):
                 remedy = "look at its load, and at the KMS or vault behind it"
@@ -151,11 +160,11 @@ class RemoteSigner(Sender):
         return response.status, response.body
 
     @property
-    def _who(self) -> str:
+    def _address_hex(self) -> str:
         return "0x" + self.address.hex()
 
     @contextmanager
-    def _noted(self) -> Iterator[None]:
+    def _recording_errors(self) -> Iterator[None]:
         """Record the cause of a signing failure."""
         try:
             yield
@@ -164,11 +173,11 @@ class RemoteSigner(Sender):
             raise
 
     def _fault(self, cause: str, remedy: str) -> NotSigned:
-        return NotSigned(self._at.name, cause, remedy)
+        return NotSigned(self._url.name, cause, remedy)
 
     def _refusal(self, status: int, answer: bytes) -> NotSigned:
         message = printable(
-            self._at.hide(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
+            self._url.redact(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
         )
         remedy = "its own log says why"
         if status in (401, 403):

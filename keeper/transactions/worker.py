@@ -117,7 +117,7 @@ class SenderWorker:
         poll_s: float,
     ) -> None:
         self.chain, self.role, self.signer, self.schedule = chain, role, signer, schedule
-        self.ledger, self.journal, self.tally, self.poll_s = ledger, journal, tally, poll_s
+        self.ledger, self.journal, self.metrics, self.poll_s = ledger, journal, tally, poll_s
         self.preparer = Preparer(chain, signer.address)
         self.hints: dict[bytes, Hints] = {}
         self.wake, self.rounds, self.last_error = trio.Event(), 0, ""
@@ -134,7 +134,7 @@ class SenderWorker:
         self._foreign = -1, 0
         """A pending nonce above ours, and the block at which it was first seen."""
 
-    def hurry(self) -> None:
+    def start_new_tasks(self) -> None:
         """Start new tasks now, interrupting reads for older tasks at most every second round."""
         self.wake.set()
         if self._reading is not None and not self._interrupted:
@@ -151,10 +151,10 @@ class SenderWorker:
                 except RemoteFault as fault:
                     self._fault(fault)
                 self.rounds += 1
-                with trio.move_on_after(self._pause()):
+                with trio.move_on_after(self._poll_delay()):
                     await self.wake.wait()
 
-    def _pause(self) -> float:
+    def _poll_delay(self) -> float:
         if not self._busy:
             return math.inf
         slow = self._settling and self._observer.slow_finality
@@ -163,7 +163,7 @@ class SenderWorker:
 
     def _fault(self, fault: RemoteFault) -> None:
         """Count every fault, and log it unless it repeats the previous one."""
-        self.tally.faults.labels(fault.reason.value).inc()
+        self.metrics.faults.labels(fault.reason.value).inc()
         if self.last_error != str(fault):
             self.last_error = str(fault)
             log.warning(
@@ -234,13 +234,13 @@ class SenderWorker:
         reclaimed = frozenset[int]()
         actions = []
         for task, observation in pairs:
-            current = replace(observation, held=observation.held | reclaimed)
+            current = replace(observation, held_nonces=observation.held_nonces | reclaimed)
             action = lifecycle.decide(task, current, self._hints(task).schedule)
             if isinstance(action, lifecycle.Cancel):
                 reclaimed |= {task.nonce or 0}
             actions.append((task, action))
         # One commit for all: a commit for each would take longer than a block in a backlog.
-        await self._move(
+        await self._write_changes(
             *(action.change for _, action in actions if isinstance(action, lifecycle.RecordChange))
         )
         for task, action in actions:
@@ -271,14 +271,14 @@ class SenderWorker:
             return _PLAIN_GAS
         return ppm_ceil(simulation.gas, self.schedule.gas_ppm)
 
-    async def _move(self, *changes: StateChange | NonceReleased) -> None:
+    async def _write_changes(self, *changes: StateChange | NonceReleased) -> None:
         for task in await self.journal.write(*changes) if changes else ():
             if not task.open:
                 self._closed(task.outcome)
 
     def _closed(self, outcome: TaskOutcome) -> None:
         self.hints.pop(outcome.key, None)
-        self.tally.closed.labels(self.role.value, outcome.status.value).inc()
+        self.metrics.closed.labels(self.role.value, outcome.status.value).inc()
         log.info(
             "task_closed",
             task=outcome.key.hex(),
@@ -315,7 +315,7 @@ class SenderWorker:
         self._accepted.add(attempt.hash)
         if fresh:
             outcome = task.outcome  # why a nonce was released is kept during its cancellation
-            await self._move(
+            await self._write_changes(
                 StateChange(
                     outcome.key,
                     TaskState.SENT,
@@ -342,11 +342,11 @@ class SenderWorker:
         tasks = await self._open_tasks()
         planned = [task for task in tasks if not task.attempts and await self._can_simulate(task)]
         chosen = [task.intent for task in planned[: _capacity(tasks)]]
-        state, prepared = await self.preparer.all(chosen)
+        state, prepared = await self.preparer.prepare_batch(chosen)
         await self._start(tasks, state, prepared)
         faults = [result for result in state.simulations if isinstance(result, RemoteFault)]
         for fault in faults:
-            self.tally.faults.labels(fault.reason.value).inc()
+            self.metrics.faults.labels(fault.reason.value).inc()
         return not faults
 
     async def _can_simulate(self, task: LedgerTask) -> bool:
@@ -386,8 +386,8 @@ class SenderWorker:
                 gas = min(gas, head.gas_limit, fees.MAX_GAS)  # an estimate is one endpoint's claim
             offer = _offer(hints.schedule, market, gas, intent, released.get(nonce))
             done = intent.key in prepared and prepared[intent.key].done
-            if refusal := _refusal(intent, simulation, offer, done, head):
-                await self._move(refusal)
+            if refusal := _closing_change(intent, simulation, offer, done, head):
+                await self._write_changes(refusal)
             elif offer is not None and len(signed) < capacity:
                 signed[intent.key] = await self._sign(intent, nonce, offer, gas, head)
                 nonce = next(nonces)
@@ -472,7 +472,7 @@ def _offer(
     )
 
 
-def _refusal(
+def _closing_change(
     intent: Intent, simulation: Simulation | None, offer: FeeOffer | None, done: bool, head: Header
 ) -> StateChange | None:
     """Return the change that closes a task unsigned, or None. High fees wait for the deadline."""

@@ -22,7 +22,7 @@ MAX_CANDIDATES = 64
 ACTIVE_S = REVIEW_S = 30
 CANDIDATE_HEALTH_FACTOR = 1.00001
 """Positions below this local health factor are checked on chain. It covers rounding."""
-MOVED = 0.005
+MIN_HEALTH_CHANGE = 0.005
 """The change of a health factor that makes a position active again."""
 _STATE = np.dtype([("since", "f8"), ("health", "f8"), ("chosen", "i8")])
 
@@ -36,7 +36,7 @@ class Selection:
     dust: int
 
 
-def top(rows: Rows, score: Floats, count: int) -> Rows:
+def top_rows(rows: Rows, score: Floats, count: int) -> Rows:
     """Return the `count` rows with the highest score, in falling order."""
     if len(rows) > count:
         rows = rows[np.argpartition(-score[rows], count)[:count]]
@@ -58,17 +58,17 @@ class CandidateSelector:
         rows = below[scores.profit[below] > min_profit]
         state[np.setdiff1d(self._liquidatable, rows, assume_unique=True)] = 0
         self._liquidatable, dust = rows, len(below) - len(rows)
-        moved = rows[np.abs(scores.health[rows] - state["health"][rows]) > MOVED]
+        moved = rows[np.abs(scores.health[rows] - state["health"][rows]) > MIN_HEALTH_CHANGE]
         state["since"][moved], state["health"][moved] = now_s, scores.health[moved]
         if now_s >= self._review_s:
             self._review_s = now_s + REVIEW_S
         else:
             rows = rows[(state["since"][rows] + ACTIVE_S > now_s) | (state["chosen"][rows] == 0)]
-        richest = top(rows, scores.profit, MAX_CANDIDATES // 2)
+        richest = top_rows(rows, scores.profit, MAX_CANDIDATES // 2)
         others = np.setdiff1d(rows, richest, assume_unique=True)
         waiting = others[np.lexsort((-scores.profit[others], state["chosen"][others]))]
         chosen = np.concatenate((richest, waiting[: MAX_CANDIDATES - len(richest)]))
-        chosen = top(chosen, scores.profit, MAX_CANDIDATES)
+        chosen = top_rows(chosen, scores.profit, MAX_CANDIDATES)
         new = chosen[state["chosen"][chosen] == 0]
         self._turn += 1
         state["chosen"][chosen] = self._turn

@@ -25,10 +25,10 @@ NAME = "Close"
 CREATE2_DEPLOYER = bytes.fromhex("4e59b44847b379578588920ca78fbf26c0b4956c")
 """github.com/Arachnid/deterministic-deployment-proxy: the same on every chain that has it."""
 SALT = bytes(32)
-RETURNED_PPM = 200_000
+GAS_REFUND_PPM = 200_000
 """`Close` clears each allowance and balance it creates, which earns the full refund (EIP-3529)."""
 VERSION = 2
-FIRST_ADDRESS = bytes.fromhex("259aae6edb1b288a1c4493138327e0ff99988411")
+V1_ADDRESS = bytes.fromhex("259aae6edb1b288a1c4493138327e0ff99988411")
 """Where version 1 is. It sells along Uniswap paths only and has no pre-liquidations."""
 MAX_SWAPS, MAX_SWAP_DATA = 3, 12_288
 """Limits of `with_swaps`: calls of one sale, and bytes of one call."""
@@ -52,7 +52,7 @@ class FlashLoanSource(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class ClosingJob:
+class LiquidationJob:
     """One liquidation at a pool of Aave v3: `cover` is the most to repay, in the debt's unit."""
 
     pool: bytes
@@ -116,11 +116,11 @@ class Helper:
 
     @staticmethod
     def reads() -> list[Read]:
-        """Return the reads that show which version is deployed; `of` decodes them."""
-        return [helper_read(), replace(helper_read(), to=FIRST_ADDRESS)]
+        """Return the reads that show which version is deployed; `decode` decodes them."""
+        return [helper_read(), replace(helper_read(), to=V1_ADDRESS)]
 
     @classmethod
-    def of(cls, responses: Sequence[bytes]) -> "Helper":
+    def decode(cls, responses: Sequence[bytes]) -> "Helper":
         """Return which version responded."""
         current, first = responses
         return cls(VERSION if current else 1 if first else 0)
@@ -136,14 +136,14 @@ class Helper:
     @property
     def address(self) -> bytes:
         """The address to call."""
-        return FIRST_ADDRESS if self.outdated else helper_address()
+        return V1_ADDRESS if self.outdated else helper_address()
 
     @property
     def override(self) -> bytes:
         """The code that a simulation must place at `address`; empty if it is deployed."""
         return b"" if self else helper_code()
 
-    def send(self, call: Call, swaps: Sequence[Swap] = ()) -> Call:
+    def addressed_call(self, call: Call, swaps: Sequence[Swap] = ()) -> Call:
         """Address a call to this version; with `swaps`, they replace the call's Uniswap path.
 
         Raises:
@@ -166,7 +166,7 @@ def _swap_route(dex: Dex, path: bytes) -> tuple[bytes, bool, bytes]:
 
 
 def close(
-    job: ClosingJob,
+    job: LiquidationJob,
     dex: Dex,
     path: bytes,
     lender: tuple[FlashLoanSource, bytes],
@@ -183,7 +183,7 @@ def close(
 
 
 def redeem(
-    job: ClosingJob, a_token: bytes, dex: Dex, path: bytes, min_out: int, chain: ChainId
+    job: LiquidationJob, a_token: bytes, dex: Dex, path: bytes, min_out: int, chain: ChainId
 ) -> Call:
     """Return the call that redeems `job.cover` aTokens and sells them for the debt token."""
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
@@ -206,7 +206,7 @@ def close_morpho(
     return Call(route[0].chain, helper_address(), data)
 
 
-def pre_liquidate(job: ClosingJob, dex: Dex, path: bytes, min_out: int) -> Call:
+def pre_liquidate(job: LiquidationJob, dex: Dex, path: bytes, min_out: int) -> Call:
     """Return the call that pre-liquidates `cover` debt shares through the contract `pool`."""
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
     data = encode_call(NAME, "close_pre_liquidation", fields, _swap_route(dex, path), min_out)

@@ -35,17 +35,17 @@ T = TypeVar("T")
 Pair = tuple[bytes, bytes]
 """The symbols of the sold and the bought token."""
 
-DEPTH_SHARES = (1024, 256, 64, 16, 8, 4, 2, 1)
+DEPTH_DIVISORS = (1024, 256, 64, 16, 8, 4, 2, 1)
 """A depth curve has a point at each of these fractions of its largest size."""
 ROUTE_S, NO_ROUTE_S = 3600, 300
 """How long the result of a search is kept: with a route, and without one."""
-CURVE_S = 150
+MAX_CURVE_AGE_S = 150
 """The maximum age of a curve that is used without a new quote: two refreshes and a margin."""
-NEW_PAIRS = 8
+MAX_SEARCHED_PAIRS = 8
 """Pairs searched at once. Each search costs the endpoint up to 40 simulated swaps."""
-POOR_PPM = 10_000
+HIGH_IMPACT_PPM = 10_000
 """The price impact from which outside services are searched too."""
-PLUGIN_S = 3.0
+PLUGIN_TIMEOUT_S = 3.0
 """The timeout of a call into an optional source."""
 MAX_FAILURES = 2
 """Failed simulations after which a sandbox route is dropped until the next search."""
@@ -65,10 +65,10 @@ class _Curve:
 
 
 def _sizes(largest: int) -> list[int]:
-    return [size for share in DEPTH_SHARES if (size := largest // share)]
+    return [size for share in DEPTH_DIVISORS if (size := largest // share)]
 
 
-def _probe(sizes: Sequence[int]) -> int:
+def _probe_index(sizes: Sequence[int]) -> int:
     """Return the index of the size at which routes are searched: a quarter of the largest."""
     return max(0, len(sizes) - 3)
 
@@ -145,9 +145,9 @@ class Sales:
         The impact is relative to the oracle prices at the time of the quote.
         """
         curves = []
-        for pair, size in _real_sales(largest).items():
+        for pair, size in _pairs_to_swap(largest).items():
             curve = self._curves.get(pair)
-            if curve is None or curve.time_s + CURVE_S < now_s or curve.largest < size:
+            if curve is None or curve.time_s + MAX_CURVE_AGE_S < now_s or curve.largest < size:
                 return None
             curves.append(self._depth(pair, curve))
         return tuple(curves)
@@ -168,13 +168,13 @@ class Sales:
             reader: the block.
             keep: false for hypothetical prices, whose curves must not be reused.
         """
-        size_by_pair, head = _real_sales(largest), reader.head
+        size_by_pair, head = _pairs_to_swap(largest), reader.head
         due = [
             pair
             for pair in size_by_pair
             if pair not in self._pinned and self._search_due.get(pair, 0) <= head.timestamp
         ]
-        searched = sorted(due, key=lambda pair: self._search_due.get(pair, 0))[:NEW_PAIRS]
+        searched = sorted(due, key=lambda pair: self._search_due.get(pair, 0))[:MAX_SEARCHED_PAIRS]
 
         async def pair_depth(pair: Pair) -> api.Depth:
             pair_assets, size = (assets[pair[0]], assets[pair[1]]), size_by_pair[pair]
@@ -205,7 +205,7 @@ class Sales:
             self.problems[name] = "no route has a quote"
 
     def _depth(self, pair: Pair, curve: _Curve) -> api.Depth:
-        points = uniswap_v3.depth_of(*curve.assets, _sizes(curve.largest), curve.proceeds)
+        points = uniswap_v3.depth_curve(*curve.assets, _sizes(curve.largest), curve.proceeds)
         wide = tuple((Wide(size), impact) for size, impact in points)
         return api.Depth(self.dex.chain, self.dex.router, pair[0], wide, pair[1])
 
@@ -214,7 +214,7 @@ class Sales:
     ) -> Sequence[int]:
         """Rank the pair's routes at a quarter of the largest size; return the best one's quotes."""
         sizes, tokens = _sizes(largest), (pair_assets[0].token, pair_assets[1].token)
-        probe = _probe(sizes)
+        probe = _probe_index(sizes)
         quoted: list[tuple[Route, Sequence[int]]] = []
 
         async def add(source: RouteSource, name: str = "") -> None:
@@ -222,8 +222,8 @@ class Sales:
 
         await gather([partial(add, self._uniswap), partial(add, self.unwrapping)])
         best = max((proceeds[probe] for _, proceeds in quoted), default=0)
-        points = uniswap_v3.depth_of(*pair_assets, [sizes[probe]], [best])
-        if not points or points[0][1] >= POOR_PPM:
+        points = uniswap_v3.depth_curve(*pair_assets, [sizes[probe]], [best])
+        if not points or points[0][1] >= HIGH_IMPACT_PPM:
             await gather([partial(add, source, name) for name, source in self._optional.items()])
         quoted.sort(key=lambda route_quotes: -route_quotes[1][probe])
         self._routes[pair] = [route for route, _ in quoted]
@@ -245,7 +245,7 @@ class Sales:
         """
 
         async def find() -> list[Route]:
-            routes = list(await source.find(*tokens, sizes[_probe(sizes)], reader) or ())
+            routes = list(await source.find(*tokens, sizes[_probe_index(sizes)], reader) or ())
             if not all(isinstance(route.name, str) for route in routes):
                 raise ValueError("a route's name is not a string")
             return routes
@@ -269,7 +269,7 @@ class Sales:
     async def call_plugin(self, name: str, work: Callable[[], Awaitable[T]]) -> T | None:
         """Return the result of an optional source, or report its failure and return None."""
         try:
-            with trio.fail_after(PLUGIN_S):
+            with trio.fail_after(PLUGIN_TIMEOUT_S):
                 result = await work()
         except Exception as error:  # noqa: BLE001 a plug-in can raise anything
             cause: Exception = error
@@ -301,7 +301,7 @@ class Sales:
         return uniswap_v3.swap(self.dex, path, amount, min_out, recipient, until_s)
 
 
-def _real_sales(largest: Mapping[Pair, int]) -> dict[Pair, int]:
+def _pairs_to_swap(largest: Mapping[Pair, int]) -> dict[Pair, int]:
     return {pair: size for pair, size in largest.items() if size and pair[0] != pair[1]}
 
 

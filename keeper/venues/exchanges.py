@@ -153,7 +153,7 @@ class ExchangeClient:
             raise RemoteFault(self.venue, Reason.MALFORMED, detail) from error
 
 
-def settlement_of(account: MarginAccount) -> str:
+def settlement_currency(account: MarginAccount) -> str:
     """Return the currency of an account's margin: USDT for ETH/USDT:USDT."""
     return (
         account.holdings[0].symbol.rpartition(":")[2].partition("-")[0]
@@ -178,7 +178,7 @@ def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> MarginHo
     )  # fmt: skip
 
 
-def _cross(kind: str, info: Any, currency: str) -> tuple[str, Decimal, Decimal]:
+def _cross_account(kind: str, info: Any, currency: str) -> tuple[str, Decimal, Decimal]:
     """Return (name, equity, withdrawable) of the cross account that settles in a currency."""
     name = CROSS if currency == "USDT" else f"{currency}:{CROSS}"
     row: Mapping[str, Any]
@@ -208,7 +208,7 @@ def accounts_of(
     """Build the accounts from ccxt's positions and the raw answer about the balance."""
     accounts, unsupported = [], ""
     cross_holdings: dict[tuple[str, Decimal, Decimal], list[MarginHolding]] = defaultdict(list)
-    cross_holdings[_cross(kind, info, "USDT")] = []
+    cross_holdings[_cross_account(kind, info, "USDT")] = []
     for position in positions:
         if not position["contracts"]:
             continue
@@ -219,7 +219,7 @@ def accounts_of(
             unsupported = "the account is in hedge mode; the guard needs one-way mode"
         holding = _holding(position, market)
         if position["marginMode"] != "isolated":
-            cross_holdings[_cross(kind, info, market["settle"])].append(holding)
+            cross_holdings[_cross_account(kind, info, market["settle"])].append(holding)
             continue
         equity = decimal_of(position["collateral"])
         accounts.append(

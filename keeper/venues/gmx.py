@@ -30,11 +30,11 @@ READ_ONLY = "GMX is read only; add collateral or reduce the position yourself"
 _GAS_LIMIT, _USD_DECIMALS = 20_000_000, 30
 MARKET = "(address,address,address,address)"
 POSITIONS = f"((address,address,address),(uint256,uint256,uint256,int256{',uint256' * 6}),(bool))[]"
-LIST = "getAccountPositions(address,address,uint256,uint256)"
+GET_POSITIONS = "getAccountPositions(address,address,uint256,uint256)"
 GET_MARKET = "getMarket(address,address)"
 _PRICES = "((uint256,uint256),(uint256,uint256),(uint256,uint256))"
-CHECK = f"isPositionLiquidatable(address,address,bytes32,{MARKET},{_PRICES},bool,bool)"
-CHECKED = ("bool", "string", "(int256,int256,int256)")
+IS_LIQUIDATABLE = f"isPositionLiquidatable(address,address,bytes32,{MARKET},{_PRICES},bool,bool)"
+IS_LIQUIDATABLE_OUTPUT = ("bool", "string", "(int256,int256,int256)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ async def read_positions(
             raise ValueError(f"{signature.partition('(')[0]} of GMX's Reader {gmx.reader} failed")
         return [result.output for result in results]
 
-    (listed,) = await call(LIST, [(owner, 0, MAX_POSITIONS + 1)])
+    (listed,) = await call(GET_POSITIONS, [(owner, 0, MAX_POSITIONS + 1)])
     (positions,) = decode_output((POSITIONS,), listed)
     if len(positions) > MAX_POSITIONS:
         raise ValueError(f"the account has more than {MAX_POSITIONS} positions")
@@ -144,9 +144,9 @@ async def read_positions(
         prices = tuple(tokens[token.lower()].prices for token in market[1:])
         rows.append((gmx.referrals, key, market, prices, True, True))
     return [
-        _account(venue, position, market, decode_output(CHECKED, output)[2], tokens)
+        _account(venue, position, market, decode_output(IS_LIQUIDATABLE_OUTPUT, output)[2], tokens)
         for position, market, output in zip(
-            positions, markets, await call(CHECK, rows), strict=True
+            positions, markets, await call(IS_LIQUIDATABLE, rows), strict=True
         )
     ]
 

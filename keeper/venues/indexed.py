@@ -28,7 +28,7 @@ from keeper.contracts.port import Call
 from keeper.transactions.profit import Coin, Price
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR, CandidateSelector, top
+from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR, CandidateSelector, top_rows
 from keeper.venues.close_contract import Helper
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, named, urgent_price
@@ -76,7 +76,7 @@ class IndexedVenue(ABC):
         self.gas_cost_uusd = 0
         self.helper = Helper()
         self._tasks = OpenTasks(place)
-        self._open: set[bytes] = set()
+        self._open_task_keys: set[bytes] = set()
         self._selector = CandidateSelector()
         self._at_risk: list[bytes] = []
         self._priced: tuple[BlockRef, int] | None = None
@@ -133,7 +133,9 @@ class IndexedVenue(ABC):
         """Return the largest collateral of each pair among these positions, and the tokens."""
 
     @abstractmethod
-    def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
+    def _build_view(
+        self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]
+    ) -> MarketView:
         """Return the view of these positions."""
 
     @property
@@ -168,8 +170,8 @@ class IndexedVenue(ABC):
         if unknown := [key for key in users if key not in self.book]:
             await self.refresh(unknown, reader)
         if self._fees is None:
-            await self._read_slow(reader)
-        await self._price(reader)
+            await self._read_fees_and_terms(reader)
+        await self._read_prices_once(reader)
         gas = self.gas_at(head)
         self.gas_cost_uusd = self.gas_units * gas.price_wei * gas.coin_price // 10**20
         selection = self._selector.select(self._rescore(), self.gas_cost_uusd / 1e6, head.timestamp)
@@ -180,21 +182,21 @@ class IndexedVenue(ABC):
             quoted, depth = self._already_quoted(new, head.timestamp)
             if quoted:
                 self.unconfirmed = True
-                return self._build(quoted, head, depth)
+                return self._build_view(quoted, head, depth)
         candidates = users or [self.book.keys[row] for row in selection.rows]
         keys = [key for key in dict.fromkeys(candidates) if key in self.book]
         keys = [key for key in keys if key[-20:] not in self.guarded]
         if not keys:
-            return self._build((), head, ())
+            return self._build_view((), head, ())
         confirm: list[Callable[[], Awaitable[object]]] = [
             partial(self.refresh, keys, reader, verify=True),
             partial(self._read_terms, reader, keys),
             partial(self._depth, keys, reader),
         ]
         await gather(confirm)
-        await self._price(reader)
+        await self._read_prices_once(reader)
         self._rescore()
-        return self._build(keys, head, await self._depth(keys, reader))
+        return self._build_view(keys, head, await self._depth(keys, reader))
 
     def _already_quoted(
         self, keys: list[bytes], now_s: int
@@ -209,7 +211,7 @@ class IndexedVenue(ABC):
         quoted = [key for key in keys if curves([key]) is not None]
         return quoted, curves(quoted) or ()
 
-    async def _price(self, reader: BlockReader) -> None:
+    async def _read_prices_once(self, reader: BlockReader) -> None:
         key = reader.head.ref, len(self.book.columns)
         if key != self._priced:
             await self._read_prices(reader)
@@ -229,20 +231,20 @@ class IndexedVenue(ABC):
         health = self._scores.health
         self.near_count = int(np.count_nonzero(health < WATCH_PPM / PPM))
         self.debtor_count = int(np.count_nonzero(health != np.inf))
-        for key in [key for key in self._open if not self._is_liquidatable(key)]:
-            self._close(key)
+        for key in [key for key in self._open_task_keys if not self._is_liquidatable(key)]:
+            self._close_task(key)
         return self._scores
 
     def _is_liquidatable(self, key: bytes) -> bool:
         row, health = self.book.row(key), self._scores.health
         return row < len(health) and bool(health[row] < CANDIDATE_HEALTH_FACTOR)
 
-    def _close(self, key: bytes) -> None:
-        self._open.discard(key)
+    def _close_task(self, key: bytes) -> None:
+        self._open_task_keys.discard(key)
         self._tasks.close(key)
 
     def _task_id(self, key: bytes, at: BlockRef) -> bytes:
-        self._open.add(key)
+        self._open_task_keys.add(key)
         return self._tasks.id_of(key, at)
 
     async def _depth(self, keys: Sequence[bytes], reader: BlockReader) -> tuple[api.Depth, ...]:
@@ -261,13 +263,13 @@ class IndexedVenue(ABC):
 
     # Work between blocks.
 
-    async def _read_slow(self, reader: BlockReader) -> None:
+    async def _read_fees_and_terms(self, reader: BlockReader) -> None:
         async def fees() -> int:
             chain_fees = await self.chain.fees()
             if chain_fees.amsterdam and not self._amsterdam:
                 self._amsterdam = True
-                self.gas_units = self.scaled(self.gas_units)
-                self.separate_gas_units = self.scaled(self.separate_gas_units)
+                self.gas_units = self.gas_for_fork(self.gas_units)
+                self.separate_gas_units = self.gas_for_fork(self.separate_gas_units)
             return urgent_price(chain_fees)
 
         async def terms() -> int:
@@ -279,7 +281,7 @@ class IndexedVenue(ABC):
 
     def _set_helper(self, responses: Sequence[bytes]) -> None:
         """Decode the responses to `Helper.reads`, which are part of each block's read of prices."""
-        helper = Helper.of(responses)
+        helper = Helper.decode(responses)
         if helper != self.helper:  # positions that waited for it are candidates again at once
             self.helper, self._selector = helper, CandidateSelector()
         if self._sales is not None:
@@ -290,7 +292,9 @@ class IndexedVenue(ABC):
         if self._sales is not None and self.helper.outdated:
             return close_contract.OUTDATED
         missing = self._sales is not None and not self.helper
-        return close_contract.MISSING if missing and (self._open or not self.shadow) else ""
+        return (
+            close_contract.MISSING if missing and (self._open_task_keys or not self.shadow) else ""
+        )
 
     async def maintain(self, head: Header) -> None:
         """Refresh slow terms, and quote the collateral of the positions most at risk.
@@ -302,11 +306,11 @@ class IndexedVenue(ABC):
         if 0 <= head.timestamp - last_s < MAINTAIN_S and len(health) <= 2 * size:
             return
         reader = BlockReader(self.chain, head)
-        await self._read_slow(reader)
+        await self._read_fees_and_terms(reader)
         rows = np.flatnonzero((health >= 1) & (health < AT_RISK_HEALTH))
         with np.errstate(all="ignore"):
             urgency = np.log1p(profit) / (health - 0.9)  # size counts little, so loops do not win
-        self._at_risk = [self.book.keys[row] for row in top(rows, urgency, AT_RISK)]
+        self._at_risk = [self.book.keys[row] for row in top_rows(rows, urgency, AT_RISK)]
         if self._sales is not None and not self.shadow:
             largest, assets = self._needed_sales(self._at_risk)
             pairs = {pair: 2 * size for pair, size in list(largest.items())[:AT_RISK_PAIRS]}
@@ -326,7 +330,7 @@ class IndexedVenue(ABC):
         sandbox, amount = close_contract.sandbox_address(sender), counted(steps[1], "amount")
         return await self._sales.swaps(_pair(steps[1]), amount, sandbox, sender)
 
-    def scaled(self, osaka_gas: int) -> int:
+    def gas_for_fork(self, osaka_gas: int) -> int:
         """Convert gas under the Osaka fork to this chain's fork, by the ratio for a liquidation."""
         measured = CallKind.LIQUIDATION.measured
         return osaka_gas * measured(self._amsterdam) // measured(False)

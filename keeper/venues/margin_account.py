@@ -127,7 +127,7 @@ class MarginAccount:
         return sum((abs(holding.value) for holding in self.holdings if holding.underlying), ZERO)
 
     @cached_property
-    def adverse(self) -> dict[str, Decimal]:
+    def adverse_directions(self) -> dict[str, Decimal]:
         """By underlying, the direction that lowers the surplus: 1 for a rise and −1 for a fall."""
         slopes: dict[str, Decimal] = defaultdict(Decimal)
         for holding in self.holdings:
@@ -139,7 +139,7 @@ class MarginAccount:
 
     def adverse_moves(self, fraction: Decimal) -> dict[str, Decimal]:
         """Return the moves of every underlying by a fraction in its adverse direction."""
-        return {name: direction * fraction for name, direction in self.adverse.items()}
+        return {name: direction * fraction for name, direction in self.adverse_directions.items()}
 
     def surplus(self, moves: Moves) -> Decimal:
         """Return equity minus maintenance margin after price moves."""
@@ -160,7 +160,7 @@ class MarginAccount:
         )
         return replace(self, holdings=holdings, equity=self.equity + gain)
 
-    def _root(self, directions: Moves) -> Decimal | None:
+    def _liquidating_move(self, directions: Moves) -> Decimal | None:
         """Return the move along some directions at which the surplus is zero, if there is one.
 
         The surplus is concave and piecewise linear, so Newton's method ends on the exact value.
@@ -190,7 +190,7 @@ class MarginAccount:
 
         It is negative if the account can be liquidated now, and None if no price liquidates it.
         """
-        return self._root(self.adverse) if self.can_be_liquidated else None
+        return self._liquidating_move(self.adverse_directions) if self.can_be_liquidated else None
 
     def liquidation_price(self, holding: MarginHolding) -> Decimal | None:
         """Return the price of a holding that liquidates the account if no other price moves."""
@@ -198,8 +198,8 @@ class MarginAccount:
             return holding.reported or None
         if not holding.underlying or not self.can_be_liquidated:
             return None
-        direction = self.adverse[holding.underlying]
-        fraction = self._root({holding.underlying: direction})
+        direction = self.adverse_directions[holding.underlying]
+        fraction = self._liquidating_move({holding.underlying: direction})
         price = ZERO if fraction is None else holding.price * (1 + direction * fraction)
         return price if price > 0 else None
 

@@ -116,7 +116,7 @@ class PositionBook:
         rows = [self._rows[key] for key in positions]
         self._table["read_at"][rows] = np.maximum(self._table["read_at"][rows], at.number)
 
-    def forget_blocks(self) -> None:
+    def reset_read_heights(self) -> None:
         """Accept reads at any height again, because the chain was reorganised."""
         self._table["read_at"] = 0
 

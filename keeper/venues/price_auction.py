@@ -99,7 +99,7 @@ class _Event(msgspec.Struct):
     txs: list[_PendingTransaction] | None = None
 
 
-def update_of(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
+def decode_price_update(event: bytes, feeds: Container[bytes]) -> PriceUpdate | None:
     """Return the new answers of these feeds in an event, or None if it has none."""
     try:
         decoded = msgspec.json.decode(event, type=_Event)

@@ -14,7 +14,7 @@ from keeper.venues.uniswap_v3 import Dex
 MAX_PRICE = 10**16
 """In 10**-8 USD. No token costs $100 million, and policies and records hold 64-bit prices."""
 MAX_DECIMALS = 36
-PROBE = 200 * 10**8
+PROBE_TRADE_VALUE = 200 * 10**8
 """The trade that prices an unlisted token, in 10**-8 USD. A pool too thin for it is ignored."""
 MIN_RETURN_PPM = 950_000
 """The share of the probe that buying and selling the token again must return."""
@@ -65,13 +65,13 @@ async def usd_prices(
     unlisted = [token for token in tokens if not prices[token] and token in units]
     if listed and unlisted:
         base = listed[0]
-        spent = PROBE * units[base] // prices[base]
+        spent = PROBE_TRADE_VALUE * units[base] // prices[base]
         bought = await _best_proceeds(
             chain, dex, listed, {(base, token): spent for token in unlisted}, at
         )
         resales = {(token, base): amount for (_, token), amount in bought.items() if amount}
         for (token, _), returned in (await _best_proceeds(chain, dex, listed, resales, at)).items():
-            price = PROBE * returned * units[token] // (spent * resales[token, base])
+            price = PROBE_TRADE_VALUE * returned * units[token] // (spent * resales[token, base])
             if returned * PPM >= spent * MIN_RETURN_PPM and price <= MAX_PRICE:
                 prices[token] = price
     return {token: prices[token] for token in tokens}
@@ -85,7 +85,7 @@ async def _best_proceeds(
     at: BlockRef,
 ) -> dict[tuple[bytes, bytes], int]:
     """Return the highest proceeds of each (sold, bought) → amount."""
-    paths = {pair: uniswap_v3.candidates(*pair, hubs) for pair in sales}
+    paths = {pair: uniswap_v3.candidate_paths(*pair, hubs) for pair in sales}
     reads = [
         read
         for pair, amount in sales.items()

@@ -18,7 +18,7 @@ FEES = (100, 500, 3_000, 10_000)
 _QUOTE = "quoteExactInput(bytes,uint256)"
 _SWAP = "exactInput((bytes,address,uint256,uint256,uint256))"
 _SWAP02 = "exactInput((bytes,address,uint256,uint256))"
-_HOP = 23
+_HOP_BYTES = 23
 """Bytes that each pool adds to a path: a fee and a token."""
 
 
@@ -46,7 +46,7 @@ def router_read(router: bytes) -> Read:
     return Read(router, calldata("factoryV2()"))
 
 
-def path_of(tokens: Sequence[bytes], fees: Sequence[int]) -> bytes:
+def encode_path(tokens: Sequence[bytes], fees: Sequence[int]) -> bytes:
     """Return an encoded path: token, fee, token and so on."""
     path = tokens[0]
     for fee, token in zip(fees, tokens[1:], strict=True):
@@ -54,15 +54,15 @@ def path_of(tokens: Sequence[bytes], fees: Sequence[int]) -> bytes:
     return path
 
 
-def candidates(sold: bytes, bought: bytes, between: Iterable[bytes]) -> list[bytes]:
+def candidate_paths(sold: bytes, bought: bytes, between: Iterable[bytes]) -> list[bytes]:
     """Return the paths worth quoting: one pool, or two or three through the `between` tokens."""
     hubs = [token for token in dict.fromkeys(between) if token not in (sold, bought)]
-    paths = [path_of((sold, bought), (fee,)) for fee in FEES]
+    paths = [encode_path((sold, bought), (fee,)) for fee in FEES]
     for hub in hubs:
-        paths += [path_of((sold, hub, bought), fees) for fees in product(FEES[:3], repeat=2)]
+        paths += [encode_path((sold, hub, bought), fees) for fees in product(FEES[:3], repeat=2)]
     for pair in permutations(hubs, 2):
         tiers = product(FEES[:3], (500,), FEES[:3])  # the hubs' own deepest pool is at 0.05 %
-        paths += [path_of((sold, *pair, bought), fees) for fees in tiers]
+        paths += [encode_path((sold, *pair, bought), fees) for fees in tiers]
     return paths
 
 
@@ -82,7 +82,7 @@ def best_path(paths: Sequence[bytes], responses: Sequence[bytes]) -> bytes:
     return path if proceeds else b""
 
 
-def depth_of(
+def depth_curve(
     sold: Asset, bought: Asset, sizes: Sequence[int], proceeds: Sequence[int]
 ) -> tuple[tuple[int, int], ...]:
     """Return (size, price impact in ppm) points against the oracle prices; impact never falls.

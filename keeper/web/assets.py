@@ -8,7 +8,7 @@ from importlib import resources
 
 from keeper.web.server import Response, Route
 
-POLICY = (
+CONTENT_SECURITY_POLICY = (
     "content-security-policy",
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -23,7 +23,7 @@ def page_file(name: str, content_type: str) -> Route:
     def body() -> bytes:
         return resources.files("keeper.web").joinpath("page", name).read_bytes()
 
-    headers = (POLICY,) if content_type == "text/html" else ()
+    headers = (CONTENT_SECURITY_POLICY,) if content_type == "text/html" else ()
     return lambda _: Response(
         body(), content_type=f"{content_type}; charset=utf-8", headers=headers
     )

@@ -92,7 +92,7 @@ async def request(
         body.extend(chunk)
 
     opened = stream(method, endpoint, path=path, params=params, json=json, headers=headers, tls=tls)
-    _load()
+    _import_http_stack()
     with trio.move_on_after(timeout_s):
         async with opened as response:
             await read_body(response, take)
@@ -118,12 +118,12 @@ async def stream(
     json: Any = None,
     headers: Mapping[str, str] | None = None,
     tls: ssl.SSLContext | None = None,
-    silent_s: float = math.inf,
+    idle_timeout_s: float = math.inf,
 ) -> AsyncIterator["httpx.Response"]:
     """Open a response whose body the caller reads with `read_body`.
 
     Raises:
-        RemoteFault: ENDPOINT_DOWN, if the connection fails or is silent for `silent_s`.
+        RemoteFault: ENDPOINT_DOWN, if the connection fails or is silent for `idle_timeout_s`.
     """
     import httpx
 
@@ -133,7 +133,7 @@ async def stream(
     target = (base.rstrip("/") + path if path else base) + (f"?{query}" if query else "")
     request_headers = {"Accept-Encoding": "identity", **dict(endpoint.headers), **(headers or {})}
     trusted = tls or (_system_tls() if endpoint.scheme == "https" else _NO_TLS)
-    timeout = httpx.Timeout(None if silent_s == math.inf else silent_s).as_dict()
+    timeout = httpx.Timeout(None if idle_timeout_s == math.inf else idle_timeout_s).as_dict()
     try:
         # The bare transport has no proxies, redirects or cookies, and does not log the URL.
         async with httpx.AsyncHTTPTransport(verify=trusted, trust_env=False) as transport:
@@ -144,10 +144,10 @@ async def stream(
             yield await transport.handle_async_request(message)
     except httpx.TimeoutException:
         raise RemoteFault(
-            endpoint.name, Reason.ENDPOINT_DOWN, f"silent for {silent_s:g} s"
+            endpoint.name, Reason.ENDPOINT_DOWN, f"silent for {idle_timeout_s:g} s"
         ) from None
     except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
-        detail = printable(endpoint.hide(str(error))[:200]) or "the connection was closed"
+        detail = printable(endpoint.redact(str(error))[:200]) or "the connection was closed"
         raise RemoteFault(endpoint.name, Reason.ENDPOINT_DOWN, detail) from None
 
 
@@ -176,7 +176,7 @@ async def get_json(host: str, port: int, path: str) -> Any:
         return None
 
 
-def _load() -> None:
+def _import_http_stack() -> None:
     """Import the HTTP stack, so that the import time does not count toward a deadline."""
     import httpcore  # noqa: F401
     import httpx  # noqa: F401

@@ -18,7 +18,7 @@ import trio
 
 from keeper.common.errors import ConfigError
 
-REQUEST_S = 5.0
+REQUEST_TIMEOUT_S = 5.0
 """The timeout for one request and its response."""
 MAX_CLIENTS = 64
 """The limit on concurrent requests: enough for scrapers and a few browsers."""
@@ -26,7 +26,7 @@ MAX_STREAMS = 16
 """The limit on open streams. It is separate, so that browsers cannot crowd out scrapers."""
 STALL_S = 10.0
 """A stream whose client reads nothing for this long is closed. Browsers then reconnect."""
-ANY_HOST = frozenset({"/livez", "/readyz", "/metrics"})
+ANY_HOST_PATHS = frozenset({"/livez", "/readyz", "/metrics"})
 """Paths served for any Host header, because orchestrators and scrapers use their own host names."""
 HEADERS = (
     ("x-content-type-options", "nosniff"),
@@ -97,13 +97,13 @@ class Server:
                 "or choose another [http] port",
             ) from error
         task_status.started()
-        await trio.serve_listeners(self._client, listeners)
+        await trio.serve_listeners(self._serve_client, listeners)
 
-    async def _client(self, stream: trio.SocketStream) -> None:
+    async def _serve_client(self, stream: trio.SocketStream) -> None:
         streaming = None
         try:
             async with self._slots:
-                with trio.move_on_after(REQUEST_S):
+                with trio.move_on_after(REQUEST_TIMEOUT_S):
                     streaming = await self._exchange(stream)
             if streaming is not None:
                 await self._serve_stream(stream, *streaming)
@@ -178,19 +178,19 @@ class Server:
         host = next((value for name, value in request.headers if name == b"host"), b"")
         try:
             parts = urlsplit(request.target.decode("ascii", "replace"))
-            host_accepted = not host or self.is_ours(host.decode("ascii", "replace"))
+            host_accepted = not host or self.accepts_host(host.decode("ascii", "replace"))
         except ValueError:  # brackets that do not contain an IP address
             return Response(b'{"error":"no such address"}', 400)
         route = self.routes.get(parts.path)
         if route is None:
             known = " ".join(sorted(self.routes))
             return Response(f"no such page; there are: {known}\n".encode(), 404, "text/plain")
-        if not host_accepted and parts.path not in ANY_HOST:
+        if not host_accepted and parts.path not in ANY_HOST_PATHS:
             text = "this keeper does not accept that host name; add it to names in [http]\n"
             return Response(text.encode(), 421, "text/plain")
         return route(parts.query)
 
-    def is_ours(self, host: str) -> bool:
+    def accepts_host(self, host: str) -> bool:
         """Return whether a Host header names this server. Raise ValueError if it is malformed.
 
         This prevents DNS rebinding, in which a hostile site resolves its own name to this server's

@@ -37,7 +37,7 @@ class Start:
 
 
 @dataclass(slots=True)
-class AgreedChain:
+class ConsensusChain:
     """Certificates and bodies since the final block.
 
     Invariants: there is at most one notarized digest per view (a second would need f + 1 Byzantine
@@ -185,7 +185,7 @@ class AgreedChain:
             if ref not in keep and self.certified(ref.view) != ref:
                 del self.bodies[ref]
 
-    def finish(self, ref: BlockId, tick: int) -> None:
+    def mark_final(self, ref: BlockId, tick: int) -> None:
         """Mark a block as final and drop the certificates and bodies below it."""
         self.final, self.final_tick = ref, tick
         if self.finalizing and self.finalizing.view <= ref.view:

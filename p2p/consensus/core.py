@@ -38,7 +38,7 @@ from p2p.consensus.application import (
     candidate_of,
     safe_validate,
 )
-from p2p.consensus.chain import AgreedChain, BlockId, Start
+from p2p.consensus.chain import BlockId, ConsensusChain, Start
 from p2p.consensus.effects import (
     Broadcast,
     Effect,
@@ -70,16 +70,16 @@ from p2p.consensus.inputs import (
 )
 from p2p.consensus.liveness import (
     HISTORY_COST,
-    Doppelganger,
-    HistoryTurns,
+    DoppelgangerProtection,
     OwnVoteCheck,
     Presence,
     ReplyRateLimit,
+    SyncRotation,
     ViewTimeout,
 )
 from p2p.consensus.observations import Observations
 from p2p.consensus.signing import VoteSigner, verify_observation, vote_hash
-from p2p.consensus.timers import Due, Timers
+from p2p.consensus.timers import TimerKind, Timers
 from p2p.consensus.voting import (
     Evidence,
     VoteTally,
@@ -116,20 +116,20 @@ OWN_VOTE = 2**63 - 1
 """A `Need` for this unreachable view requests the sender's own latest vote. Older releases find no
 such view and send no reply.
 """
-RECALL_BOUNDS = 12
+OWN_VOTE_WAIT_BOUNDS = 12
 """After a start, a keeper waits this many D for others to return votes that its log has lost.
 Voting two seconds later is cheaper than being slashed.
 """
 RESEND_BOUNDS = 2
 """Messages are resent at this interval, in units of D, until the view ends."""
-RELAYED_SIZE = 4
+MAX_RELAYING_COMMITTEE = 4
 """Largest committee whose members relay each other's votes, so that two fast links can bypass a
 slow one. It costs 16 more messages per view at n = 4, where a slow link matters most, and 185 at
 n = 7.
 """
 SYNC_LAG = 2
 """A member whose final view is further ahead than this is asked for history."""
-_DONE = {
+_CERTIFIED_EVENTS = {
     Kind.NOTARIZE: "notarized",
     Kind.NULLIFY: "nullified",
     Kind.FINALIZE: "finalized",
@@ -164,7 +164,7 @@ class Consensus:
         if committee.members[me].address != signer.address:
             raise ValueError(f"signer 0x{signer.address.hex()} is not member {me}")
         self.committee, self.me, self.timing = committee, me, timing
-        self.chain = AgreedChain(BlockId(begins.view, committee.config), begins.tick)
+        self.chain = ConsensusChain(BlockId(begins.view, committee.config), begins.tick)
         self.view = 0
         self.closed_at: int | None = None
         self.heads: tuple[tuple[int, int], ...] = ()
@@ -178,16 +178,16 @@ class Consensus:
         """Blocks of this view and later ones that await validation."""
         self._presence = Presence(committee, me, timing.skip_s)
         self._reply_limit = ReplyRateLimit(RESEND_BOUNDS * timing.bound_s)
-        self._turns = HistoryTurns(committee.faults + 2)
+        self._sync_rotation = SyncRotation(committee.faults + 2)
         self._needs_sent = 0
         # this keeper's own votes
         self._own_votes: dict[int, dict[Kind, Vote]] = {}
-        self._floor = 1
+        self._min_signing_view = 1
         """This keeper signs nothing below this view, because it no longer knows its votes there."""
         self._stored: set[BlockId] = set()
-        self._doppelganger: Doppelganger | None = None
+        self._doppelganger: DoppelgangerProtection | None = None
         self._own_vote_check: OwnVoteCheck | None = None
-        self._forgotten = 0
+        self._unlogged_vote_view = 0
         # state of the current view
         self._first_view = 1
         self._must_nullify = False
@@ -197,13 +197,13 @@ class Consensus:
         """Deadlines missed since the last finality."""
         self._drafted: Candidate | None = None
         """The candidate that the application is computing for this keeper's proposal."""
-        self._began = 0.0
+        self._view_started_at = 0.0
         self._notarized: dict[int, bytes] = {}
         """View → digest of certified blocks that this keeper has not answered with F yet."""
         self._changed = False
         """The state changed, so the rules must be evaluated."""
         self._writes: list[Record] = []
-        self._out: list[Effect] = []
+        self._effects: list[Effect] = []
 
     # driver interface
 
@@ -224,12 +224,12 @@ class Consensus:
         return self.closed_at is None and blocker is None
 
     @property
-    def forgotten(self) -> int:
+    def unlogged_vote_view(self) -> int:
         """Return the view of an own vote that the log lacks while it blocks signing, or 0.
 
         Such a vote means that another keeper uses this key, or that the log is outdated.
         """
-        return self._forgotten if self._doppelganger else 0
+        return self._unlogged_vote_view if self._doppelganger else 0
 
     def leader(self, view: int) -> int:
         """Return the index of a view's leader."""
@@ -278,13 +278,13 @@ class Consensus:
         """
         return self.step(Jump(history), now)
 
-    def show(self, heads: tuple[tuple[int, int], ...], now: float) -> tuple[Effect, ...]:
+    def set_heads(self, heads: tuple[tuple[int, int], ...], now: float) -> tuple[Effect, ...]:
         """Set what heartbeats carry from now on: (chain, height) pairs."""
         return self.step(Shown(heads), now)
 
     def step(self, core_input: Input, now: float) -> tuple[Effect, ...]:
         """Record an input, apply the rules, and return the effects."""
-        self._read_clock(now)
+        self._handle_clock_jump(now)
         match core_input:
             case Received(sender, message):
                 self._on_message(sender, message, now)
@@ -303,18 +303,18 @@ class Consensus:
             case Jump(history):
                 if verify_history(self.committee, self._signer, history):
                     self._skip_to(history)
-                    self._take_history(history, now)
+                    self._apply_history(history, now)
             case Shown(heads):
                 self.heads = heads
-        self._progress(now)
-        if isinstance(core_input, Ticked) and self._timers.take(Due.HEARTBEAT, now):
-            self._timers.set(Due.HEARTBEAT, self.timing.beat_after(now))
-            self._out.append(Broadcast(self.heartbeat(now)))
-        writes, out = tuple(self._writes), tuple(self._out)
-        self._writes, self._out = [], []
+        self._apply_rules(now)
+        if isinstance(core_input, Ticked) and self._timers.pop_if_due(TimerKind.HEARTBEAT, now):
+            self._timers.set(TimerKind.HEARTBEAT, self.timing.beat_after(now))
+            self._effects.append(Broadcast(self.heartbeat(now)))
+        writes, out = tuple(self._writes), tuple(self._effects)
+        self._writes, self._effects = [], []
         return ((Persist(writes),) if writes else ()) + out
 
-    def _progress(self, now: float) -> None:
+    def _apply_rules(self, now: float) -> None:
         """Run the first applicable rule repeatedly until none applies."""
         changed = self._changed
         while self._changed:
@@ -326,13 +326,13 @@ class Consensus:
         if changed:
             self._request_missing(now)
 
-    def _read_clock(self, now: float) -> None:
+    def _handle_clock_jump(self, now: float) -> None:
         """If the clock moved backwards, shift the timers to keep their remaining durations."""
         rewind_s, self._now = self._now - now, now
         if rewind_s > 0:
             self._timers.shift(-rewind_s)
-            self._turns.shift(-rewind_s)
-            self._began -= rewind_s
+            self._sync_rotation.shift(-rewind_s)
+            self._view_started_at -= rewind_s
 
     @property
     def _bound_s(self) -> float:
@@ -345,10 +345,10 @@ class Consensus:
         restored = self._log.restore(self.committee.epoch, self.committee.config)
         if restored.final is not None:
             ref = BlockId(restored.final.view, restored.final.digest)
-            self.chain.finish(ref, restored.final_tick)
-        self._floor = max(1, self.chain.final.view)
+            self.chain.mark_final(ref, restored.final_tick)
+        self._min_signing_view = max(1, self.chain.final.view)
         if not restored.opened:
-            self._doppelganger = Doppelganger(self.committee)
+            self._doppelganger = DoppelgangerProtection(self.committee)
         elif self.committee.size > 1:
             self._own_vote_check = OwnVoteCheck(not restored.votes and restored.final is None)
         for vote in restored.votes:
@@ -362,31 +362,31 @@ class Consensus:
             self._stored.add(ref)
         self._first_view = max(*self._own_votes, 1, 1)
         self._presence.start(now)
-        self._timers.set(Due.HEARTBEAT, now)
+        self._timers.set(TimerKind.HEARTBEAT, now)
         self._changed = True
 
     def _on_time(self, now: float) -> None:
         timers = self._timers
-        if timers.take(Due.DEADLINE, now):
+        if timers.pop_if_due(TimerKind.DEADLINE, now):
             self._failures += 1
             self._timeout.failed()
             self._note(self.view, "deadline", (self.leader(self.view),))
             self._must_nullify = self._changed = True
-        if timers.take(Due.RESEND, now):
+        if timers.pop_if_due(TimerKind.RESEND, now):
             self._resend(now)
-        if timers.take(Due.NEED, now):
+        if timers.pop_if_due(TimerKind.NEED, now):
             self._send_need(now)
-        if timers.take(Due.PROPOSE, now):
+        if timers.pop_if_due(TimerKind.PROPOSE, now):
             self._changed = True
-        if timers.take(Due.RECALL, now):
+        if timers.pop_if_due(TimerKind.RECALL, now):
             self._own_vote_check, self._changed = None, True
 
     def _on_close(self, view: int) -> None:
         self.closed_at = view
-        self._timers.clear(Due.DEADLINE, Due.RESEND, Due.PROPOSE)
+        self._timers.clear(TimerKind.DEADLINE, TimerKind.RESEND, TimerKind.PROPOSE)
         proof = self._log.certificate(self.committee.epoch, Kind.FINALIZE, self.chain.final.view)
         if proof is not None:
-            self._out.append(Broadcast(proof))
+            self._effects.append(Broadcast(proof))
 
     # input handlers: messages
 
@@ -435,13 +435,13 @@ class Consensus:
 
     @property
     def _relays(self) -> bool:
-        return self.committee.size <= RELAYED_SIZE
+        return self.committee.size <= MAX_RELAYING_COMMITTEE
 
     def _relay(self, sender: int, message: Vote | Proposal) -> None:
         """In a small committee, relay a message that came directly from its signer."""
         if self._relays and sender == message.signer:
             others = set(range(self.committee.size)) - {self.me, sender}
-            self._out.extend(Send(other, message) for other in sorted(others))
+            self._effects.extend(Send(other, message) for other in sorted(others))
 
     def _is_settled(self, vote: Vote) -> bool:
         return self.chain.is_redundant(vote.kind, vote.view) and not self._tally.contradicts(vote)
@@ -453,7 +453,9 @@ class Consensus:
         if not counted.fresh:
             return
         if counted.count >= self.committee.quorum:
-            self._accept(certificate_of(self._tally.votes(vote.kind, vote.view, vote.digest)))
+            self._accept_certificate(
+                certificate_of(self._tally.votes(vote.kind, vote.view, vote.digest))
+            )
         elif vote.kind is Kind.NULLIFY and counted.count > self.committee.faults:
             self._changed = True
 
@@ -462,7 +464,7 @@ class Consensus:
             return
         evidence = Evidence(self.committee.config, contradicted, vote)
         self._writes.append(evidence)
-        self._out.append(Equivocated(evidence))
+        self._effects.append(Equivocated(evidence))
         self._note(vote.view, "equivocation", (vote.signer,))
 
     def _on_certificate(self, sender: int, certificate: Certificate) -> None:
@@ -478,7 +480,7 @@ class Consensus:
             self._refuse(sender, Reason.BAD_SIGNATURE, f"certificate of view {certificate.view}")
         else:
             self._tally_signers(certificate)
-            self._accept(certificate)
+            self._accept_certificate(certificate)
 
     def _tally_signers(self, certificate: Certificate) -> None:
         """Add a certificate's votes to the tally, which detects signers that equivocated."""
@@ -494,18 +496,18 @@ class Consensus:
             elif self._tally.is_relevant(vote):
                 self._report_equivocation(vote, self._tally.add(vote).contradicts)
 
-    def _accept(self, certificate: Certificate) -> None:
+    def _accept_certificate(self, certificate: Certificate) -> None:
         """Store a verified certificate and broadcast it if it is new."""
         if not self.chain.add_certificate(certificate):
             return
         self._changed = True
         self._writes.append(certificate)
-        self._out.append(Broadcast(certificate))
-        self._note(certificate.view, _DONE[certificate.kind], certificate.signers)
+        self._effects.append(Broadcast(certificate))
+        self._note(certificate.view, _CERTIFIED_EVENTS[certificate.kind], certificate.signers)
         if certificate.kind is Kind.NOTARIZE:
             self._notarized[certificate.view] = certificate.digest
             if certificate.view == self.view:
-                self._timeout.succeeded(VIEW_BOUNDS, self._now - self._began)
+                self._timeout.succeeded(VIEW_BOUNDS, self._now - self._view_started_at)
         elif certificate.kind is Kind.FINALIZE:
             self._failures = 0
 
@@ -519,17 +521,17 @@ class Consensus:
         elif body.view > self.view + VIEWS_AHEAD and not self._needs_body(body):
             self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {body.view}")
         else:
-            self._take_proposal(sender, body)
+            self._accept_proposal(sender, body)
 
     def _needs_body(self, body: Proposal) -> bool:
         return self.chain.missing_body() == BlockId(body.view, digest_of(body))
 
-    def _take_proposal(self, sender: int, body: Proposal) -> None:
+    def _accept_proposal(self, sender: int, body: Proposal) -> None:
         ref = BlockId(body.view, digest_of(body))
         vote = Vote(
             body.epoch, Kind.NOTARIZE, body.view, ref.digest, body.signer, body.signature
         )  # fmt: skip
-        known = self._tally.holds(vote)
+        known = self._tally.contains(vote)
         if not known and not self._is_signed(vote):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"proposal of view {body.view}")
             return
@@ -584,12 +586,14 @@ class Consensus:
             and received.final_digest == self.committee.config
             and self._own_vote_check.is_over(sender, self.committee.quorum)
         ):
-            self._timers.clear(Due.RECALL)
+            self._timers.clear(TimerKind.RECALL)
             self._own_vote_check, self._changed = None, True
         lag = received.final_view - self.chain.final.view
         is_behind = lag > SYNC_LAG or (lag > 0 and self._failures > 0)
-        if is_behind and self._turns.take(sender, now, RESEND_BOUNDS * self._bound_s):
-            self._out.append(Send(sender, Sync(self.committee.epoch, self.chain.final.view)))
+        if is_behind and self._sync_rotation.try_request(
+            sender, now, RESEND_BOUNDS * self._bound_s
+        ):
+            self._effects.append(Send(sender, Sync(self.committee.epoch, self.chain.final.view)))
 
     # input handlers: history for a lagging keeper
 
@@ -604,36 +608,36 @@ class Consensus:
             first, far = history.blocks[0], self.chain.final.view + VIEWS_KEPT
             if first.parent_view > far or first.parent == self.committee.config:
                 self._skip_to(history)
-            self._take_history(history, now)
+            self._apply_history(history, now)
             if len(history.blocks) > 1:
                 # Only a member that sends several blocks may be asked again at once: one that
                 # sends them singly could keep us behind for ever.
-                self._turns.allow(sender)
+                self._sync_rotation.allow(sender)
 
     def _skip_to(self, history: History) -> None:
         """Treat the parent of a certified tail as final, skipping the unavailable blocks."""
         first, before = history.blocks[0], self.chain.final.view
         if first.parent_view > before:
-            self.chain.finish(BlockId(first.parent_view, first.parent), 0)
-            self._out.append(Jumped(before, first.parent_view, first.parent))
+            self.chain.mark_final(BlockId(first.parent_view, first.parent), 0)
+            self._effects.append(Jumped(before, first.parent_view, first.parent))
 
-    def _take_history(self, history: History, now: float) -> None:
+    def _apply_history(self, history: History, now: float) -> None:
         for body in history.blocks:
             if body.view > self.chain.final.view:
                 self.chain.bodies.setdefault(BlockId(body.view, digest_of(body)), body)
-        self._accept(history.certificate)
+        self._accept_certificate(history.certificate)
         self._changed = True
-        self._turns.next_at = now
+        self._sync_rotation.next_at = now
 
     # input handlers: own votes that the log has lost
 
     def _request_own_votes(self, member: int, now: float) -> None:
         """After a start, ask each member once for our latest vote, when it is first heard."""
-        if self._own_vote_check is None or not self._own_vote_check.asks(member):
+        if self._own_vote_check is None or not self._own_vote_check.should_ask(member):
             return
-        self._out.append(Send(member, Need(OWN_VOTE)))
+        self._effects.append(Send(member, Need(OWN_VOTE)))
         if self._own_vote_check.asked == self.committee.quorum - 1:
-            self._timers.set(Due.RECALL, now + RECALL_BOUNDS * self._bound_s)
+            self._timers.set(TimerKind.RECALL, now + OWN_VOTE_WAIT_BOUNDS * self._bound_s)
 
     def _check_own_vote(self, vote: Vote) -> None:
         """Stop signing if a vote has our signature but is not in the log.
@@ -642,10 +646,10 @@ class Consensus:
         vote restarts the wait, so of two keepers with one key, the later one never votes.
         """
         known = vote.kind in self._own_votes.get(vote.view, {})
-        if known or vote.view < self._floor or vote.view <= self._forgotten:
+        if known or vote.view < self._min_signing_view or vote.view <= self._unlogged_vote_view:
             return
-        self._forgotten = vote.view
-        self._own_vote_check, self._doppelganger = None, Doppelganger(self.committee)
+        self._unlogged_vote_view = vote.view
+        self._own_vote_check, self._doppelganger = None, DoppelgangerProtection(self.committee)
         self._note(vote.view, "own vote unknown", (self.me,))
 
     # rules; `RULES` lists their conditions
@@ -664,19 +668,19 @@ class Consensus:
             body = self.chain.bodies[ref]
             self._store_body(ref, body, adopt=True)
             self._writes.append(Final(body.epoch, ref.view, ref.digest))
-            self._out.append(finalized_of(body, ref.digest, tip))
-            self.chain.finish(ref, body.tick)
+            self._effects.append(finalized_of(body, ref.digest, tip))
+            self.chain.mark_final(ref, body.tick)
 
     def _adopt_certified(self, now: float) -> None:
         while ready := self.chain.adoptable():
             for ref in ready:
                 self._store_body(ref, self.chain.bodies[ref], adopt=True)
 
-    def _sign_again(self, now: float) -> None:
+    def _resume_signing(self, now: float) -> None:
         final = self.chain.final.view
         if self._doppelganger and self._doppelganger.is_over(self.chain.highest_certified(), final):
             self._doppelganger = None
-            self._floor = max(self._floor, final + 1)
+            self._min_signing_view = max(self._min_signing_view, final + 1)
             self._writes.append(OpenedLog(self.committee.config))
             self._note(self.view, "signing again", (self.me,))
 
@@ -685,7 +689,7 @@ class Consensus:
         if view <= self.view:
             return
         self.view, self._must_nullify, self._changed = view, False, True
-        self._timers.clear(Due.DEADLINE, Due.RESEND, Due.PROPOSE)
+        self._timers.clear(TimerKind.DEADLINE, TimerKind.RESEND, TimerKind.PROPOSE)
         self._prune(view)
         if self.closed_at is not None:
             return
@@ -698,13 +702,13 @@ class Consensus:
         parent = self.chain.parent_for(view)
         tick = self.chain.tick_of(parent) if parent else None
         starts_at = now if tick is None else max(now, self.timing.start_of(tick + 1))
-        self._began = starts_at
+        self._view_started_at = starts_at
         timeout = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
-        self._timers.set(Due.DEADLINE, starts_at + timeout)
+        self._timers.set(TimerKind.DEADLINE, starts_at + timeout)
 
     def _prune(self, view: int) -> None:
         low = view - VIEWS_KEPT
-        self._floor = max(self._floor, low)
+        self._min_signing_view = max(self._min_signing_view, low)
         self._tally.prune(low)
         self._own_votes = {old: votes for old, votes in self._own_votes.items() if old >= low}
         self._notarized = {old: digest for old, digest in self._notarized.items() if old >= low}
@@ -715,9 +719,9 @@ class Consensus:
     def _vote_to_nullify(self, now: float) -> None:
         joins = self._tally.count(Kind.NULLIFY, self.view) > self.committee.faults
         if self.closed_at is None and (self._must_nullify or joins):
-            self._timers.clear(Due.DEADLINE)
-            if not self._timers.is_set(Due.RESEND):
-                self._timers.set(Due.RESEND, now + RESEND_BOUNDS * self._bound_s)
+            self._timers.clear(TimerKind.DEADLINE)
+            if not self._timers.is_set(TimerKind.RESEND):
+                self._timers.set(TimerKind.RESEND, now + RESEND_BOUNDS * self._bound_s)
             self._cast_vote(Kind.NULLIFY, self.view, NO_DIGEST)
 
     def _vote_to_notarize(self, now: float) -> None:
@@ -753,7 +757,7 @@ class Consensus:
         if parent_tick is None or body.tick <= parent_tick:
             return Wrong(Reason.WRONG_OBSERVATIONS, f"tick {body.tick} after {parent_tick}")
         for observation in observations:
-            if not self._observations.known(observation) and not verify_observation(
+            if not self._observations.is_verified(observation) and not verify_observation(
                 self.committee, self._signer, observation
             ):
                 return Wrong(Reason.WRONG_OBSERVATIONS, f"signature of member {observation.signer}")
@@ -763,7 +767,7 @@ class Consensus:
         return verdict
 
     def _propose(self, now: float) -> None:
-        self._timers.clear(Due.PROPOSE)
+        self._timers.clear(TimerKind.PROPOSE)
         if self.leader(self.view) != self.me or self.view in self._own_votes or not self.may_vote:
             return
         parent = self.chain.parent_for(self.view)
@@ -811,7 +815,7 @@ class Consensus:
         """Return the newest tick that can be proposed. If there is none, set a timer."""
         current = self.timing.tick_at(now)
         if current <= after:
-            self._timers.set(Due.PROPOSE, self.timing.start_of(after + 1))
+            self._timers.set(TimerKind.PROPOSE, self.timing.start_of(after + 1))
             return None
         waits = []
         for tick in self._observations.ticks(after, current):
@@ -821,7 +825,7 @@ class Consensus:
             if ready is not None:
                 waits.append(ready)
         if waits:
-            self._timers.set(Due.PROPOSE, min(waits))
+            self._timers.set(TimerKind.PROPOSE, min(waits))
         return None
 
     # helpers of the rules
@@ -831,13 +835,13 @@ class Consensus:
     ) -> None:
         """Sign, persist and send a vote, if the voting rules allow it."""
         signed = {other: vote.digest for other, vote in self._own_votes.get(view, {}).items()}
-        if not self.may_vote or view < self._floor or not may_sign(signed, kind, digest):
+        if not self.may_vote or view < self._min_signing_view or not may_sign(signed, kind, digest):
             return
         signature = body.signature if body is not None else self._sign(kind, view, digest)
         vote = Vote(self.committee.epoch, kind, view, digest, self.me, signature)
         self._own_votes.setdefault(view, {})[kind] = vote
         self._writes.append(vote)
-        self._out.append(Broadcast(vote if body is None else body))
+        self._effects.append(Broadcast(vote if body is None else body))
         self._count(vote)
 
     def _store_body(self, ref: BlockId, body: Proposal, *, adopt: bool = False) -> None:
@@ -860,18 +864,18 @@ class Consensus:
             for kind, vote in sorted(self._own_votes.get(view, {}).items()):
                 body = self.chain.bodies.get(BlockId(view, vote.digest))
                 is_leader = kind is Kind.NOTARIZE and body is not None and body.signer == self.me
-                self._out.append(Broadcast(body if is_leader and body else vote))
+                self._effects.append(Broadcast(body if is_leader and body else vote))
         before = self.view - 1
         certificates = [self.chain.notarized.get(before), self.chain.nullified.get(before)]
         proof = self.chain.finalizing or self._log.certificate(
             self.committee.epoch, Kind.FINALIZE, self.chain.final.view
         )
-        self._out.extend(
+        self._effects.extend(
             Broadcast(certificate)
             for certificate in (*certificates, proof)
             if certificate is not None
         )
-        self._timers.set(Due.RESEND, now + RESEND_BOUNDS * self._bound_s)
+        self._timers.set(TimerKind.RESEND, now + RESEND_BOUNDS * self._bound_s)
 
     def _missing_view(self) -> tuple[int, tuple[int, ...]] | None:
         """Return the view to request and the members that must have it, or None."""
@@ -884,9 +888,9 @@ class Consensus:
 
     def _request_missing(self, now: float) -> None:
         if self._missing_view() is None:
-            self._timers.clear(Due.NEED)
-        elif not self._timers.is_set(Due.NEED):
-            self._timers.set(Due.NEED, now + self._bound_s)
+            self._timers.clear(TimerKind.NEED)
+        elif not self._timers.is_set(TimerKind.NEED):
+            self._timers.set(TimerKind.NEED, now + self._bound_s)
 
     def _send_need(self, now: float) -> None:
         """Send a `Need` to the next member in rotation, preferring the view's signers."""
@@ -897,27 +901,27 @@ class Consensus:
         others = [i for i in range(self.committee.size) if i != self.me]
         candidates = [i for i in signers if i != self.me] or others
         self._needs_sent += 1
-        self._out.append(
+        self._effects.append(
             Send(candidates[(self._needs_sent + self.me) % len(candidates)], Need(view))
         )
         self._request_missing(now)
 
     def _on_need(self, sender: int, need: Need, now: float) -> None:
-        if not self._reply_limit.grants(sender, 1, now):
+        if not self._reply_limit.try_acquire(sender, 1, now):
             self._refuse(sender, Reason.RATE_LIMITED, f"view {need.view}")
             return
         answers = answer_need(self._log, self.committee.epoch, need.view)
         if need.view == OWN_VOTE:
             answers = (self._tally.newest_of(sender) or self.heartbeat(now),)
-        self._out.extend(Send(sender, answer) for answer in answers)
+        self._effects.extend(Send(sender, answer) for answer in answers)
 
     def _on_sync(self, sender: int, sync: Sync, now: float) -> None:
-        if not self._reply_limit.grants(sender, HISTORY_COST, now):
+        if not self._reply_limit.try_acquire(sender, HISTORY_COST, now):
             self._refuse(sender, Reason.RATE_LIMITED, "history")
             return
         answer = answer_sync(self._log, sync.epoch, sync.from_view)
         if answer is not None:
-            self._out.append(Send(sender, answer))
+            self._effects.append(Send(sender, answer))
 
     # signing and output
 
@@ -932,10 +936,10 @@ class Consensus:
         )
 
     def _refuse(self, member: int, reason: Reason, detail: str = "") -> None:
-        self._out.append(Refused(member, reason, detail))
+        self._effects.append(Refused(member, reason, detail))
 
     def _note(self, view: int, event: str, members: tuple[int, ...] = (), detail: str = "") -> None:
-        self._out.append(Noted(view, event, members, detail))
+        self._effects.append(Noted(view, event, members, detail))
 
 
 @dataclass(frozen=True, slots=True)
@@ -971,7 +975,7 @@ RULES = (
         "R8",
         "a view is final beyond everything this keeper may have signed and forgotten",
         "sign again",
-        Consensus._sign_again,
+        Consensus._resume_signing,
     ),
     Rule(
         "R7",

@@ -10,7 +10,7 @@ verifies one certificate, and the parent digests extend that proof to the oldest
 from collections.abc import Iterator, Sequence
 
 from p2p.consensus.effects import Finalized
-from p2p.consensus.signing import Scheme
+from p2p.consensus.signing import SignatureVerifier
 from p2p.consensus.voting import verify_certificate
 from p2p.consensus.wal import Final, VoteLog
 from p2p.types import Certificate, Committee, History, Kind, Message, Proposal
@@ -81,7 +81,7 @@ def without_certificates(body: Proposal) -> Proposal:
     )  # fmt: skip
 
 
-def verify_history(committee: Committee, scheme: Scheme, history: History) -> bool:
+def verify_history(committee: Committee, scheme: SignatureVerifier, history: History) -> bool:
     """Return whether the blocks form one chain whose end a quorum finalised."""
     if not history.blocks or history.certificate.kind is not Kind.FINALIZE:
         return False
@@ -114,10 +114,12 @@ def finalized_since(log: VoteLog, epoch: int, from_view: int) -> Iterator[Finali
                 waiting.append((final, body))
             proof = log.certificate(epoch, Kind.FINALIZE, final.view)
             if proof is not None:
-                yield from _released(waiting, proof)
+                yield from _finalized_by(waiting, proof)
                 waiting = []
 
 
-def _released(waiting: Sequence[tuple[Final, Proposal]], proof: Certificate) -> Iterator[Finalized]:
+def _finalized_by(
+    waiting: Sequence[tuple[Final, Proposal]], proof: Certificate
+) -> Iterator[Finalized]:
     for final, body in waiting:
         yield finalized_of(body, final.digest, proof)

@@ -20,7 +20,7 @@ _SCHEMA = (
     "CREATE INDEX agreement_journal_view ON agreement_journal (epoch, view)",
     "CREATE TABLE agreement_committees (config BLOB PRIMARY KEY, epoch INTEGER, raw BLOB NOT NULL)",
 )
-NOTES_AT_ONCE = 64
+FLUSH_BATCH_SIZE = 64
 """Notes buffered before they are written in one transaction: about ten views' worth."""
 
 
@@ -40,10 +40,10 @@ class Journal:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._held: list[tuple[int, int, int, str, bytes, str]] = []
+        self._pending: list[tuple[int, int, int, str, bytes, str]] = []
         store.table("agreement_journal", 1, *_SCHEMA)
 
-    def remember(self, committee: Committee) -> None:
+    def store_committee(self, committee: Committee) -> None:
         """Store the committee of an epoch."""
         members = [[member.address, member.peer_id] for member in committee.members]
         raw = msgpack.packb(
@@ -68,18 +68,18 @@ class Journal:
     def note(self, epoch: int, note: Noted, now: float) -> None:
         """Buffer one note; `now` is unix time in seconds."""
         members = bytes(note.members)
-        self._held.append((epoch, note.view, int(now * 1000), note.event, members, note.detail))
-        if len(self._held) >= NOTES_AT_ONCE:
+        self._pending.append((epoch, note.view, int(now * 1000), note.event, members, note.detail))
+        if len(self._pending) >= FLUSH_BATCH_SIZE:
             self.flush()
 
     @property
     def has_pending(self) -> bool:
         """Return whether there is something to write."""
-        return bool(self._held)
+        return bool(self._pending)
 
     def flush(self) -> None:
         """Write the buffered notes and prune old views. Notes can be added concurrently."""
-        pending, self._held = self._held, []
+        pending, self._pending = self._pending, []
         if not pending:
             return
         epoch, newest = max((row[0], row[1]) for row in pending)
@@ -94,7 +94,7 @@ class Journal:
                 (epoch - 1, epoch, newest - VIEWS_KEPT),
             )
 
-    def of(self, epoch: int, view: int) -> tuple[JournalEntry, ...]:
+    def entries(self, epoch: int, view: int) -> tuple[JournalEntry, ...]:
         """Return the notes of a view, oldest first."""
         rows = self._store.read(
             "SELECT view, at_ms, event, members, detail FROM agreement_journal"

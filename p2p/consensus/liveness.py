@@ -58,7 +58,7 @@ class ReplyRateLimit:
         self._window_s = window_s
         self._buckets: dict[int, tuple[float, float]] = {}
 
-    def grants(self, member: int, cost: int, now: float) -> bool:
+    def try_acquire(self, member: int, cost: int, now: float) -> bool:
         """Return whether a request may be answered, and take its cost if so."""
         tokens, at = self._buckets.get(member, (float(MAX_REQUESTS), now))
         tokens = min(MAX_REQUESTS, tokens + max(0.0, now - at) * MAX_REQUESTS / self._window_s)
@@ -97,7 +97,7 @@ class ViewTimeout:
             self._step -= 1
 
 
-class HistoryTurns:
+class SyncRotation:
     """Rotates history requests among members, so that two of f + 2 turns go to honest ones."""
 
     def __init__(self, members: int) -> None:
@@ -105,7 +105,7 @@ class HistoryTurns:
         self._asked_at: dict[int, float] = {}
         self.next_at = 0.0
 
-    def take(self, member: int, now: float, turn_s: float) -> bool:
+    def try_request(self, member: int, now: float, turn_s: float) -> bool:
         """Return whether a member may be asked now, and note that it was."""
         asked_at = self._asked_at.get(member)
         if now < self.next_at or (asked_at is not None and now - asked_at < self._members * turn_s):
@@ -133,14 +133,14 @@ class OwnVoteCheck:
     def __init__(self, is_empty: bool) -> None:
         self._is_empty = is_empty
         self._members: set[int] = set()
-        self._beginning: set[int] = set()
+        self._without_final_block: set[int] = set()
 
     @property
     def asked(self) -> int:
         """Return how many members were asked."""
         return len(self._members)
 
-    def asks(self, member: int) -> bool:
+    def should_ask(self, member: int) -> bool:
         """Return whether to ask this member now. Each member is asked once."""
         is_new = member not in self._members
         self._members.add(member)
@@ -148,11 +148,11 @@ class OwnVoteCheck:
 
     def is_over(self, member: int, quorum: int) -> bool:
         """Record that a member has no final block, and return whether the wait is over."""
-        self._beginning.add(member)
-        return self._is_empty and len(self._beginning) + 1 >= quorum
+        self._without_final_block.add(member)
+        return self._is_empty and len(self._without_final_block) + 1 >= quorum
 
 
-class Doppelganger:
+class DoppelgangerProtection:
     """The waiting period of a keeper that has a new log in an epoch that may be under way.
 
     A member's claimed view counts only once certificates prove that it was reached, so Byzantine

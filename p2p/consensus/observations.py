@@ -26,13 +26,13 @@ class Observations:
     def needs(self, observation: SignedObservation, current_tick: int) -> bool:
         """Return whether an observation is needed. Called before its signature is verified."""
         low, high = current_tick - TICKS_KEPT, current_tick + TICKS_AHEAD
-        return low <= observation.tick <= high and not self.holds(observation)
+        return low <= observation.tick <= high and not self.has_signer(observation)
 
-    def holds(self, observation: SignedObservation) -> bool:
+    def has_signer(self, observation: SignedObservation) -> bool:
         """Return whether a member's observation of that tick is here already."""
         return observation.signer in self._ticks.get(observation.tick, {})
 
-    def known(self, observation: SignedObservation) -> bool:
+    def is_verified(self, observation: SignedObservation) -> bool:
         """Return whether this exact observation was already verified."""
         return self._ticks.get(observation.tick, {}).get(observation.signer) == observation
 
@@ -54,7 +54,7 @@ class Observations:
         """Return ticks with a quorum in (after, until], newest first."""
         return sorted((t for t in self._quorum_at if after < t <= until), reverse=True)
 
-    def of(self, tick: int) -> tuple[SignedObservation, ...]:
+    def for_tick(self, tick: int) -> tuple[SignedObservation, ...]:
         """Return a tick's observations by ascending signer."""
         by_signer = self._ticks.get(tick, {})
         return tuple(by_signer[signer] for signer in sorted(by_signer))
@@ -64,7 +64,7 @@ class Observations:
 
         A member therefore cannot block a proposal by sending an oversized observation.
         """
-        everything = self.of(tick)
+        everything = self.for_tick(tick)
         yield everything
         smallest = sorted(
             everything, key=lambda observation: (len(observation.body), observation.signer)

@@ -24,7 +24,7 @@ from p2p.consensus.record_format import (
     read_input,
     read_verdict,
 )
-from p2p.consensus.signing import Ecdsa, Scheme
+from p2p.consensus.signing import Ecdsa, SignatureVerifier
 from p2p.consensus.wal import Record
 
 
@@ -35,7 +35,7 @@ class ReplayMismatch(Exception):
 class _Playback(LogAnswers):
     """The application, the log and the signer of a replay: answers in recorded order."""
 
-    def __init__(self, address: bytes, scheme: Scheme) -> None:
+    def __init__(self, address: bytes, scheme: SignatureVerifier) -> None:
         self.address, self._scheme = address, scheme
         self.answers: list[tuple[str, Any]] = []
 
@@ -77,7 +77,7 @@ def _bytes(value: Any) -> bytes:
 
 
 def replay(
-    file: BinaryIO, where: str = "record", scheme: Scheme | None = None
+    file: BinaryIO, where: str = "record", scheme: SignatureVerifier | None = None
 ) -> Iterator[tuple[float, Input, tuple[Effect, ...]]]:
     """Yield (now, input, effects) of a record, each compared with what was recorded.
 

@@ -27,7 +27,7 @@ _HIGH_BIT = 1 << 255
 _CTX = GLOBAL_CONTEXT.ctx
 _UNCOMPRESSED = 2
 """SECP256K1_EC_UNCOMPRESSED, see secp256k1.h."""
-_HASHES_HELD = 256
+_VOTE_HASH_CACHE_SIZE = 256
 """Vote hashes remembered: every member signs the same one, so it is computed once a view."""
 _DOMAIN = type_hash("EIP712Domain(string name,string version,bytes32 salt)")
 _NAME_VERSION = type_hash("Flowkeeper") + type_hash("1")
@@ -38,7 +38,7 @@ _OBSERVATION = type_hash(
 )
 
 
-class Scheme(Protocol):
+class SignatureVerifier(Protocol):
     """Verifies signatures."""
 
     def verify(self, digest: bytes, signature: bytes, address: bytes) -> bool:
@@ -46,7 +46,7 @@ class Scheme(Protocol):
         ...
 
 
-class VoteSigner(Scheme, Protocol):
+class VoteSigner(SignatureVerifier, Protocol):
     """Verifies signatures, and signs with one keeper's key."""
 
     @property
@@ -132,7 +132,7 @@ def vote_hash(committee: Committee, kind: Kind, view: int, digest: bytes) -> byt
     return _vote_hash(committee.network, committee.epoch, committee.config, kind, view, digest)
 
 
-@lru_cache(maxsize=_HASHES_HELD)
+@lru_cache(maxsize=_VOTE_HASH_CACHE_SIZE)
 def _vote_hash(
     network: bytes, epoch: int, config: bytes, kind: Kind, view: int, digest: bytes
 ) -> bytes:
@@ -192,7 +192,7 @@ def sign_observation(
 
 
 def verify_observation(
-    committee: Committee, scheme: Scheme, observation: SignedObservation
+    committee: Committee, scheme: SignatureVerifier, observation: SignedObservation
 ) -> bool:
     """Return whether a member of this committee signed it for this configuration."""
     return (

@@ -3,7 +3,7 @@
 from enum import Enum, auto
 
 
-class Due(Enum):
+class TimerKind(Enum):
     """The kinds of timer."""
 
     DEADLINE = auto()
@@ -23,22 +23,22 @@ class Timers:
     """At most one deadline per kind, on the driver's clock."""
 
     def __init__(self) -> None:
-        self._at: dict[Due, float] = {}
+        self._at: dict[TimerKind, float] = {}
 
-    def set(self, kind: Due, at: float) -> None:
+    def set(self, kind: TimerKind, at: float) -> None:
         """Set a timer, replacing its previous deadline."""
         self._at[kind] = at
 
-    def clear(self, *kind: Due) -> None:
+    def clear(self, *kind: TimerKind) -> None:
         """Cancel timers."""
         for due in kind:
             self._at.pop(due, None)
 
-    def is_set(self, kind: Due) -> bool:
+    def is_set(self, kind: TimerKind) -> bool:
         """Return whether a timer is set."""
         return kind in self._at
 
-    def take(self, kind: Due, now: float) -> bool:
+    def pop_if_due(self, kind: TimerKind, now: float) -> bool:
         """Return whether a timer has expired, and clear it if so."""
         is_due = self._at.get(kind, now + 1) <= now
         if is_due:

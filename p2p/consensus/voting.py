@@ -7,10 +7,10 @@ number of Byzantine members tolerated, and `config` is the hash of the committee
     Vote ─▶ Tally ─┬─ a quorum of equal votes ─▶ Certificate   verifiable on any chain
                    └─ two conflicting votes ─▶ Evidence   slashes the signer's bond
 
-In each view a keeper signs at most one digest over {N, F}, and never both Z and F. `AFTER` encodes
-that rule, and docs/explanation/consensus.md shows it as a table. The contract
-slashes exactly these violations, so a safety failure exposes at least f + 1 members, with two
-messages each.
+In each view a keeper signs at most one digest over {N, F}, and never both Z and F. `VOTING_RULES`
+encodes that rule, and docs/explanation/consensus.md shows it as a table. The contract slashes
+exactly these violations, so a safety failure exposes at least f + 1 members, with two messages
+each.
 
 A certificate is a bitmap (bit i is set if member i signed) and 64 bytes per signer in bit order,
 all over the same EIP-712 vote. A chain recovers each signer for about 4.7k gas.
@@ -22,17 +22,17 @@ from enum import Enum
 from functools import lru_cache
 
 from keeper.common.hashing import keccak
-from p2p.consensus.signing import Scheme, vote_hash
+from p2p.consensus.signing import SignatureVerifier, vote_hash
 from p2p.types import NO_DIGEST, Certificate, Committee, Kind, Proposal, Vote
 from p2p.wire import body_hash, digest_of
 
 # leader election
 
-_SPANS_HELD = 64
+_PERMUTATION_CACHE_SIZE = 64
 """Leader permutations cached. A keeper needs two or three adjacent ones at a time."""
 
 
-@lru_cache(maxsize=_SPANS_HELD)
+@lru_cache(maxsize=_PERMUTATION_CACHE_SIZE)
 def permutation(config: bytes, span: int, members: int) -> tuple[int, ...]:
     """Return the order in which the members lead the `members` views of a span.
 
@@ -60,7 +60,7 @@ class MayFollow(Enum):
 
 
 N, Z, F = Kind.NOTARIZE, Kind.NULLIFY, Kind.FINALIZE
-AFTER: Mapping[tuple[Kind, Kind], MayFollow] = {
+VOTING_RULES: Mapping[tuple[Kind, Kind], MayFollow] = {
     (N, N): MayFollow.NEVER,
     (N, F): MayFollow.SAME,
     (N, Z): MayFollow.ANY,
@@ -77,8 +77,8 @@ AFTER: Mapping[tuple[Kind, Kind], MayFollow] = {
 def may_sign(own_votes: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
     """Return whether a keeper that signed `own_votes` in a view may sign this as well."""
     return all(
-        AFTER[signed, kind] is MayFollow.ANY
-        or (AFTER[signed, kind] is MayFollow.SAME and signed_digest == digest)
+        VOTING_RULES[signed, kind] is MayFollow.ANY
+        or (VOTING_RULES[signed, kind] is MayFollow.SAME and signed_digest == digest)
         for signed, signed_digest in own_votes.items()
     )
 
@@ -88,7 +88,7 @@ def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) ->
 
     A repeated vote is not a conflict, because messages are resent.
     """
-    rule = AFTER[kind_a, kind_b]
+    rule = VOTING_RULES[kind_a, kind_b]
     if kind_a is kind_b or rule is MayFollow.SAME:
         return digest_a != digest_b
     return rule is MayFollow.NEVER
@@ -117,14 +117,14 @@ class VoteTally:
         self._committee = committee
         self._views: dict[int, dict[tuple[int, Kind], Vote]] = {}
         self._counts: dict[int, dict[tuple[Kind, bytes], int]] = {}
-        self._exposed: set[tuple[int, int]] = set()
+        self._equivocators: set[tuple[int, int]] = set()
 
     def add(self, vote: Vote) -> Counted:
         """Count a vote whose signature was checked."""
         view_votes = self._views.setdefault(vote.view, {})
         contradicts = self._contradicted(view_votes, vote)
         if contradicts is not None:
-            self._exposed.add((vote.view, vote.signer))
+            self._equivocators.add((vote.view, vote.signer))
         key = (vote.signer, vote.kind)
         fresh = key not in view_votes
         if fresh:
@@ -134,7 +134,7 @@ class VoteTally:
         return Counted(fresh, self.count(vote.kind, vote.view, vote.digest), contradicts)
 
     def _contradicted(self, view_votes: Mapping[tuple[int, Kind], Vote], vote: Vote) -> Vote | None:
-        if (vote.view, vote.signer) in self._exposed:
+        if (vote.view, vote.signer) in self._equivocators:
             return None
         return next(
             (
@@ -154,9 +154,9 @@ class VoteTally:
         same = view_votes.get((vote.signer, vote.kind))
         if same is None:
             return True
-        return same.digest != vote.digest and (vote.view, vote.signer) not in self._exposed
+        return same.digest != vote.digest and (vote.view, vote.signer) not in self._equivocators
 
-    def holds(self, vote: Vote) -> bool:
+    def contains(self, vote: Vote) -> bool:
         """Return whether exactly this vote was counted."""
         return self._views.get(vote.view, {}).get((vote.signer, vote.kind)) == vote
 
@@ -174,7 +174,7 @@ class VoteTally:
         candidates = (view_votes.get((i, kind)) for i in range(self._committee.size))
         return tuple(vote for vote in candidates if vote is not None and vote.digest == digest)
 
-    def of(self, signer: int, view: int) -> tuple[Vote, ...]:
+    def votes_by_signer(self, signer: int, view: int) -> tuple[Vote, ...]:
         """Return one member's votes in a view."""
         view_votes = self._views.get(view, {})
         return tuple(view_votes[signer, kind] for kind in Kind if (signer, kind) in view_votes)
@@ -182,7 +182,7 @@ class VoteTally:
     def newest_of(self, signer: int) -> Vote | None:
         """Return a member's last vote in the highest view in which it voted."""
         for view in sorted(self._views, reverse=True):
-            if votes := self.of(signer, view):
+            if votes := self.votes_by_signer(signer, view):
                 return votes[-1]
         return None
 
@@ -191,7 +191,7 @@ class VoteTally:
         for view in [view for view in self._views if view < below]:
             del self._views[view]
             self._counts.pop(view, None)
-        self._exposed = {pair for pair in self._exposed if pair[0] >= below}
+        self._equivocators = {pair for pair in self._equivocators if pair[0] >= below}
 
 
 # certificates
@@ -211,7 +211,10 @@ def certificate_of(votes: Sequence[Vote]) -> Certificate:
 
 
 def verify_certificate(
-    committee: Committee, scheme: Scheme, certificate: Certificate, known: Sequence[Vote] = ()
+    committee: Committee,
+    scheme: SignatureVerifier,
+    certificate: Certificate,
+    known: Sequence[Vote] = (),
 ) -> bool:
     """Return whether a quorum of the committee signed the certificate.
 
@@ -292,7 +295,7 @@ class Evidence:
         return self.first.view
 
 
-def verify_evidence(committee: Committee, scheme: Scheme, evidence: Evidence) -> bool:
+def verify_evidence(committee: Committee, scheme: SignatureVerifier, evidence: Evidence) -> bool:
     """Return whether both votes are the culprit's and exclude each other."""
     a, b = evidence.first, evidence.second
     if (

@@ -28,7 +28,7 @@ HISTORY_VIEWS = 20_000
 that is further behind skips to a recent certified block. Without a bound, 50 kB bodies would fill
 4 GB a day.
 """
-PAIRS_KEPT = 4
+MAX_EVIDENCE_PER_MEMBER = 4
 """Evidence kept per member and committee. One pair suffices, and a member can cause one per view.
 """
 _PRUNE_EVERY = 256
@@ -255,14 +255,16 @@ class StoreLog:
         body = self.proposal(epoch, final.view, final.digest) if final else None
         return Restored(
             bool(opened),
-            tuple(_vote(raw) for raw in self._raws("votes", epoch, after)),
-            tuple(_proposal(raw) for raw in self._raws("proposals", epoch, after + 1)),
-            tuple(_certificate(raw) for raw in self._raws("certificates", epoch, after)),
+            tuple(_vote(raw) for raw in self._encoded_messages("votes", epoch, after)),
+            tuple(_proposal(raw) for raw in self._encoded_messages("proposals", epoch, after + 1)),
+            tuple(
+                _certificate(raw) for raw in self._encoded_messages("certificates", epoch, after)
+            ),
             final,
             body.tick if body else 0,
         )
 
-    def _raws(self, table: str, epoch: int, from_view: int) -> list[object]:
+    def _encoded_messages(self, table: str, epoch: int, from_view: int) -> list[object]:
         query = f"SELECT raw FROM agreement_{table} WHERE epoch = ? AND view >= ? ORDER BY view"  # noqa: S608 - `table` is one of our own names
         return [row[0] for row in self._store.read(query, (epoch, from_view))]
 
@@ -306,9 +308,9 @@ class StoreLog:
 
 
 def _has_space_for(evidence: Evidence, stored: Sequence[Evidence]) -> bool:
-    """Return whether fewer than `PAIRS_KEPT` pairs are stored against this culprit."""
+    """Return whether fewer than `MAX_EVIDENCE_PER_MEMBER` pairs are stored against this culprit."""
     culprit = evidence.config, evidence.culprit
-    return sum((pair.config, pair.culprit) == culprit for pair in stored) < PAIRS_KEPT
+    return sum((pair.config, pair.culprit) == culprit for pair in stored) < MAX_EVIDENCE_PER_MEMBER
 
 
 def _insert(record: Record) -> tuple[str, tuple[object, ...]]:

@@ -68,7 +68,7 @@ def verify_signature(
     """Return whether a signature belongs to a verifying key."""
     if signature.suite is not suite or signature.z == 0:
         return False
-    key = suite.normal(verifying_key)
+    key = suite.normalize(verifying_key)
     return _verifies(suite, signature.nonce_point, key, message, signature.z)
 
 
@@ -110,7 +110,7 @@ def aggregate(
         raise ValueError("shares of other signers than the session's")
     suite = session.group.suite
     z = sum(share.z for share in shares.values()) % suite.group.order
-    nonce_point = suite.normal(session.group_commitment)
+    nonce_point = suite.normalize(session.group_commitment)
     if z and _equation_holds(suite, z, nonce_point, session.verifying_key, session.challenge):
         return Signature(suite, nonce_point, z)
     bad = (i for i in session.identifiers if not verify_share(session, shares[i]))

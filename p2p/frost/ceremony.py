@@ -50,11 +50,11 @@ from p2p.frost.transcript import (
     CeremonyTerms,
     MessageKind,
     Recovery,
+    confirm_digests,
     open_share,
     pack,
     pack_messages,
     pack_package,
-    seen_by,
     session_of,
     unpack,
     unpack_confirm,
@@ -174,7 +174,7 @@ class Ceremony:
     def _senders(self, kind: MessageKind) -> tuple[int, ...]:
         """Return the members that must send a message of this kind."""
         if kind in (MessageKind.COMMIT, MessageKind.DEAL):
-            return self.terms.dealing
+            return self.terms.dealer_indices
         return tuple(range(len(self.terms.hosts)))
 
     # ---- inputs
@@ -204,7 +204,7 @@ class Ceremony:
 
     def _handle(self, member: int, message: CeremonyMessage) -> list[Effect]:
         session = NO_SESSION if message.kind is MessageKind.HELLO else self._session
-        if not message.is_by(self.terms.hosts[member], session):
+        if not message.is_signed_by(self.terms.hosts[member], session):
             author = self._relayed_author(message, session)
             if author is None:
                 return []
@@ -225,7 +225,7 @@ class Ceremony:
         if message.kind is MessageKind.HELLO and self.terms.digest() not in message.body:
             return None  # an honest member may have signed it for another ceremony
         others = (i for i in range(len(self.terms.hosts)) if i != self.me)
-        return next((i for i in others if message.is_by(self.terms.hosts[i], session)), None)
+        return next((i for i in others if message.is_signed_by(self.terms.hosts[i], session)), None)
 
     def _to_relay(self) -> list[CeremonyMessage]:
         """Return the other members' messages that a member who is behind may lack."""
@@ -353,7 +353,7 @@ class Ceremony:
     def _is_over(self) -> bool:
         return self.outcome is not None and self._now >= self._step_deadline
 
-    def _enter(self, step: MessageKind, body: bytes | None) -> list[Effect]:
+    def _enter_step(self, step: MessageKind, body: bytes | None) -> list[Effect]:
         self._step, self._ticks_in_step = step, 0
         self._step_deadline = Instant(self._now + self._timing.step_s)
         return [] if body is None else [self._broadcast(step, body)]
@@ -365,20 +365,20 @@ class Ceremony:
             return self._deal()
         if step is MessageKind.DEAL:
             return self._check_deals()
-        return self._compare()
+        return self._compare_confirms()
 
     def _message(self, kind: MessageKind, member: int) -> CeremonyMessage:
         return self._messages[kind, member]
 
-    def _all(self, kind: MessageKind) -> tuple[CeremonyMessage, ...]:
+    def _messages_of(self, kind: MessageKind) -> tuple[CeremonyMessage, ...]:
         return tuple(self._message(kind, member) for member in self._senders(kind))
 
     def _commit(self) -> list[Effect]:
-        self._session = session_of(self.terms, self._all(MessageKind.HELLO))
+        self._session = session_of(self.terms, self._messages_of(MessageKind.HELLO))
         self._participant = self._new_participant()
-        is_dealer = self.me in self.terms.dealing
+        is_dealer = self.me in self.terms.dealer_indices
         body = pack_package(self._participant.round1()) if is_dealer else None
-        effects = self._enter(MessageKind.COMMIT, body)
+        effects = self._enter_step(MessageKind.COMMIT, body)
         for (_, member), message in sorted(self._early.items()):
             effects += self._handle(member, message)
         self._early.clear()
@@ -409,7 +409,7 @@ class Ceremony:
     def _deal(self) -> list[Effect]:
         assert self._participant is not None
         suite, packages, bad = self.terms.suite, {}, []
-        for dealer in self.terms.dealing:
+        for dealer in self.terms.dealer_indices:
             i = Identifier(dealer + 1)
             try:
                 packages[i] = unpack_package(
@@ -423,8 +423,8 @@ class Ceremony:
         if isinstance(shares, Blame):
             faults = [(i - 1, fault) for i, fault in shares.faults]
             return self._expose_and_fail(MessageKind.COMMIT, faults)
-        if self.me not in self.terms.dealing:
-            return self._enter(MessageKind.DEAL, None)
+        if self.me not in self.terms.dealer_indices:
+            return self._enter_step(MessageKind.DEAL, None)
         encrypted = []
         for i in self.terms.identifiers:
             share = shares[i] if i - 1 != self.me else self._participant.own_share()
@@ -433,14 +433,14 @@ class Ceremony:
             encrypted.append(box)
             self._ephemeral[i - 1] = ephemeral
             share.wipe()
-        return self._enter(MessageKind.DEAL, pack(encrypted))
+        return self._enter_step(MessageKind.DEAL, pack(encrypted))
 
     def _check_deals(self) -> list[Effect]:
         assert self._participant is not None
         host, shares = identity.public_key_of(self.terms.hosts[self.me]), {}
         bad: list[tuple[int, CeremonyFault]] = []
         suspects: list[int] = []
-        for dealer in self.terms.dealing:
+        for dealer in self.terms.dealer_indices:
             i = Identifier(dealer + 1)
             try:
                 box = unpack_deal(self.terms, self._message(MessageKind.DEAL, i - 1).body)[self.me]
@@ -458,14 +458,16 @@ class Ceremony:
             result = self._participant.finalize(shares)
             if isinstance(result, KeyShare):
                 self._share = result
-                digests = seen_by(
-                    self.terms, self._all(MessageKind.COMMIT), self._all(MessageKind.DEAL)
+                digests = confirm_digests(
+                    self.terms,
+                    self._messages_of(MessageKind.COMMIT),
+                    self._messages_of(MessageKind.DEAL),
                 )
-                return self._enter(MessageKind.CONFIRM, pack(digests))
+                return self._enter_step(MessageKind.CONFIRM, pack(digests))
             suspects = [i - 1 for i, _ in result.faults]
         return [self._accuse(dealer) for dealer in suspects]
 
-    def _compare(self) -> list[Effect]:
+    def _compare_confirms(self) -> list[Effect]:
         """Compare the digests that all members confirmed for each dealer's messages."""
         own = unpack_confirm(self.terms, self._message(MessageKind.CONFIRM, self.me).body)
         differing, disagreeing = set(), set()
@@ -488,7 +490,7 @@ class Ceremony:
             return self._finish()
         if disagreeing != self._disagreeing:
             self._disagreeing = disagreeing
-            dealers = sorted(differing.intersection(self.terms.dealing))
+            dealers = sorted(differing.intersection(self.terms.dealer_indices))
             return [
                 self._broadcast(MessageKind.EXPOSE, self._dealer_messages(dealer))
                 for dealer in dealers
@@ -499,10 +501,10 @@ class Ceremony:
         assert self._share is not None
         recovery = Recovery(
             self.terms,
-            self._all(MessageKind.HELLO),
-            self._all(MessageKind.COMMIT),
-            self._all(MessageKind.DEAL),
-            self._all(MessageKind.CONFIRM),
+            self._messages_of(MessageKind.HELLO),
+            self._messages_of(MessageKind.COMMIT),
+            self._messages_of(MessageKind.DEAL),
+            self._messages_of(MessageKind.CONFIRM),
         )
         self.outcome = Completed(self._share, recovery)
         self._step_deadline = Instant(self._now + self._timing.linger_s)
@@ -519,7 +521,9 @@ class Ceremony:
         if own is None or len(signed_messages) != len(self.terms.hosts):
             raise ValueError("certificate without this member")
         for host, signed_message in zip(self.terms.hosts, signed_messages, strict=True):
-            if signed_message.body != own.body or not signed_message.is_by(host, self._session):
+            if signed_message.body != own.body or not signed_message.is_signed_by(
+                host, self._session
+            ):
                 raise ValueError("certificate of another transcript")
         for member, signed_message in enumerate(signed_messages):
             self._messages[MessageKind.CONFIRM, member] = signed_message
@@ -561,14 +565,14 @@ class Ceremony:
         dealer, *fields = unpack(message.body)
         if type(dealer) is not int or not 0 <= dealer < len(self.terms.hosts):
             raise ValueError("the dispute names an unknown member")
-        if message.kind is MessageKind.COMPLAINT and dealer not in self.terms.dealing:
+        if message.kind is MessageKind.COMPLAINT and dealer not in self.terms.dealer_indices:
             raise ValueError("complains about a member that does not deal")
         signed_messages = [
             CeremonyMessage(MessageKind(fields[k]), *fields[k + 1 : k + 3])
             for k in range(0, len(fields), 3)
         ]
         for signed_message in signed_messages:
-            if signed_message.kind not in _STEPS[1:] or not signed_message.is_by(
+            if signed_message.kind not in _STEPS[1:] or not signed_message.is_signed_by(
                 self.terms.hosts[dealer], self._session
             ):
                 raise ValueError("shows what the dealer did not sign")

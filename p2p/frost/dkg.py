@@ -246,5 +246,5 @@ def combine(
     share = KeyShare(identifier, Secret(secret.buffer), group_key)
     if not suite.even_y:
         return share
-    tweaks = (suite.taptweak(suite.normal(total[0])),)  # an empty script tree (BIP341, BIP386)
+    tweaks = (suite.taptweak(suite.normalize(total[0])),)  # an empty script tree (BIP341, BIP386)
     return tweaked_share(share, tweaked_group(group_key, tweaks), tweaks)

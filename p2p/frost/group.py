@@ -266,7 +266,7 @@ class Secp256k1:
         return result
 
 
-def _same(native: Any) -> bytes:
+def _encode_ed25519(native: Any) -> bytes:
     return bytes(native)
 
 
@@ -293,12 +293,12 @@ class Ed25519:
         """Return a point of the prime-order subgroup."""
         if len(raw) != 32 or not sodium.crypto_core_ed25519_is_valid_point(bytes(raw)):
             raise ValueError("element is not a point of the subgroup")
-        return Element(bytes(raw), _same, bytes(raw))
+        return Element(bytes(raw), _encode_ed25519, bytes(raw))
 
     def _element(self, raw: bytes) -> Element:
         if raw == b"\x01" + bytes(31):
             raise ValueError("element is the identity")
-        return Element(raw, _same, raw)
+        return Element(raw, _encode_ed25519, raw)
 
     def sum(self, elements: Sequence[Element]) -> Element:
         """Return the sum of points."""

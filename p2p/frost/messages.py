@@ -29,7 +29,7 @@ from p2p.fields import MalformedField, as_bytes, as_list, as_uint
 from p2p.frost.aggregate import Signature
 from p2p.frost.group import Element
 from p2p.frost.keys import MAX_SIGNERS
-from p2p.frost.nonces import MAX_AHEAD, NonceBatch, NonceHandle, PublishedNonce
+from p2p.frost.nonces import MAX_PRECOMPUTED_NONCES, NonceBatch, NonceHandle, PublishedNonce
 from p2p.frost.round1 import SigningCommitments
 from p2p.frost.suite import Identifier, Suite
 
@@ -123,7 +123,7 @@ def _pack_nonces(suite: Suite, m: Nonces) -> list[Any]:
 
 def _nonces(suite: Suite, value: Any) -> Nonces:
     epoch, boot, first, points = as_list(value, 4, 4)
-    pairs = (as_list(pair, 2, 2) for pair in as_list(points, 0, MAX_AHEAD))
+    pairs = (as_list(pair, 2, 2) for pair in as_list(points, 0, MAX_PRECOMPUTED_NONCES))
     return Nonces(
         as_uint(epoch, 32),
         as_uint(boot),

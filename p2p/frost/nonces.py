@@ -21,7 +21,7 @@ from p2p.frost.keys import KeyShare
 from p2p.frost.round1 import SigningCommitments, SigningNonces, generate_nonces
 from p2p.frost.suite import Identifier
 
-MAX_AHEAD = 64
+MAX_PRECOMPUTED_NONCES = 64
 """Nonce pairs that a signer keeps per coordinator: some seconds of views, a few kilobytes."""
 
 
@@ -70,7 +70,7 @@ class NoncePool:
             pairs[self._next] = generate_nonces(self._share, self._random_bytes)
             self._next += 1
         commitments = tuple(pairs[counter].commitments for counter in range(first, self._next))
-        while len(pairs) > MAX_AHEAD:
+        while len(pairs) > MAX_PRECOMPUTED_NONCES:
             pairs.pop(min(pairs)).wipe()
         return NonceBatch(self.boot, first, commitments)
 
@@ -117,7 +117,7 @@ class CommitmentStore:
             return False
         if batch.boot > boot:
             self._boots[identifier], self._highest[identifier] = batch.boot, -1
-            self._unused[identifier] = deque(maxlen=MAX_AHEAD)
+            self._unused[identifier] = deque(maxlen=MAX_PRECOMPUTED_NONCES)
         if batch.first <= self._highest[identifier]:
             return False
         for offset, commitments in enumerate(batch.commitments):

@@ -69,10 +69,10 @@ class Coordinator:
         self._open: dict[int, _OpenSession] = {}
         self._pending: set[Identifier] = set()
         self.excluded: set[Identifier] = set()
-        self.opened = 0
+        self.attempts_opened = 0
         self.signature: Signature | None = None
 
-    def open(self) -> SigningAttempt | None:
+    def open_attempt(self) -> SigningAttempt | None:
         """Start an attempt with t ready signers, or return None if fewer are ready."""
         self._verify_late_shares()
         ready = [i for i in self._order if self._is_ready(i)][: self._group.min_signers]
@@ -82,8 +82,8 @@ class Coordinator:
         package = SigningPackage(
             self._message, sorted_commitments([nonce.commitments for nonce in nonces])
         )
-        attempt = SigningAttempt(self.opened, tuple(nonces))
-        self.opened += 1
+        attempt = SigningAttempt(self.attempts_opened, tuple(nonces))
+        self.attempts_opened += 1
         try:
             session = SigningSession(self._group, package)
         except ValueError:  # a malicious signer made the commitments cancel out
@@ -104,7 +104,7 @@ class Coordinator:
                 if not verify_share(attempt.session, share):
                     self.excluded.add(share.identifier)
 
-    def take(self, number: int, share: SignatureShare) -> Signature | Culprits | None:
+    def add_share(self, number: int, share: SignatureShare) -> Signature | Culprits | None:
         """Take a share; return the signature, newly found culprits, or None to go on waiting."""
         attempt, i = self._open.get(number), share.identifier
         if attempt is None or i not in attempt.missing or self.signature is not None:
@@ -124,7 +124,7 @@ class Coordinator:
         del self._open[number]
         return result
 
-    def refuse(self, number: int, identifier: Identifier) -> bool:
+    def on_refusal(self, number: int, identifier: Identifier) -> bool:
         """Exclude a signer that refuses, and return whether it had been asked."""
         attempt = self._open.get(number)
         if attempt is None or identifier not in attempt.missing:

@@ -67,7 +67,7 @@ class SigningSession:
         if not all(identifier in group.verifying_shares for identifier in identifiers):
             raise ValueError("commitment of an identifier outside the group")
         self.group, self.package, self.identifiers = group, package, tuple(identifiers)
-        self.verifying_key = suite.normal(group.verifying_key)
+        self.verifying_key = suite.normalize(group.verifying_key)
         encoded = b"".join(entry.encode(suite) for entry in entries)
         prefix = self.verifying_key.raw + suite.h4(package.message) + suite.h5(encoded)
         self.binding_factors = {

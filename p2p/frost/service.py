@@ -34,7 +34,7 @@ from p2p.frost.suite import Suite
 
 log = structlog.get_logger(__name__)
 
-INBOX = 512
+INBOX_FRAMES = 512
 """Maximum queued frames: a few views' worth at 31 members. The same capacity again is reserved for
 final views, because a dropped frame is resent but a dropped view is not.
 """
@@ -82,11 +82,16 @@ class SealService:
     ) -> None:
         self._signer, self._suite, self._lock, self._transport = signer, suite, lock, transport
         self._on_seal, self._on_fault = on_seal, on_fault
-        self._inbox, self._receiver = trio.open_memory_channel[MemberFrame | FinalView](2 * INBOX)
+        self._inbox, self._receiver = trio.open_memory_channel[MemberFrame | FinalView](
+            2 * INBOX_FRAMES
+        )
 
     def offer(self, item: MemberFrame | FinalView) -> bool:
         """Hand over a frame or a final view; False when the inbox is full and it was dropped."""
-        if isinstance(item, MemberFrame) and self._inbox.statistics().current_buffer_used >= INBOX:
+        if (
+            isinstance(item, MemberFrame)
+            and self._inbox.statistics().current_buffer_used >= INBOX_FRAMES
+        ):
             return False
         try:
             self._inbox.send_nowait(item)

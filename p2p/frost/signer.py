@@ -57,7 +57,7 @@ from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
 from p2p.scoring import PeerRateLimiter
 
-WINDOW = 64
+VIEW_WINDOW = 64
 """Views kept below the newest: more than the backlog of seals that can await a repair."""
 MAX_EARLY_REQUESTS = 4
 """Requests kept per member for views that are not final here yet."""
@@ -95,7 +95,7 @@ class SigningTiming:
 
 
 @dataclass(frozen=True, slots=True)
-class Setup:
+class SealSignerSetup:
     """This member's key share, the signing domain, and the coordinators of each view."""
 
     share: KeyShare
@@ -161,7 +161,7 @@ class _View:
     deadline: Instant
     rank: int
     """This member's place among the view's leaders."""
-    spent: int = 0
+    retries_spent: int = 0
     """Retries paid for this view; its seal refunds them."""
     coordinator: Coordinator | None = None
     timeout_s: float = 0.0
@@ -188,7 +188,12 @@ class SealSigner:
     """
 
     def __init__(
-        self, setup: Setup, *, boot: int, random_bytes: RandomBytes, locks: Locks | None = None
+        self,
+        setup: SealSignerSetup,
+        *,
+        boot: int,
+        random_bytes: RandomBytes,
+        locks: Locks | None = None,
     ) -> None:
         self._setup, self._group = setup, setup.share.group
         self.me = setup.share.identifier - 1
@@ -399,7 +404,7 @@ class SealSigner:
             state, new_effects = self._views[-negated], self._coordinate(-negated)
             if any(isinstance(e, Send) and isinstance(e.message, SignRequest) for e in new_effects):
                 self._retries.take(self._now)
-                state.spent += 1
+                state.retries_spent += 1
             effects += new_effects
         return effects
 
@@ -411,9 +416,9 @@ class SealSigner:
             state.coordinator = Coordinator(self._group, state.digest, self._commitments, first)
             state.timeout_s = self._setup.timing.timeout_s
             return self._open_attempt(view, state)
-        opened = state.coordinator.opened
+        opened = state.coordinator.attempts_opened
         effects = self._open_attempt(view, state)
-        if state.coordinator.opened > opened or not state.coordinator.waiting:
+        if state.coordinator.attempts_opened > opened or not state.coordinator.waiting:
             return effects
         state.timeout_s = min(state.timeout_s * 2, 32 * self._setup.timing.timeout_s)
         state.deadline = Instant(self._now + state.timeout_s)
@@ -428,7 +433,7 @@ class SealSigner:
     def _open_attempt(self, view: int, state: _View) -> list[Effect]:
         """Open an attempt if t signers are ready; ask those without nonces for more."""
         assert state.coordinator is not None
-        attempt = state.coordinator.open()
+        attempt = state.coordinator.open_attempt()
         state.deadline = Instant(self._now + state.timeout_s)
         effects = self._request_nonces()
         if attempt is None:
@@ -457,7 +462,7 @@ class SealSigner:
         if state is None or state.coordinator is None:
             return effects
         signed = SignatureShare(Identifier(member + 1), share.z)
-        result = state.coordinator.take(share.attempt, signed)
+        result = state.coordinator.add_share(share.attempt, signed)
         if isinstance(result, Signature):
             seal = Seal(self._setup.epoch, share.view, state.root, result)
             return [*effects, Broadcast(seal), *self._finish(seal)]
@@ -472,7 +477,7 @@ class SealSigner:
         was_asked = (
             state is not None
             and state.coordinator is not None
-            and state.coordinator.refuse(refusal.attempt, identifier)
+            and state.coordinator.on_refusal(refusal.attempt, identifier)
         )
         if not was_asked or state is None or state.coordinator is None:
             return [ShareRefused(member, Reason.STALE, "refusal of nothing asked")]
@@ -495,7 +500,7 @@ class SealSigner:
     def _oldest(self) -> int:
         """Return the lowest view that this member still signs or seals."""
         newest = max(max(self._seals, default=0), max(self._views, default=0))
-        return max(self._floor, newest - WINDOW)
+        return max(self._floor, newest - VIEW_WINDOW)
 
     def _is_old(self, view: int) -> bool:
         return view < self._oldest()
@@ -503,12 +508,14 @@ class SealSigner:
     def _finish(self, seal: Seal) -> list[Effect]:
         self._seals[seal.view] = seal
         if (state := self._views.pop(seal.view, None)) is not None:
-            self._retries.tokens = min(self._retries.burst, self._retries.tokens + state.spent)
+            self._retries.tokens = min(
+                self._retries.burst, self._retries.tokens + state.retries_spent
+            )
         return [RootSigned(seal.epoch, seal.view, seal.root, seal.signature)]
 
     def _advance(self, effects: list[Effect]) -> tuple[Effect, ...]:
         """Prune old views, retry those that are due, and set the deadline."""
-        if len(self._views) + len(self._seals) > WINDOW:
+        if len(self._views) + len(self._seals) > VIEW_WINDOW:
             oldest = self._oldest()
             for by_view in (self._views, self._seals, self._locks):
                 for view in [view for view in by_view if view < oldest]:

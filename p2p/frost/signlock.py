@@ -17,7 +17,7 @@ from typing import Protocol, cast
 from keeper.common.errors import StoreError
 from keeper.common.store import Store
 
-KEPT = 1024
+LOCKS_KEPT = 1024
 """Locks kept below the highest; far more views than a signer works on at once."""
 
 
@@ -87,7 +87,7 @@ class SqliteSignLock:
                     remedy="old views are never signed again; nothing to do",
                 )
             connection.execute("INSERT INTO frost_lock VALUES (?, ?, ?)", (epoch, view, digest))
-            if view % (KEPT // 4) == 0:
+            if view % (LOCKS_KEPT // 4) == 0:
                 self._prune(connection, epoch)
 
     @staticmethod
@@ -95,7 +95,7 @@ class SqliteSignLock:
         highest = connection.execute(
             "SELECT MAX(view) FROM frost_lock WHERE epoch = ?", (epoch,)
         ).fetchone()[0]
-        floor = max(0, highest - KEPT)
+        floor = max(0, highest - LOCKS_KEPT)
         connection.execute("DELETE FROM frost_lock WHERE epoch = ? AND view < ?", (epoch, floor))
         connection.execute("INSERT OR REPLACE INTO frost_floor VALUES (?, ?)", (epoch, floor))
         previous_epoch = (

@@ -104,7 +104,7 @@ class Suite:
         """Return whether an element is the half that the suite signs with."""
         return not self.even_y or element.raw[0] == 2
 
-    def normal(self, element: Element) -> Element:
+    def normalize(self, element: Element) -> Element:
         """Return the even-Y half under BIP340, the element itself elsewhere."""
         return element if self.is_even(element) else self.group.negate(element)
 

@@ -94,7 +94,7 @@ class CeremonyTerms:
             raise ValueError("too few of the old members can deal")
 
     @property
-    def dealing(self) -> tuple[int, ...]:
+    def dealer_indices(self) -> tuple[int, ...]:
         """The hosts that commit and deal."""
         return self.dealers or tuple(range(len(self.hosts)))
 
@@ -145,7 +145,7 @@ class CeremonyMessage:
         signature = identity.sign(host_seed.reveal(), _preimage(session, kind, body))
         return cls(kind, body, signature)
 
-    def is_by(self, host: bytes, session: bytes) -> bool:
+    def is_signed_by(self, host: bytes, session: bytes) -> bool:
         """Return whether a host signed this for a session."""
         return identity.is_signed_by(host, _preimage(session, self.kind, self.body), self.signature)
 
@@ -270,18 +270,18 @@ def unpack_messages(kind: MessageKind, items: Any) -> tuple[CeremonyMessage, ...
     )
 
 
-def seen_of(commit: CeremonyMessage, deal: CeremonyMessage) -> bytes:
+def dealer_digest(commit: CeremonyMessage, deal: CeremonyMessage) -> bytes:
     """Return the digest of one dealer's Commit and Deal."""
     return hashlib.sha256(_DOMAIN + b"/seen" + pack([commit.body, deal.body])).digest()
 
 
-def seen_by(
+def confirm_digests(
     terms: CeremonyTerms, commits: Sequence[CeremonyMessage], deals: Sequence[CeremonyMessage]
 ) -> list[bytes]:
     """Return the body of a Confirm: one digest per host, with zeros for non-dealers."""
     digests = [bytes(32)] * len(terms.hosts)
-    for dealer, commit, deal in zip(terms.dealing, commits, deals, strict=True):
-        digests[dealer] = seen_of(commit, deal)
+    for dealer, commit, deal in zip(terms.dealer_indices, commits, deals, strict=True):
+        digests[dealer] = dealer_digest(commit, deal)
     return digests
 
 
@@ -330,7 +330,7 @@ class Recovery:
         except TypeError as error:
             raise ValueError(f"not a recovery record: {error}") from error
 
-    def open(self, host_seed: Secret) -> KeyShare:
+    def recover_share(self, host_seed: Secret) -> KeyShare:
         """Check every signature and return the share of a host key.
 
         Raises:
@@ -341,7 +341,7 @@ class Recovery:
         if me not in terms.hosts:
             raise ValueError("this host key took no part in the ceremony")
         self.check()
-        return open_all(terms, terms.hosts.index(me), self.commits, self.deals, host_seed)
+        return recover_share(terms, terms.hosts.index(me), self.commits, self.deals, host_seed)
 
     def public_key(self) -> Element:
         """Check every signature and return the group's public key; no secret is needed.
@@ -359,7 +359,7 @@ class Recovery:
         )
         if not suite.even_y:
             return key
-        return tweaked_key(suite, key, (suite.taptweak(suite.normal(key)),))
+        return tweaked_key(suite, key, (suite.taptweak(suite.normalize(key)),))
 
     def check(self) -> None:
         """Check that all members signed the terms and confirmed this transcript.
@@ -369,7 +369,7 @@ class Recovery:
         """
         terms = self.terms
         signed = (self.hellos, self.commits, self.deals, self.confirms)
-        dealers = [terms.hosts[dealer] for dealer in terms.dealing]
+        dealers = [terms.hosts[dealer] for dealer in terms.dealer_indices]
         authors = (terms.hosts, dealers, dealers, terms.hosts)
         if list(map(len, signed)) != list(map(len, authors)):
             raise ValueError("the record is incomplete")
@@ -379,14 +379,14 @@ class Recovery:
         for kind, messages, hosts in zip(_KINDS, signed, authors, strict=True):
             signed_for = NO_SESSION if kind is MessageKind.HELLO else session
             for host, message in zip(hosts, messages, strict=True):
-                if not message.is_by(host, signed_for):
+                if not message.is_signed_by(host, signed_for):
                     raise ValueError(f"a signature of {identity.peer_id_text(host)} is missing")
-        digests = tuple(seen_by(terms, self.commits, self.deals))
+        digests = tuple(confirm_digests(terms, self.commits, self.deals))
         if any(unpack_confirm(terms, message.body) != digests for message in self.confirms):
             raise ValueError("the members did not confirm this transcript")
 
 
-def open_all(
+def recover_share(
     terms: CeremonyTerms,
     index: int,
     commits: Sequence[CeremonyMessage],
@@ -396,7 +396,7 @@ def open_all(
     """Return one host's key share from all dealers' messages. Raises ValueError."""
     suite, host = terms.suite, identity.public_key_of(terms.hosts[index])
     commitments, shares = {}, {}
-    for dealer, commit, deal in zip(terms.dealing, commits, deals, strict=True):
+    for dealer, commit, deal in zip(terms.dealer_indices, commits, deals, strict=True):
         i = terms.identifiers[dealer]
         commitments[i] = unpack_package(suite, i, commit.body).commitment
         box = unpack_deal(terms, deal.body)[index]

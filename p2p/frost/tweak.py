@@ -20,7 +20,7 @@ from p2p.frost.keys import GroupKey, KeyShare, make_shares
 from p2p.frost.suite import Suite
 
 
-def _moved(suite: Suite, key: Element, tweaks: Sequence[int]) -> tuple[bool, int, Element]:
+def _apply_tweaks(suite: Suite, key: Element, tweaks: Sequence[int]) -> tuple[bool, int, Element]:
     """Return (whether g = −1, T, Q)."""
     group, negated, total = suite.group, False, 0
     for tweak in tweaks:
@@ -33,13 +33,13 @@ def _moved(suite: Suite, key: Element, tweaks: Sequence[int]) -> tuple[bool, int
 
 def tweaked_key(suite: Suite, key: Element, tweaks: Sequence[int]) -> Element:
     """Return the tweaked public key Q, which needs no secret."""
-    return _moved(suite, key, tweaks)[2]
+    return _apply_tweaks(suite, key, tweaks)[2]
 
 
 def tweaked_group(base: GroupKey, tweaks: Sequence[int]) -> GroupKey:
     """Return the group key and verifying shares under the tweaked key."""
     group = base.suite.group
-    negated, total, key = _moved(base.suite, base.verifying_key, tweaks)
+    negated, total, key = _apply_tweaks(base.suite, base.verifying_key, tweaks)
     offset = group.base_public(total)
     shares = (
         (i, group.sum([group.negate(share) if negated else share, offset]))
@@ -57,7 +57,7 @@ def tweaked_share(base: KeyShare, tweaked: GroupKey, tweaks: Sequence[int]) -> K
         tweaks: the tweaks.
     """
     group = base.group.suite.group
-    negated, total, _ = _moved(base.group.suite, base.group.verifying_key, tweaks)
+    negated, total, _ = _apply_tweaks(base.group.suite, base.group.verifying_key, tweaks)
     own = base.signing_share
     flipped = group.negate_secret(own) if negated else own
     tweaked_secret = group.add(flipped, group.secret(group.encode_scalar(total)))

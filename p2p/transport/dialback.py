@@ -17,8 +17,8 @@ from keeper.common.reasons import Reason
 from p2p.identity import peer_id_text
 from p2p.port import Network, StreamProtocol
 
-DIAL_S = 3.0
-ANSWER_S = 2 * DIAL_S + 2
+DIAL_TIMEOUT_S = 3.0
+RESPONSE_TIMEOUT_S = 2 * DIAL_TIMEOUT_S + 2
 _GREETING = b"\x13/multistream/1.0.0\n"
 
 
@@ -31,7 +31,7 @@ class DialBack:
     reached: bool
 
 
-def plain_host(host: str) -> str:
+def canonical_ip(host: str) -> str:
     """Return an IP address in its canonical form; IPv4 inside IPv6 becomes IPv4.
 
     Raises:
@@ -49,8 +49,8 @@ async def answer(peer: bytes, host: str, request: bytes) -> bytes:
     """
     if len(request) != 2:
         raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, "not a port")
-    host, greeting = plain_host(host), b""
-    with trio.move_on_after(DIAL_S):
+    host, greeting = canonical_ip(host), b""
+    with trio.move_on_after(DIAL_TIMEOUT_S):
         try:
             async with await trio.open_tcp_stream(host, int.from_bytes(request, "big")) as stream:
                 await stream.send_all(_GREETING)
@@ -63,7 +63,7 @@ async def answer(peer: bytes, host: str, request: bytes) -> bytes:
 
 async def ask(network: Network, peer: bytes, port: int) -> DialBack | None:
     """Ask a connected peer to dial back; return None if it gives no usable answer."""
-    with suppress(trio.TooSlowError, RemoteFault, ValueError), trio.fail_after(ANSWER_S):
+    with suppress(trio.TooSlowError, RemoteFault, ValueError), trio.fail_after(RESPONSE_TIMEOUT_S):
         raw = await network.request(peer, StreamProtocol.DIAL_BACK, port.to_bytes(2, "big"))
-        return DialBack(peer, plain_host(raw[1:].decode()), raw[:1] == b"\x01")
+        return DialBack(peer, canonical_ip(raw[1:].decode()), raw[:1] == b"\x01")
     return None

@@ -37,7 +37,7 @@ from p2p.identity import is_peer_id, is_signed_by, peer_id_text
 from p2p.port import Role
 from p2p.scoring import Ignore, PeerRateLimiter, Reject
 from p2p.transport.gossip_control import TOPICS, filter_control
-from p2p.transport.links import FLOOD_S
+from p2p.transport.links import FLOOD_PAUSE_S
 
 PROTOCOLS = [TProtocol(PROTOCOL_ID_V12), TProtocol(PROTOCOL_ID_V11)]
 DEGREE = 64
@@ -45,7 +45,7 @@ DEGREE = 64
 IDONTWANT_BYTES = 4096
 """Below this size, a duplicate costs less than the IDONTWANT that prevents it."""
 SEEN_PER_ORIGIN = 2048
-ORIGINS_HELD = 512
+MAX_ORIGINS = 512
 ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST = 100.0, 400.0
 ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST = 1024.0 * 1024, 4.0 * 1024 * 1024
 RPC_OVERHEAD = 8192
@@ -73,7 +73,7 @@ class SeenIds:
         numbers[number] = None
         if len(numbers) > SEEN_PER_ORIGIN:
             numbers.popitem(last=False)
-        if len(self._origins) > ORIGINS_HELD:
+        if len(self._origins) > MAX_ORIGINS:
             self._origins.popitem(last=False)
         return True
 
@@ -102,7 +102,7 @@ class LeanGossipSub(GossipSub):
             eclipse_protection_enabled=False,
         )
 
-        self._gate, self._lacks = gate, lacks
+        self._gate, self._lacks_connection = gate, lacks
         self.already_have: dict[bytes, frozenset[bytes]] = {}
         """For each message being published, by id: the peers that already have its content."""
 
@@ -118,7 +118,9 @@ class LeanGossipSub(GossipSub):
         for peer in super()._get_peers_to_send(topic_ids, msg_forwarder, origin, msg_id):
             target = peer.to_bytes()
             is_needed = (
-                target not in already_have if is_own else self._lacks(target, origin.to_bytes())
+                target not in already_have
+                if is_own
+                else self._lacks_connection(target, origin.to_bytes())
             )
             if is_needed or self._gate.role(target) is Role.FOLLOWER:
                 yield peer
@@ -149,7 +151,7 @@ class LeanGossipSub(GossipSub):
         self.recent_message_deliveries.clear()
 
 
-class GuardedPubsub(Pubsub):
+class HardenedPubsub(Pubsub):
     """Pubsub with a custom read loop, and sequence numbers above those of earlier runs.
 
     It implements the defences exception isolation, startup order and increasing sequence numbers.
@@ -185,14 +187,14 @@ class GuardedPubsub(Pubsub):
                 return
             buffer += chunk
             offset, dropped, admitted = 0, 0, True
-            while (prefix := cut_varint(buffer, offset)) is not None:
+            while (prefix := read_varint(buffer, offset)) is not None:
                 size, start = prefix
                 if size > limit:
                     raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE)
                 if len(buffer) - start < size:
                     break
                 offset = start + size
-                while pause := self._gate.wait(peer, size):  # noqa: ASYNC110  # time is what it waits for
+                while pause := self._gate.throttle_delay(peer, size):  # noqa: ASYNC110  # time is what it waits for
                     await trio.sleep(pause)
                 admitted = admitted and self._gate.admit_message(peer, size, limit)
                 dropped += not admitted
@@ -201,8 +203,8 @@ class GuardedPubsub(Pubsub):
                     await trio.lowlevel.checkpoint()
             del buffer[:offset]
             if dropped:  # the first was counted when it was refused
-                self._gate.flooded(peer, dropped - 1)
-                await trio.sleep(FLOOD_S)
+                self._gate.count_flood_drops(peer, dropped - 1)
+                await trio.sleep(FLOOD_PAUSE_S)
 
     async def _handle(self, forwarder: ID, raw: bytes) -> None:
         peer = forwarder.to_bytes()
@@ -211,7 +213,7 @@ class GuardedPubsub(Pubsub):
         rpc.ClearField("senderRecord")  # no automatic dialling: ignore gossiped addresses
         for index, message in enumerate(rpc.publish):
             if index == 0 or self._gate.admit_message(peer, 0, 0):
-                await self._take(forwarder, message)
+                await self._on_message(forwarder, message)
         for subscription in rpc.subscriptions[:64]:
             self.handle_subscription(forwarder, subscription)
         if len(rpc.subscriptions) > 64:
@@ -223,7 +225,7 @@ class GuardedPubsub(Pubsub):
                 raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, str(error)) from error
             await self.router.handle_rpc(rpc, forwarder)
 
-    async def _take(self, forwarder: ID, message: rpc_pb2.Message) -> None:
+    async def _on_message(self, forwarder: ID, message: rpc_pb2.Message) -> None:
         peer, origin = forwarder.to_bytes(), bytes(message.from_id)
         gate = self._gate
         if len(message.topicIDs) != 1 or message.topicIDs[0] not in TOPICS:
@@ -248,7 +250,7 @@ class GuardedPubsub(Pubsub):
         if not self._may_originate(origin, len(message.data)):
             gate.report(origin, Ignore(Reason.RATE_LIMITED))
             return
-        gate.enter(origin, message.topicIDs[0], message.data, Instant(trio.current_time()))
+        gate.enqueue(origin, message.topicIDs[0], message.data, Instant(trio.current_time()))
         if not gate.is_muted(origin) and not gate.is_muted(peer):
             await self.router.publish(forwarder, message)
 
@@ -256,7 +258,7 @@ class GuardedPubsub(Pubsub):
         now = self._gate.clock()
         buckets = self._origins.get(origin)
         if buckets is None:
-            if len(self._origins) >= ORIGINS_HELD:
+            if len(self._origins) >= MAX_ORIGINS:
                 del self._origins[next(iter(self._origins))]
             buckets = self._origins[origin] = (
                 PeerRateLimiter(ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST),
@@ -301,7 +303,7 @@ def signed_bytes(message: rpc_pb2.Message) -> bytes:
     return PUBSUB_SIGNING_PREFIX.encode() + bare.SerializeToString()
 
 
-def cut_varint(buffer: bytearray, offset: int) -> tuple[int, int] | None:
+def read_varint(buffer: bytearray, offset: int) -> tuple[int, int] | None:
     """Return (value, offset after it) of an unsigned varint, or None if it is incomplete.
 
     Raises:

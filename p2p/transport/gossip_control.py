@@ -1,7 +1,7 @@
 """Filter and bound a peer's gossip control messages before they reach the router.
 
     graft, prune   one per known topic; peer exchange is removed from prunes
-    ihave          the first `WANTED_MAX` ids
+    ihave          the first `MAX_IHAVE_IDS` ids
     iwant          each id once, because a 46-byte id can trigger a 64 KiB response
     idontwant      only as many ids as py-libp2p stores
 
@@ -18,11 +18,11 @@ ENTRIES_MAX = 64
 """Maximum entries per message. An honest peer sends one of each kind per topic."""
 ID_MAX = 128
 """Length of a message id: 46 bytes, or twice as many hexadecimal digits."""
-WANTED_MAX = 256
+MAX_IHAVE_IDS = 256
 """Maximum ids in one IHAVE: more than a committee publishes in three heartbeats."""
-RESENT_MAX = 16
+MAX_IWANT_IDS = 16
 """Ids of all IWANTs of one message; the answer is at most 1 MiB."""
-UNWANTED_MAX = 10
+MAX_IDONTWANT_IDS = 10
 """Maximum ids in all IDONTWANTs of one message: as many as py-libp2p stores per peer."""
 BACK_OFF_MAX_S = 60
 """Maximum graft backoff that a peer can request."""
@@ -46,14 +46,14 @@ def filter_control(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
     for ihave in control.ihave:
         if ihave.topicID in TOPICS:
             ids = [messageID for messageID in ihave.messageIDs if len(messageID) <= ID_MAX]
-            filtered.ihave.add(topicID=ihave.topicID, messageIDs=ids[:WANTED_MAX])
+            filtered.ihave.add(topicID=ihave.topicID, messageIDs=ids[:MAX_IHAVE_IDS])
     resent = dict.fromkeys(messageID for iwant in control.iwant for messageID in iwant.messageIDs)
     if resent:
-        filtered.iwant.add(messageIDs=list(resent)[:RESENT_MAX])
+        filtered.iwant.add(messageIDs=list(resent)[:MAX_IWANT_IDS])
     unwanted = dict.fromkeys(
         messageID for entry in control.idontwant for messageID in entry.messageIDs
     )
     if unwanted:
         ids = [message for message in unwanted if len(message) <= ID_MAX]
-        filtered.idontwant.add(messageIDs=ids[:UNWANTED_MAX])
+        filtered.idontwant.add(messageIDs=ids[:MAX_IDONTWANT_IDS])
     return filtered

@@ -40,14 +40,14 @@ from p2p.scoring import PeerRateLimiter
 from p2p.transport.noise_io import Packets, Socket
 from p2p.transport.yamux import Muxer
 
-HANDSHAKES_AT_ONCE = 32
+MAX_CONCURRENT_HANDSHAKES = 32
 """Half-open connections held; an honest handshake takes tens of milliseconds."""
 HANDSHAKES_PER_S = 10.0
 HANDSHAKES_BURST = 40.0
 """Handshakes from one address; a whole committee behind one address restarts within the burst."""
-SOURCES_HELD = 1024
+MAX_SOURCES = 1024
 """Addresses whose handshake rate is remembered."""
-HANDSHAKE_S = 3.0
+HANDSHAKE_TIMEOUT_S = 3.0
 
 NETWORK_FAULTS = (
     IOException,
@@ -62,7 +62,7 @@ NETWORK_FAULTS = (
 )
 """Connection failures that are not the peer's fault and cost no points."""
 
-Refuse = Callable[[bytes], Reason | None]
+AdmissionCheck = Callable[[bytes], Reason | None]
 StreamHandler = Callable[[INetStream], Awaitable[None]]
 
 
@@ -72,7 +72,9 @@ class GatedNoise(Noise):
     Stock py-libp2p also offers SECIO and PLAINTEXT, and PLAINTEXT allows impersonation.
     """
 
-    def __init__(self, key_pair: KeyPair, inbound: Refuse, outbound: Refuse) -> None:
+    def __init__(
+        self, key_pair: KeyPair, inbound: AdmissionCheck, outbound: AdmissionCheck
+    ) -> None:
         """Create the transport. `inbound` and `outbound` return the reason to refuse a peer."""
         super().__init__(key_pair, noise_privkey=new_x25519_key_pair().private_key)
         self._inbound, self._outbound = inbound, outbound
@@ -88,7 +90,7 @@ class GatedNoise(Noise):
         return await self._admit(conn, await super().secure_outbound(conn, peer_id), self._outbound)
 
     async def _admit(
-        self, conn: IRawConnection, session: ISecureConn, refuse: Refuse
+        self, conn: IRawConnection, session: ISecureConn, refuse: AdmissionCheck
     ) -> ISecureConn:
         reason = refuse(session.get_remote_peer().to_bytes())
         if reason is not None:
@@ -104,13 +106,13 @@ class GatedNoise(Noise):
         return session
 
 
-def guard_addresses(host: BasicHost) -> None:
+def cache_listen_addresses(host: BasicHost) -> None:
     """Cache the listening addresses, which py-libp2p parses for every gossip message."""
     addresses = host.get_addrs()
     setattr(host, "get_addrs", lambda: addresses)  # noqa: B010  # no public switch exists
 
 
-class HalfOpen:
+class HandshakeSlots:
     """Handshake slots: a bounded, fair set of connections that are still in their handshake.
 
     Stock py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
@@ -135,19 +137,19 @@ class HalfOpen:
             HANDSHAKES_PER_S, HANDSHAKES_BURST
         )
         self._rates[source] = bucket
-        if len(self._rates) > SOURCES_HELD:
+        if len(self._rates) > MAX_SOURCES:
             del self._rates[next(iter(self._rates))]
         return bucket.take(self._clock())
 
     def enter(self, source: str) -> trio.CancelScope:
         """Return the scope of one more handshake; may cancel an older one."""
-        if len(self._open) >= HANDSHAKES_AT_ONCE:
+        if len(self._open) >= MAX_CONCURRENT_HANDSHAKES:
             unknown = [other for other in self._open.values() if not self._known(other)]
             busiest = Counter(unknown or self._open.values()).most_common(1)[0][0]
             oldest = next(scope for scope, other in self._open.items() if other == busiest)
             oldest.cancel()
             del self._open[oldest]
-        scope = trio.CancelScope(deadline=trio.current_time() + HANDSHAKE_S)
+        scope = trio.CancelScope(deadline=trio.current_time() + HANDSHAKE_TIMEOUT_S)
         self._open[scope] = source
         return scope
 
@@ -185,7 +187,9 @@ class ConnectionWatch(INotifee):
         """Do nothing."""
 
 
-def guard_inbound(swarm: Swarm, half_open: HalfOpen, denied: Callable[[Reason], None]) -> None:
+def limit_inbound_handshakes(
+    swarm: Swarm, half_open: HandshakeSlots, denied: Callable[[Reason], None]
+) -> None:
     """Replace the swarm's inbound path by one that frees its slot when the handshake ends."""
 
     async def handle(socket_stream: TrioTCPStream, listening: Any) -> None:
@@ -214,7 +218,7 @@ def guard_inbound(swarm: Swarm, half_open: HalfOpen, denied: Callable[[Reason], 
     setattr(swarm, "_handle_inbound_connection", handle)  # noqa: B010  # no public hook exists
 
 
-def guard_muxer(
+def install_muxer(
     swarm: Swarm, fault: Callable[[bytes, Reason], None], cost: Callable[[bytes], float]
 ) -> None:
     """Bounded muxer: use our muxer on every connection; py-libp2p ignores the configured class."""
@@ -250,12 +254,12 @@ class NoDialler:
         """Do nothing."""
 
 
-def guard_dialling(swarm: Swarm) -> None:
+def disable_auto_dial(swarm: Swarm) -> None:
     """Disable automatic dialling, so that only our links dial."""
     setattr(swarm, "auto_connector", NoDialler())  # noqa: B010  # no public switch exists
 
 
-def guard_identify(host: BasicHost) -> None:
+def make_identify_passive(host: BasicHost) -> None:
     """Passive identify: answer identify requests, but send none and accept no pushes.
 
     Stock py-libp2p queries every peer in tasks outside any nursery, and lets a peer write unbounded
@@ -269,7 +273,9 @@ def guard_identify(host: BasicHost) -> None:
     setattr(host, "_schedule_identify", skip_identify)  # noqa: B010  # no public hook exists
 
 
-def guarded(handler: StreamHandler, fault: Callable[[bytes, Reason], None]) -> StreamHandler:
+def isolate_exceptions(
+    handler: StreamHandler, fault: Callable[[bytes, Reason], None]
+) -> StreamHandler:
     """Exception isolation: a handler's exception resets the stream and counts against the peer.
 
     In stock py-libp2p it would stop the swarm and the process.

@@ -46,24 +46,24 @@ from p2p.identity import peer_id_of, peer_id_text
 from p2p.port import Handler, Limits, PeerView, Role, StreamProtocol, Topic, check_size
 from p2p.scoring import Reject, Verdict
 from p2p.transport import dialback
-from p2p.transport.gossip import PROTOCOLS, GuardedPubsub, LeanGossipSub
+from p2p.transport.gossip import PROTOCOLS, HardenedPubsub, LeanGossipSub
 from p2p.transport.hardening import (
     NETWORK_FAULTS,
     ConnectionWatch,
     GatedNoise,
-    HalfOpen,
+    HandshakeSlots,
+    cache_listen_addresses,
     check_port,
-    guard_addresses,
-    guard_dialling,
-    guard_identify,
-    guard_inbound,
-    guard_muxer,
-    guarded,
+    disable_auto_dial,
+    install_muxer,
+    isolate_exceptions,
+    limit_inbound_handshakes,
+    make_identify_passive,
 )
 from p2p.transport.links import RELAYING_PROTOCOL, Link, LinkDown, serve_link
-from p2p.transport.multiaddrs import endpoint, read_address, resolved
+from p2p.transport.multiaddrs import endpoint, read_address, resolve
 from p2p.transport.relaying import Relaying
-from p2p.transport.request_response import RequestServer, ask
+from p2p.transport.request_response import RequestServer, send_request
 from p2p.transport.yamux import Muxer
 
 log = structlog.get_logger(__name__)
@@ -77,8 +77,8 @@ EXCHANGE_MISSING_S = 5.0
 DIAL_S = 3.0
 """Timeout of one name lookup, and of one dial."""
 SAVE_S = 10.0
-BEAT_S = 0.5
-"""Interval between calls of `Gate.beat`, which detects stalls of this process."""
+STALL_CHECK_S = 0.5
+"""Interval between calls of `Gate.record_alive`, which detects stalls of this process."""
 RESTART_S, RESTART_MAX_S = 0.2, 5.0
 CLOSE_S = 2.0
 
@@ -86,8 +86,8 @@ CLOSE_S = 2.0
 class Libp2pNetwork:
     """Implements `p2p.port.Network` on py-libp2p.
 
-    Invariants: no stream or muxer exists for a peer that `Gate.admits` refused; every task lives in
-    the nursery of `run`.
+    Invariants: no stream or muxer exists for a peer that `Gate.refusal_reason` refused; every task
+    lives in the nursery of `run`.
     """
 
     def __init__(
@@ -126,14 +126,14 @@ class Libp2pNetwork:
             self.limits,
             self._metrics,
             lambda: unix + time.monotonic() - started,
-            self._cut_off,
+            self._on_ban,
             score_store,
         )
         self.inbox = self.gate.inbox
-        self.book = AddressBook(read_address(text) for text in known)
-        self._answerer = RequestServer(self.gate)
-        self._answerer.serve(StreamProtocol.PEERS, self._on_address_records)
-        self._answerer.serve(StreamProtocol.DIAL_BACK, self._dial_back)
+        self.address_book = AddressBook(read_address(text) for text in known)
+        self._request_server = RequestServer(self.gate)
+        self._request_server.serve(StreamProtocol.PEERS, self._on_address_records)
+        self._request_server.serve(StreamProtocol.DIAL_BACK, self._dial_back)
         self._relaying = Relaying(seed, self.gate, self._link, self._metrics)
         self._links: dict[bytes, tuple[Link, trio.CancelScope]] = {}
         self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
@@ -147,7 +147,7 @@ class Libp2pNetwork:
         self._crashes = self._metrics.counter(
             "keeper_p2p_restarts_total", "Times the peer-to-peer host crashed and started again."
         )
-        self._lost = self._metrics.counter(
+        self._publish_drops = self._metrics.counter(
             "keeper_p2p_publish_dropped_total", "Own gossip dropped because its queue was full."
         )
 
@@ -192,8 +192,8 @@ class Libp2pNetwork:
             try:
                 await nursery.start(self._close_queued, receiver)
                 nursery.start_soon(self._publish_all, pubsub)
-                nursery.start_soon(self._keep_links)
-                nursery.start_soon(self._keep_scores)
+                nursery.start_soon(self._maintain_links)
+                nursery.start_soon(self._save_scores)
                 nursery.start_soon(self._beat)
                 task_status.started(self.addresses)
                 await trio.sleep_forever()
@@ -203,7 +203,7 @@ class Libp2pNetwork:
                 self.gate.save()
 
     @asynccontextmanager
-    async def _running_host(self) -> AsyncIterator[tuple[IHost, GuardedPubsub]]:
+    async def _running_host(self) -> AsyncIterator[tuple[IHost, HardenedPubsub]]:
         host_text, port = endpoint(self._listen)
         check_port(host_text, port)
         host = self._new_host()
@@ -212,25 +212,25 @@ class Libp2pNetwork:
         assert isinstance(host, BasicHost)
         swarm.retry_config = RetryConfig(max_retries=0)  # links have their own backoff
         swarm.register_notifee(ConnectionWatch(self._connection_changed))
-        half_open = HalfOpen(self.gate.clock, self.book.is_known_host)
-        guard_inbound(swarm, half_open, self.gate.denied)
-        guard_muxer(swarm, self._fault, self.gate.cost)
-        guard_dialling(swarm)
-        guard_identify(host)
-        router = LeanGossipSub(self.gate, self._relaying.state.lacks)
-        pubsub = GuardedPubsub(host, router, self.gate)
+        half_open = HandshakeSlots(self.gate.clock, self.address_book.is_known_host)
+        limit_inbound_handshakes(swarm, half_open, self.gate.count_denied)
+        install_muxer(swarm, self._fault, self.gate.cost)
+        disable_auto_dial(swarm)
+        make_identify_passive(host)
+        router = LeanGossipSub(self.gate, self._relaying.state.lacks_connection)
+        pubsub = HardenedPubsub(host, router, self.gate)
         for version in PROTOCOLS:
-            host.set_stream_handler(version, guarded(pubsub.stream_handler, self._fault))
+            host.set_stream_handler(version, isolate_exceptions(pubsub.stream_handler, self._fault))
         host.set_stream_handler(
-            TProtocol(StreamProtocol.CONSENSUS), guarded(self._serve_link, self._fault)
+            TProtocol(StreamProtocol.CONSENSUS), isolate_exceptions(self._serve_link, self._fault)
         )
         host.set_stream_handler(
-            TProtocol(RELAYING_PROTOCOL), guarded(self._serve_relaying, self._fault)
+            TProtocol(RELAYING_PROTOCOL), isolate_exceptions(self._serve_relaying, self._fault)
         )
         for protocol in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
-            answer = partial(self._answerer.handle, protocol)
-            host.set_stream_handler(TProtocol(protocol), guarded(answer, self._fault))
-        swarm.set_stream_handler(guarded(swarm.common_stream_handler, self._fault))
+            answer = partial(self._request_server.handle, protocol)
+            host.set_stream_handler(TProtocol(protocol), isolate_exceptions(answer, self._fault))
+        swarm.set_stream_handler(isolate_exceptions(swarm.common_stream_handler, self._fault))
         # Startup order: a gossip stream that opens before its service runs would end the process.
         async with (
             host.run([]),
@@ -246,8 +246,8 @@ class Libp2pNetwork:
             self.addresses = self._announce or tuple(
                 str(address).split("/p2p/")[0] for address in host.get_transport_addrs()
             )
-            self._learn_own()
-            guard_addresses(host)
+            self._sign_own_record()
+            cache_listen_addresses(host)
             try:
                 yield host, pubsub
             finally:
@@ -269,45 +269,45 @@ class Libp2pNetwork:
         return new_host(
             key_pair=keys,
             listen_addrs=[Multiaddr(self._listen)],
-            sec_opt={NOISE: GatedNoise(keys, self.gate.may_connect, self.gate.admits)},
+            sec_opt={NOISE: GatedNoise(keys, self.gate.check_handshake, self.gate.refusal_reason)},
             muxer_opt={TProtocol(YAMUX): Muxer},
             connection_config=config,
         )
 
-    def _learn_own(self, after: int = 0) -> None:
+    def _sign_own_record(self, after: int = 0) -> None:
         counter = max(time.time_ns(), after + 1)
-        self.book.learn(make_record(self._seed, self.me, counter, self.addresses))
+        self.address_book.learn(make_record(self._seed, self.me, counter, self.addresses))
 
-    async def _keep_scores(self) -> None:
+    async def _save_scores(self) -> None:
         while True:
             await aligned_sleep(SAVE_S)
             await trio.to_thread.run_sync(self.gate.save)
 
     async def _beat(self) -> None:
         while True:
-            self.gate.beat()
-            await aligned_sleep(BEAT_S)
+            self.gate.record_alive()
+            await aligned_sleep(STALL_CHECK_S)
 
     # admission
 
-    def allow(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
+    def set_roles(self, committee: frozenset[bytes], bonded: frozenset[bytes]) -> None:
         """Set the peers' roles. A peer that is removed is disconnected immediately.
 
         Repeating a call with the same sets has no effect.
         """
         before = self.gate.committee, self.gate.bonded
-        for peer in self.gate.allow(committee, bonded):
+        for peer in self.gate.set_roles(committee, bonded):
             self._disconnect(peer)
         if before == (self.gate.committee, self.gate.bonded):
             return
-        self.book.keep_only(self.gate.committee | self.gate.bonded | {self.me})
-        self._relaying.state.keep_only(self.gate.committee)
+        self.address_book.retain(self.gate.committee | self.gate.bonded | {self.me})
+        self._relaying.state.retain(self.gate.committee)
         self._report_connections()
         self._admission.set()
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
-    def _cut_off(self, peer: bytes, reason: Reason) -> None:
+    def _on_ban(self, peer: bytes, reason: Reason) -> None:
         log.warning("peer_cut_off", peer=peer_id_text(peer), reason=reason.value)
         self._disconnect(peer)
 
@@ -369,34 +369,36 @@ class Libp2pNetwork:
         await serve_link(stream, self.gate, self._on_frame)
 
     async def _serve_relaying(self, stream: INetStream) -> None:
-        await serve_link(stream, self.gate, self._on_frame, self._relaying.take)
+        await serve_link(stream, self.gate, self._on_frame, self._relaying.on_frame)
 
     def _on_frame(self, peer: bytes, body: bytes) -> bool:
         if self.gate.role(peer) is not Role.COMMITTEE:
             self.gate.report(peer, self.gate.not_a_member(peer))
             return self.gate.admit_message(peer, len(body), self.limits.frame_bytes)
         now = Instant(trio.current_time())
-        return self.gate.take(peer, StreamProtocol.CONSENSUS, body, now, self.limits.frame_bytes)
+        return self.gate.admit_frame(
+            peer, StreamProtocol.CONSENSUS, body, now, self.limits.frame_bytes
+        )
 
-    def _wanted(self) -> frozenset[bytes]:
-        return (self.gate.committee | frozenset(self.book.bootstrap())) - {self.me}
+    def _link_peers(self) -> frozenset[bytes]:
+        return (self.gate.committee | frozenset(self.address_book.bootstrap())) - {self.me}
 
-    async def _keep_links(self) -> None:
+    async def _maintain_links(self) -> None:
         async with trio.open_nursery() as nursery:
             while True:
                 self._admission = trio.Event()
-                link_peers = self._wanted()
+                link_peers = self._link_peers()
                 for peer in sorted(self._links.keys() - link_peers):
                     self._links.pop(peer)[1].cancel()
                     self._awaited.pop(peer, None)
                 for peer in sorted(link_peers - self._links.keys()):
                     link, scope = Link(peer, self.gate, self.limits), trio.CancelScope()
                     self._links[peer] = (link, scope)
-                    nursery.start_soon(self._keep_link, link, scope)
+                    nursery.start_soon(self._maintain_link, link, scope)
                 self._report_connections()
                 await self._admission.wait()
 
-    async def _keep_link(self, link: Link, scope: trio.CancelScope) -> None:
+    async def _maintain_link(self, link: Link, scope: trio.CancelScope) -> None:
         with scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._exchange_with, link)
@@ -418,12 +420,12 @@ class Libp2pNetwork:
     def _connection_changed(self, peer: bytes) -> None:
         connections = self.connections(peer)
         # several may have been admitted at once, or admitted before the peer was cut off
-        refused = bool(connections) and self.gate.admits(peer) is not None
+        refused = bool(connections) and self.gate.refusal_reason(peer) is not None
         self.close_soon(
             connections if refused else connections[: -self.limits.connections_per_peer]
         )
         up = bool(connections) and not refused
-        self.gate.connected(peer, up)
+        self.gate.set_connected(peer, up)
         if not up:
             self._relaying.state.disconnected(peer)
         if self.gate.role(peer) is not Role.FOLLOWER:
@@ -438,7 +440,7 @@ class Libp2pNetwork:
         if entry is not None:
             entry[0].redial()
 
-    async def connected(self, peer: bytes) -> None:
+    async def wait_connected(self, peer: bytes) -> None:
         """Return once a live connection exists."""
         if not self.is_connected(peer):
             await self._awaited.setdefault(peer, trio.Event()).wait()
@@ -453,10 +455,10 @@ class Libp2pNetwork:
             raise LinkDown("not running")
         swarm = self._host.get_network()
         assert isinstance(swarm, Swarm)
-        for address in self.book.addresses(peer):
+        for address in self.address_book.addresses(peer):
             targets: tuple[str, ...] = ()
             with trio.move_on_after(DIAL_S):
-                targets = await resolved(address)
+                targets = await resolve(address)
             for target in targets:
                 try:
                     # not `connect`: it waits 250 ms and refuses a peer for 60 s after one failure
@@ -485,15 +487,15 @@ class Libp2pNetwork:
     ) -> None:
         """Queue a frame on a topic; it is sent at the gossip rate limit."""
         check_size(len(frame), self.limits.gossip_bytes)
-        if already_have and already_have.issuperset(self.gate.connections()):
+        if already_have and already_have.issuperset(self.gate.connected_peers()):
             return
         if len(self._outbox) >= self.limits.publish_queue:
             self._outbox.popleft()
-            self._lost.inc()
+            self._publish_drops.inc()
         self._outbox.append((topic.value, frame, already_have))
         self._published.set()
 
-    async def _publish_all(self, pubsub: GuardedPubsub) -> None:
+    async def _publish_all(self, pubsub: HardenedPubsub) -> None:
         while True:
             while self._outbox:
                 await pubsub.announce(*self._outbox.popleft())
@@ -514,7 +516,7 @@ class Libp2pNetwork:
         except (LinkDown, *NETWORK_FAULTS) as error:
             raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE, repr(error)) from error
         try:
-            return await ask(stream, peer, frame, self.limits.response_bytes)
+            return await send_request(stream, peer, frame, self.limits.response_bytes)
         except RemoteFault as fault:
             if fault.reason is Reason.OVERSIZE:
                 self.gate.report(peer, Reject(fault.reason))
@@ -522,14 +524,14 @@ class Libp2pNetwork:
 
     def serve(self, protocol: StreamProtocol, handler: Handler) -> None:
         """Set the handler of a request protocol."""
-        self._answerer.serve(protocol, handler)
+        self._request_server.serve(protocol, handler)
 
     # addresses
 
     def announce(self, addresses: tuple[str, ...]) -> None:
         """Publish other addresses for this host, and send them to every linked peer."""
         self._announce = self.addresses = addresses
-        self._learn_own(self.book.counter(self.me))
+        self._sign_own_record(self.address_book.counter(self.me))
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
@@ -542,15 +544,15 @@ class Libp2pNetwork:
 
     def _on_address_records(self, peer: bytes, frame: bytes) -> bytes:
         self._learn(peer, frame)
-        return pack_records(self.book.records())
+        return pack_records(self.address_book.records())
 
     def _learn(self, source: bytes, frame: bytes) -> None:
         keepers = self.gate.committee | self.gate.bonded
         try:
             for record in unpack_records(frame):
-                if record.peer == self.me and self.book.learn(record):
-                    self._learn_own(record.counter)  # from an earlier run with a fast clock
-                elif record.peer in keepers and self.book.learn(record):
+                if record.peer == self.me and self.address_book.learn(record):
+                    self._sign_own_record(record.counter)  # from an earlier run with a fast clock
+                elif record.peer in keepers and self.address_book.learn(record):
                     self.gate.traffic(record.peer).addresses = record.addresses
                     self._redial(record.peer)
         except ValueError as error:
@@ -559,13 +561,13 @@ class Libp2pNetwork:
     def _knows_committee(self) -> bool:
         """Return whether an address of every member is known."""
         members = self.gate.committee - {self.me}
-        return bool(members) and all(self.book.addresses(peer) for peer in members)
+        return bool(members) and all(self.address_book.addresses(peer) for peer in members)
 
     async def _exchange_with(self, link: Link) -> None:
         while True:
             await link.went_up.wait()
             own_records = pack_records(
-                record for record in self.book.records() if record.peer == self.me
+                record for record in self.address_book.records() if record.peer == self.me
             )
             try:
                 with trio.move_on_after(self.limits.request_read_s):
@@ -590,20 +592,20 @@ class Libp2pNetwork:
         """Record the verdict on a peer's frame."""
         self.gate.report(peer, verdict)
 
-    def late(self, peer: bytes, seconds: float) -> None:
+    def record_lateness(self, peer: bytes, seconds: float) -> None:
         """Record how late a peer's vote arrived."""
-        self.gate.late(peer, seconds)
+        self.gate.record_lateness(peer, seconds)
 
-    def distance(self, peer: bytes) -> float | None:
+    def min_round_trip(self, peer: bytes) -> float | None:
         """Return the minimum recent round trip in seconds, or None if not measured."""
-        return self.gate.distance(peer)
+        return self.gate.min_round_trip(peer)
 
     def peers(self) -> tuple[PeerView, ...]:
         """Return one row per peer known."""
         return tuple(
             replace(
                 row,
-                addresses=self.book.addresses(row.peer),
+                addresses=self.address_book.addresses(row.peer),
                 relayed=row.role is Role.COMMITTEE
                 and not row.connected
                 and bool(self._relaying.routes(row.peer)),

@@ -47,9 +47,9 @@ WRITE_BYTES = 60_000
 PING_BYTES = 8
 HEAD_START_S = 1.0
 """How long the higher peer id waits for the lower one to dial."""
-FRAMES_IN_A_ROW = 32
+FRAMES_PER_YIELD = 32
 """Frames handled before other tasks get their turn."""
-FLOOD_S = 0.05
+FLOOD_PAUSE_S = 0.05
 """Pause in reading from a peer that exceeded its rate limit."""
 OVERHEAD = LENGTH_BYTES + 1
 
@@ -61,7 +61,7 @@ class Dialler(Protocol):
         """Return whether a live connection exists."""
         ...
 
-    async def connected(self, peer: bytes) -> None:
+    async def wait_connected(self, peer: bytes) -> None:
         """Return once a live connection exists."""
         ...
 
@@ -153,7 +153,7 @@ class Link:
             return
         if len(self._queue) >= self._limits.queue_frames:
             self._queue.popleft()
-            self._gate.overflowed(self.peer)
+            self._gate.count_overflow(self.peer)
         self._queue.append(frame(kind, body))
         self._gate.traffic(self.peer).queued = len(self._queue)
         self._wake.set()
@@ -205,7 +205,7 @@ class Link:
     async def _connect(self, dialler: Dialler, dials_first: bool) -> None:
         if not dials_first:
             with trio.move_on_after(HEAD_START_S):
-                await dialler.connected(self.peer)
+                await dialler.wait_connected(self.peer)
         if dialler.is_connected(self.peer):
             return
         async with trio.open_nursery() as nursery:
@@ -216,7 +216,7 @@ class Link:
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(dial)
-            await dialler.connected(self.peer)
+            await dialler.wait_connected(self.peer)
             nursery.cancel_scope.deadline = trio.current_time() + DIAL_GRACE_S
         if not dialler.is_connected(self.peer):
             raise LinkDown("no address answers")
@@ -278,7 +278,7 @@ class Link:
                 self._writes_since = now
                 await stream.write(bytes(out))
                 self._writes_since = math.inf
-                self._gate.sent(self.peer, len(out))
+                self._gate.count_sent(self.peer, len(out))
                 self._gate.traffic(self.peer).queued = len(self._queue)
                 continue
             self._wake = trio.Event()
@@ -303,7 +303,7 @@ class Link:
         for sent, at in self._pinged:
             if sent == token:
                 self._last_pong_at = now
-                self._gate.round_trip(self.peer, now - at)
+                self._gate.record_round_trip(self.peer, now - at)
                 return
 
 
@@ -338,8 +338,8 @@ async def serve_link(
             raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, str(error)) from error
         pongs = bytearray()
         for index, (kind, body) in enumerate(frames):
-            while pause := gate.wait(peer, len(body)):
-                await _answer(stream, pongs, limits)
+            while pause := gate.throttle_delay(peer, len(body)):
+                await _send_pongs(stream, pongs, limits)
                 await trio.sleep(pause)
             if kind == MESSAGE:
                 admitted = on_message(peer, body)
@@ -351,15 +351,15 @@ async def serve_link(
             else:
                 raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, f"frame kind {kind}")
             if not admitted:
-                gate.flooded(peer, len(frames) - index - 1)
-                await trio.sleep(FLOOD_S)
+                gate.count_flood_drops(peer, len(frames) - index - 1)
+                await trio.sleep(FLOOD_PAUSE_S)
                 break
-            if index % FRAMES_IN_A_ROW == FRAMES_IN_A_ROW - 1:
+            if index % FRAMES_PER_YIELD == FRAMES_PER_YIELD - 1:
                 await trio.lowlevel.checkpoint()
-        await _answer(stream, pongs, limits)
+        await _send_pongs(stream, pongs, limits)
 
 
-async def _answer(stream: INetStream, pongs: bytearray, limits: Limits) -> None:
+async def _send_pongs(stream: INetStream, pongs: bytearray, limits: Limits) -> None:
     if pongs:
         with trio.fail_after(limits.dead_s):
             await stream.write(bytes(pongs))

@@ -15,8 +15,8 @@ import trio
 from keeper.common.errors import LocalError
 from p2p.identity import peer_id_from_text
 
-_NAMED = {"dns": socket.AF_UNSPEC, "dns4": socket.AF_INET, "dns6": socket.AF_INET6}
-_NUMBERED = {"ip4": IPv4Address, "ip6": IPv6Address}
+_DNS_FAMILIES = {"dns": socket.AF_UNSPEC, "dns4": socket.AF_INET, "dns6": socket.AF_INET6}
+_IP_TYPES = {"ip4": IPv4Address, "ip6": IPv6Address}
 _HOST_PORT = re.compile(r"(?:\[(?P<six>[^\]/]+)\]|(?P<other>[\w.-]+))(?::(?P<port>\d+))?", re.ASCII)
 
 
@@ -78,15 +78,15 @@ def public_address(text: str, port: int) -> str:
 
 
 def _is_host(kind: str, host: str) -> bool:
-    if kind in _NAMED:
+    if kind in _DNS_FAMILIES:
         return bool(host)
     try:
-        return kind in _NUMBERED and "%" not in host and bool(_NUMBERED[kind](host))
+        return kind in _IP_TYPES and "%" not in host and bool(_IP_TYPES[kind](host))
     except AddressValueError:
         return False
 
 
-async def resolved(address: str) -> tuple[str, ...]:
+async def resolve(address: str) -> tuple[str, ...]:
     """Resolve an address to numeric multiaddrs.
 
     The result is empty if the name does not resolve or the address is invalid, which can happen
@@ -95,10 +95,10 @@ async def resolved(address: str) -> tuple[str, ...]:
     try:
         host, port = endpoint(address)
         kind = address.split("/")[1]
-        if kind in _NUMBERED:
+        if kind in _IP_TYPES:
             return (f"/{kind}/{host}/tcp/{port}",)
         address_infos = await trio.socket.getaddrinfo(
-            host, port, family=_NAMED[kind], type=socket.SOCK_STREAM
+            host, port, family=_DNS_FAMILIES[kind], type=socket.SOCK_STREAM
         )
     except (OSError, ValueError, LocalError):  # ValueError: the name cannot be encoded
         return ()

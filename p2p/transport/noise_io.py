@@ -38,7 +38,7 @@ class Socket(ReadWriteCloser):
     """A socket that raises as soon as it is closed. Allows one reader and one writer at a time."""
 
     def __init__(self, inner: TrioTCPStream) -> None:
-        self._inner, self._socket, self._held = inner, inner.stream.socket, bytearray()
+        self._inner, self._socket, self._buffer = inner, inner.stream.socket, bytearray()
 
     async def read(self, n: int | None = None) -> bytes:
         """Return data.
@@ -46,9 +46,9 @@ class Socket(ReadWriteCloser):
         Raises:
             ConnectionClosedError: the connection is closed.
         """
-        if not self._held and n != 0:
+        if not self._buffer and n != 0:
             await self._receive()
-        return self._consume(len(self._held) if n is None else n)
+        return self._consume(len(self._buffer) if n is None else n)
 
     async def packet(self) -> bytes:
         """Return the next packet, which is prefixed with a two-byte length.
@@ -56,7 +56,7 @@ class Socket(ReadWriteCloser):
         Raises:
             ConnectionClosedError: the connection closed first.
         """
-        buffer, size = self._held, LENGTH_BYTES
+        buffer, size = self._buffer, LENGTH_BYTES
         while len(buffer) < size:
             await self._receive()
         size += int.from_bytes(buffer[:LENGTH_BYTES], "big")
@@ -65,8 +65,8 @@ class Socket(ReadWriteCloser):
         return self._consume(size)[LENGTH_BYTES:]
 
     def _consume(self, size: int) -> bytes:
-        data = bytes(self._held[:size])
-        del self._held[:size]
+        data = bytes(self._buffer[:size])
+        del self._buffer[:size]
         return data
 
     async def _receive(self) -> None:
@@ -80,7 +80,7 @@ class Socket(ReadWriteCloser):
                     await trio.lowlevel.wait_readable(self._socket.fileno())
         if not chunk:
             raise ConnectionClosedError("the connection ended")
-        self._held += chunk
+        self._buffer += chunk
         if len(chunk) == READ_BYTES:  # more data is waiting, so yield to other tasks
             await trio.lowlevel.checkpoint()
 

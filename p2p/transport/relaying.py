@@ -35,7 +35,7 @@ class Relaying:
 
     def report(self) -> bytes:
         """Return the report of this host's connections to keepers, members first."""
-        gate, connected = self._gate, set(self._gate.connections())
+        gate, connected = self._gate, set(self._gate.connected_peers())
         others = (gate.bonded - gate.committee) & connected
         return pack_connections([*sorted(gate.committee & connected), *sorted(others)])
 
@@ -43,7 +43,7 @@ class Relaying:
         """Return the links that relay to a target, nearest first."""
         gate = self._gate
         links = {p: link for p in gate.committee if (link := self._link(p)) and link.relays}
-        order = sorted(links, key=lambda peer: (gate.distance(peer) or 1.0, peer))
+        order = sorted(links, key=lambda peer: (gate.min_round_trip(peer) or 1.0, peer))
         return [links[peer] for peer in self.state.routes(target, order, len(gate.committee) + 1)]
 
     def send(self, target: bytes, frame: bytes) -> None:
@@ -54,7 +54,7 @@ class Relaying:
                 link.put(envelope, ENVELOPE)
             self._frames.labels("sent").inc()
 
-    def take(self, peer: bytes, kind: int, body: bytes) -> bool:
+    def on_frame(self, peer: bytes, kind: int, body: bytes) -> bool:
         """Handle a report or an envelope; return False if the peer is over its rate.
 
         Raises:
@@ -65,16 +65,16 @@ class Relaying:
             return False
         try:
             if kind == CONNECTIONS:
-                self.state.reported(peer, body)
+                self.state.on_report(peer, body)
             elif gate.role(peer) is Role.COMMITTEE:
-                self._take_envelope(peer, body)
+                self._on_envelope(peer, body)
             else:
                 gate.report(peer, Ignore(Reason.NOT_A_MEMBER))
         except ValueError as error:
             raise RemoteFault(peer_id_text(peer), Reason.MALFORMED, str(error)) from error
         return True
 
-    def _take_envelope(self, peer: bytes, raw: bytes) -> None:
+    def _on_envelope(self, peer: bytes, raw: bytes) -> None:
         gate, envelope = self._gate, open_envelope(raw)
         origin = envelope.origin
         if envelope.target == gate.me:
@@ -84,7 +84,7 @@ class Relaying:
                 and self.state.is_new(envelope, time.time_ns())
             ):
                 now = Instant(trio.current_time())
-                gate.enter(origin, StreamProtocol.CONSENSUS, envelope.frame, now)
+                gate.enqueue(origin, StreamProtocol.CONSENSUS, envelope.frame, now)
                 self._frames.labels("received").inc()
             return
         link = self._link(envelope.target)

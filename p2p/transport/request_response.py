@@ -21,7 +21,7 @@ from p2p.identity import peer_id_text
 from p2p.port import Handler, Role, StreamProtocol
 from p2p.transport.hardening import NETWORK_FAULTS, reset
 
-ANSWER, REFUSAL = b"\x00", b"\x01"
+RESPONSE, REFUSAL = b"\x00", b"\x01"
 
 
 async def read_exactly(stream: INetStream, buffer: bytearray, size: int) -> bytes:
@@ -53,7 +53,7 @@ async def read_sized(stream: INetStream, buffer: bytearray, limit: int, culprit:
     return await read_exactly(stream, buffer, size)
 
 
-async def ask(stream: INetStream, peer: bytes, frame: bytes, limit: int) -> bytes:
+async def send_request(stream: INetStream, peer: bytes, frame: bytes, limit: int) -> bytes:
     """Send a request on a new stream and return the response.
 
     Raises:
@@ -68,7 +68,7 @@ async def ask(stream: INetStream, peer: bytes, frame: bytes, limit: int) -> byte
         raise RemoteFault(peer_id_text(peer), Reason.UNREACHABLE, repr(error)) from error
     finally:  # not `close`: a peer that never closes its side would make us leak streams
         await reset(stream)
-    if status != ANSWER:
+    if status != RESPONSE:
         raise RemoteFault(peer_id_text(peer), Reason.REFUSED, answer.decode("ascii", "replace"))
     return answer
 
@@ -114,7 +114,7 @@ class RequestServer:
             if len(answer) > limits.response_bytes:
                 await self._reply(stream, REFUSAL, b"large")
             else:
-                await self._reply(stream, ANSWER, answer)
+                await self._reply(stream, RESPONSE, answer)
         finally:
             self._running[peer] -= 1
             if not self._running[peer]:

@@ -54,13 +54,13 @@ FRAMES_PER_S, FRAMES_BURST = 2_000.0, 5_000.0
 """Frames of any type; a keeper at its message limit sends a tenth."""
 PINGS_PER_S, PINGS_BURST = 5.0, 50.0
 """Pings of the muxer; an honest one comes every ten seconds or so."""
-FRAMES_IN_A_ROW = 64
+FRAMES_PER_YIELD = 64
 """Frames handled before other tasks get their turn."""
 IDLE_S = 10.0
 """Ping after this much silence, and close the connection after three times as much."""
-BODY_S = 10.0
+BODY_TIMEOUT_S = 10.0
 """Timeout for the rest of a started frame, so that a slow writer cannot hold our buffer."""
-WRITE_S = 10.0
+WRITE_TIMEOUT_S = 10.0
 """A write that blocks for this long closes the connection."""
 NORMAL, PROTOCOL_ERROR = 0, 1
 
@@ -75,7 +75,7 @@ CONNECTION_FAULTS = (
 )
 
 
-class Misbehaviour(Exception):
+class ProtocolViolation(Exception):
     """A yamux protocol violation. It closes the connection and counts against the peer."""
 
     def __init__(self, reason: Reason, detail: str) -> None:
@@ -87,18 +87,18 @@ class FastLock:
     """A lock that does not yield when it is free, unlike `trio.Lock`."""
 
     def __init__(self) -> None:
-        self._consume, self._waiting = False, trio.lowlevel.ParkingLot()
+        self._locked, self._waiting = False, trio.lowlevel.ParkingLot()
 
     async def __aenter__(self) -> None:
-        if self._consume:
+        if self._locked:
             await self._waiting.park()  # until it is handed over
-        self._consume = True
+        self._locked = True
 
     async def __aexit__(self, *_: object) -> None:
         if self._waiting:
             self._waiting.unpark()
         else:
-            self._consume = False
+            self._locked = False
 
 
 @types.coroutine
@@ -157,10 +157,10 @@ class Stream(IMuxedStream):
         """Append received data to the buffer.
 
         Raises:
-            Misbehaviour: it is more than the window we gave.
+            ProtocolViolation: it is more than the window we gave.
         """
         if len(self.buffer) + self._unacknowledged + len(body) > WINDOW_BYTES:
-            raise Misbehaviour(Reason.OVERSIZE, "receive window exceeded")
+            raise ProtocolViolation(Reason.OVERSIZE, "receive window exceeded")
         self.buffer += body
         self.wake()
 
@@ -297,7 +297,7 @@ class Muxer(IMuxedConn):
                     nursery.start_soon(self._ping_when_idle)
                     await self._read()
                     nursery.cancel_scope.cancel()
-        except* Misbehaviour as errors:
+        except* ProtocolViolation as errors:
             reason = _first(errors).reason
             self._fault(self.peer_id.to_bytes(), reason)
             await self._send_go_away(PROTOCOL_ERROR)
@@ -417,7 +417,7 @@ class Muxer(IMuxedConn):
         async with self._writing:
             completed = False
             try:
-                await with_lazy_timeout(self.secured_conn.write(frame), WRITE_S)
+                await with_lazy_timeout(self.secured_conn.write(frame), WRITE_TIMEOUT_S)
                 completed = True
             except trio.TooSlowError:
                 raise MuxedStreamReset("the peer does not read") from None
@@ -444,35 +444,35 @@ class Muxer(IMuxedConn):
             version, kind, flags, number, length = HEADER.unpack(self._consume(HEADER.size))
             self._last_received = trio.current_time()
             if not self._frames.take(self._last_received, self._cost()):
-                raise Misbehaviour(Reason.RATE_LIMITED, "too many frames")
-            if count % FRAMES_IN_A_ROW == 0:
+                raise ProtocolViolation(Reason.RATE_LIMITED, "too many frames")
+            if count % FRAMES_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
             if version != 0:
-                raise Misbehaviour(Reason.MALFORMED, "unknown version")
+                raise ProtocolViolation(Reason.MALFORMED, "unknown version")
             if kind == DATA:
                 if length > WINDOW_BYTES:
-                    raise Misbehaviour(Reason.OVERSIZE, "receive window exceeded")
+                    raise ProtocolViolation(Reason.OVERSIZE, "receive window exceeded")
                 if len(self._buffer) < length:
-                    with trio.fail_after(BODY_S):
+                    with trio.fail_after(BODY_TIMEOUT_S):
                         await self._fill_buffer(length)
                 await self._on_stream(flags, number, self._consume(length), 0)
             elif kind == WINDOW:
                 await self._on_stream(flags, number, b"", length)
             elif kind == PING:
                 if not self._pings.take(self._last_received):
-                    raise Misbehaviour(Reason.RATE_LIMITED, "too many pings")
+                    raise ProtocolViolation(Reason.RATE_LIMITED, "too many pings")
                 if flags & SYN:
                     await self.write_frame(PING, ACK, 0, length)
             elif kind == GO_AWAY:
                 return
             else:
-                raise Misbehaviour(Reason.MALFORMED, "unknown frame type")
+                raise ProtocolViolation(Reason.MALFORMED, "unknown frame type")
 
     async def _on_stream(self, flags: int, number: int, body: bytes, send_window: int) -> None:
         stream = self._streams.get(number)
         if flags & SYN:
             if stream is not None or not self._is_remote_id(number):
-                raise Misbehaviour(Reason.MALFORMED, "stream number in use")
+                raise ProtocolViolation(Reason.MALFORMED, "stream number in use")
             stream = await self._opened(number)
         if stream is None:
             return  # late frames of a stream that was reset
@@ -480,7 +480,7 @@ class Muxer(IMuxedConn):
             stream.on_data(body)
         stream.send_window += send_window
         if stream.send_window > 2**32:
-            raise Misbehaviour(Reason.MALFORMED, "send window overflow")
+            raise ProtocolViolation(Reason.MALFORMED, "send window overflow")
         stream.got_fin |= bool(flags & FIN)
         stream.was_reset |= bool(flags & RST)
         if send_window or flags & (FIN | RST):
@@ -489,7 +489,7 @@ class Muxer(IMuxedConn):
 
     async def _opened(self, number: int) -> Stream | None:
         if not self._opens.take(trio.current_time(), self._cost()):
-            raise Misbehaviour(Reason.RATE_LIMITED, "too many streams")
+            raise ProtocolViolation(Reason.RATE_LIMITED, "too many streams")
         if self._inbound >= int(STREAMS_INBOUND / self._cost()):
             await self.write_frame(WINDOW, RST, number, 0)
             return None
@@ -504,6 +504,6 @@ class Muxer(IMuxedConn):
         return stream
 
 
-def _first(group: BaseExceptionGroup[Misbehaviour]) -> Misbehaviour:
+def _first(group: BaseExceptionGroup[ProtocolViolation]) -> ProtocolViolation:
     inner = group.exceptions[0]
-    return inner if isinstance(inner, Misbehaviour) else _first(inner)
+    return inner if isinstance(inner, ProtocolViolation) else _first(inner)

@@ -38,7 +38,7 @@ from policies.sandbox.process import EXIT_OUTPUT_S, ChildProcess, PolicyFault, P
 TIMEOUT_S = 5.0
 """A view that takes longer ends the check: no budget is that long."""
 SHIFT_VIEWS, SHIFT_MS = 1_000_003, 86_400_000 * 7 + 1
-CLOCKS = frozenset(
+NONDETERMINISTIC_CALLS = frozenset(
     {
         "time.time", "time.time_ns", "time.monotonic", "time.monotonic_ns", "time.perf_counter",
         "time.perf_counter_ns", "time.localtime",
@@ -89,7 +89,7 @@ class _Run:
     prints: str
 
 
-async def _serve(
+async def _run_views(
     spec: PolicySpec, views: Sequence[api.MarketView], state: bytes, on_view: Callable[[], None]
 ) -> _Run:
     """Return the answers of a fresh child to the views.
@@ -203,7 +203,7 @@ def _comparable(decision: api.Decision, shift_ms: int) -> tuple[object, ...]:
             return (decision.task, "defer", decision.until_ms - shift_ms)
 
 
-def _differs(reference: _Run, other: _Run, shift_ms: int) -> int | None:
+def _first_semantic_difference(reference: _Run, other: _Run, shift_ms: int) -> int | None:
     for index, (left, right) in enumerate(zip(reference.answers, other.answers, strict=True)):
         expected = sorted((_comparable(decision, 0) for decision in left.decisions), key=repr)
         actual = sorted((_comparable(decision, shift_ms) for decision in right.decisions), key=repr)
@@ -212,7 +212,7 @@ def _differs(reference: _Run, other: _Run, shift_ms: int) -> int | None:
     return None
 
 
-def extremes(view: api.MarketView) -> list[api.MarketView]:
+def extreme_views(view: api.MarketView) -> list[api.MarketView]:
     """Return views that a policy must survive: empty, without prices or funds, huge, and zero."""
     change = msgspec.structs.replace
     huge = tuple(
@@ -234,7 +234,7 @@ def extremes(view: api.MarketView) -> list[api.MarketView]:
     ]
 
 
-def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
+def find_unexecutable_act(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
     """Describe the first action that no node could execute, or return an empty string."""
     open_tasks = {task.task for task in view.tasks} | {order.order for order in view.orders}
     bids = kind in (api.Kind.LIQUIDATION, api.Kind.FILLING)
@@ -259,7 +259,7 @@ def impossible(view: api.MarketView, answer: api.Answer, kind: api.Kind) -> str:
     return ""
 
 
-def clocks_in(source: str | bytes) -> list[str]:
+def nondeterministic_calls(source: str | bytes) -> list[str]:
     """Return the calls of clocks and random generators in a source text, with their lines."""
     tree = ast.parse(source)
     imported: dict[str, str] = {}
@@ -277,7 +277,7 @@ def clocks_in(source: str | bytes) -> list[str]:
             parts = ast.unparse(node.func).split(".")
             parts[:1] = imported.get(parts[0], parts[0]).split(".")
             name = ".".join(parts[-2:])
-            if name in CLOCKS:
+            if name in NONDETERMINISTIC_CALLS:
                 calls.append(f"{name} in line {node.lineno}")
     return calls
 
@@ -300,7 +300,7 @@ class _Checker:
     ) -> None:
         self.spec, self.views, self.progress = spec, views, progress
         self.findings: list[CheckResult] = []
-        self.open = True
+        self.all_passed = True
 
     async def run(self, label: str, views: Sequence[api.MarketView], seed: int = 1) -> _Run:
         done = 0
@@ -310,11 +310,11 @@ class _Checker:
             done += 1
             self.progress(label, done, len(views))
 
-        return await _serve(replace(self.spec, hash_seed=seed), views, b"", step)
+        return await _run_views(replace(self.spec, hash_seed=seed), views, b"", step)
 
     async def judge(self, name: str, find_problem: Callable[[], Any], success_detail: str) -> None:
         """Add a finding: `find_problem` returns the problem, or an empty string."""
-        if not self.open:
+        if not self.all_passed:
             self.findings.append(CheckResult(name, None, "not judged: an earlier check failed"))
             return
         try:
@@ -322,7 +322,7 @@ class _Checker:
         except PolicyFault as fault:
             problem = str(fault)
         self.findings.append(CheckResult(name, not problem, problem or success_detail))
-        self.open = not problem
+        self.all_passed = not problem
 
 
 async def check_policy(
@@ -353,16 +353,16 @@ async def check_policy(
         ready = reference[0].ready
         assert ready is not None
         pairs = zip(views, reference[0].answers, strict=True)
-        return next(filter(None, (impossible(*pair, ready.kind) for pair in pairs)), "")
+        return next(filter(None, (find_unexecutable_act(*pair, ready.kind) for pair in pairs)), "")
 
     async def source() -> str:
         file = source_of(spec.target)
-        return ", ".join(clocks_in(file.read_bytes())) if file is not None else ""
+        return ", ".join(nondeterministic_calls(file.read_bytes())) if file is not None else ""
 
     async def same(label: str, seed: int) -> str:
         other = await checker.run(label, views, seed)
         times.append(other.times_us)
-        return _at(views, first_difference(reference[0].answers, other.answers))
+        return _difference_message(views, first_difference(reference[0].answers, other.answers))
 
     async def clock() -> str:
         return await same("again", 1)
@@ -372,24 +372,26 @@ async def check_policy(
 
     async def hidden() -> str:
         first = reference[0].answers[:half]
-        rest = await _serve(
+        rest = await _run_views(
             replace(spec, hash_seed=1),
             views[half:],
             first[-1].state if first else b"",
             _ignore_progress,
         )
-        return _at(views, first_difference(reference[0].answers, first + rest.answers))
+        return _difference_message(
+            views, first_difference(reference[0].answers, first + rest.answers)
+        )
 
     async def ahead() -> str:
         other = await checker.run("shifted", [shifted(view) for view in views])
-        return _at(views, _differs(reference[0], other, SHIFT_MS))
+        return _difference_message(views, _first_semantic_difference(reference[0], other, SHIFT_MS))
 
     async def listed() -> str:
         other = await checker.run("shuffled", [shuffled(view) for view in views])
-        return _at(views, _differs(reference[0], other, 0))
+        return _difference_message(views, _first_semantic_difference(reference[0], other, 0))
 
     async def hard() -> str:
-        await checker.run("extremes", extremes(views[-1]))
+        await checker.run("extremes", extreme_views(views[-1]))
         return ""
 
     async def described() -> str:
@@ -432,7 +434,7 @@ def _ignore_progress() -> None:
     """Ignore progress."""
 
 
-def _at(views: Sequence[api.MarketView], index: int | None) -> str:
+def _difference_message(views: Sequence[api.MarketView], index: int | None) -> str:
     return "" if index is None else f"decisions differ from view {views[index].view} on"
 
 

@@ -14,16 +14,16 @@ from policies.api import BridgeQuote, Gas, Holding, MarketView, Order, Venue, Wi
 from policies.backtest.simulators.market import MarketSimulator
 from policies.data.initial_state import CHAIN, ETH, PRICE_UNIT, USDC, generate_view
 
-OTHER = 10
+OTHER_CHAIN = 10
 """A second chain, where this keeper's funds are spare."""
 DEVNET = (31501, 31502)
 """The chain ids of a devnet. A policy that is written for a devnet names them in its settings."""
-OWN = b"own".ljust(32, b"\0")
+OWN_ACCOUNT = b"own".ljust(32, b"\0")
 VIEWS, ACCOUNTS = 40, 60
 USD = 10**6
 
 
-def crash(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
+def crash_views(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
     """Return the views of a fall by a quarter, one a second."""
     simulator = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
     views = []
@@ -55,21 +55,21 @@ def with_inventory(view: MarketView, step: int) -> MarketView:
     return msgspec.structs.replace(
         view,
         inventory=(
-            Holding(OTHER, USDC, Wide(3_000_000 * USD)),
+            Holding(OTHER_CHAIN, USDC, Wide(3_000_000 * USD)),
             Holding(CHAIN, USDC, Wide(max(0, 2_000_000 - 49_000 * step) * USD)),
             Holding(CHAIN, ETH, Wide(step * 10**18)),
         ),
-        gas=(*view.gas, Gas(OTHER, 10**7, 2_000 * PRICE_UNIT)),
+        gas=(*view.gas, Gas(OTHER_CHAIN, 10**7, 2_000 * PRICE_UNIT)),
         venues=tuple(
             Venue(
-                OWN, chain, bytes([chain]) * 20, ETH, 50_000 * USD, view.now_ms + 3_600_000,
+                OWN_ACCOUNT, chain, bytes([chain]) * 20, ETH, 50_000 * USD, view.now_ms + 3_600_000,
                 fee_ppm, 20_000, 100 - 10 * step, 30_000,
             )
-            for chain, fee_ppm in ((CHAIN, 450), (OTHER, 500))
+            for chain, fee_ppm in ((CHAIN, 450), (OTHER_CHAIN, 500))
         ),
         bridges=tuple(
             BridgeQuote(
-                bridge, OTHER, CHAIN, USDC, fee_ppm, fee_fixed, p95_ms // 2, p95_ms, security,
+                bridge, OTHER_CHAIN, CHAIN, USDC, fee_ppm, fee_fixed, p95_ms // 2, p95_ms, security,
                 Wide(500_000 * USD),
             )
             for bridge, fee_ppm, fee_fixed, p95_ms, security in lanes
@@ -83,7 +83,7 @@ def _order(view: MarketView, step: int, number: int) -> Order:
     asked_amount = (5_000 + 100 * number) * USD
     return Order(
         order=hashlib.blake2b(name, digest_size=32).digest(),
-        origin=OTHER,
+        origin=OTHER_CHAIN,
         destination=CHAIN,
         settler=b"\x0c" * 20,
         given=USDC,

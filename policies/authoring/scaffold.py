@@ -169,7 +169,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
         "title": title,
         "rival": kind.value if kind in _BUILT_IN else "liquidation",
     }
-    substitutions |= _words(kind)
+    substitutions |= _substitutions(kind)
     substitutions["body"] = substitutions["body"].format(**substitutions).rstrip()
     return {
         "pyproject.toml": _PROJECT.format(**substitutions),
@@ -195,7 +195,7 @@ _IMPORTED = {
 }  # fmt: skip
 
 
-def _words(kind: Kind) -> dict[str, str]:
+def _substitutions(kind: Kind) -> dict[str, str]:
     """Return the template of a kind, based on the built-in policy of that kind if there is one."""
     if kind is Kind.LIQUIDATION:
         return {

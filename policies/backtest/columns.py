@@ -33,7 +33,7 @@ On a network, the parameter `watch_health_ppm` plays this role.
 BAND_PPM = 5_000
 """Prices may move this far before the watched accounts are selected again."""
 Ints = np.ndarray[Any, np.dtype[np.int64]]
-_QUOTE, _WEIGHT, _MARGIN, _DEBT, _PLACE = range(2 * LIMBS, 2 * LIMBS + 5)
+_QUOTE, _WEIGHT, _MARGIN, _DEBT, _PRICE_INDEX = range(2 * LIMBS, 2 * LIMBS + 5)
 """Rows of the table below the limbs of the size and of the gross size."""
 
 
@@ -57,7 +57,7 @@ class Columns:
         self._low: Ints = np.zeros(0, dtype=np.int64)
         self._high = self._low
         self._near, self._near_starts = self._table, self._starts
-        self._places: dict[int, int] = {}
+        self._near_offsets: dict[int, int] = {}
 
     def put(self, account: int, legs: Sequence[tuple[Leg, int, int, int, int]]) -> None:
         """Write an account's legs, each with its decimals, weight, margin and price index.
@@ -72,7 +72,7 @@ class Columns:
                 *_limbs(size), *_limbs(gross), leg.quote, weight, margin, leg.kind == DEBT,
                 price_index,
             )  # fmt: skip
-        near = self._places.get(account)
+        near = self._near_offsets.get(account)
         if near is not None:
             self._near[:, near : near + len(legs)] = self._table[:, start : start + len(legs)]
 
@@ -83,13 +83,13 @@ class Columns:
     def near_sums(self, prices: Ints) -> Ints:
         """Return those sums for `accounts`, which are reselected if a price has left its band."""
         if not len(self._low) or np.any(prices < self._low) or np.any(prices > self._high):
-            self._choose(prices)
+            self._select_near(prices)
         return _sums(self._near, self._near_starts, prices)
 
-    def _choose(self, prices: Ints) -> None:
+    def _select_near(self, prices: Ints) -> None:
         self._low = prices - prices * BAND_PPM // PPM
         self._high = prices + prices * BAND_PPM // PPM
-        ends = [_parts(self._table, price) for price in (self._low, self._high)]
+        ends = [_leg_contributions(self._table, price) for price in (self._low, self._high)]
         min_equity = np.minimum(ends[0][0], ends[1][0])
         max_requirement, max_debt = (np.maximum(ends[0][row], ends[1][row]) for row in (1, 2))
         bounds = np.add.reduceat(
@@ -99,7 +99,9 @@ class Columns:
         self.accounts = np.flatnonzero(chosen)
         self._near = self._table[:, np.repeat(chosen, self._counts)]
         self._near_starts = np.cumsum(self._counts[chosen]) - self._counts[chosen]
-        self._places = dict(zip(self.accounts.tolist(), self._near_starts.tolist(), strict=True))
+        self._near_offsets = dict(
+            zip(self.accounts.tolist(), self._near_starts.tolist(), strict=True)
+        )
 
 
 def is_near(equity: Ints, requirement: Ints, debt: Ints) -> "np.ndarray[Any, np.dtype[np.bool_]]":
@@ -113,23 +115,23 @@ def is_near(equity: Ints, requirement: Ints, debt: Ints) -> "np.ndarray[Any, np.
 def _sums(table: Ints, starts: Ints, prices: Ints) -> Ints:
     if not len(starts):
         return np.zeros((4, 0), dtype=np.int64)
-    return np.add.reduceat(_parts(table, prices), starts, axis=1)
+    return np.add.reduceat(_leg_contributions(table, prices), starts, axis=1)
 
 
-def _parts(table: Ints, prices: Ints) -> Ints:
+def _leg_contributions(table: Ints, prices: Ints) -> Ints:
     """Return each leg's contribution to [equity, requirement, debt, worth]."""
-    price = prices[table[_PLACE]]
-    value, gross = _floors(table, price)
+    price = prices[table[_PRICE_INDEX]]
+    value, gross = _leg_values(table, price)
     weight = table[_WEIGHT]
     contributions = np.empty((4, table.shape[1]), dtype=np.int64)
     np.add(value, table[_QUOTE], out=contributions[3])
-    contributions[0] = np.where(weight == PPM, contributions[3], _part(value, weight))
-    contributions[1] = -_part(gross, table[_MARGIN])
+    contributions[0] = np.where(weight == PPM, contributions[3], _scale_by_ppm(value, weight))
+    contributions[1] = -_scale_by_ppm(gross, table[_MARGIN])
     contributions[2] = -value * table[_DEBT]
     return contributions
 
 
-def _part(values: Ints, ppm: Ints) -> Ints:
+def _scale_by_ppm(values: Ints, ppm: Ints) -> Ints:
     """Return values · ppm, floored; large ones in two parts, as their product exceeds 64 bits."""
     if not len(values) or max(values.max(), -values.min()) < MAX_INT64_UUSD:
         return values * ppm // PPM
@@ -146,7 +148,7 @@ def _limbs(size: int) -> list[int]:
     return [*limbs, size]
 
 
-def _floors(table: Ints, price: Ints) -> Ints:
+def _leg_values(table: Ints, price: Ints) -> Ints:
     """Return size · price and gross size · price, in µUSD, each floored once."""
     limbs = table[: 2 * LIMBS].reshape(2, LIMBS, -1)
     total: Ints = limbs[:, 0] * price

@@ -74,7 +74,7 @@ def costs_of(chain: str, calm_wei: int = 0, crash_wei: int = 0) -> ChainCosts | 
     return replace(usual, calm_wei=calm, crash_wei=crash)
 
 
-class Conditions:
+class MarketConditions:
     """The gas price and the depth of each market as a backtest goes on."""
 
     def __init__(self, start: MarketView, costs: ChainCosts) -> None:

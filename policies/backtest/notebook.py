@@ -209,7 +209,7 @@ def run(
                 progress=on_progress,
                 decisions=decisions,
             )
-            in_trio(work)
+            run_blocking(work)
     rows = [scores[at] for at in range(len(runs))]
     grouped = tuple(tuple(rows[at : at + seeds]) for at in range(0, len(rows), seeds))
     return Results(name, seeded_settings[0], grouped, notes, assumed)
@@ -267,12 +267,14 @@ def _rerun(
         progress(name, done, views)
 
     return [
-        in_trio(partial(recorded.rerun_policy, spec, record, views, venue, on_progress, entries))
+        run_blocking(
+            partial(recorded.rerun_policy, spec, record, views, venue, on_progress, entries)
+        )
         for spec in specs
     ]
 
 
-def in_trio(work: Callable[[], Awaitable[T]]) -> T:
+def run_blocking(work: Callable[[], Awaitable[T]]) -> T:
     """Run async work and return its result, even inside another event loop, as in a notebook."""
     if threading.current_thread() is threading.main_thread() and not _has_loop():
         return trio.run(work)

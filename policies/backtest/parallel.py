@@ -54,7 +54,7 @@ async def run_local(
     ticks: int,
     on_score: Callable[[int, Score], None],
     *,
-    at_once: int = 0,
+    max_processes: int = 0,
     progress: Progress = lambda _run, _done: None,
     closes: bool = True,
     decisions: bool = False,
@@ -66,7 +66,7 @@ async def run_local(
         record: a record converted from prices.
         ticks: its number of ticks.
         on_score: receives each score when it is ready, in no fixed order.
-        at_once: the number of processes; 0: one per core.
+        max_processes: the number of processes; 0: one per core.
         progress: receives the progress of each run.
         closes: keep every liquidation and the policy's prints, and report progress.
         decisions: also keep every decision.
@@ -103,7 +103,7 @@ async def run_local(
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for _ in range(min(at_once or cores(), len(runs))):
+        for _ in range(min(max_processes or cores(), len(runs))):
             nursery.start_soon(work, nursery)
     if fault:
         raise fault[0]
@@ -147,7 +147,7 @@ def run_on_cluster(
         while waiting or in_flight:
             while waiting and len(in_flight) < max_in_flight:
                 at, run = waiting.pop()
-                handle = task.remote(raw, files[run.policy.target], _plain(run), ticks)
+                handle = task.remote(raw, files[run.policy.target], _encode_run(run), ticks)
                 in_flight[handle] = at
             for done in ray.wait(list(in_flight))[0]:
                 reply = msgspec.msgpack.decode(ray.get(done), type=TrialFinished | api.Fault)
@@ -159,7 +159,7 @@ def run_on_cluster(
             ray.shutdown()
 
 
-def _plain(run: Run) -> bytes:
+def _encode_run(run: Run) -> bytes:
     return msgspec.msgpack.encode(run)
 
 

@@ -130,11 +130,11 @@ class RecordedAuctions:
 
     score: Score
     me: str
-    competes: bool
-    shown: dict[bytes, Task] = field(default_factory=dict)
+    has_auctions: bool
+    seen_tasks: dict[bytes, Task] = field(default_factory=dict)
     acts: dict[bytes, Act] = field(default_factory=dict)
     bids: dict[bytes, int] = field(default_factory=dict)
-    best: dict[bytes, int] = field(default_factory=dict)
+    max_profits: dict[bytes, int] = field(default_factory=dict)
     earned: dict[bytes, int] = field(default_factory=dict)
     prices: dict[bytes, Price] = field(default_factory=dict)
 
@@ -145,15 +145,15 @@ class RecordedAuctions:
         self.now = (view.now_ms, view.prices[0].price if view.prices else 0)
         self.prices = {price.market: price for price in view.prices}
         for task in view.tasks:
-            if task.task not in self.shown:
+            if task.task not in self.seen_tasks:
                 score.tasks += 1
-            self.shown[task.task] = task
+            self.seen_tasks[task.task] = task
             max_profit = max_profit_of(view, accounts.get(task.account), task) - task.reserve
-            self.best[task.task] = max(self.best.get(task.task, 0), max_profit)
-        acts, refused = executable_acts(view, decisions, external=not self.competes)
+            self.max_profits[task.task] = max(self.max_profits.get(task.task, 0), max_profit)
+        acts, refused = executable_acts(view, decisions, external=not self.has_auctions)
         score.refused += refused
         self.acts |= acts
-        if not self.competes:
+        if not self.has_auctions:
             for act in acts.values():
                 if act.task not in self.earned:
                     self._win(act, 0)
@@ -172,9 +172,9 @@ class RecordedAuctions:
         if bid.bidder and bid.bidder.hex() != self.me:
             self.bids[bid.task] = max(bid.price, self.bids.get(bid.task, 0))
 
-    def award(self, award: Awarded) -> None:
+    def on_award(self, award: Awarded) -> None:
         """Settle a task by its recorded award, as if this policy had also bid."""
-        task, act = self.shown.get(award.task), self.acts.pop(award.task, None)
+        task, act = self.seen_tasks.get(award.task), self.acts.pop(award.task, None)
         rival = self.bids.pop(award.task, award.price)
         if task is None:
             return
@@ -185,7 +185,7 @@ class RecordedAuctions:
             self._win(act, price)
 
     def _win(self, act: Act, price: int) -> None:
-        score, net_profit, task = self.score, act.profit - price, self.shown[act.task]
+        score, net_profit, task = self.score, act.profit - price, self.seen_tasks[act.task]
         market_price = self.prices.get(task.market)
         volume = (
             0
@@ -217,7 +217,8 @@ class RecordedAuctions:
     def regret(self) -> int:
         """Return the regret: the tasks' profit at their reserve prices, less the actual profit."""
         return sum(
-            max(0, best - max(0, self.earned.get(task, 0))) for task, best in self.best.items()
+            max(0, best - max(0, self.earned.get(task, 0)))
+            for task, best in self.max_profits.items()
         )
 
 
@@ -268,7 +269,7 @@ async def rerun_policy(
                 case RecordedBid():
                     auctions.on_bid(entry)
                 case Awarded(desk=""):
-                    auctions.award(entry)
+                    auctions.on_award(entry)
                 case _:
                     continue
     except trio.TooSlowError:

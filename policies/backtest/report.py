@@ -23,7 +23,7 @@ from policies.backtest.score import Score
 from policies.backtest.trial import Settings
 
 UUSD_PER_USD = 1_000_000
-WIDTH, HEIGHT, LEFT, FOOT = 720, 220, 84, 24
+WIDTH, HEIGHT, LEFT_MARGIN, BOTTOM_MARGIN = 720, 220, 84, 24
 COLOURS = ("#2563eb", "#ea580c", "#16a34a", "#9333ea")
 PLOTS = (
     ("price", "Price, USD"),
@@ -34,13 +34,13 @@ PLOTS = (
 )
 
 
-def money(micro: int) -> str:
+def format_usd(micro: int) -> str:
     """Return µUSD as dollars."""
     sign = "-" if micro < 0 else ""
     return f"{sign}{abs(micro) // UUSD_PER_USD:,}.{abs(micro) % UUSD_PER_USD // 10_000:02d}"
 
 
-def share(ppm: int) -> str:
+def format_percent(ppm: int) -> str:
     """Return ppm as per cent."""
     return f"{ppm / 10_000:,.2f} %"
 
@@ -56,19 +56,19 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("void", "void: healed before execution", _count),
     ("reverted", "reverted: sale at a loss", _count),
     ("no_shows", "no-shows", _count),
-    ("win_ppm", "awards won", share),
-    ("volume", "volume closed", money),
-    ("gross", "profit before price", money),
-    ("paid", "prices paid", money),
-    ("gas", "gas paid", money),
-    ("net", "net profit", money),
-    ("per_close", "net profit of a close", money),
-    ("predicted", "net profit predicted", money),
-    ("return_ppm", "return on own funds", share),
-    ("drawdown", "deepest fall of the profit", money),
-    ("max_inventory", "own funds in use at most", money),
-    ("bad_debt", "bad debt left", money),
-    ("regret", "regret", money),
+    ("win_ppm", "awards won", format_percent),
+    ("volume", "volume closed", format_usd),
+    ("gross", "profit before price", format_usd),
+    ("paid", "prices paid", format_usd),
+    ("gas", "gas paid", format_usd),
+    ("net", "net profit", format_usd),
+    ("per_close", "net profit of a close", format_usd),
+    ("predicted", "net profit predicted", format_usd),
+    ("return_ppm", "return on own funds", format_percent),
+    ("drawdown", "deepest fall of the profit", format_usd),
+    ("max_inventory", "own funds in use at most", format_usd),
+    ("bad_debt", "bad debt left", format_usd),
+    ("regret", "regret", format_usd),
 )
 
 
@@ -77,26 +77,26 @@ OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("tasks", "needs that arose", _count),
     ("lost", "missed, or done by others", _count),
     ("void", "refused: too little was there", _count),
-    ("volume", "volume", money),
-    ("paid", "fees and bonuses paid", money),
-    ("net", "net profit", money),
-    ("return_ppm", "return on own funds", share),
-    ("drawdown", "deepest fall of the profit", money),
+    ("volume", "volume", format_usd),
+    ("paid", "fees and bonuses paid", format_usd),
+    ("net", "net profit", format_usd),
+    ("return_ppm", "return on own funds", format_percent),
+    ("drawdown", "deepest fall of the profit", format_usd),
 )
 """The rows for policies that do not bid."""
 
 
 HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
-    ("inside_ppm", "time inside the band", share),
-    ("exposure", "net of a coin, on average", money),
-    ("tracking", "tracking error", money),
+    ("inside_ppm", "time inside the band", format_percent),
+    ("exposure", "net of a coin, on average", format_usd),
+    ("tracking", "tracking error", format_usd),
     ("executed", "trades", _count),
     ("void", "refused by a venue", _count),
-    ("volume", "volume", money),
-    ("paid", "fees paid", money),
-    ("gas", "gas paid", money),
-    ("funding", "funding earned", money),
-    ("net", "result of hedging", money),
+    ("volume", "volume", format_usd),
+    ("paid", "fees paid", format_usd),
+    ("gas", "gas paid", format_usd),
+    ("funding", "funding earned", format_usd),
+    ("net", "result of hedging", format_usd),
 )
 HEDGE_PLOTS = (
     ("price", "Price, USD"),
@@ -130,19 +130,20 @@ def rows(
     ]
     places = sorted({place for seeds in scores for place in seeds[0].places})
     return lines + [
-        (f"net profit, {place}", *(_of_place(seeds, place) for seeds in scores)) for place in places
+        (f"net profit, {place}", *(_market_cell(seeds, place) for seeds in scores))
+        for place in places
     ]
 
 
-def _of_place(seeds: Sequence[Score], place: str) -> str:
+def _market_cell(seeds: Sequence[Score], place: str) -> str:
     market_scores = [seed.places[place] for seed in seeds if place in seed.places]
     if not market_scores:
         return "-"
     net, possible = (
-        _cell([score.net for score in market_scores], money),
+        _cell([score.net for score in market_scores], format_usd),
         mean(score.possible for score in market_scores),
     )
-    return f"{net} of {money(round(possible))}" if possible else net
+    return f"{net} of {format_usd(round(possible))}" if possible else net
 
 
 def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[str]:
@@ -198,9 +199,9 @@ def plot(title: str, curves: Sequence[tuple[str, Sequence[int]]], times: Sequenc
     """Return one SVG figure of curves in µUSD over the record's times."""
     all_values = [value for _, values in curves for value in values] or [0]
     low, high = min(all_values), max(all_values)
-    chart = LineChart(title, (WIDTH, HEIGHT), (10, 0, FOOT, LEFT))
-    chart.level(0, money(low))
-    chart.level(1, money(high))
+    chart = LineChart(title, (WIDTH, HEIGHT), (10, 0, BOTTOM_MARGIN, LEFT_MARGIN))
+    chart.grid_line(0, format_usd(low))
+    chart.grid_line(1, format_usd(high))
     for part, anchor in enumerate(("start", "middle", "end") if times else ()):
         moment = datetime.fromtimestamp(times[(len(times) - 1) * part // 2] / 1000, UTC)
         chart.tick(part / 2, moment.strftime("%Y-%m-%d %H:%M"), anchor)
@@ -265,7 +266,7 @@ def page(
         plot(
             title,
             [
-                (first.policy, _micro(name, first))
+                (first.policy, _curve_uusd(name, first))
                 for first in (firsts[:1] if name == "price" else firsts)
             ],
             firsts[0].curves["at_ms"],
@@ -283,6 +284,6 @@ def page(
     )
 
 
-def _micro(name: str, score: Score) -> Sequence[int]:
+def _curve_uusd(name: str, score: Score) -> Sequence[int]:
     """Return a curve in µUSD; prices have two decimals more."""
     return [point // 100 for point in score.curves[name]] if name == "price" else score.curves[name]

@@ -17,7 +17,7 @@ from typing import Annotated
 
 import msgspec
 
-from keeper.common.files import json_of, read_text
+from keeper.common.files import parse_json, read_text
 from keeper.common.units import PPM
 from policies.api import Account, MarketView, Task
 from policies.records.format import RecordedBid, Viewed, entries_in
@@ -66,7 +66,7 @@ def read_rivals(text: str) -> tuple[Rival, ...]:
     if not Path(text).exists():
         raise ValueError(f"there are no rivals {text!r}; name `one`, `crowd`, or a JSON file")
     try:
-        rivals = msgspec.convert(json_of(read_text(Path(text))), tuple[Rival, ...])
+        rivals = msgspec.convert(parse_json(read_text(Path(text))), tuple[Rival, ...])
     except ValueError as error:
         raise ValueError(f"{text}: holds no rivals: {error}") from error
     if not 0 < len(rivals) <= MAX_RIVALS:

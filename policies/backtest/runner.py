@@ -62,7 +62,7 @@ async def run_policy(
         PolicyFault: it broke its contract.
         RecordError: the record is damaged.
     """
-    child = await ChildProcess.stage(spec, quiet=False)
+    child = await ChildProcess.open_backtest_worker(spec, quiet=False)
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(child.drain)
@@ -90,7 +90,7 @@ async def run_sequence(
     child: ChildProcess | None = None
     try:
         for run_index, spec, job in jobs:
-            child = child or await ChildProcess.stage(spec, quiet=True)
+            child = child or await ChildProcess.open_backtest_worker(spec, quiet=True)
             score = await _run_job(child, job)
             if isinstance(score, Exception):
                 raise score

@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from policies.backtest.assumptions import assumptions_of
-from policies.backtest.notebook import check_accounts_apply, in_trio, kind_of, with_accounts
+from policies.backtest.notebook import check_accounts_apply, kind_of, run_blocking, with_accounts
 from policies.backtest.parallel import Run, run_local, run_on_cluster
 from policies.backtest.recorded import is_recorded
 from policies.backtest.rivals import read_rivals
@@ -38,7 +38,7 @@ from policies.data.sources import Opening, as_record, notes_in
 from policies.sandbox.discovery import describe, fields_of, source_of, spec_of, value_of
 
 MAX_RUNS = 1_000_000
-NUMBERS = (
+SCORE_COLUMNS = (
     "net", "return_ppm", "drawdown", "executed", "lost", "void", "no_shows", "win_ppm", "volume",
     "paid", "gas", "max_inventory", "bad_debt", "regret", "decisions_hash",
 )  # fmt: skip
@@ -54,12 +54,12 @@ class SettingRange:
     low: int = 0
     high: int = 0
 
-    def drawn(self, rng: random.Random) -> Any:
+    def draw(self, rng: random.Random) -> Any:
         """Return a random value."""
         return rng.choice(self.values) if self.values else rng.randint(self.low, self.high)
 
 
-def choice_of(text: str) -> SettingRange:
+def parse_range(text: str) -> SettingRange:
     """Return the values of `name=1,2,3`, `name=10..50` or `name=10..50..10`.
 
     Raises:
@@ -90,7 +90,7 @@ def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list
     """
     if count:
         rng = random.Random(seed)
-        return [{choice.name: choice.drawn(rng) for choice in choices} for _ in range(count)]
+        return [{choice.name: choice.draw(rng) for choice in choices} for _ in range(count)]
     for choice in choices:
         if not choice.values:
             raise ValueError(
@@ -131,7 +131,7 @@ class Sweep:
             {
                 **{name: rows[0][name] for name in self.names},
                 "runs": len(rows),
-                **{name: round(mean(row[name] for row in rows)) for name in NUMBERS[:-1]},
+                **{name: round(mean(row[name] for row in rows)) for name in SCORE_COLUMNS[:-1]},
             }
             for rows in groups.values()
         ]
@@ -253,7 +253,9 @@ def sweep(
 
         def note(run_index: int, score: Score) -> None:
             at = remaining[run_index]
-            saved.add(at, {**plans[at][0], **{name: getattr(score, name) for name in NUMBERS}})
+            saved.add(
+                at, {**plans[at][0], **{name: getattr(score, name) for name in SCORE_COLUMNS}}
+            )
             progress(len(saved.rows), len(plans))
 
         progress(len(saved.rows), len(plans))
@@ -261,7 +263,9 @@ def sweep(
         if on:
             run_on_cluster(on, runs, record, length, note)
         elif runs:
-            in_trio(partial(run_local, runs, record, length, note, at_once=at_once, closes=False))
+            run_blocking(
+                partial(run_local, runs, record, length, note, max_processes=at_once, closes=False)
+            )
     rows = tuple(saved.rows[at] for at in range(len(plans)))
     if path is not None:
         export.save(export.columns_of(rows), path)

@@ -126,7 +126,7 @@ def load_with_settings(
         known = {price.market: price for price in start.prices}
         own = tuple(
             msgspec.structs.replace(
-                holding, available=_worth_funds(settings.funds, known[holding.asset])
+                holding, available=_size_for_funds(settings.funds, known[holding.asset])
             )
             for holding in start.inventory
         )
@@ -134,7 +134,7 @@ def load_with_settings(
     return start, islice(market, settings.ticks or None)
 
 
-def _worth_funds(funds: int, price: Price) -> Wide:
+def _size_for_funds(funds: int, price: Price) -> Wide:
     return Wide(sizing.size_within(funds, price.price, price.decimals))
 
 
@@ -147,7 +147,7 @@ class LiquidationSimulator:
 
     def __init__(self, name: str, start: MarketView, settings: Settings) -> None:
         self.simulator = MarketSimulator(start, settings.costs())
-        self.score = Score(name, capital=_worth_of(start))
+        self.score = Score(name, capital=_starting_capital(start))
         self.settings = settings
         usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
         self._rivals = RivalBidders(settings.rivals or usual, settings.seed)
@@ -157,7 +157,7 @@ class LiquidationSimulator:
         """The maximum profit of each open task at the current prices."""
         self._best: dict[bytes, int] = {}
         self._earned: dict[bytes, int] = {}
-        self._places: dict[bytes, MarketScore] = {}
+        self._market_scores: dict[bytes, MarketScore] = {}
         self._assets = {price.market: price for price in start.prices}
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
@@ -173,21 +173,21 @@ class LiquidationSimulator:
             view = self.simulator.current_view()
         self._max_profit = {task.task: self.simulator.best_profit(task) for task in view.tasks}
         for task in view.tasks:
-            self._offer(task, self._max_profit[task.task] - task.reserve)
+            self._track_task(task, self._max_profit[task.task] - task.reserve)
         score.worst_bad_debt = max(score.worst_bad_debt, self.simulator.bad_debt)
         if not self._pending:
             return view
         open_tasks = tuple(task for task in view.tasks if task.task not in self._pending)
-        inventory = tuple(self._held(holding) for holding in view.inventory)
+        inventory = tuple(self._with_reservations(holding) for holding in view.inventory)
         return msgspec.structs.replace(view, tasks=open_tasks, inventory=inventory)
 
-    def _offer(self, task: Task, profit: int) -> None:
+    def _track_task(self, task: Task, profit: int) -> None:
         """Record a task's potential profit, and count the task if it is new."""
-        market_score = self._places.get(task.task)
+        market_score = self._market_scores.get(task.task)
         if market_score is None:
             name = f"{kind_of(task)} {symbol_text(task.market)}"
             market_score = self.score.places.setdefault(name, MarketScore())
-            self._places[task.task] = market_score
+            self._market_scores[task.task] = market_score
             self._best[task.task] = 0
             self.score.tasks += 1
             market_score.tasks += 1
@@ -195,7 +195,7 @@ class LiquidationSimulator:
             market_score.possible += profit - self._best[task.task]
             self._best[task.task] = profit
 
-    def _held(self, holding: api.Holding) -> api.Holding:
+    def _with_reservations(self, holding: api.Holding) -> api.Holding:
         """Return a holding less the repayments of open awards."""
         reserved = sum(
             pending.size
@@ -216,14 +216,14 @@ class LiquidationSimulator:
         if not pending.executes:
             score.no_shows += 1
             score.earn(-task.lock)
-            self._note(pending, "no-show", profit=-task.lock)
+            self._record_result(pending, "no-show", profit=-task.lock)
             return
         settled = self._execute(pending)
         if settled is None:
             score.void += act is not None
-            self._note(pending, "void")
+            self._record_result(pending, "void")
             return
-        market_score = self._places[task.task]
+        market_score = self._market_scores[task.task]
         if settled.reverted:
             gas = 0 if act is None else -settled.profit
             score.reverted += act is not None
@@ -231,12 +231,12 @@ class LiquidationSimulator:
             score.gross -= gas
             score.earn(-gas)
             market_score.net -= gas
-            self._note(pending, "reverted", profit=-gas, gas=gas)
+            self._record_result(pending, "reverted", profit=-gas, gas=gas)
             return
         if act is None:
             score.lost += 1
             market_score.lost += 1
-            self._note(pending, "lost", settled.volume)
+            self._record_result(pending, "lost", settled.volume)
             return
         net_profit, gas = settled.profit - pending.price, self.simulator.gas_cost(task)
         score.executed += 1
@@ -250,7 +250,7 @@ class LiquidationSimulator:
         market_score.volume += settled.volume
         market_score.net += net_profit
         self._earned[task.task] = self._earned.get(task.task, 0) + net_profit
-        self._note(pending, "executed", settled.volume, net_profit, gas)
+        self._record_result(pending, "executed", settled.volume, net_profit, gas)
 
     def _execute(self, pending: _Pending) -> ExecutionResult | None:
         """Execute an award. A rival halves its size up to three times to avoid a revert."""
@@ -261,7 +261,7 @@ class LiquidationSimulator:
             settled = self.simulator.settle(pending.task, size)
         return settled
 
-    def _note(
+    def _record_result(
         self, pending: _Pending, result: str, volume: int = 0, profit: int = 0, gas: int = 0
     ) -> None:
         task, act = pending.task, pending.act
@@ -284,7 +284,7 @@ class LiquidationSimulator:
             )
         )
 
-    def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
+    def apply_decisions(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Let the policy and its rivals bid; the best bid is executed later, at second price."""
         acts, refused = executable_acts(view, decisions)
         self.score.refused += refused
@@ -374,7 +374,7 @@ def kind_of(task: Task) -> str:
     return "lending" if is_lending(task) else "perp"
 
 
-def _worth_of(start: MarketView) -> int:
+def _starting_capital(start: MarketView) -> int:
     """Return this keeper's starting funds in µUSD."""
     prices = {price.market: price for price in start.prices}
     return sum(

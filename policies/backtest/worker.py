@@ -36,7 +36,7 @@ from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.trial import LiquidationSimulator, Settings, load_with_settings
 from policies.records.format import RecordedMarket, RecordError, decisions_bytes
 from policies.sandbox import worker as sandbox
-from policies.sandbox.diagnosis import missing_size, rejected
+from policies.sandbox.diagnosis import decoding_error, missing_size
 
 ROWS_PER_MESSAGE = 2_000
 """Rows sent to the host at once, which keeps a message far below the pipe's size limit."""
@@ -89,7 +89,7 @@ class Simulator(Protocol):
         """Move to the next prices and return the policy's view."""
         ...
 
-    def award(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
+    def apply_decisions(self, view: MarketView, decisions: tuple[api.Decision, ...]) -> None:
         """Apply the policy's decisions to the simulated market."""
         ...
 
@@ -176,7 +176,7 @@ class _PolicyCaller:
             try:
                 decode(raw)
             except msgspec.ValidationError as field_error:
-                return api.Fault("schema", rejected(view, raw, field_error))
+                return api.Fault("schema", decoding_error(view, raw, field_error))
         return api.Fault("schema", f"view {view}: {error}")
 
     def _exceeded_limit(self, reply: bytes, decisions: tuple[api.Decision, ...]) -> str:
@@ -265,7 +265,7 @@ def _run_ticks(
             signal.setitimer(signal.ITIMER_REAL, 0)
             return answer
         digest.update(decisions_bytes(answer))
-        simulator.award(view, answer)
+        simulator.apply_decisions(view, answer)
         if job.decisions:
             reported.extend(_reported_decision(view, decision) for decision in answer)
         sampled = count % sample_every == 1 or sample_every == 1

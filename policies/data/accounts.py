@@ -36,7 +36,7 @@ from policies.data.initial_state import (
     USDC,
     name_of,
     open_accounts,
-    with_coin_loans,
+    with_non_dollar_loans,
 )
 from policies.records.format import MAGIC, StartingBook, Viewed, entries_in
 
@@ -49,10 +49,10 @@ class HoldingsFile:
     """The holdings in a file, with the file's name."""
 
     name: str
-    held: Sequence[AccountHolding]
+    holdings: Sequence[AccountHolding]
 
     def __len__(self) -> int:
-        return len({holding.account for holding in self.held})
+        return len({holding.account for holding in self.holdings})
 
 
 def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
@@ -65,11 +65,13 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
     """
     try:
         if path.is_dir():
-            all_holdings = _recorded(path)
+            all_holdings = _recorded_holdings(path)
         else:
             with path.open("rb") as file:
                 magic = file.read(len(MAGIC))
-            all_holdings = _recorded(path) if magic == MAGIC else read_holdings(path, decimal)
+            all_holdings = (
+                _recorded_holdings(path) if magic == MAGIC else read_holdings(path, decimal)
+            )
         holdings = [holding for holding in all_holdings if holding.size]
         if not holdings:
             raise ValueError("holds no account")
@@ -94,12 +96,12 @@ def view_with_accounts(
     all_prices = {USDC: PRICE_UNIT, **prices}
     missing = {
         holding.account: holding.market
-        for holding in holdings_file.held
+        for holding in holdings_file.holdings
         if holding.market not in all_prices
     }
-    borrowers = {holding.account for holding in holdings_file.held if holding.kind == DEBT}
+    borrowers = {holding.account for holding in holdings_file.holdings if holding.kind == DEBT}
     accounts: dict[bytes, dict[tuple[bytes, bytes, int], Leg]] = {}
-    for holding in holdings_file.held:
+    for holding in holdings_file.holdings:
         if holding.account in missing:
             continue
         price = all_prices[holding.market]
@@ -137,21 +139,26 @@ def view_with_accounts(
     )
     owed = {key[1] for legs in accounts.values() for key in legs if key[2] == DEBT} - {USDC}
     start = replace(open_accounts(prices, at_ms, 0, seed), accounts=rows)
-    start = with_coin_loans(start, sorted(owed))
+    start = with_non_dollar_loans(start, sorted(owed))
     unhealthy = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
-    notes = [f"{holdings_file.name}: left out, as there are no prices of {names}: {_some(missing)}"]
-    unhealthy_notes = [f"{holdings_file.name}: short from the first price on: {_some(unhealthy)}"]
+    notes = [
+        f"{holdings_file.name}: left out, as there are no prices of {names}:"
+        f" {_abbreviated_names(missing)}"
+    ]
+    unhealthy_notes = [
+        f"{holdings_file.name}: short from the first price on: {_abbreviated_names(unhealthy)}"
+    ]
     return start, notes * bool(missing) + unhealthy_notes * bool(unhealthy)
 
 
-def _some(accounts: Collection[bytes]) -> str:
+def _abbreviated_names(accounts: Collection[bytes]) -> str:
     """Return the first names of accounts, and how many more there are."""
     names = sorted(map(name_of, accounts))
     more = f" and {len(names) - 5} more" if len(names) > 5 else ""
     return ", ".join(names[:5]) + more
 
 
-def _recorded(path: Path) -> Iterator[AccountHolding]:
+def _recorded_holdings(path: Path) -> Iterator[AccountHolding]:
     """Yield the holdings of every account of a record, as they were when first seen with prices."""
     seen: set[bytes] = set()
     for entry in entries_in(path):

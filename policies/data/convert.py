@@ -42,7 +42,7 @@ MAX_TICKS = 20_000_000
 """About 2 GB, or six years at ten seconds. More indicates a wrong time or too short a step."""
 
 
-def _lengths(rows: Rows) -> Rows:
+def _candle_durations(rows: Rows) -> Rows:
     """Return how long each bar lasts: to the next one, or the usual step before a gap."""
     intervals = np.diff(rows[:, 0])
     usual = usual_step(rows)
@@ -67,7 +67,7 @@ def path_of(
             [(bar.at_ms, bar.open, bar.low, bar.high, bar.close) for bar in bars], dtype=np.int64
         )
     )
-    lengths = _lengths(rows)
+    lengths = _candle_durations(rows)
     for at in range(0, len(rows), 4_096):
         window = slice(at, at + 4_096)
         chunk = zip(rows[window].tolist(), lengths[window].tolist(), strict=True)
@@ -88,7 +88,7 @@ def ticks_of(
     starts, ends = zip(*(_span(market_series) for market_series in series), strict=True)
     start, end = max(starts), min(ends)
     paths = [
-        map(_placed, path_of(market_series, step_ms, seed), repeat(index))
+        map(_with_index, path_of(market_series, step_ms, seed), repeat(index))
         for index, market_series in enumerate(series)
     ]
     names = [symbol(market_series.market) for market_series in series]
@@ -101,13 +101,13 @@ def ticks_of(
         last = at_ms
 
 
-def _placed(tick: tuple[int, int], index: int) -> tuple[int, int, int]:
+def _with_index(tick: tuple[int, int], index: int) -> tuple[int, int, int]:
     at_ms, price = tick
     return at_ms, index, price
 
 
 def _span(series: Series) -> tuple[int, int]:
-    return int(series.rows[0, 0]), int(series.rows[-1, 0] + _lengths(series.rows)[-1])
+    return int(series.rows[0, 0]), int(series.rows[-1, 0] + _candle_durations(series.rows)[-1])
 
 
 def merge_by_market(series: Sequence[Series]) -> list[Series]:
@@ -125,7 +125,7 @@ def merge_by_market(series: Sequence[Series]) -> list[Series]:
             merged[market_series.market] = market_series
             continue
         if market_series.rows[0, 0] <= before.rows[-1, 0]:
-            day = _day(int(market_series.rows[0, 0]))
+            day = _format_time(int(market_series.rows[0, 0]))
             raise ValueError(
                 f"two files of {market_series.market} cover {day}; name each time once"
             )
@@ -147,7 +147,7 @@ def merge_by_market(series: Sequence[Series]) -> list[Series]:
     return list(merged.values())
 
 
-def _day(at_ms: int) -> str:
+def _format_time(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M")
 
 
@@ -155,15 +155,18 @@ def notes_of(series: Sequence[Series]) -> list[str]:
     """Return the corrections and warnings of the series, and the gaps that are cut out."""
     notes = []
     for market_series in series:
-        intervals, lengths = np.diff(market_series.rows[:, 0]), _lengths(market_series.rows)[:-1]
+        intervals, lengths = (
+            np.diff(market_series.rows[:, 0]),
+            _candle_durations(market_series.rows)[:-1],
+        )
         gaps = np.flatnonzero(intervals > lengths)
         notes += [f"{market_series.market}: {note}" for note in market_series.notes]
         if len(gaps):
             longest = gaps[np.argmax(intervals[gaps])]
             notes.append(
                 f"{market_series.market}: {len(gaps)} gaps cut out, the longest from"
-                f" {_day(int(market_series.rows[longest, 0]))} to"
-                f" {_day(int(market_series.rows[longest + 1, 0]))} UTC"
+                f" {_format_time(int(market_series.rows[longest, 0]))} to"
+                f" {_format_time(int(market_series.rows[longest + 1, 0]))} UTC"
             )
     return notes
 
@@ -184,7 +187,8 @@ def write(
             accounts can be opened.
     """
     count = max(
-        int(np.sum(-(-_lengths(market_series.rows) // step_ms))) for market_series in series
+        int(np.sum(-(-_candle_durations(market_series.rows) // step_ms)))
+        for market_series in series
     )
     if count > MAX_TICKS:
         min_step_s = -(-step_ms * count // MAX_TICKS // 1000)

@@ -21,7 +21,7 @@ from policies.data.market_names import DEFAULT_MARKET
 from policies.data.series import ReadOptions, Series, read
 
 SOURCE = "github.com/zelos-alpha/demeter, folder tests/data (MIT license)"
-_PACKED = ("", ".xz", ".gz", ".bz2", ".zip")
+_COMPRESSION_SUFFIXES = ("", ".xz", ".gz", ".bz2", ".zip")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ def series_of(name: str, data: Path | str = "") -> Series:
     if not files:
         return sample()
     for file in files:
-        for ending in _PACKED:
+        for ending in _COMPRESSION_SUFFIXES:
             path = Path(data) / (file + ending)
             if path.exists():
                 return read(path, ReadOptions(DEFAULT_MARKET))[0]
@@ -87,7 +87,7 @@ def series_of(name: str, data: Path | str = "") -> Series:
     raise FileNotFoundError(ENOENT, message, str(Path(data) / files[0]))
 
 
-_TURNS = ((0, 2_000), (720, 1_990), (728, 1_750), (960, 1_880), (1_440, 1_900))
+_SAMPLE_CORNERS = ((0, 2_000), (720, 1_990), (728, 1_750), (960, 1_880), (1_440, 1_900))
 """(minute, USD) corners of the synthetic day: a calm morning, a crash and a recovery."""
 
 
@@ -95,8 +95,8 @@ def sample() -> Series:
     """Return a synthetic day of one-minute candles, which is the same every time."""
     rng = random.Random(1)
     start = int(datetime(2000, 1, 1, tzinfo=UTC).timestamp()) * 1000
-    rows, before = [], _TURNS[0][1] * PRICE_UNIT
-    for (first, left), (last, right) in pairwise(_TURNS):
+    rows, before = [], _SAMPLE_CORNERS[0][1] * PRICE_UNIT
+    for (first, left), (last, right) in pairwise(_SAMPLE_CORNERS):
         for minute in range(first, last):
             cents = 100 * left + 100 * (right - left) * (minute + 1 - first) // (last - first)
             close = (cents + int(200 * rng.random()) - 100) * PRICE_UNIT // 100

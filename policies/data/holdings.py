@@ -12,7 +12,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
-from keeper.common.files import json_of, read_text
+from keeper.common.files import parse_json, read_text
 from keeper.common.units import symbol
 from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
@@ -46,7 +46,7 @@ _KINDS = ["kind", "type", "positiontype", "art", "typ"]
 _SIDES = ["side", "direction", "positionside", "richtung"]
 _MARGINS = ["margin", "isolatedmargin", "isolatedwallet", "initialmargin"]
 
-_WORDS = {
+_KIND_BY_LABEL = {
     **dict.fromkeys(["perp", "perpetual", "future", "swap", "linear", "position"], (PERP, 0)),
     **dict.fromkeys(["long", "buy", "kauf"], (PERP, 1)),
     **dict.fromkeys(["short", "sell", "verkauf"], (PERP, -1)),
@@ -99,11 +99,11 @@ def id_of(name: str) -> bytes:
             pass
     raw = name.encode()
     if len(raw) > 32:  # a hash suffix keeps long names distinct
-        raw = raw[:23].decode(errors="ignore").encode() + b"~" + _short(raw)
+        raw = raw[:23].decode(errors="ignore").encode() + b"~" + _short_hash(raw)
     return raw.ljust(32, b"\0")
 
 
-def _short(raw: bytes) -> bytes:
+def _short_hash(raw: bytes) -> bytes:
     return blake2b(raw, digest_size=4).hexdigest().encode()
 
 
@@ -178,7 +178,7 @@ def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
         table.separator,
     )
     for line, row in table.rows():
-        if not table_reader.is_sum(row):
+        if not table_reader.is_total_row(row):
             try:
                 cells = {name: cell for name, cell in zip(names, row, strict=False) if cell}
                 yield from _holdings(cells, mark, path.stem)
@@ -207,7 +207,7 @@ def _holdings(row: Mapping[str, str], mark: str, default_account: str) -> Iterat
         for label, kind in (("collateral", COLLATERAL), ("debt", DEBT)):
             asset, amount = _columns_of(tuple(row), label)
             if size := figure([amount], amount):
-                yield _held(account, market_of(row[asset]), kind, size)
+                yield _make_holding(account, market_of(row[asset]), kind, size)
         return
     size, asset_name = figure(_AMOUNTS, "amount"), text(_ASSETS)
     if not size:
@@ -217,20 +217,20 @@ def _holdings(row: Mapping[str, str], mark: str, default_account: str) -> Iterat
     kind, sign = _kind(text(_KINDS), text(_SIDES), opened=bool(text(_ENTRIES)))
     market, price = market_of(asset_name), figure(_PRICES, "price")
     if kind != PERP:
-        yield _held(account, market, kind, size, price=price)
+        yield _make_holding(account, market, kind, size, price=price)
         return
     if market == USDC:
         raise ValueError(f"{asset_name} is a dollar, and no perp")
     size = abs(size) * sign if sign else size
-    yield _held(account, market, kind, size, figure(_ENTRIES, "entry price"), price)
+    yield _make_holding(account, market, kind, size, figure(_ENTRIES, "entry price"), price)
     if margin := figure(_MARGINS, "margin"):
-        yield _held(account, USDC, COLLATERAL, margin)
+        yield _make_holding(account, USDC, COLLATERAL, margin)
 
 
 def _kind(kind: str, side: str, *, opened: bool) -> tuple[int, int]:
     """Return the kind of a holding, and its sign if the row gives one."""
     matches = [
-        _WORDS.get(_folded(label).removesuffix("s"), _WORDS.get(_folded(label)))
+        _KIND_BY_LABEL.get(_folded(label).removesuffix("s"), _KIND_BY_LABEL.get(_folded(label)))
         for label in (kind, side)
         if label and _folded(label) != "both"
     ]
@@ -244,7 +244,7 @@ def _kind(kind: str, side: str, *, opened: bool) -> tuple[int, int]:
     return PERP, 0
 
 
-def _held(
+def _make_holding(
     account: bytes,
     market: bytes,
     kind: int,
@@ -271,27 +271,27 @@ def _json(path: Path) -> TextTable | None:
         return None
     text = read_text(path, MAX_JSON)
     try:
-        value = json_of(text, str)
+        value = parse_json(text, str)
     except ValueError as error:
         try:  # JSON Lines
-            value = [json_of(line, str) for line in text.splitlines() if line.strip()]
+            value = [parse_json(line, str) for line in text.splitlines() if line.strip()]
         except ValueError:
             raise ValueError(f"cannot be read as JSON: {error}") from None
-    names = tuple(dict.fromkeys(name for row in _flat(value, {}) for name in row))
+    names = tuple(dict.fromkeys(name for row in _flatten(value, {}) for name in row))
     check_size(columns=len(names))
 
     def rows() -> Iterator[tuple[int, Sequence[str]]]:
-        for line, row in enumerate(_flat(value, {}), 1):
+        for line, row in enumerate(_flatten(value, {}), 1):
             yield line, [row.get(name, "") for name in names]
 
     return TextTable(tuple(cells_of(names)) or ("nothing",), rows)
 
 
-def _flat(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str]]:
+def _flatten(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str]]:
     """Yield the rows of a JSON value. A row inherits the fields of the objects around it."""
     if isinstance(value, list):
         for child in value:
-            yield from _flat(child, inherited)
+            yield from _flatten(child, inherited)
         return
     if not isinstance(value, dict):
         raise ValueError(f"{str(value)[:40]!r} stands where a holding should")
@@ -309,7 +309,7 @@ def _flat(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str]]:
     for name, child in nested.items():
         folded_key = _folded(name).removesuffix("s")
         fields = {**inherited, **scalars}
-        if folded_key in _WORDS and folded_key not in ("position", "balance", "holding"):
+        if folded_key in _KIND_BY_LABEL and folded_key not in ("position", "balance", "holding"):
             fields["kind"] = folded_key
             child = _by_asset(child)
         elif folded_key not in (
@@ -322,7 +322,7 @@ def _flat(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str]]:
             "result",
         ):
             fields["account"] = cell_text(name)
-        yield from _flat(child, fields)
+        yield from _flatten(child, fields)
 
 
 def _by_asset(value: Any) -> Any:

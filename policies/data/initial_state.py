@@ -36,7 +36,7 @@ PRICE_UNIT = 10**8
 ETH, USDC = symbol("ETH-USD"), symbol("USDC")
 CHAIN = 137
 PERPS, POOL, DEX = b"\x01" * 20, b"\x02" * 20, b"\x03" * 20
-FUNDS = 2_000_000 * 10**6
+KEEPER_FUNDS = 2_000_000 * 10**6
 """µUSD of own funds, of each asset that is lent."""
 _BY_DEBT = Wide(0)
 """`max_size` of a lending template: the simulator derives each task's bound from the debt."""
@@ -103,13 +103,13 @@ def open_accounts(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: 
             for market in markets
         ),
         (Gas(CHAIN, 30 * 10**9, PRICE_UNIT),),
-        (Holding(CHAIN, USDC, Wide(FUNDS)),),
-        (*(_perp(market) for market in markets), _loan(markets)),
+        (Holding(CHAIN, USDC, Wide(KEEPER_FUNDS)),),
+        (*(_perp_template(market) for market in markets), _loan_template(markets)),
         bond_free=10**12,
     )
 
 
-def with_coin_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
+def with_non_dollar_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
     """Return a starting state that also lends other assets, with funds to repay such loans."""
     if not owed:
         return start
@@ -124,7 +124,7 @@ def with_coin_loans(start: MarketView, owed: Sequence[bytes]) -> MarketView:
         loans.append(
             Task(b"", b"", CHAIN, POOL, asset, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000)
         )
-        funds.append(Holding(CHAIN, asset, Wide(FUNDS * 10**20 // prices[asset])))
+        funds.append(Holding(CHAIN, asset, Wide(KEEPER_FUNDS * 10**20 // prices[asset])))
     dollars = Depth(CHAIN, DEX, USDC, tuple((Wide(200 * 10**6 * n), ppm) for n, ppm in _DEPTH))
     return msgspec.structs.replace(
         start,
@@ -170,12 +170,12 @@ def name_of(account: bytes) -> str:
     return text if text.isprintable() and text else account.hex()
 
 
-def _perp(market: bytes) -> Task:
+def _perp_template(market: bytes) -> Task:
     term = Term(market, 20_000, 50_000)
     return Task(b"", b"", CHAIN, PERPS, market, Wide(2**100), (term,), 0, 0, 400_000)
 
 
-def _loan(markets: list[bytes]) -> Task:
+def _loan_template(markets: list[bytes]) -> Task:
     terms = tuple(Term(market, 50_000, 825_000) for market in markets)
     return Task(
         b"", b"", CHAIN, POOL, USDC, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000

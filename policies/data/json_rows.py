@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from keeper.common.files import json_of
+from keeper.common.files import parse_json
 from policies.data.table import (
     MAX_LINE,
     HeaderTest,
@@ -47,7 +47,7 @@ def read(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
         raise ValueError(
             f"more than {MAX_JSON >> 20} MiB of JSON; save it as CSV or JSON Lines, or split it"
         )
-    document = json_of(text, str)
+    document = parse_json(text, str)
     if isinstance(document, dict):
         return _unwrapped(document, is_header, content_name)
     if not all(isinstance(row, list | dict) for row in document):
@@ -58,7 +58,7 @@ def read(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
 def _is_json_lines(text: str) -> bool:
     first, _, rest = text[: MAX_LINE + 1].lstrip().partition("\n")
     try:
-        return bool(rest.strip()) and isinstance(json_of(first, str), list | dict)
+        return bool(rest.strip()) and isinstance(parse_json(first, str), list | dict)
     except ValueError:
         return False
 
@@ -67,7 +67,7 @@ def _parsed_lines(text: str) -> Iterator[tuple[int, Any]]:
     for number, line in enumerate(lines_of(text), 1):
         if line.strip():
             try:
-                yield number, json_of(line, str)
+                yield number, parse_json(line, str)
             except ValueError as error:
                 raise ValueError(f"row {number} is not JSON: {error}") from None
 

@@ -35,14 +35,14 @@ _COINS = frozenset(
         *_WRAPPED,
     ]
 )
-_IN_OTHER = re.compile(
+_NON_DOLLAR_PAIR = re.compile(
     rf"(?<![A-Z0-9])(?:XBT|{'|'.join(sorted(_COINS))})"
     r"(?:[-_ ]?(?:EUR|GBP|CHF|JPY|AUD|CAD|KRW)|BTC|XBT|ETH)(?![A-Z0-9])"
 )
 """Matches file names whose prices are not in dollars: ETHEUR_60, btc-gbp, ETHXBT."""
 
 
-def market_named(text: str) -> str:
+def normalize_market(text: str) -> str:
     """Return a market's name as views have it: BTC/USDT, XBTUSD, WBTC and btc are BTC-USD.
 
     Raises:
@@ -77,12 +77,12 @@ def market_in(text: str, requested: str) -> str:
     if not text:
         raise ValueError("names no market")
     try:
-        return market_named(text)
+        return normalize_market(text)
     except ValueError as error:
         if not requested:
             raise ValueError(f"{error}; name it with --market") from None
     base = re.sub(r"[^A-Z0-9]", "", text.upper())
-    return market_named(requested) if f"{base}-USD" == market_named(requested) else text
+    return normalize_market(requested) if f"{base}-USD" == normalize_market(requested) else text
 
 
 def guess_market(name: str, titles: Sequence[str] = ()) -> str:
@@ -91,15 +91,15 @@ def guess_market(name: str, titles: Sequence[str] = ()) -> str:
     Raises:
         ValueError: they name prices in a currency other than dollars.
     """
-    if other := _IN_OTHER.search("\n".join((*titles, name)).upper()):
+    if other := _NON_DOLLAR_PAIR.search("\n".join((*titles, name)).upper()):
         raise ValueError(
             f"named after {other[0]}, which is not in dollars; if it is, pass --market"
         )
     for word in " ".join(titles).split():
         if is_market(word.strip(",;:()\"'")):
-            return market_named(word)
+            return normalize_market(word)
     words = re.split(r"[^A-Z0-9]+", name.upper())
     for word in words:
         if word in _COINS or is_market(word):
-            return market_named(word)
+            return normalize_market(word)
     return DEFAULT_MARKET

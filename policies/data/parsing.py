@@ -75,13 +75,13 @@ def number(text: str, mark: str) -> Decimal:
         raise ValueError(f"is no number: {text[:40]!r}") from None
 
 
-FIRST, LAST = datetime(2000, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
-_FIRST_S, _LAST_S = int(FIRST.timestamp()), int(LAST.timestamp())
+MIN_TIME, MAX_TIME = datetime(2000, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
+_FIRST_S, _LAST_S = int(MIN_TIME.timestamp()), int(MAX_TIME.timestamp())
 _EXCEL = datetime(1899, 12, 30, tzinfo=UTC)
 _SLASHED = re.compile(r"(\d{1,2})([-/.])(\d{1,2})\2(\d{4}|\d{2})(?!\d)[, T]*(.*)")
 _GROUPED_TIME = re.compile(r"\d{1,3}([.,\s'])\d{3}(\1\d{3}){2,}")
 _YEAR_FIRST = re.compile(r"(\d{4})([-/.])(\d{1,2})\2(\d{1,2})(?!\d)[, T]*(.*)")
-_NAMED = (
+_MONTH_NAME_FORMATS = (
     re.compile(r"(?P<d>\d{1,2})[- ](?P<m>[A-Za-z]{3})[a-z]*\.?,?[- ](?P<y>\d{4}),?\s*(?P<t>.*)"),
     re.compile(r"(?P<m>[A-Za-z]{3})[a-z]*\.? (?P<d>\d{1,2}),? (?P<y>\d{4}),?\s*(?P<t>.*)"),
 )
@@ -104,7 +104,7 @@ def day_first(cells: Iterable[tuple[int, str]]) -> bool:
     for row, cell in cells:
         match = _SLASHED.match(cell)
         if match is None:
-            if _is_moment(cell):
+            if _is_time(cell):
                 return False
             continue
         if match[2] == "." or int(match[1]) > 12:
@@ -130,17 +130,21 @@ def parse_time(text: str, days_first: bool) -> int:
     if _GROUPED_TIME.fullmatch(text):
         text = re.sub(r"\D", "", text)
     try:
-        moment = _numeric(float(text)) if _NUMBER.fullmatch(text) else _written(text, days_first)
+        moment = (
+            _parse_numeric_time(float(text))
+            if _NUMBER.fullmatch(text)
+            else _parse_text_time(text, days_first)
+        )
     except (ValueError, OverflowError):
         moment = None
     if moment is None and (zone := _ZONE.fullmatch(text)):
         raise ValueError(f"has a zone by name, {zone[1]}; write it like +02:00: {text[:40]!r}")
-    if moment is None or not FIRST <= moment < LAST:
+    if moment is None or not MIN_TIME <= moment < MAX_TIME:
         raise ValueError("is empty" if not text else f"is no time from 2000 on: {text[:40]!r}")
     return round(moment.timestamp() * 1000)
 
 
-def _is_moment(text: str) -> bool:
+def _is_time(text: str) -> bool:
     try:
         parse_time(text, days_first=False)
     except ValueError:
@@ -148,7 +152,7 @@ def _is_moment(text: str) -> bool:
     return True
 
 
-def _numeric(value: float) -> datetime | None:
+def _parse_numeric_time(value: float) -> datetime | None:
     """Return a numeric time, whose unit follows from its magnitude."""
     for unit in (1, 10**3, 10**6, 10**9):
         if _FIRST_S * unit <= value < _LAST_S * unit:
@@ -162,7 +166,7 @@ def _numeric(value: float) -> datetime | None:
     return None
 
 
-def _written(text: str, days_first: bool) -> datetime | None:
+def _parse_text_time(text: str, days_first: bool) -> datetime | None:
     try:
         moment = datetime.fromisoformat(text)
         return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
@@ -170,19 +174,19 @@ def _written(text: str, days_first: bool) -> datetime | None:
         pass
     if year_first := _YEAR_FIRST.fullmatch(text):
         year, month, day = (int(year_first[at]) for at in (1, 3, 4))
-        return _with_clock(year, month, day, year_first[5])
+        return _with_time_of_day(year, month, day, year_first[5])
     if slashed := _SLASHED.fullmatch(text):
         first, second, year = (int(slashed[at]) for at in (1, 3, 4))
         day, month = (first, second) if days_first else (second, first)
-        return _with_clock(year if year > 99 else 2000 + year, month, day, slashed[5])
-    for form in _NAMED:
+        return _with_time_of_day(year if year > 99 else 2000 + year, month, day, slashed[5])
+    for form in _MONTH_NAME_FORMATS:
         if named := form.fullmatch(text):
             month = _MONTHS.index(named["m"].lower()) + 1
-            return _with_clock(int(named["y"]), month, int(named["d"]), named["t"])
+            return _with_time_of_day(int(named["y"]), month, int(named["d"]), named["t"])
     return None
 
 
-def _with_clock(year: int, month: int, day: int, clock: str) -> datetime | None:
+def _with_time_of_day(year: int, month: int, day: int, clock: str) -> datetime | None:
     match = _CLOCK.fullmatch(clock.strip())
     if match is None:
         return None

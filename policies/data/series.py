@@ -29,7 +29,7 @@ import numpy as np
 
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT
-from policies.data.market_names import guess_market, is_market, market_in, market_named
+from policies.data.market_names import guess_market, is_market, market_in, normalize_market
 from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
 
 MAX_PRICE = 900_000
@@ -145,14 +145,14 @@ class ReadOptions:
     timed: bool = True
 
 
-_PLAIN = ReadOptions()
+_DEFAULT_OPTIONS = ReadOptions()
 
 
 def _folded(name: str) -> str:
     return re.sub(r"[\W_]", "", name.casefold())
 
 
-def _is_bare(cells: Sequence[str]) -> bool:
+def _is_data_row(cells: Sequence[str]) -> bool:
     """Return whether a first line is already data: a time and four prices or more."""
     if len(cells) < 5:
         return False
@@ -168,7 +168,7 @@ def _is_header(cells: Sequence[str], line: int, *, timed: bool) -> bool:
     if timed and len(names - {""}) < 2:
         return False
     priced = any(not names.isdisjoint(known) for known in (_NAMES["close"], {"closetick"}))
-    return priced or any(map(is_market, cells)) or (line == 1 and _is_bare(cells))
+    return priced or any(map(is_market, cells)) or (line == 1 and _is_data_row(cells))
 
 
 MAX_TICK = 887_272
@@ -196,7 +196,7 @@ class _Layout:
 
 
 def _layout(header: Sequence[str]) -> _Layout:
-    if _is_bare(header):
+    if _is_data_row(header):
         return _Layout(0, None, None, (("", (1, 3, 2, 4)),))
     folded = [_folded(name) for name in header]
 
@@ -222,7 +222,7 @@ def _layout(header: Sequence[str]) -> _Layout:
     by_market: dict[str, int] = {}
     for at, name in enumerate(header):
         if is_market(name):
-            other = by_market.setdefault(market_named(name), at)
+            other = by_market.setdefault(normalize_market(name), at)
             if other != at:
                 raise ValueError(f"{header[other]} and {name} are one market; leave one column out")
     if not by_market:
@@ -234,14 +234,16 @@ class _Bars:
     """The bars of each market as they are read, five numbers a bar."""
 
     def __init__(self) -> None:
-        self.found: dict[str, array[int]] = {}
+        self.by_market: dict[str, array[int]] = {}
 
     def add(self, market: str, at_ms: int, prices: list[int]) -> None:
         """Add a row; one price stands for all four."""
-        self.found.setdefault(market, array("q")).extend((at_ms, *(prices * (4 // len(prices)))))
+        self.by_market.setdefault(market, array("q")).extend(
+            (at_ms, *(prices * (4 // len(prices))))
+        )
 
 
-def read(path: Path, how: ReadOptions = _PLAIN) -> tuple[Series, ...]:
+def read(path: Path, how: ReadOptions = _DEFAULT_OPTIONS) -> tuple[Series, ...]:
     """Return the series of a file, one per market, by name.
 
     Raises:
@@ -259,7 +261,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     layout, header = _layout(table.header), table.header
     if layout.time is None and how.timed:
         raise ValueError(f"no column of times among {', '.join(header)}; name one `timestamp`")
-    bare = _is_bare(header)
+    bare = _is_data_row(header)
     names = [f"column {at + 1}" for at in range(len(header))] if bare else header
     columns = [at for _, price_columns in layout.prices for at in price_columns]
     mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(
@@ -278,7 +280,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     if bare:
         rows = chain([(table.line, header)], rows)
     for line, row in rows:
-        if table_reader.is_sum(row):
+        if table_reader.is_total_row(row):
             sums += 1
             continue
         try:
@@ -301,10 +303,10 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
             skipped += 1
     notes = [f"{sums} row of sums left out"] if sums else []
     notes += [f"{skipped} rows without a price or time left out"] if skipped else []
-    return _of_market(
+    return _build_series(
         partial(guess_market, path.name, table.titles),
         how,
-        bars.found,
+        bars.by_market,
         notes,
         single=len(layout.prices[0][1]) == 1,
         bare=bare,
@@ -339,7 +341,7 @@ def _price(names: Sequence[str], row: Sequence[str], at: int, layout: _Layout, m
     return int(value * PRICE_UNIT)
 
 
-def _of_market(
+def _build_series(
     default_name: Callable[[], str],
     how: ReadOptions,
     bars_by_market: Mapping[str, "array[int]"],
@@ -349,7 +351,7 @@ def _of_market(
     bare: bool,
 ) -> tuple[Series, ...]:
     """Return the series sorted by market, or only the requested market."""
-    requested = market_named(how.market) if how.market else ""
+    requested = normalize_market(how.market) if how.market else ""
     if not bars_by_market:
         raise ValueError("no row has a price")
     if len(bars_by_market) > 1 and requested:
@@ -360,7 +362,9 @@ def _of_market(
     for market, flat in sorted(bars_by_market.items()):
         name = requested or market or default_name()
         rows = np.frombuffer(flat, dtype=np.int64).reshape(-1, 5)
-        rows, order_notes = _ordered(_in_order(rows) if bare else rows, single=single)
+        rows, order_notes = _sort_and_deduplicate(
+            _detect_column_order(rows) if bare else rows, single=single
+        )
         series.append(
             Series(name, rows, (*notes, *order_notes, *_wick_warnings(rows)), straight=single)
         )
@@ -390,7 +394,7 @@ def _wick_warnings(rows: Rows) -> list[str]:
     ]
 
 
-def _in_order(rows: Rows) -> Rows:
+def _detect_column_order(rows: Rows) -> Rows:
     """Return the bars of a file without a header, after detecting the order of its columns.
 
     Raises:
@@ -403,7 +407,7 @@ def _in_order(rows: Rows) -> Rows:
     raise ValueError("has no header, and its columns are in no known order; add a first row")
 
 
-def _ordered(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
+def _sort_and_deduplicate(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
     """Sort rows by time and drop duplicates. A single price opens at the previous one."""
     notes = []
     if np.any(np.diff(rows[:, 0]) < 0):

@@ -69,7 +69,7 @@ def as_record(
         ValueError: it is neither a record nor a series, nor the name of a day, or has no use for
             accounts.
     """
-    own = own_or_count(accounts, how.decimal if how else "")
+    own = accounts_or_count(accounts, how.decimal if how else "")
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
     if day is None and (path.is_dir() or (path.exists() and _is_record(path))):
@@ -83,7 +83,7 @@ def as_record(
             return
         with TemporaryDirectory(prefix="flowkeeper-") as folder:
             out = Path(folder) / path.name
-            _open_again(path, out, own)
+            _rewrite_with_accounts(path, out, own)
             yield out
         return
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
@@ -109,7 +109,7 @@ def as_record(
         yield out
 
 
-def own_or_count(accounts: int | Path | str, decimal: str = "") -> int | HoldingsFile:
+def accounts_or_count(accounts: int | Path | str, decimal: str = "") -> int | HoldingsFile:
     """Return `accounts` as a number, or the accounts in the file that it names.
 
     Its fractions are written with a `decimal` point or comma.
@@ -132,7 +132,7 @@ def notes_in(record: Path) -> tuple[str, ...]:
     return tuple(map(str, notes)) if isinstance(notes, list) else ()
 
 
-def _open_again(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
+def _rewrite_with_accounts(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
     """Write the ticks of a record again, with other accounts at its first prices."""
     if record.is_dir() or is_recorded(record):
         raise ValueError(f"{record}: a node recorded its accounts itself; others need prices")
@@ -169,7 +169,7 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
             prices = {price.market: price.price for price in entry.view.prices}
         else:
             continue
-        selected = selected or (_like(market, prices) if market else _only(prices))
+        selected = selected or (_find_market(market, prices) if market else _single_market(prices))
         if at_ms > last and prices.get(selected, 0) > 0:
             last = at_ms
             yield at_ms // 1000, prices[selected]
@@ -177,14 +177,14 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
         raise ValueError(f"there are no prices of {market or 'a coin'}, but of {_names(prices)}")
 
 
-def _like(market: str, prices: Mapping[bytes, int]) -> bytes:
+def _find_market(market: str, prices: Mapping[bytes, int]) -> bytes:
     """Return the name under which a record has a market, or nothing where it has none."""
     names = {symbol_text(market_id): market_id for market_id in prices}
     same = (market_id for name, market_id in names.items() if market_of(name) == market_of(market))
     return names.get(market) or next(same, b"")
 
 
-def _only(prices: Mapping[bytes, int]) -> bytes:
+def _single_market(prices: Mapping[bytes, int]) -> bytes:
     markets = [market_id for market_id in prices if market_id != USDC]
     if len(markets) > 1:
         raise ValueError(f"there are prices of {_names(prices)}; name one with --market")

@@ -22,7 +22,7 @@ from itertools import islice
 from pathlib import Path
 from typing import IO, Any
 
-from keeper.common.files import read_file, text_of
+from keeper.common.files import decode_text, read_file
 from policies.data import columnar, json_rows
 from policies.data.table import HeaderTest, TextTable, cells_of, check_size, lines_of
 
@@ -39,7 +39,7 @@ _COMPRESSED: tuple[tuple[bytes, Callable[[IO[bytes]], Any]], ...] = (
 _SUMS = frozenset(["total", "totals", "sum", "summe", "gesamt", "average", "mean", "mittelwert"])
 
 
-def is_sum(cells: Sequence[str]) -> bool:
+def is_total_row(cells: Sequence[str]) -> bool:
     """Return whether a row is a spreadsheet's total of the rows above it."""
     return not _SUMS.isdisjoint(cell.casefold() for cell in cells[:2])
 
@@ -66,7 +66,7 @@ def read(path: Path, is_header: HeaderTest, content_name: str = "prices") -> Tex
     if raw.startswith((columnar.PARQUET, columnar.FEATHER, columnar.FEATHER_V1)):
         return columnar.read(raw)
     try:
-        text = text_of(raw)
+        text = decode_text(raw)
     except ValueError:
         if b"\0" in raw[:4096]:
             raise
@@ -128,7 +128,9 @@ def _csv(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
             if is_header(cells := cells_of(fields), number):
                 rows = partial(_rows, text, separator, number)
                 titles = tuple(" ".join(title.split()) for title in head[: number - 1])
-                return _one_header(TextTable(tuple(cells), rows, separator, number, titles))
+                return _merge_yfinance_header(
+                    TextTable(tuple(cells), rows, separator, number, titles)
+                )
     first_line = next(((at, line) for at, line in enumerate(head, 1) if line.strip()), None)
     if first_line is None:
         raise ValueError("the file is empty")
@@ -137,7 +139,7 @@ def _csv(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
     )
 
 
-def _one_header(table: TextTable) -> TextTable:
+def _merge_yfinance_header(table: TextTable) -> TextTable:
     """Merge yfinance's three header lines (Price, Ticker, Date) into one.
 
     If the file has several tickers, each close column is named after its ticker.

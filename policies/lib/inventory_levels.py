@@ -32,7 +32,7 @@ class Demand:
     mean: int = 0
     deviation: int = 0
 
-    def after(self, outflow: int, span_ms: int, weight_ppm: int) -> "Demand":
+    def updated(self, outflow: int, span_ms: int, weight_ppm: int) -> "Demand":
         """Return the estimate after a period with a net outflow of `outflow`."""
         if span_ms <= 0:
             return self
@@ -46,14 +46,14 @@ class Demand:
 class Stock:
     """One asset at one place."""
 
-    held: int
+    balance: int
     in_flight: int = 0
     promised: int = 0
 
     @property
     def position(self) -> int:
         """Return the projected balance without further transfers."""
-        return self.held + self.in_flight - self.promised
+        return self.balance + self.in_flight - self.promised
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,11 +85,11 @@ def levels(
     return Levels(low, low + max(lot, low // 2))
 
 
-def order(stock: Stock, targets: Levels) -> int:
+def order_quantity(stock: Stock, targets: Levels) -> int:
     """Return how much to bring in: nothing while the position is at `low` or above."""
     return targets.high - stock.position if stock.position < targets.low else 0
 
 
 def spare(stock: Stock, targets: Levels) -> int:
     """Return how much may leave without going below `high`; funds in flight cannot leave."""
-    return max(min(stock.held, stock.position - targets.high), 0)
+    return max(min(stock.balance, stock.position - targets.high), 0)

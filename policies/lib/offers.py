@@ -91,7 +91,7 @@ def _liquidate(task: Task, size: int, collateral: bytes | None = None) -> PlanSt
     )
 
 
-def _allowed(task: Task, position_size: int, price: Price, limits: OfferLimits) -> int:
+def _max_close_size(task: Task, position_size: int, price: Price, limits: OfferLimits) -> int:
     allowed = min(int(task.max_size), ceil_div(position_size * task.close_ppm, PPM))
     if limits.value is not None:
         within = sizing.size_within(max(0, limits.value), price.price, price.decimals)
@@ -117,7 +117,7 @@ def _perp(
         term.bonus_ppm,
         limits.target_ppm,
     )
-    allowed = _allowed(task, position_size, price, limits)
+    allowed = _max_close_size(task, position_size, price, limits)
     curves = index.depth.get((task.chain, task.market))
     if curves:
         headroom = max(
@@ -157,7 +157,7 @@ def _lending(
         return "the account owes nothing in this market"
     if weighted >= debt * PPM:
         return "the account is healthy"
-    allowed = _allowed(task, owed, index.prices[task.market], limits)
+    allowed = _max_close_size(task, owed, index.prices[task.market], limits)
     if limits.funds is not None:
         allowed = min(allowed, max(limits.funds, task.loan))
         if allowed <= 0:
@@ -170,11 +170,11 @@ def _lending(
         for offer in _seizures(index, task, leg, terms[leg.market], limits, sums)
     ]
     if not offers:
-        return _why_none(task, [(leg, terms[leg.market]) for leg in collateral])
+        return _no_offer_reason(task, [(leg, terms[leg.market]) for leg in collateral])
     return max(offers, key=lambda offer: (offer.gross, offer.description))
 
 
-def _why_none(task: Task, collateral: Sequence[tuple[Leg, Term]]) -> str:
+def _no_offer_reason(task: Task, collateral: Sequence[tuple[Leg, Term]]) -> str:
     """Return why nothing can be seized and sold."""
     names = ", ".join(symbol_text(leg.market) for leg, term in collateral if term.room == 0)
     if names and all(term.room == 0 for _, term in collateral):
@@ -218,10 +218,10 @@ def _seizures(
     size = sizing.without_dust(
         min(target_size, allowed, full_size), full_size, max_partial, allowed
     )
-    curves: list[Depth] | list[None] = index.sales(task, leg.market) or [None]
+    curves: list[Depth] | list[None] = index.sale_curves(task, leg.market) or [None]
     offers = []
     for curve in curves:
-        for point in _repays(curve, size, debt_price, collateral_price, term, limits):
+        for point in _repay_sizes(curve, size, debt_price, collateral_price, term, limits):
             repay = sizing.without_dust(point, full_size, max_partial, allowed)
             offer = _sale(task, leg, term, (debt_price, collateral_price), curve, repay, limits)
             if offer is not None:
@@ -229,7 +229,7 @@ def _seizures(
     return offers
 
 
-def _repays(
+def _repay_sizes(
     curve: Depth | None,
     size: int,
     debt_price: Price,

@@ -49,7 +49,7 @@ class ViewIndex:
         self.depth: dict[tuple[int, bytes], list[Depth]] = {}
         for curve in view.depth:
             self.depth.setdefault((curve.chain, curve.market), []).append(curve)
-        self.held: dict[tuple[int, bytes], Holding] = {
+        self.holdings: dict[tuple[int, bytes], Holding] = {
             (holding.chain, holding.asset): holding for holding in view.inventory
         }
 
@@ -62,10 +62,10 @@ class ViewIndex:
 
     def free(self, chain: int, asset: bytes) -> int:
         """Return the amount of an asset on a chain that is neither reserved nor in flight."""
-        holding = self.held.get((chain, asset))
+        holding = self.holdings.get((chain, asset))
         return 0 if holding is None else max(0, holding.available - holding.reserved)
 
-    def sales(self, task: Task, asset: bytes) -> list[Depth]:
+    def sale_curves(self, task: Task, asset: bytes) -> list[Depth]:
         """Return the curves along which an asset can be sold for what the task repays."""
         curves = self.depth.get((task.chain, asset), ())
         return [curve for curve in curves if curve.bought in (b"", task.market)]

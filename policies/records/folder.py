@@ -42,7 +42,7 @@ class RecordFolder:
         self.folder, self._head = Path(folder), dict(head)
         self._max_bytes, self._keep = max_bytes, keep
         self.damaged = ""
-        self._begun: set[str] = set()
+        self._venues_with_state: set[str] = set()
         self.folder.mkdir(parents=True, exist_ok=True)
         files = self.files()
         newest = files[-1] if files else self._next(0)
@@ -64,12 +64,12 @@ class RecordFolder:
         if self._writer.size >= self._max_bytes:
             self._writer.close()
             self._writer = RecordWriter(self._next(_number(self._writer.path)), self._head)
-            self._begun.clear()
+            self._venues_with_state.clear()
             self._drop_oldest()
         if isinstance(entry, Viewed):
-            if entry.desk in self._begun:
+            if entry.desk in self._venues_with_state:
                 entry = msgspec.structs.replace(entry, state=None)
-            self._begun.add(entry.desk)
+            self._venues_with_state.add(entry.desk)
         self._writer.append(entry)
 
     def _drop_oldest(self) -> None:
@@ -79,9 +79,9 @@ class RecordFolder:
             if headroom < 0:
                 file.unlink()
 
-    def gap(self) -> None:
+    def mark_gap(self) -> None:
         """Note that an entry was lost, so that the next view is written with its state."""
-        self._begun.clear()
+        self._venues_with_state.clear()
 
     def close(self) -> None:
         """Close the open record; a second call does nothing."""

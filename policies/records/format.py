@@ -23,7 +23,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from keeper.common.files import any_figure, json_of
+from keeper.common.files import finite_number, parse_json
 from policies.api import Decision, MarketView, Price, Task, Term, decoder, encoder
 
 MAGIC = b"FKRECORD"
@@ -164,18 +164,18 @@ Entry = (
 
 
 _ENCODE = encoder().encode
-_ALWAYS = {MarketView: 14, Price: 5, Task: 13, Term: 3}
+_REQUIRED_FIELDS = {MarketView: 14, Price: 5, Task: 13, Term: 3}
 """The number of fields that are always written. Later ones are omitted at their default."""
 
 
-def _brief(entry: Entry) -> Entry:
+def _without_defaults(entry: Entry) -> Entry:
     """Return the entry without trailing fields that equal their defaults."""
     if not isinstance(entry, Viewed | StartingBook):
         return entry
-    return msgspec.structs.replace(entry, view=_brief_view(entry.view))
+    return msgspec.structs.replace(entry, view=_view_without_defaults(entry.view))
 
 
-def _brief_view(view: MarketView) -> tuple[Any, ...]:
+def _view_without_defaults(view: MarketView) -> tuple[Any, ...]:
     tasks = tuple(
         _row(msgspec.structs.replace(task, terms=tuple(map(_row, task.terms))))
         for task in view.tasks
@@ -187,7 +187,10 @@ def _brief_view(view: MarketView) -> tuple[Any, ...]:
 def _row(struct: MarketView | Price | Task | Term) -> tuple[Any, ...]:
     row, defaults = msgspec.structs.astuple(struct), struct.__struct_defaults__
     length = len(row)
-    while length > _ALWAYS[type(struct)] and row[length - 1] == defaults[length - len(row) - 1]:
+    while (
+        length > _REQUIRED_FIELDS[type(struct)]
+        and row[length - 1] == defaults[length - len(row) - 1]
+    ):
         length -= 1
     return row[:length]
 
@@ -199,7 +202,7 @@ def state_hash(state: bytes) -> bytes:
 
 def view_hash(view: MarketView) -> bytes:
     """Return the 16-byte hash of a view's encoding, which two keepers can compare."""
-    return hashlib.blake2b(_ENCODE(_brief_view(view)), digest_size=16).digest()
+    return hashlib.blake2b(_ENCODE(_view_without_defaults(view)), digest_size=16).digest()
 
 
 def decisions_bytes(decisions: tuple[Decision, ...]) -> bytes:
@@ -227,7 +230,7 @@ def _read_head(file: BinaryIO, where: str) -> tuple[dict[str, object], bytes]:
         raise RecordError(f"{where}: its head is damaged: it claims more than {MAX_HEAD} bytes")
     raw = file.read(size)
     try:
-        head = json_of(raw.decode(), any_figure)
+        head = parse_json(raw.decode(), finite_number)
     except ValueError as error:
         raise RecordError(f"{where}: its head is damaged") from error
     if not isinstance(head, dict):
@@ -342,7 +345,7 @@ class RecordWriter:
 
     def append(self, entry: Entry) -> None:
         """Write one entry and hand it to the operating system."""
-        body = self._encode(_brief(entry))
+        body = self._encode(_without_defaults(entry))
         self._link = _link(self._link, body)
         self._file.write(_length(len(body)) + body + self._link)
         self._file.flush()

@@ -52,7 +52,7 @@ class TaskHistory:
     uncertified: tuple[UncertifiedBid, ...] = ()
 
 
-def tasks_like(path: Path, prefix: bytes | str) -> list[bytes]:
+def tasks_with_prefix(path: Path, prefix: bytes | str) -> list[bytes]:
     """Return the tasks of a record whose hex starts with `prefix`."""
     text = prefix.hex() if isinstance(prefix, bytes) else prefix.lower().removeprefix("0x")
     tasks = {
@@ -229,7 +229,7 @@ def _changes(
         yield Change(view, b"", "the same decisions", "in another order")
 
 
-def decider_of(path: Path, venue: str = "") -> str:
+def first_policy_name(path: Path, venue: str = "") -> str:
     """Return the name of the policy that decided first in a record.
 
     Raises:
@@ -265,7 +265,7 @@ async def replay(
         for entry in entries_in(path):
             if isinstance(entry, Viewed) and entry.desk == venue:
                 view = entry.view
-                replayer.carry(entry.state)
+                replayer.restore_state(entry.state)
             elif isinstance(entry, Decided) and entry.desk == venue and view is not None:
                 if entry.view != view.view or entry.source == "fallback":
                     continue
@@ -343,7 +343,7 @@ class _PolicyReplayer:
         if self._child is not None:
             await self._child.close()
 
-    def carry(self, state: bytes | None) -> None:
+    def restore_state(self, state: bytes | None) -> None:
         """Use the recorded state for the next view, if there is one."""
         self._state = self._state if state is None else state
 

@@ -11,7 +11,7 @@ import msgspec
 from policies import api
 
 _STEP_FIELD = re.compile(r"(\$\.steps\[\d+\])\[([0-7])\]")
-NUMBERS = {
+REQUIRED_NUMBERS = {
     "liquidate": ("size",),
     "reduce": ("size",),
     "open": ("size",),
@@ -26,7 +26,7 @@ def missing_number(steps: Iterable[api.PlanStep], only: Container[str] | None = 
     """Return a message about the first required number that a step lacks, or an empty string."""
     for step in steps:
         present = [name for name, _ in step.numbers]
-        for name in NUMBERS.get(step.kind, ()):
+        for name in REQUIRED_NUMBERS.get(step.kind, ()):
             if name not in present and (only is None or name in only):
                 return f"lacks the number {name!r} in step {step.id!r}, which has {present}"
     return ""
@@ -36,7 +36,7 @@ def missing_size(view: int, decisions: Iterable[api.Decision]) -> str:
     """Return a message about the first step without its size or amount, or an empty string."""
     for act in decisions:
         if isinstance(act, api.Act) and (problem := missing_number(act.steps, SIZES)):
-            return f"{_place(view, act.task)}: the act {problem}"
+            return f"{_location(view, act.task)}: the act {problem}"
     return ""
 
 
@@ -44,21 +44,21 @@ def invalid_field(view: int, decisions: Iterable[object]) -> str:
     """Return a message about the first field that cannot be encoded, or an empty string."""
     for decision in decisions:
         for problem in _problems(decision, type(decision).__name__):
-            return f"{_place(view, getattr(decision, 'task', None))}: {problem}"
+            return f"{_location(view, getattr(decision, 'task', None))}: {problem}"
     return ""
 
 
-class _Addressed(msgspec.Struct):
+class _TaskOnly(msgspec.Struct):
     task: bytes
 
 
-def rejected(view: int, decision: msgspec.Raw, error: Exception) -> str:
+def decoding_error(view: int, decision: msgspec.Raw, error: Exception) -> str:
     """Return the error of decoding a decision, which names the field, with its view and task."""
     try:
-        task = msgspec.msgpack.decode(decision, type=_Addressed).task
+        task = msgspec.msgpack.decode(decision, type=_TaskOnly).task
     except (msgspec.DecodeError, RecursionError):
         task = None
-    return f"{_place(view, task)}: {_STEP_FIELD.sub(_step_field, str(error))}"
+    return f"{_location(view, task)}: {_STEP_FIELD.sub(_step_field, str(error))}"
 
 
 def _step_field(match: re.Match[str]) -> str:
@@ -66,7 +66,7 @@ def _step_field(match: re.Match[str]) -> str:
     return f"{match[1]}.{api.PlanStep.__struct_fields__[int(match[2])]}"
 
 
-def _place(view: int, task: object) -> str:
+def _location(view: int, task: object) -> str:
     """Return a view and, if it is known, a task as they appear in an error message."""
     return f"view {view}, task {task.hex()[:12]}" if isinstance(task, bytes) else f"view {view}"
 

@@ -20,12 +20,12 @@ from typing import Any
 
 import msgspec
 
-from keeper.common.files import any_figure, json_of, read_text, toml_of
+from keeper.common.files import finite_number, parse_json, parse_toml, read_text
 from policies.sandbox.kernel import Isolation
-from policies.sandbox.process import QUIET_NUMPY, PolicyFault, PolicySpec, child_command
+from policies.sandbox.process import SINGLE_THREAD_NUMPY_ENV, PolicyFault, PolicySpec, child_command
 
 GROUP = "keeper.policies"
-DESCRIBE_S = 20.0
+DESCRIBE_TIMEOUT_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,13 +105,13 @@ def spec_of(
         OSError: a file of settings cannot be read.
         ValueError: its settings are invalid.
     """
-    bare_name, inline_settings = with_settings(name)
+    bare_name, inline_settings = split_settings(name)
     label, target = resolve(bare_name)
     label += name[len(bare_name) :]
     return PolicySpec(label, target, {**inline_settings, **(config or {})}, budget_ms, mem_mb)
 
 
-def with_settings(name: str) -> tuple[str, dict[str, Any]]:
+def split_settings(name: str) -> tuple[str, dict[str, Any]]:
     """Split `name@settings` into the policy's name and its settings.
 
     Raises:
@@ -133,7 +133,7 @@ def value_of(text: str) -> Any:
     with contextlib.suppress(ValueError):
         return int(text)
     try:
-        return json_of(text, any_figure)
+        return parse_json(text, finite_number)
     except ValueError:
         return text
 
@@ -150,7 +150,7 @@ def read_settings(path: Path) -> dict[str, Any]:
         if not text.strip():
             raise ValueError("the file is empty")
         is_json = text.lstrip()[0] == "{" or path.suffix.lower() == ".json"
-        settings = json_of(text, any_figure) if is_json else toml_of(text)
+        settings = parse_json(text, finite_number) if is_json else parse_toml(text)
     except ValueError as error:
         raise ValueError(f"{path}: no settings in JSON or TOML: {error}") from error
     if not isinstance(settings, dict):
@@ -185,13 +185,13 @@ def _output_of(command: list[str]) -> bytes:
             command,
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            env={"PYTHONHASHSEED": "0", **QUIET_NUMPY},
+            env={"PYTHONHASHSEED": "0", **SINGLE_THREAD_NUMPY_ENV},
             start_new_session=True,
-            timeout=DESCRIBE_S,
+            timeout=DESCRIBE_TIMEOUT_S,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise PolicyFault("boot", f"did not load within {DESCRIBE_S:g} s") from None
+        raise PolicyFault("boot", f"did not load within {DESCRIBE_TIMEOUT_S:g} s") from None
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip().splitlines()[-1:]
         raise PolicyFault("boot", last[0] if last else f"exit status {done.returncode}")

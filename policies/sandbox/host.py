@@ -4,8 +4,8 @@
                         │   ▲                     │
                         │   └── Answer ◀──────────┤
                         │                         └─ Fault, timeout, invalid frame, exit
-                        └── fault: kill, name the cause, back off, restart; after `BREAK_AFTER`
-                            faults in `WINDOW_S` stay on the safe built-in for `OPEN_S`
+                        └── fault: kill, name the cause, back off, restart; after `BREAKER_FAULTS`
+                            faults in `WINDOW_S` stay on the safe built-in for `BREAKER_OPEN_S`
 
 A failing plug-in never makes the host raise. `decide` always returns decisions, if necessary those
 of the fallback. The host keeps the policy's state, so a restart does not lose it.
@@ -25,9 +25,9 @@ from policies.observer import Observer
 from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec
 
 BACKOFF_S = (0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
-BREAK_AFTER = 3
+BREAKER_FAULTS = 3
 WINDOW_S = 60.0
-OPEN_S = 300.0
+BREAKER_OPEN_S = 300.0
 REPLAY_VIEWS = 50
 """Views kept to compare an old child with a new one on a reload."""
 __all__ = ["ChildProcess", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
@@ -86,8 +86,8 @@ class PolicyHost:
         self._nursery: trio.Nursery | None = None
         self._encode = api.encoder().encode
         self._recent: deque[tuple[api.MarketView, bytes]] = deque(maxlen=REPLAY_VIEWS)
-        self._fault_times: deque[float] = deque(maxlen=BREAK_AFTER)
-        self.quiet_until = 0.0
+        self._fault_times: deque[float] = deque(maxlen=BREAKER_FAULTS)
+        self.backoff_until = 0.0
         """When the policy is asked again after a fault, on trio's clock."""
         self._busy = trio.Lock()
         self._up = trio.Event()
@@ -119,12 +119,12 @@ class PolicyHost:
         return (self.spec.budget_ms or requested_ms) / 1000
 
     @property
-    def broken(self) -> bool:
+    def breaker_open(self) -> bool:
         """Whether the circuit breaker is open, so that only the fallback decides."""
         return (
-            len(self._fault_times) == BREAK_AFTER
+            len(self._fault_times) == BREAKER_FAULTS
             and self._fault_times[-1] - self._fault_times[0] <= WINDOW_S
-            and trio.current_time() < self.quiet_until
+            and trio.current_time() < self.backoff_until
         )
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
@@ -176,8 +176,8 @@ class PolicyHost:
         if len(view.accounts) > api.MAX_ACCOUNTS:
             raise PolicyFault("oversize", f"a view of {len(view.accounts)} accounts")
         now = trio.current_time()
-        if now < self.quiet_until:
-            reason = "circuit broken" if self.broken else "backing off"
+        if now < self.backoff_until:
+            reason = "circuit broken" if self.breaker_open else "backing off"
             raise PolicyFault("quiet", f"{reason} after {self.last_fault}")
         try:
             body = self._encode(api.Request(view, self._state))
@@ -212,7 +212,7 @@ class PolicyHost:
         self._fault_times.append(now)
         recent = sum(1 for time in self._fault_times if now - time <= WINDOW_S)
         step = min(self.restarts, len(BACKOFF_S) - 1)
-        self.quiet_until = now + (OPEN_S if recent >= BREAK_AFTER else BACKOFF_S[step])
+        self.backoff_until = now + (BREAKER_OPEN_S if recent >= BREAKER_FAULTS else BACKOFF_S[step])
         self.restarts += 1
 
     def _fall_back(self, view: api.MarketView, started: float, fault: str) -> Outcome:
@@ -246,7 +246,7 @@ class PolicyHost:
                 return Reload(len(self._recent), differ, False, f"replay: {fault}", boot_ms)
             old_child, self._child, self.spec = self._child, child, spec
             self._nursery.start_soon(child.drain)
-            self.quiet_until = 0.0
+            self.backoff_until = 0.0
             self._fault_times.clear()
             self.last = None
         if old_child is not None:

@@ -28,15 +28,15 @@ import trio
 
 from keeper.common.text import printable
 from policies import api
-from policies.sandbox.diagnosis import rejected
+from policies.sandbox.diagnosis import decoding_error
 
-BOOT_S = 10.0
+BOOT_TIMEOUT_S = 10.0
 """Timeout of a child's start, which allows for imports from a cold disk."""
 MAX_FRAME = 8 << 20
 """Longest answer: 25,000 decisions of 300 bytes."""
 MIN_READ = 64 << 10
 """Minimum size of a read from the pipe. A much larger buffer is mapped anew for every read."""
-AT_ONCE = 16 << 10
+DECODE_BYTES_PER_YIELD = 16 << 10
 """Bytes of decisions that are decoded before yielding to the event loop."""
 
 
@@ -59,11 +59,11 @@ CAUSES = frozenset(
 """The fault causes that a child may report. Each is a metric label, so the set must be closed."""
 MAX_DETAIL = 1_000
 """Length limit of a fault's detail. A well-behaved child sends half of that."""
-PATIENT = 20
+MAX_BUDGET_MULTIPLE = 20
 """The number of budgets that a child may take, including time spent waiting for a CPU."""
 EXIT_OUTPUT_S = 1.0
 """How long to wait for a child's last prints after its input was closed."""
-QUIET_NUMPY = {"OPENBLAS_NUM_THREADS": "1"}
+SINGLE_THREAD_NUMPY_ENV = {"OPENBLAS_NUM_THREADS": "1"}
 """Numpy's threads would each reserve address space and sum in a nondeterministic order."""
 
 
@@ -120,11 +120,11 @@ _BOOT = (
     f"import sys;sys.path[:]=sys.argv[1].split({os.pathsep!r});"
     "sys.modules['typing_extensions']=None;import msgspec;del sys.modules['typing_extensions'];"
 )
-_ASKED = (
+_POLICY_MAIN = (
     "from policies.sandbox.worker import main;"
     "main(sys.argv[2],sys.argv[3].encode(),int(sys.argv[4]),float(sys.argv[5]))"
 )
-_STAGE = "from policies.backtest.worker import main;main()"
+_BACKTEST_MAIN = "from policies.backtest.worker import main;main()"
 
 
 def child_command(target: str, code: str, *arguments: str) -> list[str]:
@@ -142,7 +142,7 @@ def child_command(target: str, code: str, *arguments: str) -> list[str]:
     ]
 
 
-def _widen(process: trio.Process) -> None:
+def _enlarge_pipes(process: trio.Process) -> None:
     """Give both pipes a megabyte, so that a large view crosses in a few context switches."""
     for stream in (process.stdin, process.stdout):
         if isinstance(stream, trio.lowlevel.FdStream) and hasattr(fcntl, "F_SETPIPE_SZ"):
@@ -162,7 +162,7 @@ class ChildProcess:
         self._decision = api.decoder(api.Decision)
         assert isinstance(process.stdin, trio.lowlevel.FdStream)
         assert isinstance(process.stdout, trio.lowlevel.FdStream)
-        self._into, self._from = process.stdin.fileno(), process.stdout.fileno()
+        self._stdin_fd, self._stdout_fd = process.stdin.fileno(), process.stdout.fileno()
 
     @classmethod
     async def open(
@@ -181,19 +181,19 @@ class ChildProcess:
         """
         config = msgspec.json.encode(dict(spec.config)).decode()
         child = await cls._start(
-            spec, _ASKED, spec.target, config, str(mem_mb << 20), str(alarm_s), quiet=quiet
+            spec, _POLICY_MAIN, spec.target, config, str(mem_mb << 20), str(alarm_s), quiet=quiet
         )
         try:
-            await child.load(BOOT_S)
+            await child.load(BOOT_TIMEOUT_S)
         except BaseException:
             await child.close()
             raise
         return child
 
     @classmethod
-    async def stage(cls, spec: PolicySpec, *, quiet: bool) -> "ChildProcess":
+    async def open_backtest_worker(cls, spec: PolicySpec, *, quiet: bool) -> "ChildProcess":
         """Start a child that runs backtests one after another (policies/backtest/worker.py)."""
-        return await cls._start(spec, _STAGE, quiet=quiet)
+        return await cls._start(spec, _BACKTEST_MAIN, quiet=quiet)
 
     @classmethod
     async def _start(
@@ -204,11 +204,11 @@ class ChildProcess:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if quiet else subprocess.PIPE,
-            env={"PYTHONHASHSEED": str(spec.hash_seed), **QUIET_NUMPY},
+            env={"PYTHONHASHSEED": str(spec.hash_seed), **SINGLE_THREAD_NUMPY_ENV},
             start_new_session=True,
         )
         child = cls(process)
-        _widen(process)
+        _enlarge_pipes(process)
         return child
 
     async def load(self, within_s: float) -> None:
@@ -223,7 +223,7 @@ class ChildProcess:
         except trio.TooSlowError:
             raise PolicyFault("boot", f"not ready after {within_s:g} s") from None
         if not isinstance(reply, api.Ready):
-            raise PolicyFault(*_named(reply, "boot"))
+            raise PolicyFault(*_cause_and_detail(reply, "boot"))
         if reply.api != api.API:
             raise PolicyFault("api", f"speaks version {reply.api}, this node {api.API}")
         self.ready = reply
@@ -255,32 +255,32 @@ class ChildProcess:
             PolicyFault: the child timed out, exited, sent an invalid frame, or reported a fault.
         """
         self._unsent = _framed(body)
-        reply = self._read(await self._in_time(budget_s))
+        reply = self._read(await self._exchange_within(budget_s))
         if not isinstance(reply, _UndecodedAnswer):
-            raise PolicyFault(*_named(reply, "protocol"))
+            raise PolicyFault(*_cause_and_detail(reply, "protocol"))
         if reply.view != view or self._buffer:
             raise PolicyFault("protocol", f"answered view {reply.view} when asked for {view}")
         if len(reply.state) > api.MAX_STATE_BYTES:
             raise PolicyFault("oversize", f"state of {len(reply.state)} bytes")
         return api.Answer(reply.view, await self._decisions(view, reply.decisions), reply.state)
 
-    async def _in_time(self, budget_s: float) -> bytes:
+    async def _exchange_within(self, budget_s: float) -> bytes:
         """Send what is left, and return the next frame.
 
         Time that the child spent waiting for a CPU does not count against the budget.
         """
         until, extension_s = trio.current_time() + budget_s, 0.0
-        waited = 0.0 if budget_s == math.inf else self._waited_s()
+        waited = 0.0 if budget_s == math.inf else self._cpu_wait_s()
         while True:
             with contextlib.suppress(trio.TooSlowError), trio.fail_at(until + extension_s):
                 await self._flush()
                 return await self.frame()
-            cpu_wait_s = min(self._waited_s() - waited, (PATIENT - 1) * budget_s)
+            cpu_wait_s = min(self._cpu_wait_s() - waited, (MAX_BUDGET_MULTIPLE - 1) * budget_s)
             if cpu_wait_s - extension_s < budget_s / 10:
                 raise PolicyFault("slow", f"no answer within {budget_s * 1000:.0f} ms")
             extension_s = cpu_wait_s
 
-    def _waited_s(self) -> float:
+    def _cpu_wait_s(self) -> float:
         """Return how long the child has waited for a CPU, or 0 if the kernel does not report it."""
         try:  # for every view, so without the cost of a buffered text file
             descriptor = os.open(f"/proc/{self.process.pid}/schedstat", os.O_RDONLY)
@@ -302,13 +302,13 @@ class ChildProcess:
             if size > api.MAX_DECISION_BYTES:
                 raise PolicyFault("oversize", f"a decision of {size} bytes")
             decoded_bytes += size
-            if decoded_bytes > AT_ONCE:
+            if decoded_bytes > DECODE_BYTES_PER_YIELD:
                 decoded_bytes = size
                 await trio.lowlevel.checkpoint()
             try:
                 decision: api.Decision = self._decision(raw)
             except (msgspec.DecodeError, ValueError) as error:
-                raise PolicyFault("protocol", rejected(view, raw, error)) from None
+                raise PolicyFault("protocol", decoding_error(view, raw, error)) from None
             steps += len(decision.steps) if isinstance(decision, api.Act) else 0
             if steps > api.MAX_ALL_STEPS:
                 raise PolicyFault("oversize", f"more than {api.MAX_ALL_STEPS} steps")
@@ -321,11 +321,11 @@ class ChildProcess:
         Raises:
             PolicyFault: it is too long, or the child has ended.
         """
-        await self._need(4)
+        await self._fill_buffer(4)
         size = int.from_bytes(self._buffer[:4], "big")
         if size > MAX_FRAME:
             raise PolicyFault("protocol", f"a frame of {size} bytes")
-        await self._need(4 + size)
+        await self._fill_buffer(4 + size)
         body = bytes(memoryview(self._buffer)[4 : 4 + size])
         self._buffer = self._buffer[4 + size :]
         return body
@@ -340,11 +340,11 @@ class ChildProcess:
             raise PolicyFault("protocol", str(error)) from None
         return reply
 
-    async def _need(self, size: int) -> None:
+    async def _fill_buffer(self, size: int) -> None:
         while len(self._buffer) < size:
             data = await self._receive(max(size - len(self._buffer), MIN_READ))
             if not data:
-                raise PolicyFault("exit", await self._ending())
+                raise PolicyFault("exit", await self._exit_description())
             self._buffer += data
 
     async def send(self, body: bytes) -> None:
@@ -359,19 +359,19 @@ class ChildProcess:
     async def _flush(self) -> None:
         while self._unsent:
             try:
-                self._unsent = self._unsent[os.write(self._into, self._unsent) :]
+                self._unsent = self._unsent[os.write(self._stdin_fd, self._unsent) :]
             except BlockingIOError:
-                await trio.lowlevel.wait_writable(self._into)
+                await trio.lowlevel.wait_writable(self._stdin_fd)
             except BrokenPipeError:
-                raise PolicyFault("exit", await self._ending()) from None
+                raise PolicyFault("exit", await self._exit_description()) from None
 
     async def _receive(self, max_bytes: int) -> bytes:
         while True:
-            await trio.lowlevel.wait_readable(self._from)
+            await trio.lowlevel.wait_readable(self._stdout_fd)
             with contextlib.suppress(BlockingIOError):
-                return os.read(self._from, max_bytes)
+                return os.read(self._stdout_fd, max_bytes)
 
-    async def _ending(self) -> str:
+    async def _exit_description(self) -> str:
         with trio.move_on_after(1):
             await self.process.wait()
         code = self.process.returncode
@@ -394,7 +394,7 @@ def _framed(body: bytes) -> memoryview:
     return memoryview(len(body).to_bytes(4, "big") + body)
 
 
-def _named(reply: _Reply, default: str) -> tuple[str, str]:
+def _cause_and_detail(reply: _Reply, default: str) -> tuple[str, str]:
     if isinstance(reply, api.Fault):
         cause = reply.cause if reply.cause in CAUSES else "protocol"
         return cause, reply.detail[:MAX_DETAIL]

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 MODULE_SUFFIXES = (".py", ".pyc", ".so", ".pyd")
-MAX_PLAIN_FOLDERS = 300
+MAX_NON_PACKAGE_FOLDERS = 300
 """Folders without `__init__.py` that are searched for modules, nearest first.
 
 They may be namespace packages. The limit keeps the start quick in a large directory tree.
@@ -66,6 +66,6 @@ def _modules_below(root: str, skipped: set[str]) -> Iterator[str]:
                     yield entry.path
             elif not entry.is_symlink() and os.path.exists(f"{entry.path}/__init__.py"):
                 folders.append(entry.path)
-            elif non_packages < MAX_PLAIN_FOLDERS and os.path.isdir(entry.path):
+            elif non_packages < MAX_NON_PACKAGE_FOLDERS and os.path.isdir(entry.path):
                 non_packages += 1
                 folders.append(entry.path)

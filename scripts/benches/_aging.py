@@ -66,7 +66,7 @@ class Aging:
 
     def _block(self, headers: int, used: int) -> None:
         self.block += 1
-        self.index.agree(self.block - 2)
+        self.index.mark_agreed(self.block - 2)
         first = self.block * 10_000
         logs = [
             *_ended(self.block - 1),
@@ -86,7 +86,7 @@ class Aging:
         )
         told = [IndexedLog(CONTRACT, *one, ref.number) for one in logs]
         self.index.append(ref.number, ref.hash, 0, told)
-        if self.kept.is_due(self.block - 2):
+        if self.kept.is_fold_due(self.block - 2):
             self.kept.fold(self.block - 2)
 
     def _transaction(self, hour: int) -> list[Change]:

@@ -173,7 +173,7 @@ async def main(folder: Path) -> None:
         cluster = await _deploy(folder, anvils)
         desk = TraderActions(cluster, make_traders(cluster, 1, 8, PRICE))
         await desk.fund()
-        await desk.deposit_and_ask()
+        await desk.deposit_and_request_credit()
         keeper = KeeperProcess(0, folder / "keeper", free_port(), free_port())
         providers = {
             chain: Provider(_profile(*timing[1:]), anvils[chain].rpc)

@@ -122,7 +122,7 @@ def _child(
     )
     network = Libp2pNetwork(seed_of(index), f"/ip4/127.0.0.1/tcp/{ports[index]}", known)
     members = frozenset(map(id_of, range(size)))
-    network.allow(members, frozenset())
+    network.set_roles(members, frozenset())
 
     async def main() -> dict[str, Any]:
         async with trio.open_nursery() as nursery:

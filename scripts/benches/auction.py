@@ -270,7 +270,7 @@ async def loopback(seconds: float) -> None:
     with tempfile.TemporaryDirectory() as folder, trio.CancelScope() as scope:
         async with trio.open_nursery() as nursery:
             for network in networks:
-                network.allow(frozenset(peers), frozenset())
+                network.set_roles(frozenset(peers), frozenset())
                 await nursery.start(network.run)
             with trio.move_on_after(LINK_S):
                 while not all(linked(network) for network in networks):  # noqa: ASYNC110 the port has no event

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import policies
-from policies.backtest.report import money, share
+from policies.backtest.report import format_percent, format_usd
 from policies.data.datasets import DAYS
 from scripts.benches._figure import figure
 from tests.support.shared import shared_path
@@ -29,7 +29,10 @@ def main() -> None:
             means.append(net)
             name = f"{day}_{scores[0].policy}".replace("-", "_")
             figure(name, net / 1e6, "USD")
-            print(f"| {day} | {scores[0].policy} | {money(net)} | {share(won)} | {money(worst)} |")
+            print(
+                f"| {day} | {scores[0].policy} | {format_usd(net)} |"
+                f" {format_percent(won)} | {format_usd(worst)} |"
+            )
         ratio = means[0] / means[1]
         figure(f"{day}_ratio".replace("-", "_"), ratio, "times", ">= 1.8", ratio >= 1.8)
 

@@ -168,7 +168,7 @@ async def commit_flows(folder: Path) -> dict[str, list[float]]:
             ]
             terms = FlowTerms(EPOCH, number, 0, await floor.now() + 600)
             flow = make_flow(cluster.spec.id, terms, legs)
-            await floor.enter(flow, "prepare")
+            await floor.pledge_or_lock(flow, "prepare")
             flows.append(flow)
 
             async def settled(flow: Flow = flow) -> bool:

@@ -41,7 +41,7 @@ def played(seed: int) -> tuple[HedgingSimulator, list[MarketView]]:
         for tick in ticks:
             views.append(env.view(tick.at_ms, tick.prices))
             decisions, _ = policy.decide(views[-1], b"")
-            env.award(views[-1], tuple(decisions))
+            env.apply_decisions(views[-1], tuple(decisions))
     env.finish()
     return env, views
 

@@ -28,8 +28,8 @@ from keeper.devnet.scenarios.liquidation import (
     MARKET,
     Options,
     all_sealed,
-    quiet,
     take_positions,
+    wait_until_idle,
 )
 from keeper.devnet.traders import Trader, TraderActions, make_traders
 from keeper.web.client import get_json
@@ -68,9 +68,9 @@ async def _shock(cluster: Cluster, feeds: Feeds, traders: list[Trader]) -> list[
     """Drop and restore a price; return the liquidated traders with their losses."""
     price = feeds.prices[MARKET]
     await feeds.move(MARKET, OPTIONS.shock_ppm)
-    await quiet(cluster, "liquidations and claims", OPTIONS.timeout_s(180))
+    await wait_until_idle(cluster, "liquidations and claims", OPTIONS.timeout_s(180))
     await feeds.set(MARKET, price)
-    await quiet(cluster, "what came after", OPTIONS.timeout_s(180))
+    await wait_until_idle(cluster, "what came after", OPTIONS.timeout_s(180))
     lost, port = [], cluster.keepers[0].http_port
     for trader in traders:
         seen = await get_json("127.0.0.1", port, f"/account?id=0x{trader.account.hex()}")

@@ -65,7 +65,7 @@ class CrowdRpc:
     """Replaces synthetic addresses in calls by real ones."""
 
     def __init__(self, made: Lending) -> None:
-        self._rpc, self._people = made.harness.anvil.rpc, made.harness.people
+        self._rpc, self._people = made.harness.anvil.rpc, made.harness.accounts
         self.call = self._rpc.call
 
     def _real(self, found: re.Match[str]) -> str:
@@ -165,7 +165,7 @@ class Market:
 
     async def change_position(self) -> None:
         """Queue a deposit of collateral for a real borrower."""
-        made, user = self.made, self.made.harness.people[BUSY]
+        made, user = self.made, self.made.harness.accounts[BUSY]
         if self.morpho:
             first = self.morpho[0]
             await self.send(first.blue, "supplyCollateral", first.market, 10**15, user, b"")
@@ -174,7 +174,11 @@ class Market:
 
     async def send(self, contract: Any, *call: Any, sender: str = "") -> None:
         """Queue a transaction for the next block."""
-        sent = {"from": sender or self.made.harness.me, "to": contract.address, "gas": hex(10**6)}
+        sent = {
+            "from": sender or self.made.harness.deployer,
+            "to": contract.address,
+            "gas": hex(10**6),
+        }
         await self.made.harness.anvil.rpc.call(
             "eth_sendTransaction", [sent | {"data": contract.data(*call)}]
         )
@@ -206,7 +210,7 @@ class Market:
                 made.weth.address,
                 made.usdc.address,
                 500,
-                made.harness.me,
+                made.harness.deployer,
                 2**40,
                 10**30,
                 0,
@@ -231,7 +235,9 @@ class Market:
             await chain.head(),
         )
         ids = [each.id for each in self.morpho[1:]] or [b""]
-        models = [ids[0] + bytes.fromhex(self.made.harness.people[who][2:]) for who in (FAR, NEAR)]
+        models = [
+            ids[0] + bytes.fromhex(self.made.harness.accounts[who][2:]) for who in (FAR, NEAR)
+        ]
         await venue.refresh(models, BlockReader(chain, head))
         await chain.aclose()
         far, near = map(venue.book.packed, models)
@@ -289,7 +295,7 @@ async def aave_loans(made: Lending) -> None:
     debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
     for who, debt in debts.items():
         held = others[0] if who in (FAR, NEAR) else made.weth
-        await aave.borrow(harness.people[who], held, 10 * ETHER, made.usdc, debt * USD)
+        await aave.borrow(harness.accounts[who], held, 10 * ETHER, made.usdc, debt * USD)
 
 
 async def morpho_loans(made: Lending) -> list[Morpho]:
@@ -298,18 +304,18 @@ async def morpho_loans(made: Lending) -> list[Morpho]:
     first = await deploy_morpho(harness, made.usdc, made.weth, 10**6 * USD, CACHE)
     await first.price(ETHER, 2_000 * USD)
     for who, debt in {FIRST: 16_500, SECOND: 15_000, BUSY: 1_000}.items():
-        await first.borrow(harness.people[who], 10 * ETHER, debt * USD)
-    await made.usdc.tx("mint", harness.me, MORPHO_MARKETS * 10**6 * USD)
+        await first.borrow(harness.accounts[who], 10 * ETHER, debt * USD)
+    await made.usdc.tx("mint", harness.deployer, MORPHO_MARKETS * 10**6 * USD)
     await made.weth.tx("approve", first.blue.address, MAX_UINT)
     markets = [first]
     for number in range(1, MORPHO_MARKETS):
-        oracle = await harness.copied(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
+        oracle = await harness.copy_to(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
         params = (*first.market[:2], oracle.address, *first.market[3:])
         markets.append(replace(first, oracle=oracle, market=params))
         await first.blue.tx("createMarket", params)
-        await first.blue.tx("supply", params, 10**6 * USD, 0, harness.me, b"")
+        await first.blue.tx("supply", params, 10**6 * USD, 0, harness.deployer, b"")
         for who, debt in {FAR: 6_000, NEAR: 16_000}.items():
-            await markets[-1].borrow(harness.people[who], 10 * ETHER, debt * USD)
+            await markets[-1].borrow(harness.accounts[who], 10 * ETHER, debt * USD)
     return markets
 
 
@@ -324,7 +330,7 @@ async def market(block_s: float, *, morpho: bool = False) -> AsyncIterator[Marke
         if not morpho:
             await aave_loans(made)
         for token in (made.weth, made.usdc):
-            await token.tx("mint", harness.me, 10**31)
+            await token.tx("mint", harness.deployer, 10**31)
             await token.tx("approve", made.dex.router.address, MAX_UINT)
         call = close_contract.deploy(CHAIN)
         await harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
@@ -399,7 +405,7 @@ async def lost_race() -> None:
     """Count the blocks from a rival's liquidation to this keeper's next one, through a relay."""
     async with market(2) as chain:
         made, rpc = chain.made, chain.made.harness.anvil.rpc
-        relay, people = PrivateRelay(rpc), made.harness.people
+        relay, people = PrivateRelay(rpc), made.harness.accounts
         async with serve(relay) as url, chain.keeper(100, url):
             await trio.sleep(4)
             await chain.fall(1_890)

@@ -14,7 +14,7 @@ from functools import partial
 
 from keeper.common.hashing import BACKEND
 from keeper.margin import positions, stress
-from keeper.margin.batch import NUMBA, NUMPY, PYTHON, available, evaluate_book
+from keeper.margin.batch import NUMBA, NUMPY, PYTHON, available_engines, evaluate_book
 from keeper.margin.tick import assess
 from scripts.benches import _books
 from scripts.benches._figure import at_least, at_most, figure
@@ -46,7 +46,7 @@ def throughput() -> None:
     """Accounts per second of every engine, alone and end to end."""
     goals = {PYTHON: 80_000.0, NUMBA: 600_000.0}
     for engine, count in ((PYTHON, 50_000), (NUMPY, 50_000), (NUMBA, 200_000)):
-        if engine not in available():
+        if engine not in available_engines():
             at_least(f"margin.end_to_end.{engine}", 0.0, "accounts/s", goals.get(engine, 0.0))
             continue
         book = _books.book(count)
@@ -68,7 +68,7 @@ def whole_model() -> None:
     """Accounts per second where every account gets the whole model, scenarios included."""
     small, large = _books.book(5_000), _books.book(200_000)
     for engine, book in ((PYTHON, small), (NUMPY, large), (NUMBA, large)):
-        if engine in available():
+        if engine in available_engines():
             seconds = cpu(partial(evaluate_book, book, _books.marks(), engine))
             figure(f"margin.whole_model.{engine}", len(book) / seconds, "accounts/s")
 
@@ -76,7 +76,7 @@ def whole_model() -> None:
 def million() -> None:
     """One million accounts: memory, curve, cascades. Run in a process of its own."""
     book = _books.book(MILLION)
-    engine = available()[0]
+    engine = available_engines()[0]
     margins = evaluate_book(book, _books.marks(), engine)
     seconds = cpu(lambda: stress.curve(margins), 2)
     at_most("margin.risk_curve.1M", seconds, "s", 0.6)
@@ -95,7 +95,7 @@ def main() -> None:
     if sys.argv[1:] == ["million"]:
         million()
         return
-    sys.stderr.write(f"keccak: {BACKEND}; engines: {', '.join(available())}\n")
+    sys.stderr.write(f"keccak: {BACKEND}; engines: {', '.join(available_engines())}\n")
     throughput()
     whole_model()
     done = subprocess.run(

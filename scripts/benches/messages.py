@@ -25,7 +25,7 @@ from eth_utils.address import to_checksum_address
 from keeper.common.units import ChainId
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import Cluster, KeeperProcess
-from keeper.devnet.feeds import Feeds, markets_of
+from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.launch import PASSWORD, run_cluster
 from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import (
@@ -158,7 +158,7 @@ def _home(
     password, port = home.parent / "password", free_port()
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
-    made = home_folder.make(
+    made = home_folder.create(
         home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="live",
         p2p_port=None, http_port=port, password_file=password, work=TEST_KDF_COST,
     )  # fmt: skip
@@ -196,7 +196,7 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         for anvil in anvils:
             for account in (urgent, settlement):
                 await anvil.rpc.call("anvil_setBalance", [account, hex(100 * ETHER)])
-        borrower = stage.harness.people[GUARDED]
+        borrower = stage.harness.accounts[GUARDED]
         for anvil in anvils:
             await command(home, "venue", "deploy-helper", "--chain", str(anvil.chain))
         words = ("--venue", "aave0", "--floor", "1.25", "--target", "1.3")
@@ -262,7 +262,7 @@ def _of_chains(one: Anvil, other: Anvil, urgent: str) -> list[Fault]:
 async def member(folder: Path, receiver: Receiver) -> bool:
     """Measure a member of a committee."""
     async with run_cluster(folder, CACHE, keepers=4, chains=2, announce=lambda _: None) as cluster:
-        first, feeds = cluster.keepers[0], Feeds(cluster, markets_of(cluster))
+        first, feeds = cluster.keepers[0], Feeds(cluster, first_prices(cluster))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(feeds.run)
             await cluster.wait("a sealed view", all_sealed, TIMEOUT_S)

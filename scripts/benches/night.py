@@ -70,7 +70,7 @@ async def keeper(
         await stage.fund(rows["funds at"], 10_000 * len(owners), 10_000)
         with closing(GuardStore(Store(home / "guard.db"))) as store:
             for owner in owners[1:]:
-                store.guard(
+                store.save_account(
                     GuardedAccount(bytes.fromhex(owner[2:]), "base", settings_of(None, None, None))
                 )
         process = KeeperProcess(0, home, port, 0)

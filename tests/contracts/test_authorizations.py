@@ -95,20 +95,20 @@ async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> 
     signed = tuple(b"".join(compact(ContractEnv.key(f"operator {i}"), vote)) for i in range(3))
     chain: Any = Chain(env)
     authorizations = Authorizations(network, archive, log, {spec.id: chain}, chain)
-    assert authorizations.of(revocation) is None, "nobody has voted for that view yet"
+    assert authorizations.for_decision(revocation) is None, "nobody has voted for that view yet"
     log.write((block, Certificate(EPOCH, Kind.FINALIZE, VIEW, digest, 0b111, signed)))
 
-    assert authorizations.of(transfer) is None, "a seal is enough, but there is none yet"
+    assert authorizations.for_decision(transfer) is None, "a seal is enough, but there is none yet"
     archive.add_seal(VIEW, make_seal(env.group, EPOCH, VIEW, root)[3:], 1)
-    sealed = authorizations.of(transfer)
+    sealed = authorizations.for_decision(transfer)
     assert sealed is not None
     assert sealed.votes is None
 
     for decision in (revocation, transfer):
-        view = authorizations.of(decision)
+        view = authorizations.for_decision(decision)
         assert view is not None
         assert view.votes is not None, "the first one ended all seals"
-        await authorizations.prepare(decision, view, 9)
+        await authorizations.store_root_if_needed(decision, view, 9)
         call = call_of(network, decision, view)
         chain.do(call.to, call.data)
     assert chain.sent == ["keep a root by votes"]

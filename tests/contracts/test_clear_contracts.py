@@ -38,7 +38,7 @@ from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
 from keeper.snapshot.rotation import CommitteeRule, rotation_of
-from keeper.transactions.batch_sender import created
+from keeper.transactions.batch_sender import contract_address
 from tests.support.contracts import (
     E8,
     EPOCH,
@@ -88,7 +88,7 @@ class Net:
             "Perps",
             *perps_args(
                 env,
-                house=account_id(created(deployer, nonce)),
+                house=account_id(contract_address(deployer, nonce)),
                 receivers=[account_id(bytes(19) + bytes([at])) for at in range(4)],
                 markets=[
                     (ETH_USD, env.at["ETH feed"], 3600, 8, *RATES, 1_000 * E8, 5_000, 500_000)

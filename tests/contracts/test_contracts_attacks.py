@@ -149,7 +149,7 @@ def shared_seal(env: ContractEnv, root: bytes, signers: int) -> tuple[Any, ...]:
         for i, nonce in zip(chosen, nonces, strict=True)
     ]
     z = sum(share.z for share in made) % group.suite.group.order
-    point = group.suite.normal(session.group_commitment)
+    point = group.suite.normalize(session.group_commitment)
     return (EPOCH, env.view, root, *Signature(group.suite, point, z).evm())
 
 

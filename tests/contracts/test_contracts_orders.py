@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from keeper.chain.index.audit import PERPS_HOLDINGS, PERPS_PLACE, PERPS_REALISED
+from keeper.chain.index.audit import PERPS_HOLDINGS, PERPS_MARKET_INDEX, PERPS_REALISED
 from keeper.chain.storage import vyper_slot
 from tests.support.contracts import (
     E8,
@@ -143,7 +143,7 @@ def test_the_audited_storage_slots_hold_totals_and_positions(env: ContractEnv) -
         return int(env.boa_env.get_storage(venue, slot))
 
     assert word(vyper_slot(PERPS_REALISED, account)) == realised(env, "trader") % 2**256
-    place = word(vyper_slot(PERPS_PLACE, ETH_USD))
+    place = word(vyper_slot(PERPS_MARKET_INDEX, ETH_USD))
     assert place == 1
     assert word(vyper_slot(PERPS_HOLDINGS, account, place - 1)) >> 168 == 2 * E8
 

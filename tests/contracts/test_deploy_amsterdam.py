@@ -9,7 +9,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts import decode_result, encode_call
 from keeper.devnet.deploy import NewMarket, deploy_chain, install_committee
 from keeper.settings.parameters import Parameters
-from keeper.transactions.batch_sender import BatchCall, BatchSender, created
+from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
 from tests.support.amsterdam import Machine, Transaction, node_process
 from tests.support.contracts import E8, NETWORK, USD, ContractEnv, members
 
@@ -44,7 +44,7 @@ class AmsterdamNode:
 
     def mine(self, raw):
         _, _, _, _, gas, to, _, data, *_ = rlp.decode(bytes.fromhex(raw[4:]))
-        address = None if to else "0x" + created(SENDER, len(self.receipts)).hex()
+        address = None if to else "0x" + contract_address(SENDER, len(self.receipts)).hex()
         target = "0x" + to.hex() if to else None
         result = self.run(target, "0x" + data.hex(), int.from_bytes(gas), keep=True)
         self.contracts.add(address)

@@ -120,7 +120,7 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
 
     for module in (cli_plan, flow_check):
         monkeypatch.setattr(module, "load_state", state)
-    monkeypatch.setattr(cli_plan, "ask", ask)
+    monkeypatch.setattr(cli_plan, "call_view", ask)
     made.plan()
     return made
 
@@ -256,9 +256,9 @@ def test_the_account_must_stay_healthy_until_the_funds_arrive(
         (0, "may be liquidated before anything arrives"),
         (1, "2000 ms in transit, but the account is safe for 1000 ms"),
     ):
-        monkeypatch.setattr(cli_plan, "seconds_held", lambda *_, found=seconds: found)
+        monkeypatch.setattr(cli_plan, "safe_seconds", lambda *_, found=seconds: found)
         assert why in files.fault()
-    monkeypatch.setattr(cli_plan, "seconds_held", lambda *_: 2)
+    monkeypatch.setattr(cli_plan, "safe_seconds", lambda *_: 2)
     assert files.check()[0] == 0
 
 

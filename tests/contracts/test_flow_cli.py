@@ -348,7 +348,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         assert isinstance(result.exception, ConfigError), more
         assert text in str(result.exception), more
     monkeypatch.setattr(cli_plan, "load_state", state)
-    monkeypatch.setattr(cli_plan, "ask", ask)
+    monkeypatch.setattr(cli_plan, "call_view", ask)
     home.run(*words, "--amount", "500")
     first, last = json.loads(out.read_text())
     assert (first["receiver"], last["payer"]) == (hexed(near),) * 2

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli.common.onchain import notes_of
+from keeper.cli.common.onchain import pending_transactions_of
 from keeper.cli.flow import app as cli_flow
 from keeper.cli.intent import app as cli_intent
 from keeper.cli.intent import gasless
@@ -194,19 +194,19 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     signed.write_text(json.dumps(made))
     error = refused(home, "intent", "open-for", str(signed), "--key", bob)
     assert "allowance is 99, but the order's input is 100" in error
-    elsewhere, signature = gasless.signed_order(made, "signed.json")
-    assert gasless.plain(elsewhere, signature) == made
+    elsewhere, signature = gasless.parse_signed_order(made, "signed.json")
+    assert gasless.signed_order_to_json(elsewhere, signature) == made
 
 
 def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli_intent, "resumes", lambda *_: True)
+    monkeypatch.setattr(cli_intent, "would_resume", lambda *_: True)
     words = ["intent", "open", str(order(home)), "--key", str(home.folder / "alice.key")]
     shown = home.run(*words)
     _, secret, sends = home.sent[0]
     offer = FeeOffer(Wei(1), Wei(1))
-    notes = notes_of(config.load(home.folder))
+    notes = pending_transactions_of(config.load(home.folder))
     for one in sends:
         call = UnsignedTransaction(ChainId(FIRST), 0, one.to or b"", one.data, 0, 1, offer)
         notes.put(one.data.hex(), Signer(secret).sign(call)[1])
@@ -217,7 +217,7 @@ def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     del home.sent[1:]
     home.play("alice")
     assert home.run(*words)["order"] == shown["order"], "open by now, and noted still"
-    monkeypatch.setattr(cli_intent, "resumes", lambda *_: False)
+    monkeypatch.setattr(cli_intent, "would_resume", lambda *_: False)
     assert home.run(*words)["order"] != shown["order"], "long open: this is another wish"
     notes.drop(sends[1].data.hex())
     assert home.run(*words)["order"] != shown["order"]
@@ -245,7 +245,7 @@ def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     assert "nothing is owed" in refused(home, *words, "--token", "USDC", "--key", key)
     refused(home, *words, "--token", "EUR")
     refused(home, "intent", "collect", "0x11", "--chain", str(FIRST), "--token", "USDC")
-    monkeypatch.setattr(cli_intent, "ask", lambda *_: (5,))
+    monkeypatch.setattr(cli_intent, "call_view", lambda *_: (5,))
     home.run(*words, "--token", "USDC", "--key", key)
     token = env.at["DevToken"]
     assert home.sent[0][2][0].data == encode_call("Intents", "collect", env.actor("alice"), token)

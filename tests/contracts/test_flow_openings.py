@@ -9,7 +9,7 @@ import pytest
 
 from keeper.common.units import ChainId
 from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
-from keeper.contracts.records.perps import promised
+from keeper.contracts.records.perps import reserved_credit
 from keeper.snapshot.clearing.outstanding import active_limits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 from tests.contracts.test_flow_reductions import Deal, payment, reduction, refresh, size_of, steps
@@ -69,7 +69,7 @@ def result(net: Net) -> str:
 
 
 def held_back(net: Net, at: int) -> int:
-    found = promised(net.spec.chains[at], net.tables[at])
+    found = reserved_credit(net.spec.chains[at], net.tables[at])
     return found.get(account_id(net.envs[at].actor("alice")), 0)
 
 

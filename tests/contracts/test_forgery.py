@@ -155,7 +155,7 @@ def liquidate_alice(net: Net, purse: bytes, *, forged: bool) -> int:
     sealed, leaf = seal_award(env, fields)
     if not forged:  # the agreed state knows this leaf
         agreed = net.snapshot.state
-        rules = {**agreed.rules, forgery.UNSPENT: forgery.with_unspent(b"", [leaf])}
+        rules = {**agreed.rules, forgery.UNSPENT_KEY: forgery.with_unspent(b"", [leaf])}
         net.snapshot = replace(net.snapshot, state=replace(agreed, rules=rules))
     award = (award_tuple(fields), fields["max_size"], purse)
     net.call("Awards", "execute", sealed.seal, sealed.proof(leaf), *award, sender="thief")
@@ -170,7 +170,7 @@ def test_only_a_forged_bonus_is_reversed(net: Net, forged: bool) -> None:
     lost = -net.env.call("Perps", "realised", alice).value
     assert 0 < bonus <= lost
     assert net.thefts == (EPOCH,) * forged
-    assert (keeper in net.snapshot.state.rules.get(forgery.STATE, b"")) == forged
+    assert (keeper in net.snapshot.state.rules.get(forgery.STATE_KEY, b"")) == forged
     assert net.balance(keeper) == (0 if forged else bonus)
     unsettled = net.balance(alice) - (1_000 * USD - lost + bonus * forged)
     assert 0 <= unsettled < net.setting.parameters.clearing.transfer_minimum

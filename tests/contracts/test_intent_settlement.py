@@ -12,7 +12,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts.order import GaslessOrder, OnchainOrder, OrderTerms, ResolvedOrder, resolve
 from keeper.contracts.records.intents import orders
 from keeper.margin.breaker import BreakerLevel
-from keeper.snapshot.bounds import IN_FLIGHT
+from keeper.snapshot.bounds import MAX_IN_FLIGHT
 from keeper.snapshot.settlement.attest import MAX_PER_VIEW
 from tests.support.contracts import NETWORK, ContractEnv, Reverted
 from tests.support.flow_net import DAY_S, FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
@@ -284,7 +284,7 @@ def test_many_orders_are_attested_over_several_views(net: Net) -> None:
 def test_unsubmitted_attestations_do_not_starve_others(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(cast(dict[str, int], IN_FLIGHT), "Unfilled", 1)
+    monkeypatch.setitem(cast(dict[str, int], MAX_IN_FLIGHT), "Unfilled", 1)
     for nonce in range(3):
         opened(net, wanted(net), nonce=nonce)
     for _ in range(20):

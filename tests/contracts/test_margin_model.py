@@ -7,7 +7,7 @@ import pytest
 from eth_abi.abi import decode, encode
 
 from keeper.margin import positions
-from keeper.margin.batch import available, evaluate_book, rows
+from keeper.margin.batch import available_engines, evaluate_book, rows
 from keeper.margin.engine import Row
 from keeper.margin.marks import Marks
 from tests.support import margin_books as support
@@ -57,7 +57,7 @@ def cases(accounts: int) -> Iterator[tuple[str, bytes, set[tuple[int, ...]]]]:
     for seed, extreme in ((21, 0.0), (22, 0.03), (23, 0.25)):
         book = positions.build(support.accounts(accounts, seed, extreme))
         marks = support.marks(seed)
-        margins = [evaluate_book(book, marks, name) for name in available()]
+        margins = [evaluate_book(book, marks, name) for name in available_engines()]
         fixed = encode((TERMS,), (terms(marks),))[32:]
         for index in range(accounts):
             legs = [encoded(row, marks) for row in rows(book, marks, index)]

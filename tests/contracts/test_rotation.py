@@ -12,16 +12,22 @@ from keeper.chain.index.table import IndexedLog
 from keeper.contracts.records.bonds import BOND_TOPIC, PEER_TOPIC
 from keeper.contracts.records.committee import (
     committee_of,
-    last_moment,
-    registered_as,
+    last_valid_time,
     registered_committee,
+    registered_epoch,
     rule_set_of,
 )
 from keeper.devnet.deploy import Delays
 from keeper.settings.parameters.devnet import ROTATION
 from keeper.snapshot import governance
 from keeper.snapshot.decisions import Decision
-from keeper.snapshot.rotation import CommitteeRule, Rotation, _to_blame, is_closed, rotation_of
+from keeper.snapshot.rotation import (
+    CommitteeRule,
+    Rotation,
+    _absent_keepers,
+    is_closed,
+    rotation_of,
+)
 from keeper.snapshot.settlement.flow import FlowRule
 from p2p.identity import peer_id_of
 from p2p.types import Committee, Member
@@ -163,13 +169,13 @@ def test_a_newcomer_is_seated_by_the_old_key_on_every_chain(network: RotationNet
     assert network.changes() == [], "no key is named yet"
     network.hand_over()
     tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
-    epoch = registered_as(network.spec, tables, EPOCH + 1)
+    epoch = registered_epoch(network.spec, tables, EPOCH + 1)
     assert epoch is not None
     assert epoch.members == tuple(sorted((*network.members, NEWCOMER)))
     assert (epoch.group_key, epoch.config) == (network.key, network.next_committee().config)
     for at, chain in enumerate(network.spec.chains):
         assert network.envs[at].call("Committee", "current").value == EPOCH + 1
-        end = last_moment(chain, network.tables[at], EPOCH)
+        end = last_valid_time(chain, network.tables[at], EPOCH)
         assert end is not None
         assert end > network.envs[at].now
 
@@ -244,7 +250,8 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
     network.until_called()
     network.hand_over()
     ends = [
-        last_moment(c, t, EPOCH) for c, t in zip(network.spec.chains, network.tables, strict=True)
+        last_valid_time(c, t, EPOCH)
+        for c, t in zip(network.spec.chains, network.tables, strict=True)
     ]
     flying = Decision(
         "FlowOutcome", network.spec.chains[1].id, b"\1" * 20, b"key", b"\7" * 32, (), expiry=0
@@ -310,7 +317,7 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent
     sitting = (b"a", b"b", b"c", b"d")
     context = SimpleNamespace(rule_set=rule_set, members=sitting, observed=observed, faults=1)
     called = [SimpleNamespace(address=name) for name in (*sitting, b"e")]
-    found = _to_blame(context, SimpleNamespace(members=called, config=b"config"))
+    found = _absent_keepers(context, SimpleNamespace(members=called, config=b"config"))
     assert b"".join(found).decode() == barred
 
 
@@ -318,8 +325,8 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     network: RotationNet,
 ) -> None:
     network.announce(2, due=network.now)
-    notice = governance.NOTICE * network.parameters.breakers.step_delay_s
-    news = governance.decode(network.snapshot.state.rules[governance.STATE])
+    notice = governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
+    news = governance.decode(network.snapshot.state.rules[governance.STATE_KEY])
     assert (news.rule_set, news.adopted, news.why) == (2, b"", "")
     assert notice - 10 < news.due - network.now <= notice, "no earlier than operators can follow"
     network.releases = dict.fromkeys(network.members, 2)
@@ -334,7 +341,7 @@ def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(
     assert rule_set_of(network.spec, network.next_committee()) == 2
     network.hand_over()
     tables = {c.id: t for c, t in zip(network.spec.chains, network.tables, strict=True)}
-    epoch = registered_as(network.spec, tables, EPOCH + 1)
+    epoch = registered_epoch(network.spec, tables, EPOCH + 1)
     assert epoch is not None
     assert (
         registered_committee(network.spec, epoch, network.rotation.selected)
@@ -352,7 +359,7 @@ def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
     network: RotationNet,
 ) -> None:
     network.announce(2, due=network.now)
-    network.tick += 2 * governance.NOTICE * network.parameters.breakers.step_delay_s
+    network.tick += 2 * governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
     old, *others = network.members
     network.releases = dict.fromkeys(others, 2)
     network.settle_down()
@@ -376,7 +383,7 @@ def test_a_keeper_without_the_rule_set_loses_its_seat_or_delays_activation(
 
 def test_a_rule_set_that_skips_a_version_never_activates(network: RotationNet) -> None:
     network.announce(3, due=network.now)
-    network.tick += 2 * governance.NOTICE * network.parameters.breakers.step_delay_s
+    network.tick += 2 * governance.NOTICE_DELAYS * network.parameters.breakers.step_delay_s
     network.releases = dict.fromkeys(network.members, 3)
     network.settle_down()
     network.tick += ROTATION.settle_ticks

@@ -6,7 +6,7 @@ The calls run on anvil under Osaka. The whole chain is then replayed under Amste
 import pytest
 from eth_utils.address import to_checksum_address
 
-from keeper.bridges.across.lane import Across, AcrossEnd
+from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.cctp.message import FAST_THRESHOLD
 from keeper.bridges.port import BridgeCall, Crossing, LaneTerms, LaneTiming
 from keeper.chain.gas_estimates import CallKind
@@ -43,8 +43,8 @@ async def across_deposit(env, sender):
     """Return the approval and the deposit of a transfer over Across."""
     chain, usdc = env.harness.anvil.chain, env.usdc.raw
     ends = [
-        AcrossEnd(chain, (await spoke(env.harness)).raw, usdc),
-        AcrossEnd(10, bytes(20), usdc),
+        AcrossDeployment(chain, (await spoke(env.harness)).raw, usdc),
+        AcrossDeployment(10, bytes(20), usdc),
     ]
     timing = LaneTiming(5_000, 20_000)
     across = Across(symbol("USDC"), ends, 0, 1_000, 600, verifier=bytes(32), timing=timing)
@@ -52,7 +52,7 @@ async def across_deposit(env, sender):
 
 
 async def conditional_repayment(env, debtor):
-    chain, helper = env.harness.anvil.chain, await env.harness.own(repay_helper.NAME)
+    chain, helper = env.harness.anvil.chain, await env.harness.deploy_own(repay_helper.NAME)
     pool, usdc = env.aave.pool.raw, env.usdc.raw
     data = repay_helper.repay_aave(chain, pool, debtor, usdc, USD, 2_000_000).data
     call = BridgeCall(chain, helper.raw, data)
@@ -62,12 +62,14 @@ async def conditional_repayment(env, debtor):
 async def cctp_transfer(env):
     """Return the receipts of a burn and of its delivery, on the devnet's stand-in for CCTP."""
     harness, key = env.harness, b"\x07" * 32
-    token = await harness.own("DevToken", "USDC", "USDC", 6)
+    token = await harness.deploy_own("DevToken", "USDC", "USDC", 6)
     attester = "0x" + address_of(key).hex()
-    here, there = [await harness.own("DevCctp", at, token.address, attester) for at in (0, 1)]
+    here, there = [
+        await harness.deploy_own("DevCctp", at, token.address, attester) for at in (0, 1)
+    ]
     await here.tx("addRemoteTokenMessenger", 1, word(there.raw))
     await there.tx("addRemoteTokenMessenger", 0, word(here.raw))
-    await token.tx("mint", harness.me, 2 * USD)
+    await token.tx("mint", harness.deployer, 2 * USD)
     await token.tx("approve", here.address, USD)
     recipient = word(bytes.fromhex(NEW_HOLDER[2:]))
     burn = await here.tx(
@@ -84,33 +86,33 @@ async def test_the_lending_helpers_work_under_amsterdam(anvil_binary):
     async with lending(anvil_binary) as env:
         await regular_blocks(env.harness.anvil)
         harness, pool, sent = env.harness, env.aave.pool.address, {}
-        owner, guard = harness.people[OWNER], harness.people[GUARD]
+        owner, guard = harness.accounts[OWNER], harness.accounts[GUARD]
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
-        share = await env.aave.share(env.weth)
+        share = await env.aave.a_token(env.weth)
         swap = (await env.dex.pool(env.weth, env.usdc)).address
         await env.fall(1_900)
 
-        unwind = await harness.own("Unwind", pool)
+        unwind = await harness.deploy_own("Unwind", pool)
         signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
         await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
         args = (signed.order.row(), signed.signature, 500 * USD, (swap, b""))
         sent["Unwind"] = await unwind.tx("unwind", *args, sender=guard)
 
-        unwind = await harness.own("UnwindV2", pool)
+        unwind = await harness.deploy_own("UnwindV2", pool)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         signed = await signed_by(env, OWNER, v2_order(env), unwind)
         args = (signed.order.row(), signed.signature, 500 * USD, (swap, b"", True), b"")
         sent["UnwindV2"] = await unwind.tx("unwind", *args, sender=guard)
 
-        repay = await harness.own("Repay", pool)
-        await env.usdc.tx("mint", harness.me, 100 * USD)
+        repay = await harness.deploy_own("Repay", pool)
+        await env.usdc.tx("mint", harness.deployer, 100 * USD)
         await env.usdc.tx("approve", repay.address, 100 * USD)
         before, debtor = await env.aave.health(owner), word(bytes.fromhex(owner[2:]))
         sent["Repay"] = await repay.tx("deposit_for", debtor, env.usdc.address, 100 * USD)
         assert await env.aave.health(owner) > before
 
         await env.fall(1_750)
-        close = await harness.own("Close")
+        close = await harness.deploy_own("Close")
         job = (pool, owner, env.usdc.address, env.weth.address, 5_000 * USD)
         path = env.weth.raw + (500).to_bytes(3, "big") + env.usdc.raw
         sale = (env.dex.router02.address, True, path)
@@ -146,7 +148,7 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
     """The limit that follows from the simulated sequence is enough."""
     async with lending(anvil_binary) as env:
         harness, pool, chain = env.harness, env.aave.pool, env.harness.anvil.chain
-        owner, guard = harness.people[OWNER], harness.people[GUARD]
+        owner, guard = harness.accounts[OWNER], harness.accounts[GUARD]
         debtor, sender, usdc = bytes.fromhex(owner[2:]), bytes.fromhex(guard[2:]), env.usdc.raw
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         await env.usdc.tx("mint", guard, 1_000 * USD)
@@ -157,7 +159,7 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
         direct = BridgeCall(chain, pool.raw, data)
         conditional = await conditional_repayment(env, debtor)
         deposit = await across_deposit(env, sender)
-        unwind = await harness.own("Unwind", pool.address)
+        unwind = await harness.deploy_own("Unwind", pool.address)
         signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
         swap = (await env.dex.pool(env.weth, env.usdc)).raw
         block = await harness.anvil.rpc.call("eth_getBlockByNumber", ["latest", False])

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from keeper.devnet.chains import mnemonic_key
-from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast, created
+from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast, contract_address
 from tests.support.anvil import anvil_binary, chain_of  # noqa: F401
 
 pytestmark = pytest.mark.anvil
@@ -16,7 +16,7 @@ STORING = bytes.fromhex("6460015f5500" "5f52" "6005601bf3")  # fmt: skip
 async def test_a_call_is_estimated_after_its_contract_exists(anvil_binary):  # noqa: F811
     async with chain_of(anvil_binary) as anvil:
         sender = BatchSender(anvil.rpc, anvil.chain, mnemonic_key(0))
-        call = BatchCall(created(sender.address, 0), b"x")
+        call = BatchCall(contract_address(sender.address, 0), b"x")
         creation, stored = await sender.send(BatchCall(None, STORING), call)
     assert creation.block < stored.block
     assert stored.gas_used > 40_000

@@ -9,10 +9,10 @@ from coincurve import PrivateKey
 from keeper.chain.bitcoin.encoding import address, locking_script
 from keeper.chain.bitcoin.ledger import COINS_TOPIC, INPUT_VSIZE, SPEND_VSIZE, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.payments import BitcoinPayment, decided, spends
+from keeper.chain.bitcoin.payments import BitcoinPayment, encode_remark, spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput
 from keeper.chain.bitcoin.vault import vault_address
-from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.contracts.records import vault
@@ -35,7 +35,7 @@ async def table_of(chain, daemon: Litecoind) -> Table:
     await daemon.mine(COINS.finality_depth + 1)
     final = await chain.head(level="final")
     logs = await chain.history([], 0, final.ref)
-    return first_table(folds=True).apply(
+    return initial_table(folds=True).apply(
         [IndexedLog(log.address, log.topics, log.data) for log in logs]
     )
 
@@ -70,7 +70,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         assert vault.balance(COINS, table, account, LTC.address) == balance
 
         # a release and its dearer versions
-        payee = await daemon.ask("getnewaddress", "", "bech32")
+        payee = await daemon.submit("getnewaddress", "", "bech32")
         wish = UNITS_PER_COIN // 2
         hub.wish(account, wish, locking_script(NETWORK, payee)[2:], 7)
         (request,) = vault.withdraw_requests(COINS, await table_of(chain, daemon))
@@ -78,15 +78,15 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         leaf = b"\x11" * 32
         pay = BitcoinPayment(
             leaf, account, held, BitcoinOutput(wish, locking_script(NETWORK, payee)),
-            decided(leaf, nonce=7), group.x_only, key, 2000, 0, 0,
+            encode_remark(leaf, nonce=7), group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (first,) = spends(NETWORK, pay)
         await chain.submit(signed(first, shares).encode())
-        assert await chain.is_waiting(first.transaction.txid)
+        assert await chain.is_in_mempool(first.transaction.txid)
         parent, child = spends(NETWORK, replace(pay, raised=3))[0:2]
         assert parent == first
         await chain.submit(signed(child, shares).encode())
-        seen = await daemon.ask("getmempoolentry", first.transaction.txid[::-1].hex())
+        seen = await daemon.submit("getmempoolentry", first.transaction.txid[::-1].hex())
         both = first.fee + child.fee
         assert round(float(seen["fees"]["descendant"]) * UNITS_PER_COIN) == both
         assert both >= 1.5 * 2 * seen["descendantsize"]
@@ -102,7 +102,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         to = vault_address(NETWORK, group.x_only, winner)
         leaf = b"\x22" * 32
         pay = BitcoinPayment(
-            leaf, account, (coin,), BitcoinOutput(UNITS_PER_COIN, to.locking), decided(leaf,
+            leaf, account, (coin,), BitcoinOutput(UNITS_PER_COIN, to.locking), encode_remark(leaf,
             winner), group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (spend,) = spends(NETWORK, pay)

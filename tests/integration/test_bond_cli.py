@@ -56,7 +56,7 @@ class Operator:
         self.admin.write_text(anvil.key(3).hex())
         self.password = folder / "password"
         self.password.write_text("secret\n")
-        self.made = home_folder.make(
+        self.made = home_folder.create(
             self.home,
             folder / "network.json",
             {HUB: (anvil.url,)},

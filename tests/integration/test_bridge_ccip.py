@@ -82,7 +82,7 @@ async def test_the_real_ramps_read_and_write_our_messages(anvil_binary: Path) ->
             assert message.on_ramp == here.parts["on"].raw.rjust(32, b"\0")
             assert message.off_ramp == there.parts["off"].raw
             assert message.receiver == there.parts["receiver"].raw
-            assert message.sender == bytes.fromhex(here.site.harness.me[2:]).rjust(32, b"\0")
+            assert message.sender == bytes.fromhex(here.site.harness.deployer[2:]).rjust(32, b"\0")
             assert message.data == b"margin snapshot"
 
             # a message of our own making with another payload is not the one that was sent

@@ -12,7 +12,7 @@ import trio
 from eth_abi.abi import encode
 from typer.testing import CliRunner
 
-from keeper.bridges.ccip.config_checks import CcipEnd
+from keeper.bridges.ccip.config_checks import CcipDeployment
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeCall, LaneTerms, Stage, Transfer, build_lane, step_calls
 from keeper.bridges.reader import read_lanes
@@ -48,7 +48,7 @@ ONE = 10**6
 
 
 def person(end: End, place: int) -> tuple[str, bytes]:
-    text = end.site.harness.people[place]
+    text = end.site.harness.accounts[place]
     return text, bytes.fromhex(text[2:])
 
 
@@ -331,11 +331,11 @@ def _changes(env: Pooled) -> list[tuple[Callable[[], Awaitable[Any]], str, bool]
 async def test_configuration_errors_are_reported(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as env:
         route, out = env.route, env.route.crossings()[0]
-        here, there = route.ends
+        here, there = route.deployments
         kind, mute = "its pool is of another kind", "its contracts do not answer as CCIP 2.0's do"
         apart = "its pools do not name each other, and only each other"
 
-        async def fault_of(ends: tuple[CcipEnd, ...], decimals: int = DECIMALS) -> str:
+        async def fault_of(ends: tuple[CcipDeployment, ...], decimals: int = DECIMALS) -> str:
             odd = Ccip(USDC, decimals, ends, COMMITTEE, verifier=VERIFIER, timing=route.timing)
             return odd.quoted(out, await env.answers(odd.quote_reads(out))).fault
 
@@ -353,8 +353,8 @@ async def test_configuration_errors_are_reported(anvil_binary: Path) -> None:
             ((replace(here, rmn=b"\x66" * 20), there), mute),
         ):  # fmt: skip
             assert await fault_of(ends) == fault
-        assert await fault_of(route.ends, 18) == "its token has other decimals"
-        assert await fault_of(route.ends) == ""
+        assert await fault_of(route.deployments, 18) == "its token has other decimals"
+        assert await fault_of(route.deployments) == ""
 
 
 async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
@@ -384,7 +384,7 @@ async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
         out, back = json.loads(graph.read_text())["lanes"]
         assert (out["capacity"], back["capacity"]) == (str(500 * ONE), "0")
         assert (out["bridge"], out["verifier"], out["p95_ms"], out["cursed"]) == (
-            "0x" + env.route.ends[0].pool.hex(), "0x" + VERIFIER.hex(), 60_000, False,
+            "0x" + env.route.deployments[0].pool.hex(), "0x" + VERIFIER.hex(), 60_000, False,
         )  # fmt: skip
         table = await shown("lanes", "--home", str(tmp_path))
         assert "ccip" in table

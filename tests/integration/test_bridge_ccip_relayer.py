@@ -44,7 +44,7 @@ ONE = 10**DECIMALS
 
 async def mint(env: Pooled, amount: int) -> str:
     home = env.ends[HOME]
-    alice = home.site.harness.people[ALICE]
+    alice = home.site.harness.accounts[ALICE]
     await home.parts["token"].tx("mint", amount, sender=alice)
     return alice
 
@@ -53,7 +53,7 @@ async def send(env: Pooled, place: int, amount: int) -> Transfer:
     """Move what Alice has to herself on the other chain."""
     crossing = env.route.crossings()[place]
     site = env.ends[crossing.origin].site
-    alice = site.harness.people[ALICE]
+    alice = site.harness.accounts[ALICE]
     raw = bytes.fromhex(alice[2:])
     order = env.route.sends(crossing, amount, raw, raw, await env.terms(place))
     receipts = await site.run(order, alice)
@@ -117,7 +117,7 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
 
 
 def _with_data(env: Pooled, recipient: bytes, amount: int, value: int) -> BridgeCall:
-    here, there = env.route.ends
+    here, there = env.route.deployments
     message = (
         recipient.rjust(32, b"\0"), b"hello", [(here.token, amount)], bytes(20),
         ccip_extra_args(100_000, True),
@@ -159,7 +159,7 @@ class ImmediateExecutor:
         self.paid.append(intent)
         site = self._env.ends[intent.chain].site
         one = BridgeCall(intent.chain, intent.to, intent.data, intent.value)
-        done = await site.attempt(one, site.harness.people[self._me])
+        done = await site.attempt(one, site.harness.accounts[self._me])
         return SimpleNamespace(succeeded=done.succeeded)
 
 
@@ -196,7 +196,7 @@ async def test_nodes_deliver_a_transfer_once(anvil_binary: Path) -> None:
             nursery.cancel_scope.cancel()
         assert await env.balance(AWAY, alice) == 60 * ONE
         (paid,) = [intent for executor in executors for intent in executor.paid]
-        assert (paid.chain, paid.to) == (AWAY, env.route.ends[1].off_ramp)
+        assert (paid.chain, paid.to) == (AWAY, env.route.deployments[1].off_ramp)
 
 
 async def test_a_node_takes_frames_of_either_kind_and_refuses_a_chain_it_does_not_have(
@@ -210,7 +210,7 @@ async def test_a_node_takes_frames_of_either_kind_and_refuses_a_chain_it_does_no
         with fail_after(5):
             await outsider.run()
         node = node_of(env, KEYS[0], None, None)
-        odd = env.route.ends[0].selector.to_bytes(8, "big") + bytes(CCIP_FRAME - 8)
+        odd = env.route.deployments[0].selector.to_bytes(8, "big") + bytes(CCIP_FRAME - 8)
         assert node.on_frame(b"peer", odd) == Ignore(Reason.BAD_SIGNATURE)
         assert node.on_frame(b"peer", bytes(HYPERLANE_FRAME)) == ACCEPT
         crippled = replace(env, ends={HOME: env.ends[HOME]})

@@ -39,7 +39,7 @@ ALICE, BOB = 5, 6
 
 
 def raw(site: Site, person: int) -> bytes:
-    return bytes.fromhex(site.harness.people[person][2:])
+    return bytes.fromhex(site.harness.accounts[person][2:])
 
 
 async def send(env: Bridged, place: int, amount: int, sender: int, to: int) -> Transfer:
@@ -55,7 +55,7 @@ async def send(env: Bridged, place: int, amount: int, sender: int, to: int) -> T
     )  # fmt: skip
     terms = await env.terms(place)
     sends = step_calls([route], step, raw(site, sender), terms, 10**18)
-    receipts = await site.run(sends, site.harness.people[sender])
+    receipts = await site.run(sends, site.harness.accounts[sender])
     (transfer,) = route.sent(crossing, receipts[-1].logs)
     assert (transfer.amount, transfer.recipient) == (amount, raw(site, to))
     return transfer
@@ -68,11 +68,11 @@ async def stage(env: Bridged, transfer: Transfer) -> Stage:
 async def checkpoint(env: Bridged, transfer: Transfer, keys: list[bytes]) -> BridgeCall:
     """Return the delivery of the newest message with these keys' signatures, in this order."""
     crossing = transfer.crossing
-    end, hook = env.route.end(crossing.origin), env.sites[crossing.origin].parts["hook"]
+    end, hook = env.route.deployment(crossing.origin), env.sites[crossing.origin].parts["hook"]
     root, index = await hook.call("latestCheckpoint")
     digest = checkpoint_digest(end.domain, word(end.hook), root, index, transfer.id)
     metadata = metadata_of(end.hook, root, index, [sign(key, digest) for key in keys])
-    return process(env.route.end(crossing.destination), metadata, transfer.payload)
+    return process(env.route.deployment(crossing.destination), metadata, transfer.payload)
 
 
 async def test_the_real_multisig_takes_t_ordered_signatures_and_nothing_less(
@@ -80,7 +80,7 @@ async def test_the_real_multisig_takes_t_ordered_signatures_and_nothing_less(
 ) -> None:
     async with bridged(anvil_binary) as env:
         there = env.sites[AWAY]
-        await env.token.tx("mint", 10**12, sender=env.sites[HOME].harness.people[ALICE])
+        await env.token.tx("mint", 10**12, sender=env.sites[HOME].harness.accounts[ALICE])
         transfer = await send(env, 0, 10**9, ALICE, BOB)
         first, second, third, fourth = KEYS
         outsider = keccak(b"outsider")
@@ -145,15 +145,15 @@ async def arrival(env: Bridged, transfer: Transfer) -> None:
 async def test_keepers_relay_a_warp_transfer_in_both_directions(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as env, bridge_relayers(env, frozenset({1})):
         harness = env.sites[HOME].harness
-        await env.token.tx("mint", 250_000 * 10**6, sender=harness.people[ALICE])
+        await env.token.tx("mint", 250_000 * 10**6, sender=harness.accounts[ALICE])
         out = await send(env, 0, 250_000 * 10**6, ALICE, BOB)
         await arrival(env, out)
-        assert await env.synthetic.call("balanceOf", harness.people[BOB]) == 250_000 * 10**6
+        assert await env.synthetic.call("balanceOf", harness.accounts[BOB]) == 250_000 * 10**6
         assert (await env.terms(1)).capacity == 250_000 * 10**6
         back = await send(env, 1, 100_000 * 10**6, BOB, ALICE)
         await arrival(env, back)
-        assert await env.token.call("balanceOf", harness.people[ALICE]) == 100_000 * 10**6
-        assert await env.synthetic.call("balanceOf", harness.people[BOB]) == 150_000 * 10**6
+        assert await env.token.call("balanceOf", harness.accounts[ALICE]) == 100_000 * 10**6
+        assert await env.synthetic.call("balanceOf", harness.accounts[BOB]) == 150_000 * 10**6
         assert (await env.terms(1)).capacity == 150_000 * 10**6
 
 
@@ -162,7 +162,7 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
 ) -> None:
     async with bridged(anvil_binary) as env:
         site = env.sites[HOME]
-        await env.token.tx("mint", 10**9, sender=site.harness.people[ALICE])
+        await env.token.tx("mint", 10**9, sender=site.harness.accounts[ALICE])
         mailbox = site.parts["mailbox"]
         foreign = calldata("dispatch(uint32,bytes32,bytes)", AWAY, word(raw(site, BOB)), b"hi")
         await site.run([BridgeCall(HOME, mailbox.raw, foreign, 10**18)])
@@ -179,7 +179,7 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
 
 async def test_lanes_combine_contract_state_and_observed_transfers(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as env:
-        await env.token.tx("mint", 10**12, sender=env.sites[HOME].harness.people[ALICE])
+        await env.token.tx("mint", 10**12, sender=env.sites[HOME].harness.accounts[ALICE])
         await send(env, 0, 10**9, ALICE, BOB)
         chains = {chain: site.chain for chain, site in env.sites.items()}
         for site in env.sites.values():
@@ -218,7 +218,7 @@ async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
         assert build_lane(env.route, env.route.crossings()[0], bad).cursed
         assert (await env.terms(1)).fault == "", "the other direction is checked elsewhere"
         odd = await env.sites[HOME].harness.token("USDT", 6)
-        ends = [replace(env.route.end(HOME), token=odd.raw), env.route.end(AWAY)]
+        ends = [replace(env.route.deployment(HOME), token=odd.raw), env.route.deployment(AWAY)]
         other = Hyperlane(
             USDC, ends, env.route.validators, THRESHOLD, verifier=VERIFIER,
             timing=env.route.timing,
@@ -233,10 +233,13 @@ async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
         for place in (0, 1):
             assert (await env.terms(place)).fault == "its routers do not name each other"
         fewer = Hyperlane(
-            USDC, [env.route.end(chain) for chain in CHAINS], env.route.validators, 2,
+            USDC, [env.route.deployment(chain) for chain in CHAINS], env.route.validators, 2,
             verifier=VERIFIER, timing=env.route.timing,
         )  # fmt: skip
         reads = await env.answers(fewer.quote_reads(fewer.crossings()[0]))
-        reads[1:3] = [word(env.route.end(AWAY).router), word(env.route.end(HOME).router)]
+        reads[1:3] = [
+            word(env.route.deployment(AWAY).router),
+            word(env.route.deployment(HOME).router),
+        ]
         assert "threshold" in fewer.quoted(fewer.crossings()[0], reads).fault
         assert fewer.quoted(fewer.crossings()[0], [b""] * 5).fault

@@ -49,7 +49,10 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
         assert "sound" in await shown()
         graph = tmp_path / "graph.json"
         graph.write_text(await shown("--json"))
-        assert parse_graph(graph.read_text(), "graph").lanes[0].bridge == env.route.ends[0].router
+        assert (
+            parse_graph(graph.read_text(), "graph").lanes[0].bridge
+            == env.route.deployments[0].router
+        )
         await env.synthetic.tx("enrollRemoteRouter", CHAINS[0], b"\x66" * 32)
         await env.sites[CHAINS[1]].harness.anvil.mine(3)
         assert [row["cursed"] for row in json.loads(await shown("--json"))["lanes"]] == [True, True]
@@ -62,7 +65,7 @@ async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -
         ports = free_ports(len(KEYS))
         executors = [await keeper(env, me, ports, nursery) for me in range(len(KEYS))]
         here, there = (env.sites[chain] for chain in CHAINS)
-        alice = here.harness.people[5]
+        alice = here.harness.accounts[5]
         await env.token.tx("mint", 10**9, sender=alice)
         terms: LaneTerms = await env.terms(0)
         crossing = env.route.crossings()[0]

@@ -209,7 +209,7 @@ async def slashes_a_byzantine_member(control: Control) -> None:
     known = tuple(one["address"] for one in control.keepers[:-1])
     p2p = Libp2pNetwork(byzantine.identity, "/ip4/127.0.0.1/tcp/0", known)
     others = frozenset(peer_id_from_text(text.rsplit("/", 1)[1]) for text in known)
-    p2p.allow(others, others)
+    p2p.set_roles(others, others)
     rpc = HttpRpc(control.chains[str(spec.hub)])
     bonds = spec.chain(spec.hub).contract("Bonds")
     assert bonds is not None

@@ -16,7 +16,7 @@ async def test_an_unhealthy_borrower_is_liquidated_and_the_collateral_sold(
     anvil_binary: Path,
 ) -> None:
     async with lending(anvil_binary) as made:
-        pool, (me, user) = made.aave.pool, made.harness.people[2:4]
+        pool, (me, user) = made.aave.pool, made.harness.accounts[2:4]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.usdc.tx("mint", me, 8_000 * USD)
         await made.usdc.tx("approve", pool.address, 8_000 * USD, sender=me)

@@ -59,7 +59,7 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         password.touch(0o600)
         password.write_text("secret\n")
         p2p_port, http_port = free_ports(2)
-        mine = home.make(
+        mine = home.create(
             tmp_path / "home",
             file,
             {A: (anvil.url,)},

@@ -75,7 +75,7 @@ async def left_in(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> Left:
     found = {}
     for one in spec.chains:
         facts = await read_chain(chains[one.id].rpc, one)
-        assert sum(facts.held.values()) == sum(n for *_, n in balances(one, facts.table))
+        assert sum(facts.vault_balances.values()) == sum(n for *_, n in balances(one, facts.table))
         for account, token, amount in balances(one, facts.table):
             found[one.id, account, token] = amount
     return found

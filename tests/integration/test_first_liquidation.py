@@ -41,10 +41,10 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             await keeper.start()
             await until(lambda venue: venue.get("acts") == {"recorded": 1})
             assert "1 borrower known" in await user.types(status)
-            await made.usdc.tx("mint", made.harness.me, 10**6 * USD)
+            await made.usdc.tx("mint", made.harness.deployer, 10**6 * USD)
             await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
             await anvil.mine(2)
-            pair, first = (made.weth.address, made.usdc.address), made.harness.people[2]
+            pair, first = (made.weth.address, made.usdc.address), made.harness.accounts[2]
             await made.aave.pool.tx("liquidationCall", *pair, first, 7_000 * USD, False)
             await until(lambda venue: venue["scoreboard"]["liquidations"])
             assert "this keeper: 1 earlier" in " ".join((await user.types(report)).split())
@@ -52,10 +52,10 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             assert "File exists" in await user.types(export, fails=True)
             await keeper.stop()
 
-            second = made.harness.people[3]
+            second = made.harness.accounts[3]
             await made.aave.borrow(second, made.weth, 10 * ETHER, made.usdc, 15_000 * USD)
             with (tmp_path / "borrowers.csv").open("a") as file:
-                file.write(f"{second}\n{made.harness.people[4]}\n")
+                file.write(f"{second}\n{made.harness.accounts[4]}\n")
             found = json.loads(await user.types(export.replace("export", "import") + " --json"))
             assert (found["listed"], found["with_debt"], found["without_debt"]) == (3, 2, 1)
 
@@ -82,7 +82,7 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             await until(lambda venue: venue.get("acts", {}).get("succeeded"))
         finally:
             await keeper.stop()
-        profit, wallet = await made.usdc.call("balanceOf", address), made.harness.people[5]
+        profit, wallet = await made.usdc.call("balanceOf", address), made.harness.accounts[5]
         assert profit > 250 * USD
         await user.types(withdraw.replace("0xYOUR_WALLET", wallet) + " --yes")
         assert await made.usdc.call("balanceOf", wallet) == profit

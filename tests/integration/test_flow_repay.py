@@ -53,7 +53,7 @@ class Market:
 
     @property
     def payer(self) -> str:
-        return self.harness.people[6]
+        return self.harness.accounts[6]
 
     async def health(self, user: str) -> int:
         data = await self.aave.pool.call("getUserAccountData", user)
@@ -97,7 +97,7 @@ class Market:
     async def pay(self, flow: Flow, at: int) -> int:
         """Have an outsider pay a leg; return the gas it took."""
         leg = flow.legs[at].struct
-        receipt = await self.escrow.tx("pay", flow.id, leg, sender=self.harness.people[7])
+        receipt = await self.escrow.tx("pay", flow.id, leg, sender=self.harness.accounts[7])
         return receipt["gasUsed"]
 
 
@@ -115,14 +115,14 @@ async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
         aave, feed = await deploy_aave(harness), await harness.feed(2_000 * E8)
         await list_reserve(harness, aave, weth, 18, feed, (8_000, THRESHOLD_BPS, 10_500))
         await list_reserve(harness, aave, usdc, 6, await harness.feed(E8), (7_500, 8_000, 10_400))
-        lender = harness.people[1]
-        supplies = [(weth, harness.people[at], 10 * ETHER) for at in debts]
+        lender = harness.accounts[1]
+        supplies = [(weth, harness.accounts[at], 10 * ETHER) for at in debts]
         for token, who, amount in ((usdc, lender, 10**6 * USD), *supplies):
             await token.tx("mint", amount, sender=who)
             await token.tx("approve", aave.pool.address, MAX_UINT, sender=who)
             await aave.pool.tx("supply", token.address, amount, who, 0, sender=who)
         for at, debt in debts.items():
-            who = harness.people[at]
+            who = harness.accounts[at]
             await aave.pool.tx("borrow", usdc.address, debt, 2, 0, who, sender=who)
         await anvil.rpc.call("evm_increaseTime", [86_400])
         await feed.tx("updateAnswer", PRICE * E8)
@@ -157,7 +157,7 @@ def health_of(debt: int) -> int:
 
 async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
     async with market(anvil_binary, {2: 15_000 * USD, 3: 14_900 * USD}) as made:
-        liquidatable, other = made.harness.people[2], made.harness.people[3]
+        liquidatable, other = made.harness.accounts[2], made.harness.accounts[3]
         assert await made.health(liquidatable) < ETHER
         assert await made.health(other) < ETHER
         flow = await made.committed((liquidatable, 5_000 * USD), (other, 20_000 * USD))
@@ -184,7 +184,7 @@ async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
 async def a_refused_leg_ends(made: Market, user: str) -> None:
     """A paused reserve, and an account without debt: the address is paid instead."""
     before = await made.usdc.call("balanceOf", user)
-    owed, free = await made.scaled(user), made.harness.people[4]
+    owed, free = await made.scaled(user), made.harness.accounts[4]
     flow = await made.committed((user, 1_000 * USD), (free, 70 * USD))
     await made.aave.configurator.tx("setReservePause", made.usdc.address, True)
     await made.pay(flow, 0)

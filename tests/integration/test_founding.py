@@ -31,7 +31,9 @@ async def test_the_commands_of_both_guides_found_a_network(tmp_path):
         cluster = await story.deploy()
         async with publishing_prices(cluster):
             assert await story.found(cluster, lambda _: None) == 14
-            typed = {line for one in (story.founder, *story.operators) for line in one.typed}
+            typed = {
+                line for one in (story.founder, *story.operators) for line in one.command_lines
+            }
             assert typed == set(commands("deploy-a-network.md"))
             assert story.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
             member = story.operators[1]
@@ -39,7 +41,9 @@ async def test_the_commands_of_both_guides_found_a_network(tmp_path):
             assert json.loads(await member.run(POST, "--json"))["bond_wei"] == 7 * 10**18
             assert json.loads(await member.run(LEAVE, "--json"))["status"] == "leaving"
     assert (
-        member.typed == commands("join-a-network.md") == [INIT, JOIN, DOCTOR, STATUS, POST, LEAVE]
+        member.command_lines
+        == commands("join-a-network.md")
+        == [INIT, JOIN, DOCTOR, STATUS, POST, LEAVE]
     )
 
 

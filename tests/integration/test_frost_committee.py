@@ -30,7 +30,7 @@ def make_home(folder: Path, index: int, port: int) -> Path:
     (folder / "network.json").write_text(json.dumps(NETWORK.to_json()))
     (folder / "password").write_text(PASSWORD)
     place = folder / f"home{index}"
-    home.make(
+    home.create(
         place,
         folder / "network.json",
         {chain.id: ("http://127.0.0.1:1",) for chain in NETWORK.chains},
@@ -161,7 +161,7 @@ def cards_of(homes: list[Path]) -> tuple[Card, ...]:
 
 def test_a_card_is_bound_to_both_keys(homes: list[Path], tmp_path: Path) -> None:
     first, second, _ = cards_of(homes)
-    assert first.is_genuine
+    assert first.has_valid_signatures
     for forged in (
         replace(first, listen="/ip4/6.6.6.6/tcp/1"),
         replace(first, address=second.address),
@@ -171,7 +171,7 @@ def test_a_card_is_bound_to_both_keys(homes: list[Path], tmp_path: Path) -> None
         replace(first, by_operator=bytes(65)),
         replace(first, network=bytes(32)),
     ):
-        assert not forged.is_genuine
+        assert not forged.has_valid_signatures
         path = tmp_path / "card.json"
         path.write_text(forged.to_json())
         with pytest.raises(ConfigError, match="not signed"):
@@ -201,8 +201,8 @@ def test_a_plan_must_match_its_hash(homes: list[Path], tmp_path: Path) -> None:
 
 def test_a_key_of_an_epoch_is_not_made_twice(tmp_path: Path) -> None:
     files = committee_files.KeyFiles(tmp_path, 7)
-    files.check_free()
+    files.require_absent()
     files.share.write_bytes(b"there")
     with pytest.raises(KeyFileError, match="key of that epoch"):
-        files.check_free()
+        files.require_absent()
     assert list(committee_files.KeyFiles.all(tmp_path)) == [files]

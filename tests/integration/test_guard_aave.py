@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.bridges.across.lane import Across, AcrossEnd
+from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import LaneTiming
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
@@ -45,15 +45,15 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
 ) -> None:
     async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
         anvil = env.harness.anvil
-        owner, keeper = env.harness.people[OWNER], env.harness.people[KEEPER]
+        owner, keeper = env.harness.accounts[OWNER], env.harness.accounts[KEEPER]
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         await env.usdc.tx("mint", keeper, 4_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
         guarded = GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS)
-        book.guard(guarded)
-        unwind = await env.harness.own("Unwind", env.aave.pool.address)
-        book.take_order(guarded, await signed_by(env, OWNER, order_of(env, OWNER), unwind))
+        book.save_account(guarded)
+        unwind = await env.harness.deploy_own("Unwind", env.aave.pool.address)
+        book.save_order(guarded, await signed_by(env, OWNER, order_of(env, OWNER), unwind))
         guard, executor, chains = guard_of(env, {}, (), book, store)
         debt = (await inspected(guard)).state.debts[0]
         chain, sender = chains[anvil.chain], bytes.fromhex(keeper[2:])
@@ -93,7 +93,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
     """Its category's terms count; what was planted lets the pool give nothing else out."""
     async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
         anvil, harness, aave = env.harness.anvil, env.harness, env.aave
-        owner, outsider = harness.people[OWNER], harness.people[4]
+        owner, outsider = harness.accounts[OWNER], harness.accounts[4]
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         speck = await harness.token("DUST", 18)
         await aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
@@ -107,10 +107,10 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         guarded = GuardedAccount(
             bytes.fromhex(owner[2:]), "aave", GuardSettings(1_010_000, 1_100_000, 10**12)
         )
-        book.guard(guarded)
-        unwind = await harness.own("Unwind", aave.pool.address)
+        book.save_account(guarded)
+        unwind = await harness.deploy_own("Unwind", aave.pool.address)
         order = order_of(env, OWNER, collateral=staked.raw, debt=env.weth.raw)
-        book.take_order(guarded, await signed_by(env, OWNER, order, unwind, staked))
+        book.save_order(guarded, await signed_by(env, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(env, {}, (), book, store)
         found = await inspected(guard)
         assert [one.threshold_ppm for one in found.state.collaterals] == [950_000]
@@ -148,7 +148,7 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         (done,) = await until(book, 1)
         assert (done.method, done.state) == (RescueMethod.UNWIND, RescueState.DONE), done
         assert (await aave.pool.call("getUserAccountData", owner))[1] == 0, "nothing is owed"
-        share = await aave.share(staked)
+        share = await aave.a_token(staked)
         assert await share.call("balanceOf", owner) > 4 * ETHER
         nursery.cancel_scope.cancel()
     await closed(chains)
@@ -161,21 +161,21 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         trio.open_nursery() as nursery,
     ):
         anvil, there = env.harness.anvil, ContractHarness(other)
-        owner, keeper, relayer = (env.harness.people[who] for who in (OWNER, KEEPER, RELAYER))
+        owner, keeper, relayer = (env.harness.accounts[who] for who in (OWNER, KEEPER, RELAYER))
         usdc = await there.token("USDC", 6)
         here_pool, there_pool = await spoke(env.harness), await spoke(there)
         handler = await make(env.harness, "MulticallHandler")
         lane = Across(
             symbol("USDC"),
-            [AcrossEnd(anvil.chain, here_pool.raw, env.usdc.raw, handler.raw),
-             AcrossEnd(other.chain, there_pool.raw, usdc.raw)],
+            [AcrossDeployment(anvil.chain, here_pool.raw, env.usdc.raw, handler.raw),
+             AcrossDeployment(other.chain, there_pool.raw, usdc.raw)],
             0, 1_000, 600, verifier=bytes(32), timing=LaneTiming(5_000, 20_000),
         )  # fmt: skip
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         await usdc.tx("mint", keeper, 20_000 * USD)
         store = Store(tmp_path / "keeper.db")
         book = GuardStore(store)
-        book.guard(GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS))
+        book.save_account(GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS))
         guard, executor, chains = guard_of(env, {other.chain: other}, (lane,), book, store)
         for each in (anvil, other):
             nursery.start_soon(mine, each)

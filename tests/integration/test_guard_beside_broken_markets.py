@@ -23,7 +23,7 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
         made, harness, anvil = user.made, user.made.harness, user.made.harness.anvil
-        owner, outsider, borrower = harness.people[3:6]
+        owner, outsider, borrower = harness.accounts[3:6]
         blue = await deploy_morpho(harness, made.usdc, made.weth, 10**6 * USD, CACHE)
         await blue.price(ETHER, 1_890 * USD)
         await blue.borrow(borrower, 10 * ETHER, 15_000 * USD)

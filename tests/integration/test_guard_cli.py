@@ -44,7 +44,7 @@ def keeper(home: Path, *words: str) -> str:
 def made(env: Lending, home: Path) -> Path:
     """Return a home that works alone beside the lending market."""
     anvil = env.harness.anvil
-    home_folder.make(
+    home_folder.create(
         home, None, {anvil.chain: (f"ws://127.0.0.1:{anvil.port}",)}, "guard",
         mode="shadow", p2p_port=None, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
@@ -54,7 +54,7 @@ def made(env: Lending, home: Path) -> Path:
 kind = "aave_v3"
 chain = {anvil.chain}
 pool = "{aave.pool.address}"
-data = "{aave.data.address}"
+data = "{aave.data_provider.address}"
 oracle = "{aave.oracle.address}"
 tokens = {{ WETH = "{env.weth.address}", USDC = "{env.usdc.address}" }}
 coin = "WETH"
@@ -83,7 +83,7 @@ quoter = "{dex.quoter.address}"
 
 async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as env:
-        owner, other = env.harness.people[OWNER], env.harness.people[2]
+        owner, other = env.harness.accounts[OWNER], env.harness.accounts[2]
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         home = made(env, tmp_path / "home")
 
@@ -163,7 +163,7 @@ async def test_a_standalone_keeper_decides_in_shadow_mode(
 ) -> None:
     """`init`, a venue's section, `run`: then it says what it would do, and sends nothing."""
     async with lending(anvil_binary) as env:
-        liquidatable = env.harness.people[2]
+        liquidatable = env.harness.accounts[2]
         await env.aave.borrow(liquidatable, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         await env.fall(1_800)
         helper = close_contract.deploy(env.harness.anvil.chain)

@@ -25,7 +25,7 @@ PART, WHOLE = 1_600_000, 10**18
 
 async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
-        anvil, people = env.harness.anvil, env.harness.people
+        anvil, people = env.harness.anvil, env.harness.accounts
         made = await deploy_morpho(env.harness, env.usdc, env.weth, 20_000_000 * USD, CACHE)
         await made.price(ETHER, 2_000 * USD)
         await made.borrow(people[1], 10 * ETHER, 12_000 * USD)
@@ -39,7 +39,7 @@ async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: 
         )
         dex = uniswap_v3.Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
         what = MorphoSpec(made.blue.raw, env.aave.oracle.raw, env.weth.raw, b"", dex)
-        book.guard(first)
+        book.save_account(first)
         guard, executor, chains = guard_of(
             env, {}, (), book, store, market=lambda chain: MorphoMarket(chain, what, made.id)
         )
@@ -57,7 +57,7 @@ async def test_debts_are_repaid_in_part_and_whole(anvil_binary: Path, tmp_path: 
         assert (done.method, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
         health = (await read_position(market, first.owner)).health_ppm
         assert 1_590_000 < health < 1_610_000
-        book.guard(small)
+        book.save_account(small)
         done = (await until(book, 2))[1]
         assert (done.method, done.state) == (RescueMethod.REPAY, RescueState.DONE), done
         assert (await made.blue.call("position", made.id, people[2]))[1] == 0, "no share is left"

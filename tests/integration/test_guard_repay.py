@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from keeper.bridges.across.lane import Across, AcrossEnd
+from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.quotes import RouteQuote
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.common.abi import calldata
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
@@ -27,11 +27,11 @@ BOUND = 1_250_000
 async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
         harness, chain, usdc = env.harness, env.harness.anvil.chain, env.usdc
-        owner, payer, outsider = harness.people[1], harness.people[6], harness.people[7]
+        owner, payer, outsider = harness.accounts[1], harness.accounts[6], harness.accounts[7]
         helper, raw_owner = "0x" + repay_helper.helper_address().hex(), bytes.fromhex(owner[2:])
 
         async def on_chain(work):
-            return await over([harness.anvil.url], chain, work)
+            return await with_chain([harness.anvil.url], chain, work)
 
         async def deployed(port):
             (found,) = await outputs(port, [repay_helper.deployed_read()], (await port.head()).ref)
@@ -95,7 +95,7 @@ async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
 ) -> None:
     async with lending(anvil_binary) as env, chain_of(anvil_binary, 31502) as other:
         here, there, chain = env.harness, ContractHarness(other), env.harness.anvil.chain
-        owner, keeper, amount = here.people[1], here.people[6], 2_000 * USD
+        owner, keeper, amount = here.accounts[1], here.accounts[6], 2_000 * USD
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         await env.fall(price)
         deploy = repay_helper.deploy_call(chain)
@@ -103,8 +103,8 @@ async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
         token, handler = await there.token("USDC", 6), await make(here, "MulticallHandler")
         origin, target = await spoke(there), await spoke(here)
         ends = [
-            AcrossEnd(chain, target.raw, env.usdc.raw, handler.raw),
-            AcrossEnd(other.chain, origin.raw, token.raw),
+            AcrossDeployment(chain, target.raw, env.usdc.raw, handler.raw),
+            AcrossDeployment(other.chain, origin.raw, token.raw),
         ]
         bridge = Across(symbol("USDC"), ends, 0, 0, 600, verifier=b"", timing=LaneTiming(1, 1))
         repay = repay_helper.repay_aave(
@@ -116,7 +116,7 @@ async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
         await token.tx("mint", keeper, amount)
         for call in quote.sends(amount, [(env.usdc.raw, approve), (repay.to, repay.data)]):
             await there.send("0x" + call.to.hex(), "0x" + call.data.hex(), keeper)
-        await fill(there, origin, target, env.usdc, here.people[5])
+        await fill(there, origin, target, env.usdc, here.accounts[5])
         needed = price == 1_700
         owed = (await env.aave.pool.call("getUserAccountData", owner))[1] // 10**8
         assert owed == (10_000 if needed else 12_000)

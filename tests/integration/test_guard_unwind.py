@@ -21,7 +21,7 @@ def args(signed: SignedOrder, amount: float, venue: str, path: bytes = b"") -> t
 
 async def kept(env: Lending, unwind: Contract) -> list[int]:
     """Return what the contract holds and lets others take."""
-    share, at = await env.aave.share(env.weth), unwind.address
+    share, at = await env.aave.a_token(env.weth), unwind.address
     held = [await one.call("balanceOf", at) for one in (env.weth, env.usdc, share)]
     others = (env.aave.pool.address, env.dex.router02.address)
     return held + [
@@ -31,12 +31,12 @@ async def kept(env: Lending, unwind: Contract) -> list[int]:
 
 async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
-        unwind = await env.harness.own("Unwind", env.aave.pool.address)
+        unwind = await env.harness.deploy_own("Unwind", env.aave.pool.address)
         harness, pool = env.harness, env.aave.pool
-        owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, THIEF))
+        owner, guard, thief = (harness.accounts[who] for who in (OWNER, GUARD, THIEF))
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
-        share = await env.aave.share(env.weth)
+        share = await env.aave.a_token(env.weth)
         await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
         swap = (await env.dex.pool(env.weth, env.usdc)).address
 

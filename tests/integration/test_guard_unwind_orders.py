@@ -32,11 +32,11 @@ HOSTILE = Path(__file__).parents[1] / "contracts/hostile"
 async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
         harness = env.harness
-        owner, guard, outsider = (harness.people[who] for who in (OWNER, GUARD, OUTSIDER))
-        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        owner, guard, outsider = (harness.accounts[who] for who in (OWNER, GUARD, OUTSIDER))
+        unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         share, pool = (
-            await env.aave.share(env.weth),
+            await env.aave.a_token(env.weth),
             await env.dex.pool(env.weth, env.usdc),
         )
         await share.tx("approve", unwind.address, 2**255, sender=owner)
@@ -88,10 +88,10 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
 async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
         harness = env.harness
-        owner, guard = harness.people[OWNER], harness.people[GUARD]
-        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        owner, guard = harness.accounts[OWNER], harness.accounts[GUARD]
+        unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 8_000 * USD)
-        share = await env.aave.share(env.weth)
+        share = await env.aave.a_token(env.weth)
         pool = await env.dex.pool(env.weth, env.usdc)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         unbounded = {"below_ppm": NO_DEBT, "above_ppm": NO_DEBT, "allow_full": True}
@@ -150,12 +150,12 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
 
 async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
-        harness, owner = env.harness, env.harness.people[OWNER]
+        harness, owner = env.harness, env.harness.accounts[OWNER]
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
         await env.aave.list_reserve(staked, feed, (8000, 8300, 10500))
         await env.aave.borrow(owner, staked, 50 * ETHER, env.usdc, 90_000 * USD)
         old, new = [
-            await harness.own(name, env.aave.pool.address) for name in ("Unwind", "UnwindV2")
+            await harness.deploy_own(name, env.aave.pool.address) for name in ("Unwind", "UnwindV2")
         ]
         order = v2_order(env, collateral=staked.raw)
         signed = await signed_by(env, OWNER, order, new, staked)
@@ -191,7 +191,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
     async with lending(anvil_binary) as env:
         harness, home = env.harness, made(env, tmp_path / "home")
         contract = await deploy_safe(harness, (2, 3))
-        owner, safe = harness.people[OWNER], contract.address
+        owner, safe = harness.accounts[OWNER], contract.address
 
         async def run(*words):
             return await trio.to_thread.run_sync(lambda: keeper(home, *words))
@@ -200,7 +200,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
             return json.loads((await run(*words)).splitlines()[-1])
 
         def stored(address):
-            with GuardContext(home).book() as store:
+            with GuardContext(home).open_database() as store:
                 return next(
                     store.order(one)
                     for one in store.guarded_accounts()

@@ -42,17 +42,17 @@ async def loan(env, kind, dollars=15_500, source=SHARE):
     """Borrow against ten of a token that has no Uniswap pool."""
     token = await env.harness.deploy(*compiled(source), env.weth.address, kind)
     await env.aave.list_reserve(token, env.feed, (8_000, 8_300, 10_500))
-    await env.aave.borrow(env.harness.people[OWNER], token, 10 * ETHER, env.usdc, dollars * USD)
+    await env.aave.borrow(env.harness.accounts[OWNER], token, 10 * ETHER, env.usdc, dollars * USD)
     return token
 
 
 async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
     async with lending(anvil_binary) as env:
         harness, usdc = env.harness, env.usdc
-        owner, guard, thief = (harness.people[who] for who in (OWNER, GUARD, OUTSIDER))
-        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        owner, guard, thief = (harness.accounts[who] for who in (OWNER, GUARD, OUTSIDER))
+        unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         token = await loan(env, PLAIN)
-        share = await env.aave.share(token)
+        share = await env.aave.a_token(token)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         box = sandbox_address(raw(guard), unwind.raw)
         due, allowed = 1_000_500_000, 1_000 * ETHER // 1_900 * 10_100 // 10_000
@@ -135,8 +135,8 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
 async def test_each_kind_of_route_unwinds_a_loan(anvil_binary, monkeypatch):
     async with lending(anvil_binary) as env:
         harness, usdc = env.harness, env.usdc
-        owner, guard = harness.people[OWNER], harness.people[GUARD]
-        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        owner, guard = harness.accounts[OWNER], harness.accounts[GUARD]
+        unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
 
         async def endangered(kind):
             token = await loan(env, kind)
@@ -200,7 +200,7 @@ async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
     async with lending(anvil_binary) as env:
         await regular_blocks(env.harness.anvil)
         harness, sent = env.harness, {}
-        unwind = await harness.own("UnwindV2", env.aave.pool.address)
+        unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         token = await loan(env, VAULT)
         await env.fall(1_890)
         signed = await signed_by(env, OWNER, v2_order(env, collateral=token.raw), unwind, token)
@@ -208,7 +208,7 @@ async def test_an_unwind_through_a_vault_works_under_amsterdam(anvil_binary):
             position, quote = await quoted(env, signed, token, 1_890)
             (call,) = await quote.calls(position, 500 * USD)
             sent[name] = await harness.send(
-                unwind.address, "0x" + call.data.hex(), harness.people[GUARD]
+                unwind.address, "0x" + call.data.hex(), harness.accounts[GUARD]
             )
         used = await under_both(harness.anvil, sent)
     assert_figures(CallKind.UNWIND, *used["first"])  # with the permit and the sandbox's creation
@@ -218,8 +218,8 @@ async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monke
     """Only the plug-in can tell that the collateral is a vault share."""
     async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
         harness, aave = env.harness, env.aave
-        anvil, owner = harness.anvil, harness.people[OWNER]
-        unwind = await harness.own("UnwindV2", aave.pool.address)
+        anvil, owner = harness.anvil, harness.accounts[OWNER]
+        unwind = await harness.deploy_own("UnwindV2", aave.pool.address)
         hidden = SHARE.replace("def asset()", "def inner_asset()")
         token = await loan(env, VAULT, source=hidden)
 
@@ -232,13 +232,13 @@ async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monke
                 return [UnwrapRoute(sold, True, path) for path in paths]
 
         monkeypatch.setitem(sources.BUILT_IN, "redemptions", Redemptions)
-        pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
+        pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data_provider.raw, aave.oracle.raw)
         dex = Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
         store = Store(tmp_path / "keeper.db")
         book, account = GuardStore(store), GuardedAccount(raw(owner), "aave", GUARD_SETTINGS)
-        book.guard(account)
+        book.save_account(account)
         order = v2_order(env, collateral=token.raw)
-        book.take_order(account, await signed_by(env, OWNER, order, unwind, token))
+        book.save_order(account, await signed_by(env, OWNER, order, unwind, token))
         await env.fall(1_890)
         routes = {"redemptions": {}}
         guard, executor, chains = guard_of(
@@ -257,7 +257,7 @@ async def test_the_guard_unwinds_through_a_plug_in(anvil_binary, tmp_path, monke
 
 async def test_a_vault_that_refuses_its_quote_leaves_the_other_routes(anvil_binary):
     async with lending(anvil_binary) as env:
-        unwind = await env.harness.own("UnwindV2", env.aave.pool.address)
+        unwind = await env.harness.deploy_own("UnwindV2", env.aave.pool.address)
         delayed = SHARE.replace(
             "assert self.kind == 0 and owner == msg.sender", 'assert self.kind == 9, "wait"'
         )

@@ -26,7 +26,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
     blocks = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
     lines = [line for block in blocks for line in block.splitlines()]
     async with AsyncExitStack() as stack:
-        stage, keeper = await basis.open_stage(stack, tmp_path, CACHE.parent)
+        stage, keeper = await basis.start_venues(stack, tmp_path, CACHE.parent)
         monkeypatch.setenv("KEEPER_HOME", str(keeper.home))
         monkeypatch.setenv("COLUMNS", "400")
         trader = stage.address(basis.GUARDED)
@@ -82,7 +82,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     matched = max(await stage.sizes()) < size and await stage.delta() <= basis.BAND
 
         cash = await stage.lending.usdc.call(
-            "balanceOf", stage.lending.harness.people[basis.GUARDED]
+            "balanceOf", stage.lending.harness.accounts[basis.GUARDED]
         )
         assert lines.pop(0) == "keeper run"
         await stage.lending.price(2_195)
@@ -99,7 +99,7 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     short = -stage.exchange.traders[trader].positions["ETH"].size
                     stage.exchange.deleverage(trader, "ETH", short - left)
                 await matched_below(left + 0.1)
-            owner = stage.lending.harness.people[basis.GUARDED]
+            owner = stage.lending.harness.accounts[basis.GUARDED]
             assert await stage.lending.aave.health(owner) == 2**256 - 1
             proceeds = await stage.lending.usdc.call("balanceOf", owner) - cash
             assert proceeds / 10**6 == pytest.approx(9 * 2_195 - basis.DEBT, abs=400)

@@ -37,7 +37,7 @@ def make_home(folder: Path, url: str = "http://127.0.0.1:1", http_port: int = 0)
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     home = folder / "home"
-    home_folder.make(
+    home_folder.create(
         home,
         network_file(folder),
         {ChainId(CHAIN): (url,)},

@@ -11,7 +11,7 @@ import pytest
 import trio
 from mcp import Client
 
-from keeper.cli.mcp import moment, server_of
+from keeper.cli.mcp import parse_time, server_of
 from keeper.devnet.chains import free_port
 from keeper.margin.proof import fault, loads
 from keeper.node.api.status import Health, StatusRoutes
@@ -24,11 +24,11 @@ from tests.unit.node.test_backup import FILE
 
 def test_common_time_formats_are_accepted() -> None:
     now = datetime(2026, 3, 1, 15, 0, tzinfo=UTC)
-    assert moment("14:02", now) == datetime(2026, 3, 1, 14, 2, 59, tzinfo=UTC)
-    assert moment("16:30", now) == datetime(2026, 2, 28, 16, 30, 59, tzinfo=UTC)
-    assert moment("2026-03-01T14:02+01:00", now).hour == 14
+    assert parse_time("14:02", now) == datetime(2026, 3, 1, 14, 2, 59, tzinfo=UTC)
+    assert parse_time("16:30", now) == datetime(2026, 2, 28, 16, 30, 59, tzinfo=UTC)
+    assert parse_time("2026-03-01T14:02+01:00", now).hour == 14
     with pytest.raises(ValueError, match="noon"):
-        moment("noon", now)
+        parse_time("noon", now)
 
 
 async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> None:

@@ -37,13 +37,13 @@ from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
 from p2p.identity import peer_id_text
 from p2p.port import Limits, StreamProtocol, Topic
-from p2p.transport.gossip import DEGREE, IDONTWANT_BYTES, GuardedPubsub, LeanGossipSub
+from p2p.transport.gossip import DEGREE, IDONTWANT_BYTES, HardenedPubsub, LeanGossipSub
 from p2p.transport.gossip_control import ENTRIES_MAX, TOPICS
 from p2p.transport.hardening import (
-    HANDSHAKES_AT_ONCE,
+    MAX_CONCURRENT_HANDSHAKES,
     NETWORK_FAULTS,
     ConnectionWatch,
-    HalfOpen,
+    HandshakeSlots,
     NoDialler,
 )
 from p2p.transport.host import Libp2pNetwork, _close
@@ -64,7 +64,7 @@ VICTIM, ATTACKER = 0, 9
 async def ours(limits: Limits | None = None) -> AsyncIterator[tuple[Libp2pNetwork, Attacker]]:
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(VICTIM), address, (), limits)
-    network.allow(ids(VICTIM), ids(ATTACKER))
+    network.set_roles(ids(VICTIM), ids(ATTACKER))
     async with trio.open_nursery() as nursery:
         await nursery.start(network.run)
         async with Attacker(seed_of(ATTACKER), address, id_of(VICTIM)).running() as attacker:
@@ -218,9 +218,9 @@ async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyP
 
 async def test_4_listening_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
     order: list[str] = []
-    ready, listen = GuardedPubsub.wait_until_ready, Swarm.listen
+    ready, listen = HardenedPubsub.wait_until_ready, Swarm.listen
 
-    async def ready_first(self: GuardedPubsub) -> None:
+    async def ready_first(self: HardenedPubsub) -> None:
         await ready(self)
         order.append("services")
 
@@ -228,7 +228,7 @@ async def test_4_listening_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
         order.extend("listen" for _ in addresses)
         return await listen(self, *addresses)
 
-    monkeypatch.setattr(GuardedPubsub, "wait_until_ready", ready_first)
+    monkeypatch.setattr(HardenedPubsub, "wait_until_ready", ready_first)
     monkeypatch.setattr(Swarm, "listen", then_listen)
     async with ours():
         assert order == ["services", "listen"]
@@ -237,7 +237,7 @@ async def test_4_listening_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_4_gossip_that_comes_too_early_waits() -> None:
     network = Libp2pNetwork(seed_of(VICTIM), "/ip4/127.0.0.1/tcp/0")
     host = new_host(key_pair=create_new_key_pair(seed_of(VICTIM)))
-    pubsub = GuardedPubsub(host, LeanGossipSub(network.gate), network.gate)
+    pubsub = HardenedPubsub(host, LeanGossipSub(network.gate), network.gate)
     with trio.move_on_after(0.05) as scope:
         await pubsub.stream_handler(None)  # type: ignore[arg-type]  # never looked at
     assert scope.cancelled_caught
@@ -246,7 +246,7 @@ async def test_4_gossip_that_comes_too_early_waits() -> None:
 async def test_4_services_run_before_anybody_can_connect() -> None:
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(VICTIM), address)
-    network.allow(ids(VICTIM), ids(ATTACKER))
+    network.set_roles(ids(VICTIM), ids(ATTACKER))
     async with Attacker(seed_of(ATTACKER), address, id_of(VICTIM)).running() as attacker:
 
         async def hammer(*, task_status: Any) -> None:
@@ -327,8 +327,10 @@ async def test_5_a_peer_banned_during_its_handshake_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with ours() as (network, attacker):
-        monkeypatch.setattr(network.gate, "may_connect", lambda _peer: None)  # an earlier answer
-        network.allow(ids(VICTIM), frozenset())
+        monkeypatch.setattr(
+            network.gate, "check_handshake", lambda _peer: None
+        )  # an earlier answer
+        network.set_roles(ids(VICTIM), frozenset())
         monkeypatch.setattr(network.gate, "limits", Limits(followers=0))
         with suppress(*NETWORK_FAULTS):
             await attacker.connect()
@@ -338,21 +340,21 @@ async def test_5_a_peer_banned_during_its_handshake_is_refused(
 
 
 async def test_5_half_open_connections_are_bounded_and_fair() -> None:
-    half_open = HalfOpen(lambda: 0.0)
+    half_open = HandshakeSlots(lambda: 0.0)
     honest = half_open.enter("honest")
-    scopes = [half_open.enter("busy") for _ in range(HANDSHAKES_AT_ONCE + 10)]
-    assert len(half_open) == HANDSHAKES_AT_ONCE
+    scopes = [half_open.enter("busy") for _ in range(MAX_CONCURRENT_HANDSHAKES + 10)]
+    assert len(half_open) == MAX_CONCURRENT_HANDSHAKES
     assert not honest.cancel_called
     assert [scope.cancel_called for scope in scopes] == [True] * 11 + [False] * (len(scopes) - 11)
     assert scopes[-1].deadline < trio.current_time() + 10
 
 
 async def test_5_untrusted_peers_are_evicted_before_keepers() -> None:
-    half_open = HalfOpen(lambda: 0.0, lambda source: source == "keeper")
+    half_open = HandshakeSlots(lambda: 0.0, lambda source: source == "keeper")
     keepers = [half_open.enter("keeper") for _ in range(3)]
-    for number in range(10 * HANDSHAKES_AT_ONCE):
+    for number in range(10 * MAX_CONCURRENT_HANDSHAKES):
         half_open.enter(f"outsider {number}")
-    assert len(half_open) == HANDSHAKES_AT_ONCE
+    assert len(half_open) == MAX_CONCURRENT_HANDSHAKES
     assert not any(scope.cancel_called for scope in keepers)
 
 
@@ -370,7 +372,7 @@ async def test_6_frames_of_two_senders_do_not_interleave() -> None:
     nodes = [Libp2pNetwork(seed_of(i), addresses[i], known if i else ()) for i in range(2)]
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            node.allow(ids(0, 1), frozenset())
+            node.set_roles(ids(0, 1), frozenset())
             await nursery.start(node.run)
         await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
 
@@ -397,7 +399,7 @@ async def test_7_sequence_numbers_go_on_after_a_restart() -> None:
         for _ in range(2):
             host = new_host(key_pair=keys, listen_addrs=[address])
             pubsub: Pubsub = (
-                GuardedPubsub(host, LeanGossipSub(network.gate), network.gate)
+                HardenedPubsub(host, LeanGossipSub(network.gate), network.gate)
                 if kind == "ours"
                 else Pubsub(host, GossipSub([TProtocol(MESHSUB)], 4, 3, 6))
             )
@@ -419,7 +421,7 @@ async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
     dialler = Libp2pNetwork(seed_of(0), addresses[0], known)
     listener = Libp2pNetwork(seed_of(1), addresses[1])
     for network in (dialler, listener):
-        network.allow(ids(0, 1), frozenset())
+        network.set_roles(ids(0, 1), frozenset())
     host = new_host(key_pair=create_new_key_pair(seed_of(ATTACKER)))
     peer = PeerInfo(ID(id_of(1)), [Multiaddr(addresses[1])])
     async with trio.open_nursery() as nursery, host.run([]):
@@ -481,7 +483,7 @@ async def test_9_a_burst_of_gossip_arrives_whole() -> None:
     nodes = [Libp2pNetwork(seed_of(i), addresses[i], known if i else ()) for i in range(2)]
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            node.allow(ids(0, 1), frozenset())
+            node.set_roles(ids(0, 1), frozenset())
             await nursery.start(node.run)
         await eventually(lambda: all(node.is_linked(id_of(1 - i)) for i, node in enumerate(nodes)))
         await gossiping(nodes[1], nodes[0])
@@ -509,7 +511,7 @@ async def test_10_dialling_has_no_needless_delay(monkeypatch: pytest.MonkeyPatch
         monkeypatch.setattr(BasicHost, "connect", connect)
         known = (f"{network.addresses[0]}/p2p/{peer_id_text(id_of(VICTIM))}",)
         dialler = Libp2pNetwork(seed_of(ATTACKER), "/ip4/127.0.0.1/tcp/0", known)
-        dialler.allow(ids(VICTIM), frozenset())
+        dialler.set_roles(ids(VICTIM), frozenset())
         async with trio.open_nursery() as nursery:
             await nursery.start(dialler.run)
             await eventually(lambda: dialler.is_connected(id_of(VICTIM)))

@@ -46,7 +46,7 @@ async def test_js_pings_gossips_and_follows(js: JsNode) -> None:
     thread = trio.to_thread.run_sync
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(0), address)
-    network.allow(ids(0, 1), ids(JS))
+    network.set_roles(ids(0, 1), ids(JS))
     async with trio.open_nursery() as nursery:
         await nursery.start(network.run)
         with fail_after(60):

@@ -22,12 +22,12 @@ async def hosts(kind=Libp2pNetwork):
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             public = kind(SEEDS[0], ANY)
-            public.allow(PEERS, PEERS)
+            public.set_roles(PEERS, PEERS)
             (address,) = await nursery.start(public.run)
             known = (f"{address}/p2p/{peer_id_text(public.me)}",)
             hidden = [Libp2pNetwork(seed, ANY, known, announce=(ANY,)) for seed in SEEDS[1:]]
             for host in hidden:
-                host.allow(PEERS, PEERS)
+                host.set_roles(PEERS, PEERS)
                 await nursery.start(host.run)
             yield public, *hidden
             nursery.cancel_scope.cancel()
@@ -61,7 +61,7 @@ class FailingDials(Libp2pNetwork):
     closed = 0
 
     async def dial(self, peer):
-        await self.connected(peer)
+        await self.wait_connected(peer)
         raise LinkDown("timed out")
 
     def close_soon(self, connections):

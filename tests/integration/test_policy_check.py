@@ -8,8 +8,14 @@ import pytest
 import trio
 
 from policies.api import Act, Answer, Kind, PlanStep, Wide
-from policies.authoring.check import NO_ACTS, _serve, check_policy, clocks_in, impossible
-from policies.authoring.sample_views import crash
+from policies.authoring.check import (
+    NO_ACTS,
+    _run_views,
+    check_policy,
+    find_unexecutable_act,
+    nondeterministic_calls,
+)
+from policies.authoring.sample_views import crash_views
 from policies.sandbox.discovery import describe, installed
 from policies.sandbox.host import PolicyHost, PolicySpec
 from tests.support.policy_views import market_view, plugin
@@ -33,7 +39,7 @@ async def test_each_impurity_is_named(
     name: str, cause: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "policies.authoring.check.clocks_in", lambda _text: []
+        "policies.authoring.check.nondeterministic_calls", lambda _text: []
     )  # one file holds all sins
     spec = PolicySpec(name, plugin(name), budget_ms=40 if name == "Slow" else 1000)
     report = await check_policy(spec, VIEWS)
@@ -53,7 +59,7 @@ async def test_each_impurity_is_named(
 )
 async def test_an_honest_policy_passes(target: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if target.startswith("/"):
-        monkeypatch.setattr("policies.authoring.check.clocks_in", lambda _text: [])
+        monkeypatch.setattr("policies.authoring.check.nondeterministic_calls", lambda _text: [])
     seen: list[str] = []
     report = await check_policy(
         PolicySpec("honest", target, budget_ms=1000),
@@ -70,7 +76,7 @@ BUILT_INS = [one.target for one in installed() if one.target.startswith("policie
 @pytest.mark.parametrize("target", BUILT_INS)
 async def test_every_built_in_policy_passes_on_views_that_need_action(target: str) -> None:
     report = await check_policy(
-        PolicySpec("x", target, budget_ms=5_000), crash(16, 20), describe(target)["schema"]
+        PolicySpec("x", target, budget_ms=5_000), crash_views(16, 20), describe(target)["schema"]
     )
     assert report.ok, report.findings
 
@@ -83,7 +89,7 @@ async def test_a_policy_decides_in_its_process_as_in_this_one(name: str) -> None
     host = PolicyHost(PolicySpec(name, f"policies.{name.lower()}:{name}", budget_ms=5_000))
     async with trio.open_nursery() as nursery:
         await nursery.start(host.run)
-        for view in crash(40, 20):
+        for view in crash_views(40, 20):
             decisions, state = policy.decide(view, state)
             outcome = await host.outcome(view)
             assert outcome.fault == ""
@@ -96,7 +102,7 @@ async def test_a_policy_decides_in_its_process_as_in_this_one(name: str) -> None
 
 def test_a_coarse_clock_is_found_in_the_source() -> None:
     text = "import time, datetime\nx = time.time()\ny = datetime.datetime.now()\n"
-    assert clocks_in(text) == ["time.time in line 2", "datetime.now in line 3"]
+    assert nondeterministic_calls(text) == ["time.time in line 2", "datetime.now in line 3"]
 
 
 def test_an_act_must_be_possible() -> None:
@@ -113,7 +119,7 @@ def test_an_act_must_be_possible() -> None:
         ({"task": bytes(32)}, "not open"),
     ):
         answer = Answer(1, (msgspec.structs.replace(fine, **change),), b"")
-        said = impossible(view, answer, Kind.LIQUIDATION)
+        said = find_unexecutable_act(view, answer, Kind.LIQUIDATION)
         assert why in said
         assert bool(why) == bool(said)
 
@@ -121,7 +127,9 @@ def test_an_act_must_be_possible() -> None:
 def test_a_transfer_needs_time_to_arrive() -> None:
     numbers = tuple((name, Wide(1)) for name in ("amount", "destination", "least_out"))
     act = Act(b"", 0, Wide(1), 0, "x", 0, (PlanStep("x", 1, "bridge", bytes(20), numbers),))
-    assert "ttl_ms of 0" in impossible(market_view(1), Answer(1, (act,), b""), Kind.ROUTING)
+    assert "ttl_ms of 0" in find_unexecutable_act(
+        market_view(1), Answer(1, (act,), b""), Kind.ROUTING
+    )
 
 
 async def test_a_policy_that_never_acts_is_reported() -> None:
@@ -163,7 +171,9 @@ async def test_numpy_may_be_used_and_prints_are_kept(tmp_path: Path) -> None:
         "        print('seen', float(numpy.mean([view.view])))\n"
         "        return super().decide(view, state)\n"
     )
-    run = await _serve(PolicySpec("it", f"{tmp_path / 'it.py'}:It"), VIEWS[:2], b"", lambda: None)
+    run = await _run_views(
+        PolicySpec("it", f"{tmp_path / 'it.py'}:It"), VIEWS[:2], b"", lambda: None
+    )
     assert run.prints == "seen 1.0\nseen 2.0\n"
 
 
@@ -171,5 +181,5 @@ async def test_the_routing_tutorial_acts_on_the_sample_views(tmp_path: Path) -> 
     page = Path(__file__).parents[2] / "docs/tutorials/write-a-routing-policy.md"
     (tmp_path / "it.py").write_text(page.read_text().split("```python\n")[1].split("```")[0])
     spec = PolicySpec("it", f"{tmp_path / 'it.py'}:Restock", budget_ms=5_000)
-    report = await check_policy(spec, crash(4))
+    report = await check_policy(spec, crash_views(4))
     assert (report.ok, report.findings[-1].detail) == (True, "every act could be carried out")

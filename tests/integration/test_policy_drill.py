@@ -14,8 +14,8 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.common.units import PPM, ChainId
 from keeper.devnet.chains import Anvil
-from keeper.devnet.drill.forks import ChainFork, copies_of, feed_code
-from keeper.devnet.drill.network import drill, newest_of
+from keeper.devnet.drill.forks import ChainFork, feed_code, fork_network
+from keeper.devnet.drill.network import drill, newest_snapshot
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.settings.network import NetworkSpec
@@ -76,7 +76,7 @@ def slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
 
     `evm_increaseTime` moves the wall clock that anvil reads, so the stall takes no real time.
     """
-    submit, indexed = Executor.submit, ChainFork.indexed
+    submit, indexed = Executor.submit, ChainFork.wait_until_indexed
     anvils: dict[ChainId, Anvil] = {}
     delays = itertools.cycle((0.15, 0.1, 0.05, 0))
 
@@ -90,7 +90,7 @@ def slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
             await anvil.rpc.call("evm_increaseTime", [60])
         return await submit(executor, intent, **options)
 
-    monkeypatch.setattr(ChainFork, "indexed", noting)
+    monkeypatch.setattr(ChainFork, "wait_until_indexed", noting)
     monkeypatch.setattr(Executor, "submit", stalled)
     # Blocks that come slowly make a follower answer with its cached head.
     monkeypatch.setattr("keeper.chain.follower.ChainFollower.block_s", 30.0)
@@ -100,8 +100,8 @@ async def test_a_slow_machine_gives_the_same_report(
     anvil_binary: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("keeper.devnet.drill.network.STEP_PPM", 130_000)
-    monkeypatch.setattr("keeper.devnet.drill.network.DOWN", 2)
-    monkeypatch.setattr("keeper.devnet.drill.network.UP", 0)
+    monkeypatch.setattr("keeper.devnet.drill.network.STEPS_DOWN", 2)
+    monkeypatch.setattr("keeper.devnet.drill.network.STEPS_UP", 0)
     monkeypatch.setattr("keeper.devnet.drill.blocks.MAX_IN_FLIGHT", 2)
     async with (
         chain_of(anvil_binary, HUB, accounts=20) as hub,
@@ -122,17 +122,17 @@ async def test_a_slow_machine_gives_the_same_report(
 
 async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Snapshot:
     """Return a node's newest snapshot, as its database gives it back."""
-    assert newest_of(file) is None
+    assert newest_snapshot(file) is None
     rules = (TransferRule(), AwardRule())
     parameters = Parameters.decode(spec.parameters)
     setting = EpochSetting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
-    async with copies_of(spec, urls, CACHE) as copies:
+    async with fork_network(spec, urls, CACHE) as copies:
         committee = SoloCommittee(copies, setting, genesis(setting))
         made = [await committee.derive() for _ in range(3)][-1]
     store = Store(file)
     Archive(store).add(b"d" * 32, made, 1)
     store.close()
-    found = newest_of(file)
+    found = newest_snapshot(file)
     assert found is not None
     assert (found.header, found.state) == (made.header, made.state)
     assert found.header.view == 3
@@ -142,9 +142,9 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
 async def test_the_report_lists_accounts_that_the_policy_skipped(
     anvil_binary: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr("keeper.devnet.drill.network.DOWN", 12)
-    monkeypatch.setattr("keeper.devnet.drill.network.UP", 1)
-    monkeypatch.setattr("keeper.devnet.drill.network.VIEWS", 2)
+    monkeypatch.setattr("keeper.devnet.drill.network.STEPS_DOWN", 12)
+    monkeypatch.setattr("keeper.devnet.drill.network.STEPS_UP", 1)
+    monkeypatch.setattr("keeper.devnet.drill.network.MAX_VIEWS_PER_PRICE", 2)
     async with chain_of(anvil_binary, HUB) as hub, chain_of(anvil_binary, VENUE) as venue:
         anvils = {HUB: hub, VENUE: venue}
         spec = await deploy(anvils)

@@ -57,15 +57,17 @@ async def test_a_violation_is_reported_and_the_node_is_unharmed(
             assert host.last_fault.startswith(cause)
             # whatever it did to itself, the next child decides as if nothing had been
             host.spec = replace(host.spec, target=plugin("Honest"), budget_ms=5_000, mem_mb=0)
-            await trio.sleep_until(host.quiet_until)
+            await trio.sleep_until(host.backoff_until)
             assert (await host.outcome(view)).fault == ""
 
 
 async def test_time_lost_to_machine_load_is_not_a_policy_fault(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(ChildProcess, "_waited_s", lambda _: trio.current_time())
-    monkeypatch.setattr("policies.sandbox.process.PATIENT", 1_000)  # the machine may be loaded too
+    monkeypatch.setattr(ChildProcess, "_cpu_wait_s", lambda _: trio.current_time())
+    monkeypatch.setattr(
+        "policies.sandbox.process.MAX_BUDGET_MULTIPLE", 1_000
+    )  # the machine may be loaded too
     async with running("Slow", budget_ms=30) as host:
         assert (await host.outcome(market_view())).source == "Slow"
 
@@ -125,7 +127,7 @@ async def test_state_survives_a_restart_and_backoff_ends() -> None:
         assert outcomes[-1].state == (3).to_bytes(8, "big")
         await host.kill("test")
         assert (await host.outcome(market_view())).fault.startswith("quiet")
-        await trio.sleep_until(host.quiet_until)
+        await trio.sleep_until(host.backoff_until)
         outcome = await host.outcome(market_view())
         assert outcome.source == "Carried"
         assert outcome.state == (4).to_bytes(8, "big")
@@ -134,9 +136,9 @@ async def test_state_survives_a_restart_and_backoff_ends() -> None:
 async def test_three_faults_in_a_minute_break_the_circuit() -> None:
     async with running("Crashing", budget_ms=2000) as host:
         for _ in range(3):
-            await trio.sleep_until(host.quiet_until)
+            await trio.sleep_until(host.backoff_until)
             await host.outcome(market_view())
-        assert host.broken
+        assert host.breaker_open
         assert host.faults["exception"] == 3
         outcome = await host.outcome(market_view())
         assert "circuit broken" in outcome.fault

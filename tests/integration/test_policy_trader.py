@@ -14,7 +14,7 @@ from keeper.chain.gas_estimates import GasEstimates
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
-from keeper.devnet.drill.forks import ChainForks, copies_of
+from keeper.devnet.drill.forks import ChainForks, fork_network
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.node.components import NodeComponents
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
@@ -96,7 +96,7 @@ async def make_liquidatable(committee: SoloCommittee) -> AwardState:
     price = PRICE
     while True:
         price = price * 97 // 100
-        await committee.copies.publish({ETH: price})
+        await committee.forks.publish({ETH: price})
         state = await committee.view()
         if state.tasks:
             return state
@@ -111,7 +111,7 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
         spec, secret = await deploy(anvils), keccak(b"trader")
         await open_positions(spec, anvils, 3)
         urls = {chain: one.url for chain, one in anvils.items()}
-        async with copies_of(spec, urls, CACHE) as copies:
+        async with fork_network(spec, urls, CACHE) as copies:
             await copies.fund_keeper(secret)
             parameters = Parameters.decode(spec.parameters)
             rules = (TransferRule(), AwardRule())

@@ -103,7 +103,7 @@ async def lending(harness: EvmHarness) -> Lending:
     await list_reserve(harness, aave, weth, 18, feed, (8000, 8250, 10500))
     await list_reserve(harness, aave, usdc, 6, await harness.feed(10**8), (7500, 8000, 10400))
     dex = await deploy_uniswap(harness, weth.address)
-    lender = harness.people[1]
+    lender = harness.accounts[1]
     await usdc.tx("mint", 50_000_000 * USD, sender=lender)
     await usdc.tx("approve", aave.pool.address, MAX_UINT, sender=lender)
     await aave.pool.tx("supply", usdc.address, 50_000_000 * USD, lender, 0, sender=lender)
@@ -115,7 +115,7 @@ async def fund(made: Lending, keeper: str) -> None:
     """Give a keeper dollars to repay with."""
     harness = made.usdc.chain
     await made.usdc.tx("mint", 100_000 * USD)
-    await made.usdc.tx("transfer", keeper, 100_000 * USD, sender=harness.me)
+    await made.usdc.tx("transfer", keeper, 100_000 * USD, sender=harness.deployer)
 
 
 def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
@@ -176,7 +176,7 @@ async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Be
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=10)
         harness = EvmHarness(anvil)
         try:
-            yield Bench(harness, chain, anvil.key(3), harness.people[3], [])
+            yield Bench(harness, chain, anvil.key(3), harness.accounts[3], [])
         finally:
             await chain.aclose()
 
@@ -184,7 +184,7 @@ async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Be
 async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
         made = await lending(bench.harness)
-        user = bench.harness.people[4]
+        user = bench.harness.accounts[4]
         await borrow(made, user, 15_000)
         await fund(made, bench.keeper)
         await made.feed.tx("updateAnswer", 1_750 * 10**8)
@@ -233,7 +233,7 @@ async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: 
 async def test_an_untrusted_policy_cannot_spend_beyond_the_task(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
         made = await lending(bench.harness)
-        await borrow(made, bench.harness.people[4], 15_000)
+        await borrow(made, bench.harness.accounts[4], 15_000)
         await fund(made, bench.keeper)
         await made.feed.tx("updateAnswer", 1_750 * 10**8)
         greedy = {"target": plugin("Giveaway")}
@@ -311,7 +311,7 @@ async def mining_at_once(anvil: Anvil) -> AsyncIterator[None]:
 async def perpetual(harness: EvmHarness, usdc: Contract, keeper: str) -> Perpetual:
     """Deploy Perpetual Protocol v2 with a trader who is long, and a keeper with collateral."""
     perp = await deploy_perpetual(harness, usdc, 2000)
-    maker, trader, short = harness.people[1], harness.people[2], harness.people[4]
+    maker, trader, short = harness.accounts[1], harness.accounts[2], harness.accounts[4]
     for person, amount in ((maker, 50_000_000), (trader, 1_200), (short, 500_000)):
         await usdc.tx("mint", amount * USD, sender=person)
         await usdc.tx("approve", perp.vault.address, MAX_UINT, sender=person)
@@ -331,7 +331,7 @@ async def fall(harness: EvmHarness, perp: Perpetual) -> None:
     for price in (1_920, 1_843, 1_770):
         await move_perpetual(harness, perp, price * 10**8)
         sale = (perp.base.address, True, True, 180 * ETHER, 0, LATER, 0, b"\0" * 32)
-        await perp.clearing.tx("openPosition", sale, sender=harness.people[4])
+        await perp.clearing.tx("openPosition", sale, sender=harness.accounts[4])
         await move_perpetual(harness, perp, price * 10**8)
 
 
@@ -415,7 +415,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     harness = EvmHarness(anvil)
     async with mining_at_once(anvil):
         made = await lending(harness)
-        user = harness.people[5]
+        user = harness.accounts[5]
         await borrow(made, user, 15_000)
         await fund(made, me)
         perp = await perpetual(harness, made.usdc, me)
@@ -440,7 +440,7 @@ async def works_on_venues(cluster: Cluster) -> None:
     assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
     assert await made.weth.call("balanceOf", me) == 0, "what was seized is sold"
     assert await made.usdc.call("balanceOf", me) > 100_000 * USD
-    trader = harness.people[2]
+    trader = harness.accounts[2]
     left = await perp.balance.call("getTakerPositionSize", trader, perp.base.address)
     assert left < await perp.balance.call("getTakerPositionSize", me, perp.base.address) * 2
     await keeper.stop()

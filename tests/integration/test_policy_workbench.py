@@ -12,7 +12,7 @@ from keeper.cli.policy.app import app
 from policies.api import Kind
 from policies.backtest import sweep
 from policies.backtest.notebook import kind_of
-from policies.backtest.sweep import SettingRange, choice_of, combinations
+from policies.backtest.sweep import SettingRange, combinations, parse_range
 from policies.data.datasets import DAYS, save_day, series_of
 from policies.data.series import read
 from policies.data.sources import Opening, as_record
@@ -85,20 +85,20 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
 
 
 def test_choices_are_lists_ranges_and_distributions() -> None:
-    assert choice_of("a=1,true,x") == SettingRange("a", (1, True, "x"))
-    assert combinations([choice_of("a=1..5..2"), choice_of("b=x")], 0, 1) == [
+    assert parse_range("a=1,true,x") == SettingRange("a", (1, True, "x"))
+    assert combinations([parse_range("a=1..5..2"), parse_range("b=x")], 0, 1) == [
         {"a": 1, "b": "x"}, {"a": 3, "b": "x"}, {"a": 5, "b": "x"}
     ]  # fmt: skip
-    drawn = combinations([choice_of("a=1..9")], 50, 1)
-    assert drawn == combinations([choice_of("a=1..9")], 50, 1)
+    drawn = combinations([parse_range("a=1..9")], 50, 1)
+    assert drawn == combinations([parse_range("a=1..9")], 50, 1)
     assert {row["a"] for row in drawn} <= set(range(1, 10))
     for text in ("a", "a=", "a=5..1", "a=1..x"):
         with pytest.raises(ValueError, match=r"write|in order"):
-            choice_of(text)
+            parse_range(text)
     with pytest.raises(ValueError, match="a grid needs a step"):
-        combinations([choice_of("a=1..9")], 0, 1)
+        combinations([parse_range("a=1..9")], 0, 1)
     with pytest.raises(ValueError, match="combinations, more than"):
-        combinations([choice_of("a=1..9000..1"), choice_of("b=1..9000..1")], 0, 1)
+        combinations([parse_range("a=1..9000..1"), parse_range("b=1..9000..1")], 0, 1)
 
 
 def test_kinds_without_a_common_market_are_refused() -> None:

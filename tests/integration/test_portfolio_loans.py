@@ -16,7 +16,7 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
     anvil_binary, monkeypatch
 ):
     async with lending(anvil_binary) as env:
-        anvil, aave, owner = env.harness.anvil, env.aave, env.harness.people[1]
+        anvil, aave, owner = env.harness.anvil, env.aave, env.harness.accounts[1]
         morpho = await deploy_morpho(env.harness, env.usdc, env.weth, 1_000_000 * USD, CACHE)
         await morpho.price(ETHER, 2_000 * USD)
         await morpho.borrow(owner, 5 * ETHER, 4_300 * USD)
@@ -26,7 +26,7 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
             "pool": {
                 "kind": "aave_v3",
                 "pool": aave.pool.address,
-                "data": aave.data.address,
+                "data": aave.data_provider.address,
                 **common,
             },
             "blue": {"kind": "morpho_blue", "blue": morpho.blue.address, **common},
@@ -47,7 +47,7 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
         )
         assert found.to_json()["net_delta"][0]["size"] == "15"
 
-        saver = env.harness.people[2]
+        saver = env.harness.accounts[2]
         await aave.lend(env.weth, 3 * ETHER, saver)
         await aave.pool.tx("setUserUseReserveAsCollateral", env.weth.address, False, sender=saver)
         options = PortfolioOptions(["pool"], rpc={anvil.chain: [anvil.url]}, sections=sections)

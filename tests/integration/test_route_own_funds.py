@@ -81,7 +81,7 @@ def on_disk(home: Path) -> tuple[list[Shipment], list[Task | None]]:
 async def dispatched(env: Bridged) -> int:
     chain = env.sites[HOME].chain
     head = await chain.head()
-    box = env.route.end(HOME).mailbox
+    box = env.route.deployment(HOME).mailbox
     return len(await chain.history([box], BlockNumber(0), head.ref, [DISPATCH_TOPIC]))
 
 

@@ -21,7 +21,7 @@ from keeper.cli.main import app
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import ChainId, symbol
 from keeper.route.files import lane_to_json, parse_graph
-from keeper.route.ticks import TickBook, sell, sqrt_ratio, tick_at
+from keeper.route.ticks import TickState, sell, sqrt_ratio, tick_at
 from keeper.settings import template
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from tests.support.anvil import anvil_binary, chain_of
@@ -57,11 +57,11 @@ class Dex:
         root = isqrt((price[0] << 192) // price[1])
         await self.uniswap.positions.tx("createAndInitializePoolIfNecessary", *ends, root)
         for low, high, left, right in positions:
-            order = (*ends, low, high, left, right, 0, 0, self.harness.me, LATER)
+            order = (*ends, low, high, left, right, 0, 0, self.harness.deployer, LATER)
             await self.uniswap.positions.tx("mint", order)
         return self.harness.at(CORE, POOL, await self.uniswap.factory.call("getPool", *ends))
 
-    async def read(self, pool: Contract, **limits: int) -> TickBook:
+    async def read(self, pool: Contract, **limits: int) -> TickState:
         return await read_ticks(self.chain, pool.raw, (await self.chain.head()).ref, **limits)
 
     async def quoted(self, fee: int, amount: int, down: bool) -> tuple[int, int]:
@@ -71,7 +71,7 @@ class Dex:
         found = await self.uniswap.quoter.call("quoteExactInputSingle", order)
         return int(found[0]), int(found[1])
 
-    async def agree(self, book: TickBook, amounts: list[int]) -> int:
+    async def agree(self, book: TickState, amounts: list[int]) -> int:
         """Compare both directions at every amount; return the most ticks crossed."""
         crossed = 0
         for amount in amounts:
@@ -139,17 +139,17 @@ async def test_a_swap_pays_what_was_computed_and_leaves_the_state_computed(
             book = await dex.read(pool)
             computed = sell(book, amount, down)
             sold, got = dex.tokens if down else dex.tokens[::-1]
-            before = await got.call("balanceOf", dex.harness.me)
-            order = (sold.address, got.address, 3000, dex.harness.me, LATER, amount, 0, 0)
+            before = await got.call("balanceOf", dex.harness.deployer)
+            order = (sold.address, got.address, 3000, dex.harness.deployer, LATER, amount, 0, 0)
             await dex.uniswap.router.tx("exactInputSingle", order)
-            assert await got.call("balanceOf", dex.harness.me) - before == computed.amount_out
+            assert await got.call("balanceOf", dex.harness.deployer) - before == computed.amount_out
             assert (await pool.call("slot0"))[0] == computed.sqrt_price
 
         # a price on a tick belongs to the range below it after a fall, and above it after a rise
         for tick, behind in ((-60, -61), (-120, -120), (-60, -60), (120, 120)):
             down = tick < 0 and behind != -60
             sold, got = dex.tokens if down else dex.tokens[::-1]
-            ends = (sold.address, got.address, 3000, dex.harness.me, LATER)
+            ends = (sold.address, got.address, 3000, dex.harness.deployer, LATER)
             await dex.uniswap.router.tx("exactInputSingle", (*ends, 10**26, 0, sqrt_ratio(tick)))
             book = await dex.read(pool, window=WHOLE)
             assert (book.sqrt_price, book.tick) == (sqrt_ratio(tick), behind)

@@ -66,9 +66,9 @@ async def test_a_standalone_keeper_reports_its_chains(
         made = await trio.to_thread.run_sync(lambda: init(home, *chains, f"--http-port={port}"))
         assert sorted(one.name for one in home.iterdir()) == ["keeper.toml", "keys"]
         settings = config.load(home)
-        assert (settings.node.mode, settings.alone) == ("shadow", True)
+        assert (settings.node.mode, settings.standalone) == ("shadow", True)
         assert "p2p" not in tomllib.loads((home / "keeper.toml").read_text())
-        node = StandaloneNode(settings, keys.of(settings))
+        node = StandaloneNode(settings, keys.load_from_config(settings))
         assert not node.health().ready
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
@@ -115,7 +115,7 @@ async def test_the_key_can_be_in_a_remote_signer(
         with (home / "keeper.toml").open("a") as file:
             file.write(f'{section}accounts = {{ urgent = "{account}" }}\n')
         settings = config.load(home)
-        node = StandaloneNode(settings, keys.of(settings))
+        node = StandaloneNode(settings, keys.load_from_config(settings))
         async with trio.open_nursery() as nursery:
             await nursery.start(node.run)
             intent = Intent(
@@ -182,11 +182,11 @@ def test_a_standalone_home_can_join_a_network(tmp_path: Path) -> None:
     join = ["join", str(descriptor), "--home", str(home)]
     refused = CliRunner().invoke(app, join)
     assert "no endpoint for chain 10" in str(refused.exception)
-    assert config.load(home).alone
+    assert config.load(home).standalone
     done = CliRunner().invoke(app, [*join, "--rpc=10=http://127.0.0.1:2", "--p2p-port=4111"])
     assert done.exit_code == 0, done.exception
     settings = config.load(home)
-    assert not settings.alone
+    assert not settings.standalone
     assert settings.p2p.listen.endswith("/tcp/4111")
     assert set(settings.endpoints) == {1, 10}
     assert "# my own words" in (home / "keeper.toml").read_text()

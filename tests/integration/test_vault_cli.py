@@ -47,7 +47,7 @@ class Member:
 
     def __init__(self, anvil: Anvil, home: Path, network: Path) -> None:
         self.home = home
-        self.keys = home_folder.make(
+        self.keys = home_folder.create(
             home,
             network,
             {HUB: (anvil.url,)},

@@ -66,7 +66,7 @@ async def borrower(keeper: Keeper) -> str:
     """Return somebody who falls ill at the new price; the pools trade at it already."""
     made = keeper.made
     await keeper.helper()
-    user = str(made.harness.people[2])
+    user = str(made.harness.accounts[2])
     await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
     await made.dex.move(made.weth, made.usdc, (ETHER, NEW * USD))
     return user
@@ -116,7 +116,7 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
     """A lost bid leaves its nonce, a won one pays, and the desk outlives the stream."""
     made, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
     (home / "bidder.key").write_text(anvil.key(BIDDER).hex())
-    me, maker = made.harness.people[BIDDER], "0x" + "00" * 20
+    me, maker = made.harness.accounts[BIDDER], "0x" + "00" * 20
 
     async def count(what: str, who: str) -> int:
         return int(await anvil.rpc.call(what, [who, "latest"]), 16)
@@ -125,7 +125,7 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
         """Make a block of the oracle's transaction and the bid, as a builder does."""
         await anvil.rpc.call("evm_setAutomine", [False])
         told = made.feed.data("set_answer", NEW * E8)
-        sent = {"from": made.harness.me, "to": made.feed.address, "data": told}
+        sent = {"from": made.harness.deployer, "to": made.feed.address, "data": told}
         await anvil.rpc.call("eth_sendTransaction", [sent])
         await anvil.rpc.call("eth_sendRawTransaction", [bundle["body"][1]["tx"]])
         await anvil.mine()

@@ -9,7 +9,7 @@ from keeper.common.store import Store
 from keeper.common.units import symbol
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
-from keeper.policy_runtime.venue.indexer import AUDIT, FINAL_S, BorrowerIndexer
+from keeper.policy_runtime.venue.indexer import AUDITED_POSITIONS, FINAL_S, BorrowerIndexer
 from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
 from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR
@@ -50,7 +50,7 @@ class Env:
         await made.aave.list_reserve(self.staked, feed, (7_000, 7_500, 10_600))
         await open_emode(made.aave, 1, (9_300, 9_500, 10_100), [self.staked], [made.weth])
         self.crowd, self.pool = await Crowd.deploy(harness), made.aave.pool
-        self.shares = [await made.aave.share(token) for token in (made.weth, self.staked)]
+        self.shares = [await made.aave.a_token(token) for token in (made.weth, self.staked)]
         for token in (made.weth, self.staked, made.usdc):
             await token.tx("mint", self.crowd.address(0), 10**30)
             await self.crowd.act([action(0, token, "approve", self.pool.address, MAX_UINT)])
@@ -156,7 +156,7 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
         assert (len(env.venue.book), env.indexer.backlog) == (count, 0), "nothing is reread"
         before = await env.compare(count)
         await keeper.made.aave.borrow(
-            keeper.made.harness.people[2],
+            keeper.made.harness.accounts[2],
             keeper.made.weth,
             10**5 * ETHER,
             keeper.made.usdc,
@@ -169,7 +169,7 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
         book = env.venue.book
         lost = next(key for key in book.keys if book.packed(key))
         book.load([(lost, b"")])
-        env.indexer._audit_row = book.row(lost) // AUDIT * AUDIT
+        env.indexer._audit_row = book.row(lost) // AUDITED_POSITIONS * AUDITED_POSITIONS
         await keeper.made.harness.anvil.mine()
         await env.follow()
         assert env.indexer.repaired == 1
@@ -189,6 +189,6 @@ async def test_an_auction_sees_past_large_loops_and_moves_derived_prices(anvil_b
         await env.start(Store(":memory:"))
         await env.venue.view((), await env.follow())
         assert env.venue.near_count == 71
-        await env.venue.read_bases()
+        await env.venue.read_base_feeds()
         _, view = await env.venue.forecast({symbol("WETH"): 1_800 * E8})
         assert [account.account[12:] for account in view.accounts] == [env.crowd.address(1)]

@@ -82,7 +82,7 @@ async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_bina
         await open_emode(made.aave, 1, (9_300, 9_500, 10_100), [staked], [made.weth])
         await made.dex.add_pool((staked, made.weth), (50_000 * ETHER, 60_000 * ETHER))
         await keeper.helper()
-        user, pool = harness.people[2], made.aave.pool
+        user, pool = harness.accounts[2], made.aave.pool
         await pool.tx("setUserEMode", 1, sender=user)
         await made.aave.lend(staked, 1_000 * ETHER, user)
         await pool.tx("borrow", made.weth.address, 1_100 * ETHER, 2, 0, user, sender=user)
@@ -94,7 +94,7 @@ async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_bina
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert runner.predicted > 1_000 * USD
             assert within(runner.realised, runner.predicted), runner.status()
-        assert await staked.call("balanceOf", harness.people[6]) == 0
+        assert await staked.call("balanceOf", harness.accounts[6]) == 0
         assert await made.aave.health(user) > ETHER
 
 
@@ -108,7 +108,7 @@ async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
         await made.aave.lend(gho, 10**6 * ETHER)
         await made.dex.add_pool((gho, made.weth), (10**7 * ETHER, 5_000 * ETHER))
         await keeper.helper()
-        user = harness.people[2]
+        user = harness.accounts[2]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 9_500 * USD)
         await made.aave.pool.tx("borrow", gho.address, 6_400 * ETHER, 2, 0, user, sender=user)
         await made.fall(1_890)
@@ -139,9 +139,9 @@ async def test_collateral_that_is_lent_out_is_refused_for_that_reason(anvil_bina
     async with keeper_at(anvil_binary) as keeper:
         made, harness = keeper.made, keeper.made.harness
         await keeper.helper()
-        user, whale = harness.people[2:4]
+        user, whale = harness.accounts[2:4]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        left = await made.weth.call("balanceOf", (await made.aave.share(made.weth)).address)
+        left = await made.weth.call("balanceOf", (await made.aave.a_token(made.weth)).address)
         await made.aave.borrow(whale, made.usdc, 70_000_000 * USD, made.weth, left)
         await made.feed.tx("set_answer", 1_890 * E8)
         _, decided = await keeper.decided(await keeper.venue(), [user])
@@ -156,8 +156,8 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
     async with keeper_at(anvil_binary) as keeper:
         made, harness = keeper.made, keeper.made.harness
         await keeper.helper()
-        user, whale, me = harness.people[2], harness.people[3], harness.people[6]
-        share = await made.aave.share(made.weth)
+        user, whale, me = harness.accounts[2], harness.accounts[3], harness.accounts[6]
+        share = await made.aave.a_token(made.weth)
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.usdc.tx("mint", me, 20_000 * USD)
         left = await made.weth.call("balanceOf", share.address)
@@ -185,7 +185,7 @@ async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path)
     """Nobody is ill any more then, and still what was seized is sold."""
     async with keeper_at(anvil_binary) as keeper:
         made, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
-        user, me = harness.people[2], harness.people[6]
+        user, me = harness.accounts[2], harness.accounts[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.usdc.tx("mint", me, 20_000 * USD)
         await made.fall(1_890)
@@ -214,7 +214,7 @@ async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binar
     async with keeper_at(anvil_binary) as keeper:
         made, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         await keeper.helper()
-        user, me = harness.people[2], harness.people[6]
+        user, me = harness.accounts[2], harness.accounts[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
         asked = keeper.chain.receipt
@@ -245,7 +245,7 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
     """A newcomer without funds sees what he would earn; endpoints that cannot tell are named."""
     async with keeper_at(anvil_binary) as keeper:
         made, harness, simulate = keeper.made, keeper.made.harness, keeper.chain.simulate
-        await made.aave.borrow(harness.people[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
+        await made.aave.borrow(harness.accounts[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
 
         async def ignores(call: Read, at: Any = None) -> Any:
@@ -285,7 +285,7 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
     """Somebody sells first: what was seized is sold for less later, and never booked before."""
     async with keeper_at(anvil_binary) as keeper:
         made, harness = keeper.made, keeper.made.harness
-        user, me = harness.people[2], harness.people[6]
+        user, me = harness.accounts[2], harness.accounts[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
         section = keeper.section(router=made.dex.router.address)
@@ -374,7 +374,7 @@ async def test_an_allowance_is_asked_for_once(anvil_binary: Path) -> None:
         uni = await harness.deploy(code["abi"], code["bytecode"])
         await made.aave.list_reserve(uni, await harness.feed(10 * E8), (0, 0, 0))
         await made.aave.lend(uni, 10**6 * ETHER)
-        user, me = harness.people[2], harness.people[6]
+        user, me = harness.accounts[2], harness.accounts[6]
         await made.aave.borrow(user, made.weth, 10 * ETHER, uni, 1_500 * ETHER)
         await uni.tx("mint", me, 5_000 * ETHER)
         looks = []
@@ -399,7 +399,7 @@ async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Pat
         made, harness = keeper.made, keeper.made.harness
         blue = await deploy_morpho(harness, made.usdc, made.weth, 20_000_000 * USD, CACHE)
         await blue.price(ETHER, 2_000 * USD)
-        user = harness.people[2]
+        user = harness.accounts[2]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
         await made.fall(1_890)
         await blue.price(ETHER, 1_890 * USD)
@@ -425,7 +425,7 @@ async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Pat
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert within(runner.realised, runner.predicted), runner.status()
-        assert await made.usdc.call("balanceOf", harness.people[6]) > 100 * USD
+        assert await made.usdc.call("balanceOf", harness.accounts[6]) > 100 * USD
         assert (await blue.blue.call("position", blue.id, user))[1] < 16_500 * USD * 10**6
 
 

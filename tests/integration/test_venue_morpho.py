@@ -120,14 +120,14 @@ async def sound_market(keeper):
 
 async def another_market(blue, loan, collateral, number):
     """Return a market in which one collateral token is worth 2,000 loan tokens."""
-    oracle = await blue.harness.copied(blue.oracle, f"0x{0xABC000 + number:040x}", slots=1)
+    oracle = await blue.harness.copy_to(blue.oracle, f"0x{0xABC000 + number:040x}", slots=1)
     params = (loan.address, collateral.address, oracle.address, *blue.market[3:])
     market = replace(blue, oracle=oracle, loan=loan, collateral=collateral, market=params)
     await market.price(ETHER, 2_000 * USD)
     await blue.blue.tx("createMarket", params)
-    await loan.tx("mint", blue.harness.me, 10**8 * USD)
+    await loan.tx("mint", blue.harness.deployer, 10**8 * USD)
     await loan.tx("approve", blue.blue.address, MAX_UINT)
-    await blue.blue.tx("supply", params, 10**8 * USD, 0, blue.harness.me, b"")
+    await blue.blue.tx("supply", params, 10**8 * USD, 0, blue.harness.deployer, b"")
     return market
 
 
@@ -135,7 +135,7 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
     async with keeper_at(anvil_binary, extra=("--auto-impersonate",)) as keeper:
         made, harness = keeper.made, keeper.made.harness
         (blue, section), rpc = await sound_market(keeper), harness.anvil.rpc
-        user, other = harness.people[2:4]
+        user, other = harness.accounts[2:4]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
         expected = {}
         for number, (code, why) in enumerate(BROKEN_ORACLES.items()):
@@ -180,7 +180,7 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
             assert status["skipped"].keys() == expected.keys()
             assert all(why in status["skipped"][name] for name, why in expected.items())
         for token in (made.usdc, unlisted.loan):
-            assert await token.call("balanceOf", harness.people[6]) > 100 * USD
+            assert await token.call("balanceOf", harness.accounts[6]) > 100 * USD
 
 
 async def pre_liquidation(harness, blue):
@@ -196,14 +196,14 @@ async def test_only_a_borrower_who_authorized_it_is_pre_liquidated(anvil_binary)
         made, harness = keeper.made, keeper.made.harness
         blue, section = await sound_market(keeper)
         factory, contract = await pre_liquidation(harness, blue)
-        users = harness.people[2:5]
+        users = harness.accounts[2:5]
         for user in users:
             await blue.borrow(user, 10 * ETHER, 15_000 * USD)
         for user, whom, allowed in (
             (users[0], contract, True),
             (users[1], contract, True),
             (users[1], contract, False),
-            (users[2], harness.people[5], True),
+            (users[2], harness.accounts[5], True),
         ):
             await blue.blue.tx("setAuthorization", whom, allowed, sender=user)
         async with keeper.runner(section | {"pre_liquidations": factory}) as runner:
@@ -215,4 +215,4 @@ async def test_only_a_borrower_who_authorized_it_is_pre_liquidated(anvil_binary)
             assert abs(runner.realised - runner.predicted) < runner.predicted // 50
         held = [(await blue.blue.call("position", blue.id, user))[2] for user in users]
         assert held[0] < held[1] == held[2] == 10 * ETHER
-        assert await made.usdc.call("balanceOf", harness.people[6]) > 30 * USD
+        assert await made.usdc.call("balanceOf", harness.accounts[6]) > 30 * USD

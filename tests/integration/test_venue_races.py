@@ -21,10 +21,10 @@ __all__ = ["anvil_binary"]
 
 async def borrowers(keeper, *debts):
     made = keeper.made
-    users = made.harness.people[2 : 2 + len(debts)]
+    users = made.harness.accounts[2 : 2 + len(debts)]
     for user, debt in zip(users, debts, strict=True):
         await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, debt * USD)
-    await made.usdc.tx("mint", made.harness.me, 10**6 * USD)
+    await made.usdc.tx("mint", made.harness.deployer, 10**6 * USD)
     await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
     await keeper.helper()
     return users
@@ -78,7 +78,7 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
                 (made.aave.pool, rival(made, sniped)),
             ):
                 sent = {
-                    "from": made.harness.me,
+                    "from": made.harness.deployer,
                     "to": to.address,
                     "data": to.data(*call),
                     "gas": hex(10**6),

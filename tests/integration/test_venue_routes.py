@@ -126,7 +126,7 @@ async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeyp
         shares = [
             await harness.deploy(*compiled(SHARE), made.weth.address, kind) for kind in range(3)
         ]
-        for share, user in zip(shares, harness.people[2:], strict=False):
+        for share, user in zip(shares, harness.accounts[2:], strict=False):
             await made.aave.list_reserve(share, made.feed, (8_000, 8_300, 10_500))
             await made.aave.borrow(user, share, 10 * ETHER, made.usdc, 15_900 * USD)
         await made.fall(1_890)
@@ -142,6 +142,6 @@ async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeyp
             await keeper.mine_until(lambda: runner.ended.total() >= 3)
             assert runner.ended == {"succeeded": 3}, runner.status()
             assert abs(runner.realised - expected) < expected // 20
-        assert await made.usdc.call("balanceOf", harness.people[6]) > 400 * USD
-        for user in harness.people[2:5]:
+        assert await made.usdc.call("balanceOf", harness.accounts[6]) > 400 * USD
+        for user in harness.accounts[2:5]:
             assert await made.aave.health(user) > ETHER

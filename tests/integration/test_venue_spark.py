@@ -65,9 +65,9 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
             await aave.configurator.tx("setLiquidationProtocolFee", token.address, 1_000)
             tokens[name + " feed"] = feed
             many = 50_000_000 * 10**decimals // dollars
-            await token.tx("mint", harness.me, many)
+            await token.tx("mint", harness.deployer, many)
             await token.tx("approve", aave.pool.address, MAX_UINT)
-            await aave.pool.tx("supply", token.address, many, harness.me, 0)
+            await aave.pool.tx("supply", token.address, many, harness.deployer, 0)
         setter = aave.configurator
         await setter.tx("setEModeCategory", 1, 9_000, 9_300, 10_100, ZERO_ADDRESS, "ether")
         for name in ("WETH", "wstETH"):
@@ -79,7 +79,7 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
         made: Any = SimpleNamespace(harness=plain, aave=aave, dex=dex, tokens=tokens)
         made.weth, made.usdc = tokens["WETH"], tokens["USDC"]
         try:
-            yield Keeper(made, chain, bytes.fromhex(harness.people[ME][2:]), anvil.key(ME))
+            yield Keeper(made, chain, bytes.fromhex(harness.accounts[ME][2:]), anvil.key(ME))
         finally:
             await chain.aclose()
 
@@ -87,7 +87,7 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
 async def loop(keeper: Keeper) -> str:
     """Let somebody borrow ether on staked ether, in their eMode, at a health of 1.02."""
     made: Any = keeper.made
-    pool, held, who = made.aave.pool, made.tokens["wstETH"], made.harness.people[OWNER]
+    pool, held, who = made.aave.pool, made.tokens["wstETH"], made.harness.accounts[OWNER]
     await held.tx("mint", who, 100 * ETHER)
     await held.tx("approve", pool.address, MAX_UINT, sender=who)
     await pool.tx("supply", held.address, 100 * ETHER, who, 0, sender=who)
@@ -118,17 +118,17 @@ async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_pat
         made: Any = keeper.made
         staked, ether, harness = made.tokens["wstETH"], made.tokens["WETH"], made.harness
         who = await loop(keeper)
-        made.aave.share = partial(share_of, keeper)
-        await ether.tx("mint", harness.people[KEEPER], ETHER)
+        made.aave.a_token = partial(share_of, keeper)
+        await ether.tx("mint", harness.accounts[KEEPER], ETHER)
         book = GuardStore(store := Store(tmp_path / "keeper.db"))
         guarded = GuardedAccount(
             bytes.fromhex(who[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
         )
-        book.guard(guarded)
-        unwind = await harness.own("Unwind", made.aave.pool.address)
+        book.save_account(guarded)
+        unwind = await harness.deploy_own("Unwind", made.aave.pool.address)
         wanted = {"collateral": staked.raw, "debt": ether.raw}
         order = order_of(made, OWNER, **wanted)
-        book.take_order(guarded, await signed_by(made, OWNER, order, unwind, staked))
+        book.save_order(guarded, await signed_by(made, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(made, {}, (), book, store)
         found = (await inspected(guard)).state
         assert found.collaterals[0].threshold_ppm == 930_000, "that of its eMode"

@@ -81,10 +81,10 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         for harness, remote in zip(harnesses, (3, 6), strict=True):
             chain = harness.anvil.chain
             token = "0x" + known.tokens(chain)["USDC"].hex()
-            usdc[chain] = await harness.copied(await harness.token("USDC", 6), token)
+            usdc[chain] = await harness.copy_to(await harness.token("USDC", 6), token)
             domain = known.cctp_domain(chain)
-            made = await harness.own("DevCctp", domain, token, harness.people[ATTESTER])
-            places[domain] = await harness.copied(made, messenger)
+            made = await harness.deploy_own("DevCctp", domain, token, harness.accounts[ATTESTER])
+            places[domain] = await harness.copy_to(made, messenger)
             await places[domain].tx(
                 "addRemoteTokenMessenger", remote, bytes(12) + places[domain].raw
             )
@@ -176,7 +176,9 @@ async def test_weth_arrives_over_across_as_weth(anvil_binary: Path, tmp_path: Pa
             await make(here, "MulticallHandler"),
         )
         wrapped, token = await pools[0].call("wrappedNativeToken"), await there.token("WETH", 18)
-        weth = await here.copied(await here.token("WETH", 18), wrapped)  # a WETH that can be minted
+        weth = await here.copy_to(
+            await here.token("WETH", 18), wrapped
+        )  # a WETH that can be minted
         path = tmp_path / "home/keeper.toml"
         path.write_text(
             path.read_text().partition("[bridges.usdc_cctp]")[0]
@@ -199,6 +201,6 @@ token = "{wrapped}"
         assert "as the native token" in await run(*test)
         path.write_text(path.read_text() + f'handler = "{handler.address}"\n')
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(fill, there, pools[1], pools[0], weth, here.people[5])
+            nursery.start_soon(fill, there, pools[1], pools[0], weth, here.accounts[5])
             assert "The transfer arrived" in await run(*test)
         assert await weth.call("balanceOf", guard) == 999 * 10**12

@@ -276,6 +276,6 @@ def test_control_ignoring_releases_in_flight_is_caught(monkeypatch: pytest.Monke
 
 
 def test_control_settling_realised_pnl_twice_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(transfer, "taken_tokens", lambda context, decisions: {})
+    monkeypatch.setattr(transfer, "reserved_tokens", lambda context, decisions: {})
     monkeypatch.setattr(LossLedger, "in_flight", lambda self: {})
     assert _finds_a_fault(still=False)

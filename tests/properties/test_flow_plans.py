@@ -65,7 +65,7 @@ def test_an_honest_plan_passes(fees: list[int], capacities: list[int], rng: Any)
     rng.shuffle(other)
     assert checked(graph, again, tuple(other)) == PlanCheck((), ())
     more = replace(legs[0], amount=legs[0].amount + 1)
-    assert checked(graph, again, (*legs, more, legs[0])).beyond == (more, legs[0])
+    assert checked(graph, again, (*legs, more, legs[0])).extra_legs == (more, legs[0])
 
 
 Change = Callable[[ClaimedPlan, int], ClaimedPlan]

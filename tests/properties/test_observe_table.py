@@ -102,7 +102,7 @@ def test_a_folding_table_matches_a_plain_one_except_for_pruned_rows(
     plain, folding, pruned = EMPTY_TABLE, FOLDING, FOLDING
     for number, block in enumerate(blocks):
         plain, folding = plain.apply(block), folding.apply(block)
-        pruned = pruned.apply(block).forget(number - 1)
+        pruned = pruned.apply(block).prune(number - 1)
         old = {
             (log.address, event, log.topics[1])
             for one in blocks[:number]
@@ -136,6 +136,6 @@ def test_the_stored_index_rebuilds_the_same_table(
         table = table.apply(block)
         if number in folded:
             kept.fold(number)
-            table = table.forget(number)
+            table = table.prune(number)
         again = kept.table(number)
-        assert (again.root, again.over) == (table.root, table.over)
+        assert (again.root, again.finished) == (table.root, table.finished)

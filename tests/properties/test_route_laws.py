@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from keeper.common.units import ChainId
 from keeper.route.congestion import LaneHistory, ObservedDelivery, with_observations
 from keeper.route.graph import Graph, Lane, edges_of, output_for
-from keeper.route.netting import WantedMove, net
+from keeper.route.netting import TransferRequest, net
 from keeper.route.quote import RouteRequest, check_quote, quote
 from keeper.route.rebalance import RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
-from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order, spare
+from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
 from tests.support.route_markets import AWAY, END, HOME, START, lane, small_graph
 
 AMOUNT = 10**11
@@ -183,7 +183,7 @@ def test_rebalancing_respects_caps_limits_and_deadline(
     st.lists(st.tuples(st.integers(1, 4), st.integers(1, 4), st.integers(0, 10**12)), max_size=12)
 )
 def test_netted_amounts_balance_on_every_chain(rows: list[tuple[int, int, int]]) -> None:
-    intents = [WantedMove(ChainId(a), ChainId(b), amount) for a, b, amount in rows]
+    intents = [TransferRequest(ChainId(a), ChainId(b), amount) for a, b, amount in rows]
     netted = net(intents)
     sums: dict[int, int] = {}
     for one, amount in zip(intents, netted, strict=True):
@@ -195,14 +195,18 @@ def test_netted_amounts_balance_on_every_chain(rows: list[tuple[int, int, int]])
 
 def test_a_cycle_is_netted_up_to_its_smallest_amount() -> None:
     rows = ((1, 2, 10), (2, 3, 8), (3, 1, 9))
-    assert net([WantedMove(ChainId(a), ChainId(b), amount) for a, b, amount in rows]) == (8, 8, 8)
+    assert net([TransferRequest(ChainId(a), ChainId(b), amount) for a, b, amount in rows]) == (
+        8,
+        8,
+        8,
+    )
 
 
 def test_inventory_in_flight_is_not_ordered_again() -> None:
-    demand = Demand().after(5_000, 1_000_000, 1_000_000)
+    demand = Demand().updated(5_000, 1_000_000, 1_000_000)
     rule = levels(demand, 600_000, 10, 100)
-    assert order(Stock(rule.low - 1), rule) == rule.high - rule.low + 1
-    assert order(Stock(rule.low - 1, in_flight=rule.high), rule) == 0
+    assert order_quantity(Stock(rule.low - 1), rule) == rule.high - rule.low + 1
+    assert order_quantity(Stock(rule.low - 1, in_flight=rule.high), rule) == 0
     assert spare(Stock(rule.high + 7, promised=2), rule) == 5
     assert spare(Stock(5, in_flight=100), Levels(10, 20)) == 5
 

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keeper.common.units import ChainId
-from keeper.route.amounts import DUST_RATIO, amounts, stranded
+from keeper.route.amounts import DUST_RATIO, size_route, stranded
 from keeper.route.graph import Graph, Lane, Place, SwapPool, edges_of, output_for
 from keeper.route.quote import Quote, RouteRequest, check_quote, quote
 from keeper.route.rebalance import RebalancingProblem, rebalance
@@ -164,7 +164,7 @@ def test_the_output_of_one_input_unit_may_be_left_over() -> None:
 def test_a_path_that_only_strands_funds_is_not_used() -> None:
     cheap, _, narrow, _ = funnel()
     flows = dict.fromkeys([*edges_of(cheap), *edges_of(replace(narrow, fee_fixed=3 * 10**9))], 1.0)
-    found = amounts(flows, (START, END), 10**11, ())
+    found = size_route(flows, (START, END), 10**11, ())
     assert (found.delivered, stranded(found.hops, END)) == (0, {})
     assert found.sent == 0
 

@@ -15,7 +15,7 @@ from keeper.bridges.limits import (
     AssetPrice,
     QuotedLane,
     RoutingState,
-    permit,
+    approve_shipment,
 )
 from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.shipments import NO_OBSERVATION, Shipment, ShipmentState, inventories
@@ -96,7 +96,7 @@ class Env:
         args = {"amount": amount, "asset": USDC, "destination": crossing.destination}
         named = tuple((args | {"least_out": least}).items())
         step = Step("move", crossing.origin, StepKind.BRIDGE, venue, named)
-        found = permit(self.board({(venue, crossing): quoted}), b"t", [step], ttl_ms, "")
+        found = approve_shipment(self.board({(venue, crossing): quoted}), b"t", [step], ttl_ms, "")
         if isinstance(found, ApprovedShipment):
             one = found.shipment
             assert lane.p95_ms <= min(ttl_ms, self.limits.deadline_s * 1000)

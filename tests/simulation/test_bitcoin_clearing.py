@@ -24,12 +24,12 @@ from keeper.chain.bitcoin.payments import spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Transaction
 from keeper.chain.bitcoin.vault import vault_address
 from keeper.chain.index.observation import SeenHead
-from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.common.hashing import keccak
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import balance
-from keeper.devnet.litecoind import CHAIN, LEDGER, LTC, UNITS_PER_COIN, ledger_spec, with_coins
+from keeper.devnet.litecoind import CHAIN, LEDGER, LTC, UNITS_PER_COIN, ledger_spec, with_litecoin
 from keeper.node.epoch.member import rules
 from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters
@@ -70,7 +70,7 @@ class Coins:
         self.id, self.number, self.rate = CHAIN, 1, 1_000
         self.network = NETWORKS[LEDGER]
         self.ledger = BitcoinLedger(self.network, VAULT, TOKEN, SPEC.finality_depth)
-        self.table: Table = first_table(folds=True)
+        self.table: Table = initial_table(folds=True)
         self.heads: dict[int, tuple[bytes, Table]] = {}
         self.asked: list[HubEvent] = []
         self.waiting: list[Transaction] = []
@@ -83,7 +83,9 @@ class Coins:
     def mine(self) -> None:
         self.number += 1
         mined = [(one.txid, one) for one in self.waiting]
-        records, _ = self.ledger.take(self.number, self.timestamp, self.rate, self.asked, mined)
+        records, _ = self.ledger.apply_block(
+            self.number, self.timestamp, self.rate, self.asked, mined
+        )
         self.asked, self.waiting = [], []
         self.table = self.table.apply(
             [IndexedLog(VAULT, topics, data, self.number) for _, topics, data in records]
@@ -99,7 +101,7 @@ class CoinEnv(ClearingEnv):
     """The clearing model with an additional UTXO chain."""
 
     def __post_init__(self) -> None:
-        self.parameters = with_coins(Parameters.devnet([A, B]))
+        self.parameters = with_litecoin(Parameters.devnet([A, B]))
         self.rules = rules(WITH_COINS)
         self.prices = self.prices | {LTC: 80 * E8}
         super().__post_init__()

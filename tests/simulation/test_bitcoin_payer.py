@@ -10,12 +10,12 @@ from coincurve import PublicKeyXOnly
 
 from keeper.chain.bitcoin.encoding import Reader
 from keeper.chain.bitcoin.transactions import Outpoint, Transaction, read_transaction
-from keeper.chain.index.table import first_table
+from keeper.chain.index.table import initial_table
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import ChainId
-from keeper.node.duties.bitcoin_payments import Payer
+from keeper.node.duties.bitcoin_payments import BitcoinPayer
 from keeper.snapshot.settlement.bitcoin import NAME
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.service import Channel
@@ -34,16 +34,16 @@ class Daemon:
         self.network, self.env = env.network, env
         self.waiting: dict[bytes, Transaction] = {}
 
-    async def is_waiting(self, txid: bytes) -> bool:
+    async def is_in_mempool(self, txid: bytes) -> bool:
         await trio.lowlevel.checkpoint()
         return txid in self.waiting
 
     async def is_spent(self, coin: Outpoint) -> bool:
-        return coin not in self.env.ledger._coins
+        return coin not in self.env.ledger._utxos
 
     async def submit(self, raw: bytes) -> bytes:
         transaction, txid, _ = read_transaction(Reader(raw))
-        held = self.env.ledger._coins
+        held = self.env.ledger._utxos
         spent = [held[one.outpoint].coin for one in transaction.inputs]
         taken = {one.outpoint for other in self.waiting.values() for one in other.inputs}
         if txid not in self.waiting and taken & {one.outpoint for one in transaction.inputs}:
@@ -87,7 +87,7 @@ class Members:
     def key(self, epoch: int) -> bytes:
         return self.seat(epoch)[1][0].group.x_only
 
-    def begin(self, at: int) -> Payer:
+    def begin(self, at: int) -> BitcoinPayer:
         """Return a member's payer, freshly started."""
         home = self.folder / str(at)
         (home / "keys").mkdir(parents=True, exist_ok=True)
@@ -97,7 +97,7 @@ class Members:
             send=lambda peer, frame: self.carry(at, peer, frame), report=lambda *_: None
         )
         nonces = seeded(("nonces", at, id(lock)))
-        return Payer(self.env.net, {CHAIN: self.daemon}, lock, link, seats, nonces)
+        return BitcoinPayer(self.env.net, {CHAIN: self.daemon}, lock, link, seats, nonces)
 
     def carry(self, sender: int, peer: bytes, frame: bytes) -> None:
         assert frame[:1] == bytes((Channel.COINS,))
@@ -155,7 +155,7 @@ async def test_a_view_without_payments_on_one_chain_releases_no_lock_on_another(
     payer._network = replace(net, chains=(*net.chains, replace(net.chains[0], id=other)))
     payer._chains = {CHAIN: members.daemon, other: members.daemon}
     members.env.view()
-    tables = {CHAIN: members.env.table, other: first_table(folds=False)}
+    tables = {CHAIN: members.env.table, other: initial_table(folds=False)}
     for state in (members.env.state, b""):  # a view with a payment, then one without
         payer.on_final(
             SimpleNamespace(

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.chain.bitcoin.ledger import NewKey, WithdrawalRequest
 from keeper.chain.bitcoin.networks import NETWORKS
-from keeper.chain.bitcoin.payments import MAX_RAISES, rate_of
+from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, bumped_fee_rate
 from keeper.snapshot.bitcoin import fee_reserve, has_unmoved_coins
 from tests.simulation import test_bitcoin_clearing as clearing
 from tests.support.bitcoin_model import COIN, KEYS, CoinEnv
@@ -101,7 +101,10 @@ def test_four_payments_with_their_reserves_are_all_paid_at_the_highest_fee_rate(
 
 @pytest.mark.parametrize("first", [1_000, 1_500, 5_000, 133_000, 199_500])
 def test_every_fee_increase_adds_at_least_one_unit_per_virtual_byte(first):
-    rates = [rate_of(NETWORKS["bitcoin"], first, raised, 2) for raised in range(MAX_RAISES + 1)]
+    rates = [
+        bumped_fee_rate(NETWORKS["bitcoin"], first, raised, 2)
+        for raised in range(MAX_FEE_BUMPS + 1)
+    ]
     assert all(after == before or after - before >= 1_000 for before, after in pairwise(rates))
     assert 150_000 < rates[-1] <= 200_000
 

@@ -57,7 +57,7 @@ def test_a_copy_of_a_running_keeper_never_votes(kind: type[Copied]) -> None:
         framed += bool(cluster.auditor.guilty)
         if kind is Copied:
             assert not original.copy.core.may_vote, f"seed {seed}"
-            assert original.copy.core.forgotten > 0
+            assert original.copy.core.unlogged_vote_view > 0
             assert original.core.may_vote, "the original keeps voting"
     assert (framed > 0) is (kind is Blind)
 

@@ -50,7 +50,7 @@ def flown() -> Cluster:
     cluster = Cluster(4, 11, faults=weather, byzantine_members={3: Equivocator}, keeper=Recorded)
     cluster.run(5.0)
     keeper = cluster.keepers[0]
-    keeper.core.show(((1, 100),), cluster.now)
+    keeper.core.set_heads(((1, 100),), cluster.now)
     keeper.perform(keeper.core.tick(cluster.now + 5.0))
     tail = answer_sync(cluster.keepers[1].log, 1, 0)
     assert tail is not None

@@ -24,7 +24,7 @@ async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypa
             patch.setattr(at.chain, "simulate", unreadable)
             at.chain.base_fee = Wei(10**9)
             await at.block()
-        (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].tally.faults.collect()
+        (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].metrics.faults.collect()
         faults = {one.labels["reason"] for one in counter.samples if one.value}
         assert (at.state(wanted), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
         await at.block(4)
@@ -37,6 +37,6 @@ async def test_a_task_is_counted_as_closed_once():
         nursery.start_soon(at.executor.submit, wanted)
         while at.state(wanted) is not TaskState.FINAL:
             await at.block()
-        (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].tally.closed.collect()
+        (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].metrics.closed.collect()
         totals = [one for one in counter.samples if one.name.endswith("_total")]
         assert {one.labels["status"]: one.value for one in totals} == {"succeeded": 1}

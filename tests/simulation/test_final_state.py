@@ -74,7 +74,7 @@ class Machine:
         )  # fmt: skip
         self.state.resume(1)
 
-    def agree(self, views: int, final: int) -> None:
+    def mark_agreed(self, views: int, final: int) -> None:
         """Run `views` views and finalize the first `final` of them."""
         run_views({0: self.application}, [self.tables.head(1)], views)
         for view in range(1, final + 1):
@@ -99,7 +99,7 @@ def test_control_without_persisted_states_no_member_can_propose() -> None:
     machine, later = lonely(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
     for kept, _ in machine.archive.pending_states():
-        machine.archive.drop(kept)
+        machine.archive.delete_state(kept)
     machine.boot(later)
     assert machine.application.propose(after(digest(4), 5, later, 3)) is None
 
@@ -140,7 +140,7 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
         networks = [SimulatedNetwork(env, seed) for seed in SEEDS]
         peers = [peer_id_of(seed) for seed in SEEDS]
         for network in networks:
-            network.allow(frozenset(peers), frozenset())
+            network.set_roles(frozenset(peers), frozenset())
         giver, byzantine = Machine(networks[0], tuple), Machine(networks[2], tuple)
         taker = Machine(networks[1], lambda: [peers[2], peers[0]])
         giver.agree(views=1, final=0)
@@ -167,7 +167,7 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
         networks = [SimulatedNetwork(env, seed) for seed in SEEDS]
         peers = [peer_id_of(seed) for seed in SEEDS]
         for network in networks:
-            network.allow(frozenset(peers), frozenset())
+            network.set_roles(frozenset(peers), frozenset())
         giver, taker = Machine(networks[0], tuple), Machine(networks[1], lambda: [peers[0]])
         giver.agree(views=2, final=0)
         candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))

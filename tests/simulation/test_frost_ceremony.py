@@ -51,12 +51,12 @@ def test_every_member_recovers_its_share_from_the_public_record() -> None:
     net = Ceremonies(3, 4).run()
     record = Recovery.decode(net.recovery().encode())
     for seed, share in zip(net.seeds, net.shares(), strict=True):
-        recovered = record.open(seed)
+        recovered = record.recover_share(seed)
         assert recovered.signing_share == share.signing_share
         assert recovered.group == share.group
     outsider = Ceremonies(3, 4, seed=9).seeds[0]
     with pytest.raises(ValueError, match="took no part"):
-        record.open(outsider)
+        record.recover_share(outsider)
 
 
 def test_a_forged_record_is_refused() -> None:
@@ -71,12 +71,12 @@ def test_a_forged_record_is_refused() -> None:
         record.terms, record.hellos, other_record.commits, record.deals, record.confirms
     )
     with pytest.raises(ValueError, match="signature"):
-        mixed.open(net.seeds[0])
+        mixed.recover_share(net.seeds[0])
     raw = record.encode()
     for index in range(0, len(raw), 97):
         damaged = raw[:index] + bytes([raw[index] ^ 1]) + raw[index + 1 :]
         with pytest.raises(ValueError):
-            Recovery.decode(damaged).open(net.seeds[0])
+            Recovery.decode(damaged).recover_share(net.seeds[0])
 
 
 def test_missing_members_are_blamed() -> None:
@@ -356,7 +356,7 @@ def test_a_reshare_keeps_the_key_and_gives_every_member_a_new_share(
             KeyShare(before.identifier, before.signing_share, after.group)
     record = Recovery.decode(net.recovery().encode())
     for seed, share in zip(net.seeds, new, strict=True):
-        assert record.open(seed).signing_share == share.signing_share
+        assert record.recover_share(seed).signing_share == share.signing_share
 
 
 def test_a_reshare_to_a_larger_committee() -> None:

@@ -19,7 +19,7 @@ from p2p.frost.messages import (
     SignRequest,
     WantNonces,
 )
-from p2p.frost.nonces import MAX_AHEAD
+from p2p.frost.nonces import MAX_PRECOMPUTED_NONCES
 from p2p.frost.signer import SigningTiming, seal_digest
 from p2p.frost.suite import Identifier
 from tests.support.frost_net import NETWORK, Net
@@ -190,7 +190,7 @@ class Stingy(signer.SealSigner):
     """Negative control: refuses nonces once enough are outstanding, as an older release did."""
 
     def _on_nonce_request(self, member: int) -> list[signer.Effect]:
-        if self._pool.available(Identifier(member + 1)) >= MAX_AHEAD:
+        if self._pool.available(Identifier(member + 1)) >= MAX_PRECOMPUTED_NONCES:
             return [signer.ShareRefused(member, Reason.RATE_LIMITED)]
         return super()._on_nonce_request(member)
 
@@ -311,7 +311,7 @@ def test_state_stays_bounded_under_a_flood() -> None:
     assert sum(len(held) for held in target._early_requests.values()) <= signer.MAX_EARLY_REQUESTS
     for view in range(2, 300):
         net.final(view, ROOT, [0])
-    assert len(target._views) <= signer.WINDOW + 1
+    assert len(target._views) <= signer.VIEW_WINDOW + 1
 
 
 def _requests_of(net: Net) -> list[tuple[int, int, SignRequest]]:

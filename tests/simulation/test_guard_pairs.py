@@ -14,7 +14,7 @@ from keeper.guard.formatting import USD
 from keeper.guard.margin.venue import with_action
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
-from keeper.node.dashboard.portfolio import portfolio_part
+from keeper.node.dashboard.portfolio import portfolio_section
 from keeper.transactions.request import Mode
 from tests.support.guard_pairs import KEEPER, LONG, LONG_KEY, SHORT, PairEnv, alerts
 from tests.support.hyperliquid import now
@@ -72,7 +72,7 @@ async def test_the_reserve_is_used_first_and_then_both_legs_are_reduced(autojump
     async with env.running() as guard:
         await env.drift(2_000, end)
         await trio.sleep(15)
-        assert portfolio_part(guard)["pairs"][0]["standing"] == "matched"
+        assert portfolio_section(guard)["pairs"][0]["standing"] == "matched"
     assert env.exchange.executed[0]["type"] == "sendAsset"
     assert 0 < env.size(LONG) < 50
     assert delta(env) <= 500

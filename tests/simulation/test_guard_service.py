@@ -251,7 +251,7 @@ async def test_a_used_up_limit_is_named_before_it_matters_and_can_be_raised(auto
         env.price = 1_500
         await trio.sleep(30)
         assert (dollars(env.repaid()), kinds(env)) == (1_000, {"limit"})
-        env.store.guard(type(env.accounts[0])(env.accounts[0].owner, "market", SETTINGS))
+        env.store.save_account(type(env.accounts[0])(env.accounts[0].owner, "market", SETTINGS))
         await trio.sleep(20)
         assert env.health() // 1_000 == 1_600
 
@@ -260,7 +260,7 @@ async def test_a_commands_change_is_taken_up_within_a_second(autojump_clock):
     async with GuardEnv(5_000).run() as env:
         for _ in range(3):
             await trio.sleep(0.7)
-            for change, count in ((env.store.leave, 0), (env.store.guard, 1)):
+            for change, count in ((env.store.remove_account, 0), (env.store.save_account, 1)):
                 change(env.accounts[0])
                 await trio.sleep(1.01)
                 assert len(env.guard.owners) == count
@@ -332,7 +332,7 @@ async def test_a_transfer_is_completed_after_its_account_is_removed(autojump_clo
     async with GuardEnv(0, 5_000).run() as env:
         env.price = FALL
         await until(lambda: env.away.mempool)
-        env.store.leave(env.accounts[0])
+        env.store.remove_account(env.accounts[0])
         await trio.sleep(60)
         assert [one.state for one in env.rescues()] == [RescueState.DONE]
         assert b"keeper_guard_health{" not in env.metrics.exposition()

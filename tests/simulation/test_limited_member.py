@@ -116,7 +116,7 @@ async def test_the_index_recovers_after_another_client_used_up_the_limit(autojum
 async def follow_cuts(provider, watcher, seconds):
     for _ in range(seconds):
         await trio.sleep(1)
-        watcher.agree(provider.chain.height - 2)
+        watcher.mark_agreed(provider.chain.height - 2)
 
 
 async def test_a_member_that_cannot_keep_up_reports_the_lag_and_its_cause(autojump_clock):
@@ -138,7 +138,7 @@ async def test_a_slow_member_that_holds_back_the_cut_reports_it(changes, reporte
     async with member(final_s=8, **changes) as (provider, watcher, _):
         for _ in range(12):
             await trio.sleep(5)
-            watcher.agree(watcher.index.newest.number if watcher.index.newest else 0)
+            watcher.mark_agreed(watcher.index.newest.number if watcher.index.newest else 0)
             watcher.others_reached(provider.chain.height - 2)
         assert ("behind the other members" in watcher.behind) is reported
         assert ("s to answer" in watcher.behind) is reported
@@ -155,6 +155,6 @@ async def test_a_cut_beyond_the_final_block_makes_the_member_read_finality_early
         await trio.sleep(300)
         for _ in range(4):
             await trio.sleep(32 - (provider.chain.height - 200) % 32)
-            watcher.agree(cut := provider.chain.height - 200)
+            watcher.mark_agreed(cut := provider.chain.height - 200)
             await trio.sleep(2)
             assert watcher.index.newest.number == cut

@@ -10,7 +10,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
-from keeper.node.monitoring.invariants import Conservation
+from keeper.node.monitoring.invariants import ConservationMonitor
 from tests.support.clearing_model import ETH, HOUSE, INSURANCE, UNIT, USD, A, B, ClearingEnv, trader
 
 ALICE = trader(1)
@@ -51,7 +51,7 @@ def env() -> ClearingEnv:
 async def checked(net: ClearingEnv, **broken: object) -> tuple[tuple[str, ...], str]:
     metrics = Metrics()
     tokens = Tokens(net, **broken)  # type: ignore[arg-type]  # the fields of Tokens
-    work = Conservation(net.setting.network, {A: tokens, B: tokens}, metrics)
+    work = ConservationMonitor(net.setting.network, {A: tokens, B: tokens}, metrics)
     tables = {chain: model.table for chain, model in net.chains.items()}
     found = await work.check(net.snapshot, tables)
     return found, metrics.exposition().decode()
@@ -113,7 +113,7 @@ async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() 
 async def test_balances_are_read_again_only_at_a_new_cut():
     net = env()
     tokens = Tokens(net)
-    work = Conservation(net.setting.network, {A: tokens, B: tokens}, Metrics())
+    work = ConservationMonitor(net.setting.network, {A: tokens, B: tokens}, Metrics())
     tables = {chain: model.table for chain, model in net.chains.items()}
     assert await work.check(net.snapshot, tables) == ()
     tokens.stolen = 1

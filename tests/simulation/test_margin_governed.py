@@ -57,7 +57,7 @@ def in_force(net: ClearingEnv) -> Parameters:
 
 
 def state(net: ClearingEnv) -> governance.GovernanceState:
-    return governance.decode(net.snapshot.state.rules[governance.STATE])
+    return governance.decode(net.snapshot.state.rules[governance.STATE_KEY])
 
 
 def test_a_change_applies_to_every_computation_after_its_delay() -> None:

@@ -54,7 +54,7 @@ class Cluster:
 
     async def network(self, index: int, bonded: frozenset[bytes] = frozenset()) -> Any:
         network = self.networks[index] = SimulatedNetwork(self.env, seed_of(index))
-        network.allow(ids(*range(SIZE)), bonded)
+        network.set_roles(ids(*range(SIZE)), bonded)
         await self.nursery.start(network.run)
         return network
 

@@ -236,14 +236,16 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         await node.round(clock)
         (one,) = node.shipments
         assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
-        assert node.router.tracker.leaving() == {(HOME, USDC): FLOOR}, "nobody else may spend it"
+        assert node.router.tracker.pending_outflows() == {(HOME, USDC): FLOOR}, (
+            "nobody else may spend it"
+        )
         for _ in range(6):
             await node.round(clock)
             home, away = node.stock(HOME), node.stock(AWAY)
             assert (home.available, away.in_flight) == (700 * USD, FLOOR), "counted once, always"
         (one,) = node.shipments
         assert (one.state, one.left_ms > 0) == (ShipmentState.SENT, True)
-        assert node.router.tracker.leaving() == {}
+        assert node.router.tracker.pending_outflows() == {}
         assert len(await env.dispatched(HOME)) == 1
         assert node.policy.acts == 1
         await env.deliver()

@@ -33,7 +33,7 @@ async def spoke(harness: ContractHarness) -> Contract:
     inner = await make(
         harness, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO_ADDRESS
     )
-    start = bytes.fromhex(inner.data("initialize", 0, harness.me)[2:])
+    start = bytes.fromhex(inner.data("initialize", 0, harness.deployer)[2:])
     proxy = await make(harness, "ERC1967Proxy", inner.address, start)
     return Contract(harness, proxy.address, inner.abi)
 

@@ -4,8 +4,8 @@ import struct
 from collections.abc import Sequence
 from typing import Any
 
-from keeper.chain.bitcoin.blocks import root_of
-from keeper.chain.bitcoin.encoding import compact
+from keeper.chain.bitcoin.blocks import merkle_root_of
+from keeper.chain.bitcoin.encoding import compact_size
 from keeper.chain.bitcoin.headers import BitcoinHeader, target_of
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
@@ -59,11 +59,15 @@ class FakeDaemon:
         """Add a block."""
         height, (last, _) = len(self.blocks), self.blocks[-1]
         coinbase = Transaction(
-            (Input(Outpoint(bytes(32), 0xFFFFFFFF), 0, compact(height) + bytes([self.seed, 1])),),
+            (
+                Input(
+                    Outpoint(bytes(32), 0xFFFFFFFF), 0, compact_size(height) + bytes([self.seed, 1])
+                ),
+            ),
             (BitcoinOutput(NETWORK.subsidy(height) + 1_000, b"\x51"),),
         )
         whole = (coinbase, *transactions)
-        root = root_of([one.txid for one in whole])
+        root = merkle_root_of([one.txid for one in whole])
         self.blocks.append((mined(last, time or last.time + 600, root, self.seed), whole))
 
     async def run(self) -> None:
@@ -87,7 +91,7 @@ class FakeDaemon:
                 header, transactions = self._find(block)
                 shown = transactions if self.honest else transactions[:-1] or transactions
                 body = b"".join([one.encode() for one in shown])
-                return (header.raw + compact(len(shown)) + body).hex()
+                return (header.raw + compact_size(len(shown)) + body).hex()
             case "sendrawtransaction", [str() as raw]:
                 self.sent.append(bytes.fromhex(raw))
                 return ""

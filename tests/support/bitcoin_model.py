@@ -14,17 +14,17 @@ from typing import cast
 from keeper.chain.bitcoin.ledger import (
     COINS_TOPIC,
     BitcoinLedger,
-    Coin,
     HubEvent,
     NewKey,
     NewOwner,
+    VaultUtxo,
     decode_coins,
 )
 from keeper.chain.bitcoin.networks import NETWORKS, sha256d
 from keeper.chain.bitcoin.payments import BitcoinPayment, Spend, spends
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import VaultAddress, vault_address
-from keeper.chain.index.table import IndexedLog, first_table
+from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.common.units import ChainId
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import balance
@@ -67,7 +67,7 @@ class CoinEnv:
         self.spec = ChainSpec(CHAIN, (("Vault", VAULT),), tokens, ledger=self.name)
         self.net = NetworkSpec(bytes(32), 0, 500, ChainId(1), (self.spec,))
         self.ledger = BitcoinLedger(self.network, VAULT, LTC.address, self.depth)
-        self.table = first_table(folds=True)
+        self.table = initial_table(folds=True)
         asked = [NewOwner(*pair) for pair in zip(ACCOUNTS, OWNERS, strict=True)]
         self.block(asked=[NewKey(1, KEYS[0]), *asked])
 
@@ -79,9 +79,9 @@ class CoinEnv:
         self.keys[0] = committee
         self.block(asked=[NewKey(9, committee)])
 
-    def at(self, coin: Coin) -> tuple[Coin, VaultAddress]:
+    def at(self, coin: VaultUtxo) -> tuple[VaultUtxo, VaultAddress]:
         """Return a coin and where it lies."""
-        account = self.ledger._coins[coin.outpoint].account
+        account = self.ledger._utxos[coin.outpoint].account
         return coin, vault_address(self.network, coin.committee, account, coin.owner)
 
     def pay(self, *outputs: tuple[int, int], committee: int = 0) -> Transaction:
@@ -96,7 +96,7 @@ class CoinEnv:
         """Add a final block, so many seconds after the last one."""
         self.height += 1
         self.time += passed or self.network.spacing_s
-        records, _ = self.ledger.take(
+        records, _ = self.ledger.apply_block(
             self.height, self.time, self.rate, asked, [(one.txid, one) for one in transactions]
         )
         logs = [IndexedLog(VAULT, topics, data, self.height) for _, topics, data in records]
@@ -105,7 +105,7 @@ class CoinEnv:
     def balance(self, account: int) -> int:
         return balance(self.spec, self.table, ACCOUNTS[account], LTC.address)
 
-    def coins(self, account: int) -> tuple[Coin, ...]:
+    def coins(self, account: int) -> tuple[VaultUtxo, ...]:
         return decode_coins(self.table.get(VAULT, COINS_TOPIC, ACCOUNTS[account]) or b"")
 
     def decide(self, leaf: bytes, kind: str, account: int, amount: int, to: bytes) -> Decision:

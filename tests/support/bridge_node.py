@@ -37,7 +37,7 @@ def section(env: Bridged) -> dict[str, Any]:
             "module": "0x" + end.ism.hex(),
             "token": "0x" + end.token.hex() if end.token else "",
         }
-        for end in env.route.ends
+        for end in env.route.deployments
     }
     return {
         "kind": "hyperlane", "asset": "USDC", "threshold": THRESHOLD, "p95_s": 60,
@@ -69,7 +69,7 @@ def composed(
 def home_of(env: Bridged, home: Path) -> None:
     """Write the files of `keeper init`, and the route's section."""
     urls = {chain: site.harness.anvil.url for chain, site in env.sites.items()}
-    tokens = {end.chain: Token(USDC, end.token or end.router, 6) for end in env.route.ends}
+    tokens = {end.chain: Token(USDC, end.token or end.router, 6) for end in env.route.deployments}
     write_home(home, VERIFIER, urls, {"usdc": section(env)}, tokens)
 
 
@@ -81,7 +81,7 @@ def network_of(me: int, ports: list[int]) -> Libp2pNetwork:
         if other != me
     )
     made = Libp2pNetwork(seed_of(me), f"/ip4/127.0.0.1/tcp/{ports[me]}", known, Limits())
-    made.allow(frozenset(map(id_of, range(len(ports)))), frozenset())
+    made.set_roles(frozenset(map(id_of, range(len(ports)))), frozenset())
     return made
 
 

@@ -25,14 +25,14 @@ async def running(
             said.append(frame)
             for place, other in bridge_relayers.items():
                 if place != me:
-                    other.take(frame)
+                    other.receive_frame(frame)
 
         return say
 
     def submitter(me: int) -> Callable[[BridgeCall], Awaitable[bool]]:
         async def bring(one: BridgeCall) -> bool:
             site = sites[one.chain]
-            return (await site.attempt(one, site.harness.people[me])).succeeded
+            return (await site.attempt(one, site.harness.accounts[me])).succeeded
 
         return bring
 

@@ -25,7 +25,7 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.events import leaf_used, rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.records.vault import queued_leaves
-from keeper.devnet.litecoind import LTC, with_coins
+from keeper.devnet.litecoind import LTC, with_litecoin
 from keeper.devnet.network_plan import BlockTiming, main_set
 from keeper.margin.breaker import BreakerLevel
 from keeper.node.epoch.member import rules
@@ -139,7 +139,7 @@ class Campaign:
         }
         parameters = main_set(Parameters.devnet(list(timings)), timings)
         parameters = replace(parameters, rotation=replace(parameters.rotation, seats=31))
-        parameters = with_coins(parameters) if self.coins else parameters
+        parameters = with_litecoin(parameters) if self.coins else parameters
         specs = tuple(chain.spec for chain in self._followed)
         place = (NETWORK, START * 1_000, 500, specs[0].id, specs, parameters.encode())
         return NetworkSpec(*place, rule_set=rule_set, generation=GENERATION_2), parameters
@@ -251,7 +251,7 @@ class Campaign:
         chain = next(one for one in self._followed if one.spec.id == ref.chain)
         before = self.snapshot.cut.get(ref.chain)
         found = (table for block, table in chain.blocks if block.hash == ref.hash)
-        return next((table.forget(before.number if before else -1) for table in found), None)
+        return next((table.prune(before.number if before else -1) for table in found), None)
 
     def _view(self) -> None:
         """Decide one view on the final blocks, and seal it."""
@@ -276,7 +276,7 @@ class Campaign:
         self.snapshot, _ = made
         require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
         for chain, ref in zip(self._followed, self.snapshot.header.cut, strict=True):
-            chain.table = chain.table.forget(ref.number)
+            chain.table = chain.table.prune(ref.number)
         if self.snapshot.decisions:
             leaves = self.snapshot.leaves(self.setting)
             seal = self.council.seal(self.view_number, self.snapshot.root)

@@ -16,7 +16,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts import abi_type
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.snapshot.decisions import CutBlock
-from keeper.transactions.batch_sender import created
+from keeper.transactions.batch_sender import contract_address
 from tests.support.contracts import BREAKER_STEPS, E8, ETH_USD, NETWORK, USD, ZERO, account_id
 from tests.support.solo_committee import SoloCommittee
 from tests.support.swift import Swift
@@ -74,7 +74,7 @@ def deploy(chain: int, commit: str, markets: tuple[bytes, ...]) -> tuple[Swift, 
     env.deploy("Intents", snapshots, 168 * HOUR)
     env.deploy("DevFeed", "ETH / USD", 2_000 * E8, alias="ETH feed")
     receivers = [account_id(bytes(19) + bytes([at])) for at in range(4)]
-    house = account_id(created(deployer, env.nonce(deployer)))
+    house = account_id(contract_address(deployer, env.nonce(deployer)))
     rates = (50_000, 30_000, 500, 25_000, 10_000, 10**14, 5_000, 500_000)
     market = (ETH_USD, env.at["ETH feed"], HOUR, 8, *rates)
     place = (snapshots, awards, env.at["Escrow"], house, receivers)

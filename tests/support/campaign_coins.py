@@ -89,7 +89,7 @@ class Coins:
                 self.deposited.setdefault(self.height, Counter())[account] += value
             self.deposits = []
         block = [(transaction.txid, transaction) for transaction in mined]
-        records, _ = self.ledger.take(self.height, now, 5_000, self.asked, block)
+        records, _ = self.ledger.apply_block(self.height, now, 5_000, self.asked, block)
         logs = [IndexedLog(self.spec.vault, *record[1:], self.height) for record in records]
         self.table, self.asked = self.table.apply(logs), []
         name = keccak(b"coins %d" % self.height)

@@ -17,7 +17,7 @@ from typing import Any
 
 from eth_abi.abi import encode
 
-from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee
+from keeper.bridges.ccip.config_checks import CcipDeployment, VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
 from keeper.bridges.port import BridgeRead, LaneTerms, LaneTiming, Transfer
 from keeper.chain.evm.client import EvmChain
@@ -77,21 +77,21 @@ async def _deploy(harness: EvmHarness, chain: ChainId) -> dict[str, Contract]:
         return await harness.deploy(*artifact(name), *args)
 
     parts = {"weth": await harness.make(AAVE, WETH), "link": await harness.token("LINK", 18)}
-    parts["rmn"] = await make("rmn", [harness.me])
+    parts["rmn"] = await make("rmn", [harness.deployer])
     proxy = parts["proxy"] = await make("rmn_proxy_contract", parts["rmn"].address)
     parts["router"] = await make("router", parts["weth"].address, proxy.address)
     registry = parts["registry"] = await make("token_admin_registry")
     link = parts["link"].address
-    parts["fees"] = await make("fee_quoter", (2 * 10**20, link), [harness.me], [], [])
-    dynamic = (harness.me, harness.me)
+    parts["fees"] = await make("fee_quoter", (2 * 10**20, link), [harness.deployer], [], [])
+    dynamic = (harness.deployer, harness.deployer)
     parts["verifier"] = await make("committee_verifier", dynamic, ["ipfs://"], proxy.address, TAG)
     parts["resolver"] = await make("versioned_verifier_resolver")
-    parts["executor"] = await make("executor", 10, (harness.me, bytes(4), False))
+    parts["executor"] = await make("executor", 10, (harness.deployer, bytes(4), False))
     number = selector(chain)
     parts["on"] = await make(
         "onramp",
         (number, proxy.address, 10_000_000, registry.address),
-        (parts["fees"].address, False, harness.me),
+        (parts["fees"].address, False, harness.deployer),
     )
     ramp = (number, 5_000, proxy.address, registry.address, 12_000)
     parts["off"] = await make("offramp", ramp)
@@ -191,9 +191,9 @@ async def _locking(end: End) -> None:
 async def _minting(end: End) -> None:
     """A token that its pool mints when it arrives here."""
     parts, harness = end.parts, end.site.harness
-    named = ("USDC", "USDC", 0, 0, ZERO_ADDRESS, DECIMALS, harness.me)
+    named = ("USDC", "USDC", 0, 0, ZERO_ADDRESS, DECIMALS, harness.deployer)
     token = parts["token"] = await harness.deploy(
-        *artifact("cross_chain_token"), named, harness.me, harness.me
+        *artifact("cross_chain_token"), named, harness.deployer, harness.deployer
     )
     pool = parts["pool"] = await harness.deploy(
         *artifact("burn_mint_token_pool"), token.address, DECIMALS, ZERO_ADDRESS,
@@ -205,21 +205,21 @@ async def _minting(end: End) -> None:
 async def _serve(here: End, there: End) -> None:
     """Register a token's pool, and configure its remote pool."""
     registry, token, pool = (here.parts[name] for name in ("registry", "token", "pool"))
-    await registry.tx("proposeAdministrator", token.address, here.site.harness.me)
+    await registry.tx("proposeAdministrator", token.address, here.site.harness.deployer)
     await registry.tx("acceptAdminRole", token.address)
     await registry.tx("setPool", token.address, pool.address)
     far = [encode(["address"], [there.parts[name].address]) for name in ("pool", "token")]
     await pool.tx("applyChainUpdates", [], [(there.selector, far[:1], far[1], OPEN, OPEN)])
 
 
-def end_of(end: End) -> CcipEnd:
+def end_of(end: End) -> CcipDeployment:
     """Return the operator's settings for one end of the lane."""
     names = {"on_ramp": "on", "off_ramp": "off", "rmn": "proxy"}
     fields = ("router", *names, "registry", "resolver", "verifier", "token", "pool")
     places = {field: end.parts[names.get(field, field)].raw for field in fields}
     if "box" in end.parts:
         places["lock_box"] = end.parts["box"].raw
-    return CcipEnd(end.site.chain.id, end.selector, first_block=0, **places)
+    return CcipDeployment(end.site.chain.id, end.selector, first_block=0, **places)
 
 
 @asynccontextmanager
@@ -240,7 +240,7 @@ async def pooled(binary: Path) -> AsyncIterator[Pooled]:
 def section(route: Ccip) -> dict[str, Any]:
     """Return the token as an operator writes it."""
     chains: dict[str, dict[str, Any]] = {}
-    for end in route.ends:
+    for end in route.deployments:
         row = asdict(end)
         del row["chain"]
         chains[str(end.chain)] = {

@@ -7,7 +7,7 @@ from typing import Any
 from eth_abi.abi import encode
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT
-from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee
+from keeper.bridges.ccip.config_checks import CcipDeployment, VerifierCommittee
 from keeper.bridges.ccip.lane import FINAL, Ccip
 from keeper.bridges.message import CcipMessage, CcipTokens
 from keeper.bridges.port import LaneTiming
@@ -24,9 +24,9 @@ NAMES = (
 )
 
 
-def end(chain: int, lock_box: bytes = b"") -> CcipEnd:
+def end(chain: int, lock_box: bytes = b"") -> CcipDeployment:
     places = {name: bytes([16 * chain + place]) * 20 for place, name in enumerate(NAMES)}
-    return CcipEnd(ChainId(chain), 100 + chain, first_block=0, **places, lock_box=lock_box)
+    return CcipDeployment(ChainId(chain), 100 + chain, first_block=0, **places, lock_box=lock_box)
 
 
 HERE, THERE = end(1, b"\x77" * 20), end(2)

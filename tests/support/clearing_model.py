@@ -39,7 +39,7 @@ from keeper.snapshot.competition.bids import Bid, BidVector, make_vector
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.decisions import AttachedObservation, CutBlock, Decision, DecisionRule
 from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive, genesis
-from keeper.snapshot.outstanding import NEED_VOTES
+from keeper.snapshot.outstanding import KINDS_NEEDING_VOTES
 
 A, B = ChainId(31501), ChainId(31502)
 USD = 10**6
@@ -285,7 +285,7 @@ class ClearingEnv:
         self.sealed += [  # a repetition has the same leaf, which a contract uses once
             one
             for one in self.snapshot.decisions
-            if one.kind not in NEED_VOTES or one not in self.sealed
+            if one.kind not in KINDS_NEEDING_VOTES or one not in self.sealed
         ]
         self.reveals = {i: set() for i in range(self.members)}
         return self.snapshot

@@ -32,7 +32,7 @@ from p2p.consensus.effects import (
     Timing,
 )
 from p2p.consensus.history import finalized_since
-from p2p.consensus.signing import Scheme, VoteSigner, sign_observation, vote_hash
+from p2p.consensus.signing import SignatureVerifier, VoteSigner, sign_observation, vote_hash
 from p2p.consensus.voting import Evidence, VoteTally, verify_evidence
 from p2p.consensus.wal import MemoryLog, OpenedLog
 from p2p.types import (
@@ -138,7 +138,7 @@ def root_of(payload: bytes) -> bytes:
 class Auditor:
     """Collects all signed messages and finds provable misbehaviour with the production tally."""
 
-    def __init__(self, committee: Committee, scheme: Scheme) -> None:
+    def __init__(self, committee: Committee, scheme: SignatureVerifier) -> None:
         self._committee, self._scheme = committee, scheme
         self._tally = VoteTally(committee)
         self.evidence: list[Evidence] = []
@@ -342,7 +342,7 @@ class Cluster:
         timing: Timing | None = None,
         keeper: Callable[["Cluster", int], Keeper] = Keeper,
         committee: Committee | None = None,
-        scheme: Scheme | None = None,
+        scheme: SignatureVerifier | None = None,
     ) -> None:
         self.random = random.Random(seed)
         self.committee = committee or make_committee(size)

@@ -233,7 +233,7 @@ class Net:
         for chain, blocks in zip(self.spec.chains, self.blocks, strict=True):
             for block in reversed(blocks):
                 if chain.id == ref.chain and block.hash == ref.hash:
-                    return block.table.forget(-1 if before is None else before.number)
+                    return block.table.prune(-1 if before is None else before.number)
         return None
 
     def view(self) -> tuple[Decision, ...]:

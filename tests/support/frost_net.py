@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from keeper.common.units import Instant
 from p2p.frost import messages, signer
 from p2p.frost.messages import SigningMessage
-from p2p.frost.signer import SealSigner, Setup, SigningTiming
+from p2p.frost.signer import SealSigner, SealSignerSetup, SigningTiming
 from p2p.frost.signlock import Locks
 from p2p.frost.suite import Identifier
 from p2p.scoring import PeerRateLimiter
@@ -88,7 +88,9 @@ class Net:
 
     def boot(self, member: int, life: int) -> None:
         """Start a member, with the locks it had."""
-        setup = Setup(self.shares[Identifier(member + 1)], NETWORK, 1, self.leaders, self.timing)
+        setup = SealSignerSetup(
+            self.shares[Identifier(member + 1)], NETWORK, 1, self.leaders, self.timing
+        )
         held = {view: d for (who, view), d in self.locks.items() if who == member}
         self.signers[member] = self.kind(
             setup,
@@ -176,7 +178,9 @@ class Net:
             for one in self.signers.values():
                 if not any(recent in one._seals for recent in (view, view - 1)):
                     behind_at = self.now
-                if not all(old in one._seals for old in range(max(1, view - signer.WINDOW), view)):
+                if not all(
+                    old in one._seals for old in range(max(1, view - signer.VIEW_WINDOW), view)
+                ):
                     incomplete_at = self.now
         return Recovery(behind_at - ends, incomplete_at - ends, len(self.sent) - sent)
 

@@ -37,7 +37,7 @@ GUARD_SETTINGS = GuardSettings(1_250_000, 1_600_000, 10**12)
 def order_of(env: Lending, who: int, **changes: Any) -> UnwindOrder:
     """Return an order of one of the shop's people to sell ether for dollars."""
     row = {
-        "owner": bytes.fromhex(env.harness.people[who][2:]), "collateral": env.weth.raw,
+        "owner": bytes.fromhex(env.harness.accounts[who][2:]), "collateral": env.weth.raw,
         "debt": env.usdc.raw, "below_ppm": 105 * PPM // 100, "above_ppm": 115 * PPM // 100,
         "slip_bps": 100, "until": 2**40,
     }  # fmt: skip
@@ -48,9 +48,9 @@ async def signed_by(
     env: Lending, who: int, order: UnwindOrder, unwind: Contract, sold: Contract | None = None
 ) -> SignedOrder:
     """Return an order with the signatures of one of the shop's people."""
-    anvil, share = env.harness.anvil, await env.aave.share(sold or env.weth)
+    anvil, share = env.harness.anvil, await env.aave.a_token(sold or env.weth)
     chain, helper = ChainId(anvil.chain), unwind.raw
-    nonce, name = await share.call("nonces", env.harness.people[who]), await share.call("name")
+    nonce, name = await share.call("nonces", env.harness.accounts[who]), await share.call("name")
     typed = (
         order_data(order, helper, chain),
         permit_data(order, helper, chain, share.raw, name, nonce),
@@ -92,9 +92,9 @@ def guard_of(
     chains: Any = {one.chain: EvmChain(one.chain, [one.url]) for one in (anvil, *others.values())}
     keys = {(chain, SenderRole.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}
     executor = Executor(TransactionLedger(store), chains, mode, keys, poll_s=0.05)
-    account = bytes.fromhex(env.harness.people[KEEPER][2:])
+    account = bytes.fromhex(env.harness.accounts[KEEPER][2:])
     aave = env.aave
-    pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data.raw, aave.oracle.raw)
+    pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data_provider.raw, aave.oracle.raw)
     dex = Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
     chain = chains[anvil.chain]
     made = market(chain) if market else AaveMarket(chain, pool, (), symbol("WETH"), dex)

@@ -401,7 +401,7 @@ class GuardEnv:
         self._databases = Store(":memory:")
         self.store, self.events = KeptStore(self._databases), EventLog(self._databases)
         for account in self.accounts:
-            self.store.guard(account)
+            self.store.save_account(account)
         self.metrics = Metrics()
         self.alerts = AlertTracker()
         self.changes: list[AlertRaised | AlertResolved] = []
@@ -428,7 +428,7 @@ class GuardEnv:
     def allow_unwinding(self, account: GuardedAccount, below_ppm: int, above_ppm: int) -> None:
         """Store an unwind order of an account's owner."""
         order = UnwindOrder(account.owner, WETH, USDC, below_ppm, above_ppm, 100, 2**40, version=2)
-        self.store.take_order(account, SignedOrder(order, b"", UNWIND, b""))
+        self.store.save_order(account, SignedOrder(order, b"", UNWIND, b""))
 
     def unwound(self) -> int:
         """Return the debt of all accounts that sales of collateral have repaid, by the chain."""
@@ -571,7 +571,7 @@ class GuardEnv:
         """Return the alerts that the owner was sent and that are not resolved: text by key."""
         found = {}
         for change in self.changes:
-            found[change.alert.key] = change.alert.why
+            found[change.alert.key] = change.alert.cause
             if isinstance(change, AlertResolved):
                 del found[change.alert.key]
         return found

@@ -83,7 +83,7 @@ class PairEnv:
         account = GuardedAccount(
             bytes.fromhex(user[2:]), venue, GuardSettings(PPM, AUTO, limit * USD)
         )
-        self.store.guard(account)
+        self.store.save_account(account)
         return account
 
     async def approve(self, user: str, master: str = "", days: float = 90) -> None:

@@ -187,7 +187,7 @@ class Run:
             self.violations.add("green in danger")
         if now() - max(min(since), env.up_since) > ALERT_S:
             urgent = [
-                name for name in env.raised() if ALERT_KINDS[name.split()[0]].state is Urgency.ACT
+                name for name in env.raised() if ALERT_KINDS[name.split()[0]].urgency is Urgency.ACT
             ]
             if not any(name.endswith(short(owner)) for name in urgent):
                 self.violations.add("no alert")

@@ -17,7 +17,7 @@ from keeper.common.units import ChainId
 from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import AnvilSpec, free_port, run_anvil
-from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
+from keeper.devnet.contract_harness import Contract, ContractHarness, automining
 from keeper.settings.home import write_settings
 from keeper.venues.deployments import section_of
 from tests.support.lending import CACHE, E8, ETHER, USD
@@ -58,7 +58,7 @@ class Stage:
         harness, pool = self.harnesses[BASE], self.aave.pool
         rpc = harness.anvil.rpc
         owners = [str(to_checksum_address(f"0x{0xB0 << 152 | at:040x}")) for at in range(count)]
-        await self.weth.tx("mint", harness.me, count * 10 * ETHER)
+        await self.weth.tx("mint", harness.deployer, count * 10 * ETHER)
         await self.weth.tx("approve", pool.address, count * 10 * ETHER)
         await rpc.call("anvil_autoImpersonateAccount", [True])
 
@@ -76,7 +76,7 @@ class Stage:
             await rpc.call("anvil_setBalance", [owner, hex(ETHER)])
         await send_all(
             [
-                (harness.me, calldata(supply, self.weth.raw, 10 * ETHER, raw[one], 0))
+                (harness.deployer, calldata(supply, self.weth.raw, 10 * ETHER, raw[one], 0))
                 for one in owners
             ]
         )
@@ -100,18 +100,20 @@ async def staged(anvil_binary: Path, block_s: int = 1) -> AsyncIterator[Stage]:
             spec = AnvilSpec(chain, block_time_s=block_s)
             anvil = await stack.enter_async_context(run_anvil(anvil_binary, spec))
             harness = harnesses[chain] = ContractHarness(anvil)
-            async with mining_at_once(anvil):
+            async with automining(anvil):
                 token, domain = "0x" + known.tokens(chain)["USDC"].hex(), known.cctp_domain(chain)
                 assert domain is not None
-                usdc[chain] = await harness.copied(await harness.token("USDC", 6), token)
-                made = await harness.own("DevCctp", domain, token, harness.people[ATTESTER])
-                cctp = messengers[domain] = await harness.copied(made, MESSENGER)
+                usdc[chain] = await harness.copy_to(await harness.token("USDC", 6), token)
+                made = await harness.deploy_own(
+                    "DevCctp", domain, token, harness.accounts[ATTESTER]
+                )
+                cctp = messengers[domain] = await harness.copy_to(made, MESSENGER)
                 await cctp.tx(
                     "addRemoteTokenMessenger", known.cctp_domain(remote), bytes(12) + cctp.raw
                 )
         harness = harnesses[BASE]
-        async with mining_at_once(harness.anvil):
-            weth = await harness.copied(await harness.token("WETH", 18), row["tokens"]["WETH"], 12)
+        async with automining(harness.anvil):
+            weth = await harness.copy_to(await harness.token("WETH", 18), row["tokens"]["WETH"], 12)
             aave, feed = await deploy_aave(harness, CACHE, row), await harness.feed(2_000 * E8)
             await aave.list_reserve(weth, feed, (8000, 8300, 10500))
             await aave.list_reserve(usdc[BASE], await harness.feed(E8), (7500, 7800, 10450))

@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneEnd
+from keeper.bridges.hyperlane.lane import Hyperlane, HyperlaneDeployment
 from keeper.bridges.port import BridgeCall, BridgeRead, LaneTerms, LaneTiming
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
@@ -71,7 +71,7 @@ class Site:
     async def attempt(self, send: BridgeCall, sender: str | None = None) -> Receipt:
         """Mine one transaction, whether it reverts or not, and one empty block."""
         request = {
-            "from": sender or self.harness.me, "to": "0x" + send.to.hex(),
+            "from": sender or self.harness.deployer, "to": "0x" + send.to.hex(),
             "data": "0x" + send.data.hex(), "value": hex(send.value), "gas": hex(5_000_000),
         }  # fmt: skip
         name = await self.harness.anvil.rpc.call("eth_sendTransaction", [request])
@@ -120,10 +120,12 @@ async def _core(harness: EvmHarness, chain: ChainId, remote: ChainId) -> dict[st
         harness, harness.web3.to_checksum_address(at), factory("StaticMessageIdMultisigIsm")[0]
     )
     paymaster, oracle = await make("InterchainGasPaymaster"), await make("StorageGasOracle")
-    await paymaster.tx("initialize", harness.me, harness.me)
+    await paymaster.tx("initialize", harness.deployer, harness.deployer)
     await oracle.tx("setRemoteGasDataConfigs", [(remote, 10**10, 10**9)])
     await paymaster.tx("setDestinationGasConfigs", [(remote, (oracle.address, 50_000))])
-    await mailbox.tx("initialize", harness.me, module.address, paymaster.address, hook.address)
+    await mailbox.tx(
+        "initialize", harness.deployer, module.address, paymaster.address, hook.address
+    )
     return {"mailbox": mailbox, "hook": hook, "module": module, "modules": modules}
 
 
@@ -144,14 +146,20 @@ async def bridged(binary: Path) -> AsyncIterator[Bridged]:
             *factory("HypERC20Collateral"), token.address, here.parts["mailbox"].address
         )
         minted = await there.harness.deploy(*factory("HypERC20"), 6, there.parts["mailbox"].address)
-        await locked.tx("initialize", ZERO_ADDRESS, ZERO_ADDRESS, here.harness.me)
+        await locked.tx("initialize", ZERO_ADDRESS, ZERO_ADDRESS, here.harness.deployer)
         await minted.tx(
-            "initialize", 0, "hypUSDC", "hypUSDC", ZERO_ADDRESS, ZERO_ADDRESS, there.harness.me
+            "initialize",
+            0,
+            "hypUSDC",
+            "hypUSDC",
+            ZERO_ADDRESS,
+            ZERO_ADDRESS,
+            there.harness.deployer,
         )
         await locked.tx("enrollRemoteRouter", CHAINS[1], minted.raw.rjust(32, b"\0"))
         await minted.tx("enrollRemoteRouter", CHAINS[0], locked.raw.rjust(32, b"\0"))
         ends = [
-            HyperlaneEnd(
+            HyperlaneDeployment(
                 chain, chain, router.raw, site.parts["mailbox"].raw, site.parts["hook"].raw,
                 site.parts["module"].raw, held,
             )

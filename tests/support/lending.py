@@ -59,7 +59,7 @@ async def lending(
             aave = await deploy_aave(harness, CACHE, at)
         weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
         if at is not None:
-            weth = await harness.copied(weth, at["tokens"]["WETH"])
+            weth = await harness.copy_to(weth, at["tokens"]["WETH"])
         feed = await harness.feed(PRICE * E8)
         await aave.list_reserve(weth, feed, (8000, 8300, 10500))
         await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
@@ -68,8 +68,8 @@ async def lending(
         with fetched():
             dex = await deploy_uniswap(harness, weth.address, CACHE)
         if at is not None:
-            dex.router02 = await harness.copied(dex.router02, at["router"])
-            dex.quoter = await harness.copied(dex.quoter, at["quoter"])
+            dex.router02 = await harness.copy_to(dex.router02, at["router"])
+            dex.quoter = await harness.copy_to(dex.quoter, at["quoter"])
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 20_000_000 * ETHER // PRICE))
         yield Lending(harness, aave, dex, weth, usdc, feed)
 

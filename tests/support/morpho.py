@@ -67,7 +67,7 @@ async def deploy_morpho(
         return await harness.deploy(artefacts[name]["abi"], artefacts[name]["bytecode"], *args)
 
     blue, rates, oracle = (
-        await make("Morpho", harness.me),
+        await make("Morpho", harness.deployer),
         await make("IrmMock"),
         await make("OracleMock"),
     )
@@ -75,7 +75,7 @@ async def deploy_morpho(
     await blue.tx("enableIrm", rates.address)
     await blue.tx("enableLltv", LLTV)
     await blue.tx("createMarket", market)
-    await loan.tx("mint", harness.me, lent)
+    await loan.tx("mint", harness.deployer, lent)
     await loan.tx("approve", blue.address, MAX_UINT)
-    await blue.tx("supply", market, lent, 0, harness.me, b"")
+    await blue.tx("supply", market, lent, 0, harness.deployer, b"")
     return Morpho(harness, blue, oracle, loan, collateral, market)

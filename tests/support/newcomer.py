@@ -82,7 +82,7 @@ async def newcomer(binary: Path, home: Path) -> AsyncIterator[Newcomer]:
     number = ("--number", str(row["first_block"]))
     async with lending(binary, row["chain"], row, extra=number) as made:
         await made.aave.borrow(
-            made.harness.people[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD
+            made.harness.accounts[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD
         )
         await made.fall(1_890)
         await made.harness.anvil.mine(3)

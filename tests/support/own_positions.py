@@ -12,7 +12,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil
-from keeper.devnet.drill.forks import ChainForks, copies_of
+from keeper.devnet.drill.forks import ChainForks, fork_network
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.instance import PolicyInstance
 from keeper.settings.network import NetworkSpec
@@ -128,7 +128,7 @@ async def keeper_with(binary: Path, held: Holdings) -> AsyncIterator[OwnKeeper]:
         spec = await deploy(anvils, tuple(held.positions))
         await _open(spec, anvils, secret, held)
         urls = {chain: anvil.url for chain, anvil in anvils.items()}
-        async with copies_of(spec, urls, CACHE) as forks, trio.open_nursery() as nursery:
+        async with fork_network(spec, urls, CACHE) as forks, trio.open_nursery() as nursery:
             await forks.fund_keeper(secret)
             keeper = OwnKeeper(forks, secret)
             nursery.start_soon(keeper.executor.run)

@@ -76,7 +76,7 @@ class Cluster:
     ) -> Node:
         """Start one node."""
         node, scope = self.make(index, limits), trio.CancelScope()
-        node.allow(committee, bonded)
+        node.set_roles(committee, bonded)
 
         async def run(*, task_status: Any) -> None:
             with scope:
@@ -280,8 +280,8 @@ async def an_outsider_may_follow_but_not_speak(cluster: Cluster) -> None:
 async def who_loses_its_place_is_cut_off_at_once(cluster: Cluster) -> None:
     limits = Limits(followers=0)
     nodes = await cluster.committee(3, limits)
-    nodes[0].allow(ids(0, 1), frozenset())
-    nodes[1].allow(ids(0, 1), frozenset())
+    nodes[0].set_roles(ids(0, 1), frozenset())
+    nodes[1].set_roles(ids(0, 1), frozenset())
     await eventually(lambda: not cluster.linked(nodes[2], id_of(0)))
     nodes[2].broadcast(b"still here?")
     nodes[0].broadcast(b"for members")
@@ -294,7 +294,7 @@ async def who_loses_its_place_is_cut_off_at_once(cluster: Cluster) -> None:
 
 async def who_has_not_heard_yet_is_not_punished(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
-    nodes[0].allow(ids(0, 1), frozenset())
+    nodes[0].set_roles(ids(0, 1), frozenset())
     gate, peer = nodes[0].gate, id_of(2)
     with fail_after(TIMEOUT_S):
         while dict(gate.scores.drops(peer)).get(Reason.NOT_A_MEMBER, 0) < 6:
@@ -369,7 +369,7 @@ async def rows_tell_who_is_there(cluster: Cluster) -> None:
     rows = nodes[0].peers()
     assert [row.peer for row in rows] == sorted([id_of(1), id_of(2)])
     assert all(row.connected and row.role is Role.COMMITTEE for row in rows)
-    nodes[0].late(id_of(1), 0.25)
+    nodes[0].record_lateness(id_of(1), 0.25)
     assert [r.lateness_s for r in nodes[0].peers() if r.peer == id_of(1)] == [0.25]
 
 

@@ -69,7 +69,7 @@ class Node:
             None, StoredScores(self.store),
         )  # fmt: skip
         self.members = frozenset(map(id_of, range(size)))
-        self.network.allow(self.members, frozenset())
+        self.network.set_roles(self.members, frozenset())
         self.timing = Timing(genesis, TICK_S, bound_s=0.15, heartbeat_s=0.3)
         self.final: tuple[int, str] = (0, "")
         self.chain: dict[int, str] = {}
@@ -128,7 +128,7 @@ class Node:
             async for chunk in stdin:
                 for line in chunk.splitlines():
                     others = frozenset(map(id_of, json.loads(line)))
-                    self.network.allow(others, frozenset())
+                    self.network.set_roles(others, frozenset())
 
 
 def main() -> None:

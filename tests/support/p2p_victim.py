@@ -81,7 +81,7 @@ class Victim:
         return ACCEPT
 
     def allow(self, members: list[str], bonded: list[str]) -> None:
-        self.network.allow(
+        self.network.set_roles(
             frozenset({id_of(HONEST), *map(bytes.fromhex, members)}),
             frozenset(map(bytes.fromhex, bonded)),
         )
@@ -128,7 +128,7 @@ class Honest:
             for index, other in ((VICTIM, victim), (TWIN, twin))
         )
         self.network = Libp2pNetwork(seed_of(HONEST), f"/ip4/127.0.0.1/tcp/{port}", known, LIMITS)
-        self.network.allow(frozenset(map(id_of, (VICTIM, HONEST, TWIN))), frozenset())
+        self.network.set_roles(frozenset(map(id_of, (VICTIM, HONEST, TWIN))), frozenset())
         self.trips: dict[bytes, dict[int, float]] = {id_of(VICTIM): {}, id_of(TWIN): {}}
 
     async def listen(self) -> None:

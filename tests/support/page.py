@@ -125,7 +125,7 @@ class DashboardFixture:
                 archive=self.archive,
                 p2p=SimpleNamespace(peers=lambda: self.peers),
                 recorder=SimpleNamespace(on_entry=None),
-                executor=SimpleNamespace(unsigned=dict, gas=GasEstimates()),
+                executor=SimpleNamespace(signer_errors=dict, gas=GasEstimates()),
                 watchers={chain: Watched(chain, self.active_alerts) for chain in (A, B)},
             ),
         )

@@ -177,9 +177,10 @@ def metrics() -> str:
         "| kind | level | message | message when resolved | longest wait, s |",
         "|---|---|---|---|---|",
         *(
-            f"| `{name}` | {kind.state} | {kind.title} | {kind.resolved} | {kind.quiet_s:.0f} |"
+            f"| `{name}` | {kind.urgency} | {kind.title} | {kind.resolved} |"
+            f" {kind.max_resolve_delay_s:.0f} |"
             for name, kind in ALERT_KINDS.items()
-            if kind.state in (Urgency.ACT, Urgency.SOON)
+            if kind.urgency in (Urgency.ACT, Urgency.SOON)
         ),
         "",
     ]

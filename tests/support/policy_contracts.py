@@ -158,7 +158,7 @@ async def deploy_aave(harness: EvmHarness) -> Aave:
         libraries[name] = made.address
     conf = "protocol/configuration"
     book = await harness.make(
-        AAVE, _aave(f"{conf}/PoolAddressesProvider.sol"), "KeeperTest", harness.me
+        AAVE, _aave(f"{conf}/PoolAddressesProvider.sol"), "KeeperTest", harness.deployer
     )
     pool = await harness.make(
         AAVE, _aave("protocol/pool/Pool.sol"), book.address, libraries=libraries
@@ -166,11 +166,11 @@ async def deploy_aave(harness: EvmHarness) -> Aave:
     setter = await harness.make(
         AAVE, _aave("protocol/pool/PoolConfigurator.sol"), libraries=libraries
     )
-    await book.tx("setACLAdmin", harness.me)
+    await book.tx("setACLAdmin", harness.deployer)
     acl = await harness.make(AAVE, _aave(f"{conf}/ACLManager.sol"), book.address)
     await book.tx("setACLManager", acl.address)
     for role in ("addPoolAdmin", "addEmergencyAdmin", "addAssetListingAdmin", "addRiskAdmin"):
-        await acl.tx(role, harness.me)
+        await acl.tx(role, harness.deployer)
     oracle = await harness.make(
         AAVE, _aave("misc/AaveOracle.sol"), book.address, [], [], ZERO_ADDRESS, ZERO_ADDRESS, 10**8
     )
@@ -210,7 +210,7 @@ async def list_reserve(
     entry = (
         parts["AToken"].address, parts["StableDebtToken"].address,
         parts["VariableDebtToken"].address, decimals, parts["rates"].address, token.address,
-        harness.me, ZERO_ADDRESS, "a", "a", "v", "v", "s", "s", b"",
+        harness.deployer, ZERO_ADDRESS, "a", "a", "v", "v", "s", "s", b"",
     )  # fmt: skip
     await aave.configurator.tx("initReserves", [entry])
     await aave.configurator.tx("configureReserveAsCollateral", token.address, *bps)
@@ -263,7 +263,19 @@ async def add_pool(
     edge = 887_270
     await dex.positions.tx(
         "mint",
-        (first.address, second.address, fee, -edge, edge, left, right, 0, 0, harness.me, LATER),
+        (
+            first.address,
+            second.address,
+            fee,
+            -edge,
+            edge,
+            left,
+            right,
+            0,
+            0,
+            harness.deployer,
+            LATER,
+        ),
     )
 
 

@@ -14,7 +14,7 @@ from keeper.route.pools import (
     arbitrage,
     liquidation,
 )
-from keeper.route.ticks import TickBook, sqrt_ratio, tick_at
+from keeper.route.ticks import TickState, sqrt_ratio, tick_at
 from keeper.settings.parameters import BridgeClass
 
 USDC, WETH = symbol("USDC"), symbol("WETH")
@@ -183,7 +183,7 @@ def small_graph() -> Graph:
     )
 
 
-def tick_book(seed: int, ranges: int = 6, spacing: int = 10) -> TickBook:
+def tick_book(seed: int, ranges: int = 6, spacing: int = 10) -> TickState:
     """Return a pool near price one with liquidity everywhere and seeded ranges on top."""
     rng = np.random.default_rng(seed)
     edge = 887_272 // spacing * spacing
@@ -199,7 +199,7 @@ def tick_book(seed: int, ranges: int = 6, spacing: int = 10) -> TickBook:
         liquidity += amount if low <= tick < high else 0
     crossings = tuple(sorted((tick, net) for tick, net in nets.items() if net))
     word = edge // spacing // 256
-    return TickBook(spacing, 500, price, tick, liquidity, crossings, -word - 1, word)
+    return TickState(spacing, 500, price, tick, liquidity, crossings, -word - 1, word)
 
 
 def tick_swap(number: int, seed: int) -> TickSwap:

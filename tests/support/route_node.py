@@ -22,7 +22,7 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
 from keeper.node.duties.bridges import BridgeRelayers
 from keeper.policy_runtime.auction.market_view import ExecutionCosts
-from keeper.policy_runtime.routing.runner import routing_of
+from keeper.policy_runtime.routing.runner import build_routing_runner
 from keeper.settings import config, network
 from keeper.settings.keys import Keys
 from keeper.settings.parameters import Parameters
@@ -53,9 +53,11 @@ async def run(home: Path, me: int, ports: list[int]) -> None:
     start = genesis(setting)
     prices = {market: AgreedPrice(market, price, False) for market, price in PRICES.items()}
     snapshot = replace(start, state=replace(start.state, prices=prices))
-    costs = ExecutionCosts(spec, chains, settings.coins, (), parts.executor.gas)
+    costs = ExecutionCosts(spec, chains, settings.native_token_markets, (), parts.executor.gas)
     bridge_relayers = BridgeRelayers(cast(Any, parts), settings)
-    work = routing_of(cast(Any, parts), settings, setting, costs, dict, bridge_relayers.traffic)
+    work = build_routing_runner(
+        cast(Any, parts), settings, setting, costs, dict, bridge_relayers.traffic
+    )
     assert work is not None
     work._pause_s = 0.1
     async with trio.open_nursery() as nursery:

@@ -27,7 +27,7 @@ async def deploy_safe(harness: ContractHarness, owners: Sequence[int]) -> Contra
     singleton, handler = await make("Safe"), await make("handler/CompatibilityFallbackHandler")
     proxy = await make("proxies/SafeProxy", singleton.address)
     safe = Contract(harness, proxy.address, singleton.abi)
-    people = [harness.people[owner] for owner in owners]
+    people = [harness.accounts[owner] for owner in owners]
     await safe.tx(
         "setup",
         people,
@@ -52,7 +52,7 @@ def safe_signature(safe: Contract, owners: Sequence[int], typed: Mapping[str, An
         {"SafeMessage": [{"name": "message", "type": "bytes"}]},
         {"message": keccak(b"\x19\x01" + inner.header + inner.body)},
     )
-    ordered = sorted(owners, key=lambda owner: harness.people[owner].lower())
+    ordered = sorted(owners, key=lambda owner: harness.accounts[owner].lower())
     return b"".join(
         Account.sign_message(message, harness.anvil.key(one)).signature for one in ordered
     )

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from keeper.bridges.port import BridgeCall
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.devnet.contract_harness import Contract
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.position import Position, TokenPosition
@@ -25,7 +25,7 @@ def raw(address: str) -> bytes:
 
 def v2_order(env: Lending, **changes: Any) -> Any:
     """Return the owner's order for `UnwindV2`, which only the guard may execute."""
-    limits = {"version": 2, "max_amount": 10**12, "executor": raw(env.harness.people[GUARD])}
+    limits = {"version": 2, "max_amount": 10**12, "executor": raw(env.harness.accounts[GUARD])}
     return order_of(env, OWNER, **(limits | {"nonce": 1} | changes))
 
 
@@ -38,8 +38,8 @@ async def quoted(
     router: Contract | None = None,
 ) -> tuple[Position, UnwindQuote]:
     """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
-    anvil, owner = env.harness.anvil, env.harness.people[OWNER]
-    held = await (await env.aave.share(token)).call("balanceOf", owner)
+    anvil, owner = env.harness.anvil, env.harness.accounts[OWNER]
+    held = await (await env.aave.a_token(token)).call("balanceOf", owner)
     owed = (await env.aave.pool.call("getUserAccountData", owner))[1] // 100
     position = Position(
         raw(owner), anvil.chain, min(await env.aave.health(owner) // 10**12, NO_DEBT),
@@ -47,8 +47,8 @@ async def quoted(
         (TokenPosition(token.raw, "SHARE", 18, held, price * E8, 830_000),),
     )  # fmt: skip
     dex = Dex(anvil.chain, (router or env.dex.router02).raw, env.dex.quoter.raw)
-    sender = raw(env.harness.people[GUARD])
-    return position, await over(
+    sender = raw(env.harness.accounts[GUARD])
+    return position, await with_chain(
         [anvil.url],
         anvil.chain,
         lambda port: quote_unwind(port, signed, position, dex, sender, routes),
@@ -60,5 +60,5 @@ async def send(env: Lending, calls: Sequence[BridgeCall]) -> None:
     assert calls
     for call in calls:
         await env.harness.send(
-            "0x" + call.to.hex(), "0x" + call.data.hex(), env.harness.people[GUARD]
+            "0x" + call.to.hex(), "0x" + call.data.hex(), env.harness.accounts[GUARD]
         )

@@ -52,7 +52,7 @@ class Keeper:
             "kind": "aave_v3",
             "chain": CHAIN,
             "pool": made.aave.pool.address,
-            "data": made.aave.data.address,
+            "data": made.aave.data_provider.address,
             "oracle": made.aave.oracle.address,
             "coin": "WETH",
             "router": made.dex.router02.address,
@@ -152,7 +152,7 @@ async def keeper_at(binary: Path, **changes: Any) -> AsyncIterator[Keeper]:
         anvil = made.harness.anvil
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
-            address = bytes.fromhex(made.harness.people[ME][2:])
+            address = bytes.fromhex(made.harness.accounts[ME][2:])
             yield Keeper(made, chain, address, anvil.key(ME))
         finally:
             await chain.aclose()

@@ -14,7 +14,7 @@ from keeper.bridges.hyperlane.lane import (
     PROCESS_ID_TOPIC,
     RECEIVED_TOPIC,
     Hyperlane,
-    HyperlaneEnd,
+    HyperlaneDeployment,
 )
 from keeper.bridges.message import HyperlaneMessage, decode_hyperlane
 from keeper.bridges.port import LaneTiming
@@ -39,9 +39,9 @@ COIN = 7
 """The fee of a transfer in wei."""
 
 
-def _end(chain: ChainId, token: bytes) -> HyperlaneEnd:
+def _end(chain: ChainId, token: bytes) -> HyperlaneDeployment:
     router, mailbox, hook, module = (keccak(bytes([chain, at]))[:20] for at in range(4))
-    return HyperlaneEnd(chain, int(chain), router, mailbox, hook, module, token)
+    return HyperlaneDeployment(chain, int(chain), router, mailbox, hook, module, token)
 
 
 ENDS = {HOME: _end(HOME, b"\x0e" * 20), AWAY: _end(AWAY, b"")}
@@ -139,7 +139,7 @@ class WarpEnv:
             made[end.token] = lambda frame: _token(frame) or b""
         return made
 
-    def _router(self, end: HyperlaneEnd) -> Callable[[CallFrame], bytes]:
+    def _router(self, end: HyperlaneDeployment) -> Callable[[CallFrame], bytes]:
         def run(frame: CallFrame) -> bytes:
             selector, body = frame.call.data[:4], frame.call.data[4:]
             if selector == _selector("quoteGasPayment(uint32)"):
@@ -156,7 +156,7 @@ class WarpEnv:
         return run
 
     def _transfer(
-        self, end: HyperlaneEnd, frame: CallFrame, to: int, recipient: bytes, amount: int
+        self, end: HyperlaneDeployment, frame: CallFrame, to: int, recipient: bytes, amount: int
     ) -> bytes:
         call, storage = frame.call, frame.state.storage
         if call.value < COIN:
@@ -181,7 +181,7 @@ class WarpEnv:
         frame.logs.append((end.mailbox, topics, encode(["bytes"], [raw])))
         return message.id
 
-    def _mailbox(self, end: HyperlaneEnd) -> Callable[[CallFrame], bytes]:
+    def _mailbox(self, end: HyperlaneDeployment) -> Callable[[CallFrame], bytes]:
         def run(frame: CallFrame) -> bytes:
             selector, body = frame.call.data[:4], frame.call.data[4:]
             if selector == _selector("recipientIsm(address)"):
@@ -196,7 +196,7 @@ class WarpEnv:
 
         return run
 
-    def _process(self, end: HyperlaneEnd, frame: CallFrame, raw: bytes) -> None:
+    def _process(self, end: HyperlaneDeployment, frame: CallFrame, raw: bytes) -> None:
         message = decode_hyperlane(raw)
         place = end.mailbox, _slot(b"done", message.id)
         if frame.state.storage.get(place):

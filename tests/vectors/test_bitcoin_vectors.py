@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from keeper.chain.bitcoin.blocks import read_block
-from keeper.chain.bitcoin.encoding import Reader, address, compact, locking_script
+from keeper.chain.bitcoin.encoding import Reader, address, compact_size, locking_script
 from keeper.chain.bitcoin.headers import BitcoinHeader, bits_of, retarget
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, read_transaction
@@ -111,6 +111,6 @@ def test_a_mainnet_block_is_accepted_only_with_its_own_witnesses() -> None:
         ([replace(one, witnesses=()) for one in whole], "witnesses are missing"),
         ([*whole[:at], padded, *whole[at + 1 :]], "do not match"),
     ):
-        body = compact(len(altered)) + b"".join(one.encode() for one in altered)
+        body = compact_size(len(altered)) + b"".join(one.encode() for one in altered)
         with pytest.raises(ValueError, match=why):
             read_block(BITCOIN, 702_861, header, header.raw + body)

@@ -50,7 +50,7 @@ _DEPOSIT = (
     "depositNow(bytes32,bytes32,bytes32,bytes32,uint256,uint256,uint256,bytes32,uint32,uint32,"
     "bytes)"
 )
-_DEPOSITED = (
+_DEPOSITED_TYPES = (
     *("bytes32", "bytes32", "uint256", "uint256", "uint32", "uint32", "uint32"),
     *("bytes32", "bytes32", "bytes"),
 )
@@ -58,12 +58,12 @@ _RELAY = (
     "(bytes32,bytes32,bytes32,bytes32,bytes32,uint256,uint256,uint256,uint256,uint32,uint32,bytes)"
 )
 _MESSAGE = "((address,bytes,uint256)[],address)"
-_PAID = 2
+_STATUS_FILLED = 2
 """FillStatus.Filled."""
 
 
 @dataclass(frozen=True, slots=True)
-class AcrossEnd:
+class AcrossDeployment:
     """Across on one chain: the SpokePool, the token, and the handler that makes calls, if any."""
 
     chain: ChainId
@@ -77,7 +77,7 @@ def _forward_to(recipient: bytes) -> bytes:
     return encode([_MESSAGE], [([], recipient.rjust(20, b"\0"))])
 
 
-class Across(DeployedBridge[AcrossEnd]):
+class Across(DeployedBridge[AcrossDeployment]):
     """One token over two or more SpokePools.
 
     Args:
@@ -96,7 +96,7 @@ class Across(DeployedBridge[AcrossEnd]):
     def __init__(
         self,
         asset: bytes,
-        ends: Sequence[AcrossEnd],
+        ends: Sequence[AcrossDeployment],
         fee_fixed: int,
         fee_ppm: int,
         fill_window_s: int,
@@ -112,11 +112,13 @@ class Across(DeployedBridge[AcrossEnd]):
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the SpokePool on the origin."""
-        return self._ends[crossing.origin].pool
+        return self._deployments[crossing.origin].pool
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token that is deposited and the one that arrives."""
-        return self._ends[crossing.origin].token, self._ends[crossing.destination].token
+        return self._deployments[crossing.origin].token, self._deployments[
+            crossing.destination
+        ].token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of the pause flags, the longest deadline and the wrapped native token."""
@@ -130,7 +132,7 @@ class Across(DeployedBridge[AcrossEnd]):
 
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the fee ceiling, and any reason why the pools cannot be used."""
-        destination = self._ends[crossing.destination]
+        destination = self._deployments[crossing.destination]
         fixed, ppm = self._fee
         try:
             (deposits_paused,), (max_deadline_s,), (fills_paused,), (wrapped,) = (
@@ -180,7 +182,7 @@ class Across(DeployedBridge[AcrossEnd]):
 
     def handler(self, crossing: Crossing) -> bytes:
         """Return the MulticallHandler on the destination; empty if there is none."""
-        return self._ends[crossing.destination].handler
+        return self._deployments[crossing.destination].handler
 
     def sends_calls(
         self,
@@ -239,7 +241,7 @@ class Across(DeployedBridge[AcrossEnd]):
                 to,
                 exclusive_relayer,
                 message,
-            ) = decode_output(_DEPOSITED, log.data)
+            ) = decode_output(_DEPOSITED_TYPES, log.data)
             if (destination_chain, input_token, output_token) != (
                 destination.chain,
                 word(origin.token),
@@ -262,7 +264,7 @@ class Across(DeployedBridge[AcrossEnd]):
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return reads of the deposit's fill status and of the pool's clock."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         return (
             BridgeRead(
                 destination.chain,
@@ -278,17 +280,17 @@ class Across(DeployedBridge[AcrossEnd]):
             relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
         except ValueError:
             return Stage.SENT
-        if status == _PAID:
+        if status == _STATUS_FILLED:
             return Stage.ARRIVED
         return Stage.RETURNED if now > relay[9] else Stage.SENT  # 9: the fill deadline
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the SpokePool of the destination."""
-        return (self._ends[transfer.crossing.destination].pool,)
+        return (self._deployments[transfer.crossing.destination].pool,)
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that filled the deposit."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
         # The relay's fields 7 and 8 are the origin chain and the deposit ID.
         expected_topics = tuple(relay[index].to_bytes(32, "big") for index in (7, 8))

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING
+from keeper.bridges.hyperlane.multisig import MAX_EARLY_FRAMES, MAX_WAITING
 from keeper.bridges.message import decode_ccip
 from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
 from keeper.bridges.port import Bridge, Transfer
@@ -43,7 +43,7 @@ class _PendingAttestation:
 class MessageSigner:
     """One keeper's signing state for the messages of one on-ramp.
 
-    Invariants: at most `MAX_WAITING` transfers, `MAX_EARLY` early frames per signer and
+    Invariants: at most `MAX_WAITING` transfers, `MAX_EARLY_FRAMES` early frames per signer and
     `MAX_ARRIVED` ids are kept; a signature counts once, for a signer of the committee.
 
     Args:
@@ -54,24 +54,28 @@ class MessageSigner:
 
     def __init__(self, tokens: Sequence[Ccip], chain: ChainId, key: bytes) -> None:
         self._tokens, self._key = tuple(tokens), key
-        self._committee, end = tokens[0].committee, tokens[0].end(chain)
-        self._order, self._me = self._committee.signers, address_of(key)
-        if self._me not in self._order:
+        self._committee, end = tokens[0].committee, tokens[0].deployment(chain)
+        self._signers, self._own_address = self._committee.signers, address_of(key)
+        if self._own_address not in self._signers:
             raise ValueError("this keeper is no signer of the committee")
         self.watch = OriginWatch(
             chain,
-            start=BlockNumber(min(token.end(chain).first_block for token in tokens)),
+            start=BlockNumber(min(token.deployment(chain).first_block for token in tokens)),
             addresses=(end.on_ramp,),
             topics=(MESSAGE_SENT,),
-            keepers=len(self._order),
+            keepers=len(self._signers),
             frame_size=CCIP_FRAME,
             frame_prefix=end.selector.to_bytes(8, "big"),
         )
         self._waiting: dict[bytes, _PendingAttestation] = {}
-        self._early: dict[bytes, list[tuple[bytes, bytes]]] = {signer: [] for signer in self._order}
+        self._early: dict[bytes, list[tuple[bytes, bytes]]] = {
+            signer: [] for signer in self._signers
+        }
         self._arrived: dict[bytes, None] = {}
 
-    def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
+    def process_logs(
+        self, logs: Sequence[Log], answers: Sequence[bytes]
+    ) -> tuple[SignedMessage, ...]:
         """Sign the transfers in the logs of final blocks; CCIP has no checks to go with them."""
         del answers
         return tuple(
@@ -91,7 +95,7 @@ class MessageSigner:
         waiting = self._waiting.setdefault(
             transfer.id, _PendingAttestation(token, transfer, number)
         )
-        waiting.signatures[self._me] = sign(self._key, token.digest(transfer))
+        waiting.signatures[self._own_address] = sign(self._key, token.digest(transfer))
         for signer, frames in self._early.items():
             for message_id, signature in frames:
                 if message_id == transfer.id:
@@ -120,7 +124,7 @@ class MessageSigner:
         early = self._early[signer]
         if any(early_id == message_id for early_id, _ in early):
             return Reason.DUPLICATE
-        self._early[signer] = [*early, (message_id, signature)][-MAX_EARLY:]
+        self._early[signer] = [*early, (message_id, signature)][-MAX_EARLY_FRAMES:]
         return None
 
     def ready(self) -> tuple[ReadyDelivery, ...]:
@@ -132,7 +136,7 @@ class MessageSigner:
             if len(waiting.signatures) >= threshold
         )
 
-    def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
+    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
         """Return the signed transfers not known to have arrived."""
         return tuple((waiting.token, waiting.transfer) for waiting in self._waiting.values())
 
@@ -140,7 +144,7 @@ class MessageSigner:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return tuple(self._frame(waiting) for waiting in self._waiting.values())
 
-    def arrived(self, message_id: bytes) -> None:
+    def mark_arrived(self, message_id: bytes) -> None:
         """Forget a transfer that has arrived."""
         self._waiting.pop(message_id, None)
         self._arrived[message_id] = None
@@ -148,10 +152,10 @@ class MessageSigner:
             del self._arrived[next(iter(self._arrived))]
 
     def _frame(self, waiting: _PendingAttestation) -> bytes:
-        return self.watch.frame_prefix + waiting.transfer.id + waiting.signatures[self._me]
+        return self.watch.frame_prefix + waiting.transfer.id + waiting.signatures[self._own_address]
 
     def _delivery(self, message_id: bytes, waiting: _PendingAttestation) -> ReadyDelivery:
         chosen = sorted(waiting.signatures)[: self._committee.threshold]
         signatures = {signer: waiting.signatures[signer] for signer in chosen}
-        turn = (self._order.index(self._me) - waiting.number) % len(self._order)
+        turn = (self._signers.index(self._own_address) - waiting.number) % len(self._signers)
         return ReadyDelivery(message_id, turn, waiting.token.deliver(waiting.transfer, signatures))

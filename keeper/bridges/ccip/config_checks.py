@@ -34,10 +34,12 @@ MINTING_POOLS = frozenset(
 )
 """Pools that pay out by their right to mint. Apart from these, only `LOCKING_POOL` is accepted."""
 _ON_RAMP = "(uint64,address,uint32,address)"
-_LANE_OUT = "(address,uint64,uint8,bool,uint16,uint16,uint32,address,address[],address[],bytes)"
+_DEST_CHAIN_CONFIG = (
+    "(address,uint64,uint8,bool,uint16,uint16,uint32,address,address[],address[],bytes)"
+)
 """Router, …, verifiers that every message needs, default verifiers, off-ramp."""
 _OFF_RAMP = "(uint64,uint16,address,address,uint32)"
-_LANE_IN = "(address,bool,bytes[],address[],address[])"
+_SOURCE_CHAIN_CONFIG = "(address,bool,bytes[],address[],address[])"
 """Router, enabled, on-ramps, verifiers by default, verifiers every message needs."""
 MAX_RESPONSE_BYTES = 8192
 """The largest valid response, with 200 signers. Entries of a list of byte strings may all point
@@ -47,7 +49,7 @@ _UNEXPECTED_RESPONSE = "its contracts do not answer as CCIP 2.0's do"
 
 
 @dataclass(frozen=True, slots=True)
-class CcipEnd:
+class CcipDeployment:
     """A token's CCIP contracts on one chain.
 
     Args:
@@ -108,7 +110,7 @@ class ConfigCheck:
 
 
 def lane_checks(
-    origin: CcipEnd, destination: CcipEnd, committee: VerifierCommittee, decimals: int
+    origin: CcipDeployment, destination: CcipDeployment, committee: VerifierCommittee, decimals: int
 ) -> tuple[ConfigCheck, ...]:
     """Return all checks, starting with the curses. A public lane's signers are not checked."""
     return (
@@ -121,14 +123,14 @@ def lane_checks(
     )
 
 
-def _curse_check(end: CcipEnd, remote: CcipEnd) -> ConfigCheck:
+def _curse_check(end: CcipDeployment, remote: CcipDeployment) -> ConfigCheck:
     read = cursed_read(end.chain, end.rmn, remote.selector)
     return ConfigCheck(
         read, ("bool",), lambda result: result == (False,), f"cursed on chain {end.chain}"
     )
 
 
-def _read(end: CcipEnd, to: bytes, signature: str, *values: Any) -> BridgeRead:
+def _read(end: CcipDeployment, to: bytes, signature: str, *values: Any) -> BridgeRead:
     return BridgeRead(end.chain, Call(to, calldata(signature, *values)))
 
 
@@ -144,7 +146,7 @@ def _is_only_verifier(resolver: bytes, default: Any, mandated: Any) -> bool:
     return default_verifiers == [resolver] and mandated_verifiers in ([], [resolver])
 
 
-def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, ...]:
+def _origin_checks(origin: CcipDeployment, destination: CcipDeployment) -> tuple[ConfigCheck, ...]:
     """Return the checks on the origin."""
 
     def lane(result: tuple[Any, ...]) -> bool:
@@ -168,7 +170,7 @@ def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, 
         ),
         ConfigCheck(
             _read(origin, origin.on_ramp, "getDestChainConfig(uint64)", destination.selector),
-            (_LANE_OUT,), lane, "its on-ramp has another router, off-ramp or verifier",
+            (_DEST_CHAIN_CONFIG,), lane, "its on-ramp has another router, off-ramp or verifier",
         ),
         ConfigCheck(
             _read(
@@ -181,7 +183,7 @@ def _origin_checks(origin: CcipEnd, destination: CcipEnd) -> tuple[ConfigCheck, 
 
 
 def _destination_checks(
-    receiver: CcipEnd, sender: CcipEnd, committee: VerifierCommittee
+    receiver: CcipDeployment, sender: CcipDeployment, committee: VerifierCommittee
 ) -> tuple[ConfigCheck, ...]:
     """Return the checks on the receiving chain."""
 
@@ -220,7 +222,8 @@ def _destination_checks(
         ),
         ConfigCheck(
             _read(receiver, receiver.off_ramp, "getSourceChainConfig(uint64)", sender.selector),
-            (_LANE_IN,), lane, "its off-ramp is closed, or has another on-ramp or verifier",
+            (_SOURCE_CHAIN_CONFIG,), lane,
+            "its off-ramp is closed, or has another on-ramp or verifier",
         ),
     )  # fmt: skip
     if not committee.signers:
@@ -238,7 +241,9 @@ def _destination_checks(
     )  # fmt: skip
 
 
-def _pool_checks(end: CcipEnd, remote: CcipEnd, decimals: int) -> tuple[ConfigCheck, ...]:
+def _pool_checks(
+    end: CcipDeployment, remote: CcipDeployment, decimals: int
+) -> tuple[ConfigCheck, ...]:
     """Return the checks of a token's pool and its link to the other end."""
     pool = end.pool
     kinds = {LOCKING_POOL} if end.lock_box else MINTING_POOLS

@@ -28,7 +28,7 @@ from keeper.bridges.ccip.calls import (
     state_read,
 )
 from keeper.bridges.ccip.calls import Message as CcipMessage
-from keeper.bridges.ccip.config_checks import CcipEnd, VerifierCommittee, lane_checks
+from keeper.bridges.ccip.config_checks import CcipDeployment, VerifierCommittee, lane_checks
 from keeper.bridges.deployments import DeployedBridge
 from keeper.bridges.message import CcipTokens, ccip_extra_args, decode_ccip, decode_ccip_tokens
 from keeper.bridges.port import (
@@ -57,7 +57,7 @@ _POOL_FEE = ("uint256", "uint32", "uint32", "uint16", "bool")
 _PAY_OUT = "releaseOrMint((bytes,uint64,address,uint256,address,bytes,bytes,bytes),bytes4)"
 
 
-class Ccip(DeployedBridge[CcipEnd]):
+class Ccip(DeployedBridge[CcipDeployment]):
     """One token's pools over two or more chains."""
 
     name = "ccip"
@@ -66,7 +66,7 @@ class Ccip(DeployedBridge[CcipEnd]):
         self,
         asset: bytes,
         decimals: int,
-        ends: Sequence[CcipEnd],
+        ends: Sequence[CcipDeployment],
         committee: VerifierCommittee,
         *,
         verifier: bytes,
@@ -79,7 +79,7 @@ class Ccip(DeployedBridge[CcipEnd]):
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the pool on the origin; unlike the router, it is specific to the token."""
-        return self._ends[crossing.origin].pool
+        return self._deployments[crossing.origin].pool
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token that leaves on the origin and the one that arrives."""
@@ -113,7 +113,7 @@ class Ccip(DeployedBridge[CcipEnd]):
                 destination.chain,
                 Call(
                     destination.pool,
-                    self._pay_out(origin, destination),
+                    self._payout_calldata(origin, destination),
                     sender=destination.off_ramp,
                 ),
             ),
@@ -169,14 +169,14 @@ class Ccip(DeployedBridge[CcipEnd]):
         """Return the transfers of this token that the on-ramp sent over a crossing."""
         origin, destination = self._pair(crossing)
         raws = (message_of(origin.on_ramp, destination.selector, log) for log in logs)
-        transfers = (self.read(raw) for raw in raws if raw)
+        transfers = (self.decode_transfer(raw) for raw in raws if raw)
         return tuple(
             transfer
             for transfer in transfers
             if transfer is not None and transfer.crossing == crossing
         )
 
-    def read(self, raw: bytes) -> Transfer | None:
+    def decode_transfer(self, raw: bytes) -> Transfer | None:
         """Return the transfer of a message, or None if it is no plain transfer of this token.
 
         A message with data or gas calls its receiver, which may refuse it for ever.
@@ -195,7 +195,7 @@ class Ccip(DeployedBridge[CcipEnd]):
             return None
         if message.data or message.receive_gas or message.finality != FINAL:
             return None
-        expected_tokens = self._tokens(origin, destination, tokens.amount, tokens.receiver)
+        expected_tokens = self._expected_tokens(origin, destination, tokens.amount, tokens.receiver)
         if (
             tokens != expected_tokens
             or message.receiver != tokens.receiver
@@ -207,7 +207,7 @@ class Ccip(DeployedBridge[CcipEnd]):
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return the read of the message's execution state on the destination's off-ramp."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         return (state_read(destination.chain, destination.off_ramp, transfer.id),)
 
     def stage(self, transfer: Transfer, replies: Sequence[bytes]) -> Stage:
@@ -217,7 +217,7 @@ class Ccip(DeployedBridge[CcipEnd]):
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the contracts on the destination whose logs show a delivery."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         return destination.off_ramp, destination.pool
 
     def digest(self, transfer: Transfer) -> bytes:
@@ -226,7 +226,7 @@ class Ccip(DeployedBridge[CcipEnd]):
 
     def deliver(self, transfer: Transfer, signatures: Mapping[bytes, bytes]) -> BridgeCall:
         """Return the transaction that delivers a transfer; `signatures` is keyed by signer."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         proof = committee_proof(self.committee.tag, signatures)
         return execute(
             destination.chain,
@@ -255,7 +255,7 @@ class Ccip(DeployedBridge[CcipEnd]):
                     return Delivery(transfer, log.block, log.transaction)
         return None
 
-    def _pay_out(self, origin: CcipEnd, destination: CcipEnd) -> bytes:
+    def _payout_calldata(self, origin: CcipDeployment, destination: CcipDeployment) -> bytes:
         """Return the call by which an off-ramp has its pool pay out one unit, to the router."""
         pool_data = self.decimals.to_bytes(32, "big")
         request = (
@@ -265,8 +265,8 @@ class Ccip(DeployedBridge[CcipEnd]):
         )  # fmt: skip
         return calldata(_PAY_OUT, request, FINAL)
 
-    def _tokens(
-        self, origin: CcipEnd, destination: CcipEnd, amount: int, receiver: bytes
+    def _expected_tokens(
+        self, origin: CcipDeployment, destination: CcipDeployment, amount: int, receiver: bytes
     ) -> CcipTokens:
         """Return the token fields that a message of this token must have."""
         pool_data = self.decimals.to_bytes(32, "big")
@@ -275,7 +275,7 @@ class Ccip(DeployedBridge[CcipEnd]):
         )
 
 
-def _transfer_message(origin: CcipEnd, amount: int, recipient: bytes) -> CcipMessage:
+def _transfer_message(origin: CcipDeployment, amount: int, recipient: bytes) -> CcipMessage:
     """Return a message that only moves tokens, with its fee in the native token."""
     extra = ccip_extra_args(0, True)
     return word(recipient), b"", [(origin.token, amount)], bytes(20), extra

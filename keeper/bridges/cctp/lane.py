@@ -48,7 +48,7 @@ _SIGNATURE_BYTES = 65
 
 
 @dataclass(frozen=True, slots=True)
-class CctpEnd:
+class CctpDeployment:
     """CCTP on one chain: its domain, TokenMessengerV2, MessageTransmitterV2, and USDC."""
 
     chain: ChainId
@@ -58,7 +58,7 @@ class CctpEnd:
     token: bytes
 
 
-class Cctp(DeployedBridge[CctpEnd]):
+class Cctp(DeployedBridge[CctpDeployment]):
     """Native USDC over two or more chains.
 
     Args:
@@ -76,7 +76,7 @@ class Cctp(DeployedBridge[CctpEnd]):
     def __init__(
         self,
         asset: bytes,
-        ends: Sequence[CctpEnd],
+        ends: Sequence[CctpDeployment],
         fee_ppm: int,
         service: str,
         *,
@@ -89,11 +89,13 @@ class Cctp(DeployedBridge[CctpEnd]):
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the TokenMessenger on the origin."""
-        return self._ends[crossing.origin].messenger
+        return self._deployments[crossing.origin].messenger
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token on both chains."""
-        return self._ends[crossing.origin].token, self._ends[crossing.destination].token
+        return self._deployments[crossing.origin].token, self._deployments[
+            crossing.destination
+        ].token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of both messengers' peers, the pause flags and the domains."""
@@ -118,7 +120,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         """Return the fee ceiling, and any mismatch between the settings and the contracts."""
         origin, destination = self._pair(crossing)
         for end, domain in zip((origin, destination), replies[5:], strict=True):
-            if fault := _misconfigured(end, domain):
+            if fault := _configuration_error(end, domain):
                 return LaneTerms(fault=fault)
         kinds = ("bytes32", "bytes32", "address", "bool", "bool")
         try:
@@ -204,7 +206,7 @@ class Cctp(DeployedBridge[CctpEnd]):
 
     def proof_url(self, transfer: Transfer) -> str:
         """Return the URL of a transfer's attestation."""
-        domain = self._ends[transfer.crossing.origin].domain
+        domain = self._deployments[transfer.crossing.origin].domain
         return (
             f"{self._service}/v2/messages/{domain}?transactionHash=0x{transfer.payload[:32].hex()}"
         )
@@ -239,8 +241,8 @@ class Cctp(DeployedBridge[CctpEnd]):
 
     def delivery_call(self, transfer: Transfer) -> BridgeCall:
         """Return the transaction that delivers a proven transfer."""
-        destination = self._ends[transfer.crossing.destination]
-        message, attestation = _parts(transfer)
+        destination = self._deployments[transfer.crossing.destination]
+        message, attestation = _message_and_attestation(transfer)
         data = calldata("receiveMessage(bytes,bytes)", message, attestation)
         return BridgeCall(destination.chain, destination.transmitter, data)
 
@@ -251,7 +253,7 @@ class Cctp(DeployedBridge[CctpEnd]):
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return the read of whether the nonce was used. Only an attested transfer has a nonce."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         if not any(nonce):
             return ()
@@ -271,11 +273,11 @@ class Cctp(DeployedBridge[CctpEnd]):
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the transmitter of the destination."""
-        return (self._ends[transfer.crossing.destination].transmitter,)
+        return (self._deployments[transfer.crossing.destination].transmitter,)
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
         """Return the transaction that minted it."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         nonce = decode(transfer.payload[32:]).nonce
         for log in logs:
             matches_nonce = log.topics[:1] == (MESSAGE_RECEIVED_TOPIC,) and log.topics[2:3] == (
@@ -286,7 +288,7 @@ class Cctp(DeployedBridge[CctpEnd]):
         return None
 
 
-def _misconfigured(end: CctpEnd, reported_domain: bytes) -> str:
+def _configuration_error(end: CctpDeployment, reported_domain: bytes) -> str:
     """Return why one end's domain or token is wrong, or an empty string.
 
     The messenger has one address on all public chains, so a wrong domain passes every other check
@@ -308,7 +310,7 @@ def _misconfigured(end: CctpEnd, reported_domain: bytes) -> str:
     return ""
 
 
-def _parts(transfer: Transfer) -> tuple[bytes, bytes]:
+def _message_and_attestation(transfer: Transfer) -> tuple[bytes, bytes]:
     """Return message and attestation of a proven transfer; a plain burn has no hook."""
     rest = transfer.payload[32:]
     return rest[: HEADER_BYTES + BODY_BYTES], rest[HEADER_BYTES + BODY_BYTES :]

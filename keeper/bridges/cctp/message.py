@@ -14,7 +14,7 @@ from dataclasses import dataclass
 HEADER_BYTES, BODY_BYTES = 148, 228
 FAST_THRESHOLD, FINALIZED_THRESHOLD = 1000, 2000
 """Finality thresholds: Circle attests before finality at its own risk, or after finality."""
-_OPEN = (
+_ATTESTER_FIELDS = (
     *(slice(12, 44), slice(144, 148)),
     *(slice(HEADER_BYTES + 164, HEADER_BYTES + 196), slice(HEADER_BYTES + 196, HEADER_BYTES + 228)),
 )
@@ -68,6 +68,6 @@ def attests(attested: bytes, logged: bytes) -> bool:
     if len(attested) != len(logged):
         return False
     restored = bytearray(attested)
-    for field in _OPEN:
+    for field in _ATTESTER_FIELDS:
         restored[field] = logged[field]
     return bytes(restored) == logged

@@ -43,12 +43,12 @@ PROCESS_ID_TOPIC = type_hash("ProcessId(bytes32)")
 RECEIVED_TOPIC = type_hash("ReceivedTransferRemote(uint32,bytes32,uint256)")
 INSERTED_TOPIC = type_hash("InsertedIntoTree(bytes32,uint32)")
 _QUOTE = "quoteTransferRemote(uint32,bytes32,uint256)"
-_PROBE = 10**9
+_PROBE_AMOUNT = 10**9
 """The amount for which the fee is quoted; large enough that the fee is not rounded to zero."""
 
 
 @dataclass(frozen=True, slots=True)
-class HyperlaneEnd:
+class HyperlaneDeployment:
     """A warp route's contracts on one chain.
 
     Args:
@@ -69,7 +69,7 @@ class HyperlaneEnd:
     first_block: int = 0
 
 
-class Hyperlane(DeployedBridge[HyperlaneEnd]):
+class Hyperlane(DeployedBridge[HyperlaneDeployment]):
     """One asset's warp route over two or more chains."""
 
     name = "hyperlane"
@@ -77,7 +77,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
     def __init__(
         self,
         asset: bytes,
-        ends: Sequence[HyperlaneEnd],
+        ends: Sequence[HyperlaneDeployment],
         validators: Sequence[bytes],
         threshold: int,
         *,
@@ -91,7 +91,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the router on the origin."""
-        return self._ends[crossing.origin].router
+        return self._deployments[crossing.origin].router
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the collateral of each end; a router that mints and burns is its own token."""
@@ -124,7 +124,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
             if self.validators
             else BridgeRead(
                 origin.chain,
-                Call(origin.router, calldata(_QUOTE, destination.domain, bytes(32), _PROBE)),
+                Call(origin.router, calldata(_QUOTE, destination.domain, bytes(32), _PROBE_AMOUNT)),
             ),
         ]
         if destination.token:
@@ -147,7 +147,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
                 decode_output(types, data) for types, data in zip(kinds, replies, strict=False)
             )
             ppm = 0 if self.validators else _public_fee_ppm(replies[4])
-            validators_match = not self.validators or self._is_ours(replies[4])
+            validators_match = not self.validators or self._has_configured_validators(replies[4])
             headroom = (
                 decode_output(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
             )
@@ -169,7 +169,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
             fault = "its multisig has other validators or another threshold"
         return LaneTerms(fee_ppm=ppm, value=fee, capacity=headroom, fault=fault)
 
-    def _is_ours(self, reply: bytes) -> bool:
+    def _has_configured_validators(self, reply: bytes) -> bool:
         validators, threshold = decode_output(("address[]", "uint8"), reply)
         return (tuple(map(address, validators)), threshold) == (self.validators, self.threshold)
 
@@ -201,12 +201,12 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
                 word(origin.router),
             ):
                 continue
-            transfer = self.read(decode_output(("bytes",), log.data)[0])
+            transfer = self.decode_transfer(decode_output(("bytes",), log.data)[0])
             if transfer is not None and transfer.crossing == crossing:
                 transfers.append(transfer)
         return tuple(transfers)
 
-    def read(self, raw: bytes) -> Transfer | None:
+    def decode_transfer(self, raw: bytes) -> Transfer | None:
         """Return the transfer of a message, or None if it is not one of this route."""
         try:
             message = decode_hyperlane(raw)
@@ -227,7 +227,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
 
     def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
         """Return the read of whether the destination's mailbox has delivered the message."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         call = Call(destination.mailbox, calldata("delivered(bytes32)", transfer.id))
         return (BridgeRead(destination.chain, call),)
 
@@ -242,7 +242,7 @@ class Hyperlane(DeployedBridge[HyperlaneEnd]):
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return mailbox and router of the destination."""
-        destination = self._ends[transfer.crossing.destination]
+        destination = self._deployments[transfer.crossing.destination]
         return destination.mailbox, destination.router
 
     def delivery(self, transfer: Transfer, logs: Sequence[Log]) -> Delivery | None:
@@ -274,9 +274,9 @@ def _public_fee_ppm(reply: bytes) -> int:
         return 0
     quotes = decode_output(("(address,uint256)[]",), reply)[0]
     total = sum(amount for token, amount in quotes if any(address(token)))
-    return ceil_div((total - _PROBE) * PPM, total) if total > _PROBE else 0
+    return ceil_div((total - _PROBE_AMOUNT) * PPM, total) if total > _PROBE_AMOUNT else 0
 
 
-def process(end: HyperlaneEnd, metadata: bytes, message: bytes) -> BridgeCall:
+def process(end: HyperlaneDeployment, metadata: bytes, message: bytes) -> BridgeCall:
     """Return the transaction that delivers a message. Anyone may send it."""
     return BridgeCall(end.chain, end.mailbox, calldata("process(bytes,bytes)", metadata, message))

@@ -24,7 +24,7 @@ from keeper.settings.keys import address_of
 TREE_DEPTH = 32
 MAX_WAITING = 256
 """The most undelivered messages kept per origin; a delivery normally takes seconds."""
-MAX_EARLY = 64
+MAX_EARLY_FRAMES = 64
 """Frames kept per validator for messages that are not final here yet; the oldest are dropped."""
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
 _ZEROS = [bytes(32)]
@@ -83,8 +83,8 @@ class _PendingCheckpoint:
 class Validator:
     """One keeper's validator state for the messages of one origin.
 
-    Invariants: at most `MAX_WAITING` messages and `MAX_EARLY` early frames per validator are kept;
-    a message is signed once, and only when its dispatch and its leaf are both final.
+    Invariants: at most `MAX_WAITING` messages and `MAX_EARLY_FRAMES` early frames per validator are
+    kept; a message is signed once, and only when its dispatch and its leaf are both final.
 
     Args:
         domain, hook: of the origin.
@@ -105,29 +105,29 @@ class Validator:
         self.tree = MessageTree()
         self._domain, self._hook = domain, hook.rjust(32, b"\0")
         self._validators, self._threshold = validators, threshold
-        self._key, self._wanted = key, is_served
-        self._me = address_of(key)
-        if self._me not in validators or not 0 < threshold <= len(validators):
+        self._key, self._is_served = key, is_served
+        self._own_address = address_of(key)
+        if self._own_address not in validators or not 0 < threshold <= len(validators):
             raise ValueError("this keeper is no validator, or the threshold is none")
         self._waiting: dict[bytes, _PendingCheckpoint] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {
             validator: [] for validator in validators
         }
 
-    def dispatched(self, raw: bytes) -> None:
+    def on_dispatch(self, raw: bytes) -> None:
         """Record a message from a final block. Its leaf is inserted afterwards."""
         try:
             message = decode_hyperlane(raw)
         except ValueError:
             return
-        if message.origin != self._domain or not self._wanted(raw):
+        if message.origin != self._domain or not self._is_served(raw):
             return
         if len(self._waiting) >= MAX_WAITING:
             # drop the oldest, so that an undeliverable message cannot block later ones
             del self._waiting[next(iter(self._waiting))]
         self._waiting.setdefault(message.id, _PendingCheckpoint(raw))
 
-    def inserted(self, message: bytes, index: int) -> bytes | None:
+    def on_insert(self, message: bytes, index: int) -> bytes | None:
         """Insert a leaf from a final block; return the frame to send to all other keepers.
 
         Raises:
@@ -141,7 +141,7 @@ class Validator:
             return None
         waiting.index, waiting.root = index, root
         digest = self._digest(message, waiting)
-        waiting.signatures[self._me] = sign(self._key, digest)
+        waiting.signatures[self._own_address] = sign(self._key, digest)
         for validator, frames in self._early.items():
             for signature in [
                 early_signature for message_id, early_signature in frames if message_id == message
@@ -176,7 +176,7 @@ class Validator:
         early = self._early[validator]
         if (message, signature) in early:
             return Reason.DUPLICATE
-        self._early[validator] = [*early, (message, signature)][-MAX_EARLY:]
+        self._early[validator] = [*early, (message, signature)][-MAX_EARLY_FRAMES:]
         return None
 
     def ready(self) -> tuple[ProvenMessage, ...]:
@@ -199,7 +199,7 @@ class Validator:
             if waiting.root
         )
 
-    def delivered(self, message: bytes) -> None:
+    def mark_delivered(self, message: bytes) -> None:
         """Forget a message that has arrived."""
         self._waiting.pop(message, None)
 
@@ -208,13 +208,13 @@ class Validator:
 
     def _frame(self, message: bytes, waiting: _PendingCheckpoint) -> bytes:
         head = self._domain.to_bytes(4, "big") + waiting.index.to_bytes(4, "big")
-        return head + message + waiting.root + waiting.signatures[self._me]
+        return head + message + waiting.root + waiting.signatures[self._own_address]
 
     def _with_proof(self, message_id: bytes, waiting: _PendingCheckpoint) -> ProvenMessage:
         ordered = [validator for validator in self._validators if validator in waiting.signatures]
         chosen = [waiting.signatures[validator] for validator in ordered[: self._threshold]]
         metadata = metadata_of(self._hook, waiting.root, waiting.index, chosen)
-        turn = (self._validators.index(self._me) - waiting.index) % len(self._validators)
+        turn = (self._validators.index(self._own_address) - waiting.index) % len(self._validators)
         return ProvenMessage(message_id, turn, waiting.message, metadata)
 
 

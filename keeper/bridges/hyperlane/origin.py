@@ -30,10 +30,10 @@ class WarpOrigin:
 
     def __init__(self, routes: Sequence[Hyperlane], chain: ChainId, key: bytes) -> None:
         self._routes, self._key = tuple(routes), key
-        end = self._end = routes[0].end(chain)
+        end = self._deployment = routes[0].deployment(chain)
         self.watch = OriginWatch(
             chain,
-            start=BlockNumber(min(route.end(chain).first_block for route in routes)),
+            start=BlockNumber(min(route.deployment(chain).first_block for route in routes)),
             addresses=(end.mailbox, end.hook),
             topics=(DISPATCH_TOPIC, INSERTED_TOPIC),
             keepers=len(routes[0].validators),
@@ -41,37 +41,39 @@ class WarpOrigin:
             frame_prefix=end.domain.to_bytes(4, "big"),
             checks=(Call(end.hook, calldata("root()")),),
         )
-        self._validator = self._new()
+        self._validator = self._new_validator()
 
-    def _new(self) -> Validator:
-        end, first = self._end, self._routes[0]
+    def _new_validator(self) -> Validator:
+        end, first = self._deployment, self._routes[0]
         return Validator(
             end.domain, end.hook, first.validators, first.threshold, self._key,
-            lambda raw: any(route.read(raw) is not None for route in self._routes),
+            lambda raw: any(route.decode_transfer(raw) is not None for route in self._routes),
         )  # fmt: skip
 
-    def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
+    def process_logs(
+        self, logs: Sequence[Log], answers: Sequence[bytes]
+    ) -> tuple[SignedMessage, ...]:
         """Process the logs of new final blocks, and the hook's root after them.
 
         Raises:
             ValueError: a log is malformed, or a leaf is missing or forged.
         """
         try:
-            signed = [message for log in logs for message in self._take(log)]
+            signed = [message for log in logs for message in self._process_log(log)]
             if [self._validator.tree.root] != list(answers):
                 raise ValueError("the leaves read do not give the hook's root")
         except ValueError:
-            self._validator = self._new()
+            self._validator = self._new_validator()
             raise
         return tuple(signed)
 
-    def _take(self, log: Log) -> list[SignedMessage]:
-        end, kind = self._end, log.topics[:1]
+    def _process_log(self, log: Log) -> list[SignedMessage]:
+        end, kind = self._deployment, log.topics[:1]
         if (log.address, kind) == (end.mailbox, (DISPATCH_TOPIC,)):
-            self._validator.dispatched(decode_output(("bytes",), log.data)[0])
+            self._validator.on_dispatch(decode_output(("bytes",), log.data)[0])
         elif (log.address, kind) == (end.hook, (INSERTED_TOPIC,)):
             message, index = decode_output(("bytes32", "uint32"), log.data)
-            frame = self._validator.inserted(message, index)
+            frame = self._validator.on_insert(message, index)
             return [SignedMessage(message, frame, log.block)] if frame is not None else []
         return []
 
@@ -86,7 +88,7 @@ class WarpOrigin:
             for message in self._validator.ready()
         )
 
-    def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
+    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
         """Return the signed transfers not known to have arrived."""
         return tuple(map(self._transfer, self._validator.messages()))
 
@@ -94,17 +96,19 @@ class WarpOrigin:
         """Return this keeper's frames for undelivered messages, for peers that missed them."""
         return self._validator.frames()
 
-    def arrived(self, message_id: bytes) -> None:
+    def mark_arrived(self, message_id: bytes) -> None:
         """Forget a transfer that has arrived."""
-        self._validator.delivered(message_id)
+        self._validator.mark_delivered(message_id)
 
     def _delivery(self, proven: ProvenMessage) -> BridgeCall:
         route, transfer = self._transfer(proven.message)
-        return process(route.end(transfer.crossing.destination), proven.metadata, proven.message)
+        return process(
+            route.deployment(transfer.crossing.destination), proven.metadata, proven.message
+        )
 
     def _transfer(self, message: bytes) -> tuple[Hyperlane, Transfer]:
         for route in self._routes:
-            transfer = route.read(message)
+            transfer = route.decode_transfer(message)
             if transfer is not None:
                 return route, transfer
         raise AssertionError("only served messages wait")

@@ -10,7 +10,7 @@ because they count toward the block's size, and the size enters the fee rate tha
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from keeper.chain.bitcoin.encoding import Reader, compact
+from keeper.chain.bitcoin.encoding import Reader, compact_size
 from keeper.chain.bitcoin.headers import BitcoinHeader
 from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import Transaction, read_transaction
@@ -43,7 +43,7 @@ def read_block(
     if raw[:80] != header.raw:
         raise ValueError("the block has another header than the requested one")
     reader = Reader(raw, 80)
-    count = reader.compact()
+    count = reader.read_compact_size()
     if not 0 < count <= MAX_TRANSACTIONS:
         raise ValueError(f"a block cannot have {count} transactions")
     transactions, ids, stripped = [], [], 0
@@ -54,12 +54,12 @@ def read_block(
         stripped += size
     if not is_coinbase(transactions[0]):
         raise ValueError("the first transaction is not a coinbase")
-    if root_of(ids) != header.root:
+    if merkle_root_of(ids) != header.root:
         raise ValueError("the transactions do not match the header's Merkle root")
     encoded = [transaction.encode() for transaction in transactions]
     _validate_witnesses(transactions, encoded, segwit=height >= network.segwit_height)
     # The size is that of the canonical encoding, because no hash covers the daemon's framing.
-    total = 80 + len(compact(count)) + sum(map(len, encoded))
+    total = 80 + len(compact_size(count)) + sum(map(len, encoded))
     last = transactions[-1].outputs
     if network.mweb and count > 1 and last and last[0].locking.startswith(_HOGEX_OUTPUT):
         total += _HOGEX_FLAG_BYTES
@@ -84,7 +84,7 @@ def _validate_witnesses(
     stack = coinbase.witnesses[0] if coinbase.witnesses else ()
     if [len(item) for item in stack] != [32]:
         raise ValueError("the block has a witness commitment, but its witnesses are missing")
-    root = root_of([bytes(32), *map(sha256d, encoded[1:])])
+    root = merkle_root_of([bytes(32), *map(sha256d, encoded[1:])])
     if sha256d(root + stack[0]) != commitments[-1]:
         raise ValueError("the witnesses do not match the block's witness commitment")
 
@@ -97,7 +97,7 @@ def is_coinbase(transaction: Transaction) -> bool:
     return spent.txid == bytes(32) and spent.index == 0xFFFFFFFF
 
 
-def root_of(leaves: Sequence[bytes]) -> bytes:
+def merkle_root_of(leaves: Sequence[bytes]) -> bytes:
     """Return the Merkle root of transaction ids.
 
     Raises:

@@ -27,7 +27,7 @@ from keeper.chain.bitcoin.scan import Scan
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.finality import DepthFinality
 from keeper.chain.follower import ChainFollower
-from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.port import (
     AccountProof,
     BlockRef,
@@ -86,7 +86,7 @@ def new_ledger(spec: ChainSpec) -> BitcoinLedger:
 
 def table_at(store: Store, spec: ChainSpec, height: int) -> Table:
     """Return the vault's latest record per key at a scanned block, from the node's database."""
-    scan, table = Scan(store, spec.id, partial(new_ledger, spec)), first_table(folds=spec.folds)
+    scan, table = Scan(store, spec.id, partial(new_ledger, spec)), initial_table(folds=spec.folds)
     vault = spec.contract("Vault") or b""
     for _, records in scan.records(spec.start_block, height):
         table = table.apply([IndexedLog(vault, topics, data) for _, topics, data in records])
@@ -121,7 +121,7 @@ class BitcoinChain:
         depth = spec.finality_depth
         self.scan = Scan(store, spec.id, partial(new_ledger, spec))
         self._headers = HeaderStore(store, spec.id)
-        resume = self.scan.hub
+        resume = self.scan.hub_resume_block
         first = hub_spec.start_block if resume is None else resume
         self._hub_events = HubEvents(hub, hub_spec, self.token, first)
         self._reading = trio.Lock()
@@ -169,10 +169,10 @@ class BitcoinChain:
                 raise ConfigError(str(error), where="the network descriptor") from error
             headers += self.scan.headers(first + len(headers))
             headers += self._headers.after(first + len(headers) - 1, headers[-1])
-            self._use(first, headers)
+            self._create_daemons(first, headers)
         return self.daemons
 
-    def _use(self, first: int, headers: Sequence[CoinHeader]) -> None:
+    def _create_daemons(self, first: int, headers: Sequence[CoinHeader]) -> None:
         if self.daemons is None:  # another task may have opened them during the request
             self.daemons = Daemons(
                 self.network, self._urls, (first, headers), self._clock, self._headers.replace_from
@@ -234,7 +234,7 @@ class BitcoinChain:
 
     # the vault's records ---------------------------------------------------------------------
 
-    async def _read_to(self, last: BlockRef) -> None:
+    async def _scan_to(self, last: BlockRef) -> None:
         """Scan the blocks up to a final one, in order, because each builds on the previous."""
         daemons = await self._open()
         async with self._reading:
@@ -248,9 +248,9 @@ class BitcoinChain:
                 )
                 block = await daemons.block(height)
                 hub_events = await self._hub_events.until(block.header.time)
-                rate = _rate(self.network, height, block)
-                self.scan.take(height, block, rate, hub_events, self._hub_events.resume)
-            daemons.forget(last.number)
+                rate = _average_fee_rate(self.network, height, block)
+                self.scan.apply_block(height, block, rate, hub_events, self._hub_events.resume)
+            daemons.prune(last.number)
             self._headers.prune(last.number)
 
     def _check_branch(self, daemons: Daemons) -> None:
@@ -261,8 +261,8 @@ class BitcoinChain:
                 break
             height -= 1
         if height < self.scan.height:
-            self.scan.drop(height + 1)
-            hub = self.scan.hub
+            self.scan.rewind(height + 1)
+            hub = self.scan.hub_resume_block
             events = self._hub_events
             first = events.spec.start_block if hub is None else hub
             self._hub_events = HubEvents(events.hub, events.spec, events.token, first)
@@ -271,7 +271,7 @@ class BitcoinChain:
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[ChainLog, ...]:
         """Return the vault's records of final blocks, each the parent of the next."""
-        await self._read_to(headers[-1].ref)
+        await self._scan_to(headers[-1].ref)
         refs = {int(header.ref.number): header.ref for header in headers}
         logs: list[ChainLog] = []
         for height, records in self.scan.records(min(refs), max(refs)):
@@ -312,7 +312,7 @@ class BitcoinChain:
         """Return the vault's balance at a final block. No other call is supported."""
         total = self.scan.total(at.number)
         if to != self.token or data[:4] != BALANCE_OF or data[-20:] != self.vault or total is None:
-            self._refuse("it has no contracts")
+            self._unsupported("it has no contracts")
         return total.to_bytes(32, "big")
 
     # transactions ----------------------------------------------------------------------------
@@ -322,9 +322,9 @@ class BitcoinChain:
         await (await self._open()).send(raw)
         return sha256d(raw)
 
-    async def is_waiting(self, txid: bytes) -> bool:
+    async def is_in_mempool(self, txid: bytes) -> bool:
         """Return whether a transaction is in a daemon's mempool."""
-        return await (await self._open()).is_waiting(txid)
+        return await (await self._open()).is_in_mempool(txid)
 
     async def is_spent(self, coin: Outpoint) -> bool:
         """Return whether a mined transaction has spent an output."""
@@ -332,7 +332,7 @@ class BitcoinChain:
 
     # unsupported EVM operations ---
 
-    def _refuse(self, reason: str) -> NoReturn:
+    def _unsupported(self, reason: str) -> NoReturn:
         raise RemoteFault(
             f"chain {self.id}", Reason.REVERTED, f"unsupported on a UTXO chain: {reason}"
         )
@@ -347,38 +347,38 @@ class BitcoinChain:
 
     async def proof(self, address: bytes, slots: Sequence[int], at: Header) -> AccountProof:
         """Raise: blocks are verified in full, and there is no state trie."""
-        self._refuse("it proves blocks, not accounts")
+        self._unsupported("it proves blocks, not accounts")
 
     async def fees(self) -> Fees:
         """Raise: there is no gas."""
-        self._refuse("it has no gas")
+        self._unsupported("it has no gas")
 
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
         """Raise: there are no account nonces."""
-        self._refuse("it has no nonces")
+        self._unsupported("it has no nonces")
 
     async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
         """Raise: there are no account balances."""
-        self._refuse("it has no accounts")
+        self._unsupported("it has no accounts")
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:
         """Raise: the outcome of a payment is in the vault's records."""
-        self._refuse("payments appear in the vault's records")
+        self._unsupported("payments appear in the vault's records")
 
     async def receipts(self, transactions: Sequence[bytes]) -> tuple[Receipt | None, ...]:
         """Raise: there are no receipts."""
-        self._refuse("it has no receipts")
+        self._unsupported("it has no receipts")
 
     async def receipt(self, transaction: bytes) -> Receipt | None:
         """Raise: there are no receipts."""
-        self._refuse("it has no receipts")
+        self._unsupported("it has no receipts")
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
         """Raise: inputs are authorized by scripts and have no signer address."""
-        self._refuse("its inputs have scripts")
+        self._unsupported("its inputs have scripts")
 
 
-def _rate(network: BitcoinNetwork, height: int, block: BitcoinBlock) -> int:
+def _average_fee_rate(network: BitcoinNetwork, height: int, block: BitcoinBlock) -> int:
     """Return a block's average fee rate, in base units per 1,000 virtual bytes."""
     earned = sum(output.value for output in block.transactions[0][1].outputs)
     return 1000 * max(0, earned - network.subsidy(height)) // block.vsize

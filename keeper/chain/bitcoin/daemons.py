@@ -31,7 +31,7 @@ HEADERS_PER_BATCH = 500
 """The headers per batch: 40 KB, and a fifth of a second of scrypt."""
 ATTEMPT_S = 20.0
 """The timeout of one request or batch: a daemon may flush its disk, and a block has megabytes."""
-_ALREADY, _UNKNOWN = -27, -5
+_RPC_ALREADY_MINED, _RPC_UNKNOWN_TRANSACTION = -27, -5
 """RPC error codes: the transaction is already mined; the transaction is unknown."""
 
 
@@ -154,19 +154,19 @@ class Daemons:
             height, step = max(self.branch.first, height - step), 2 * step
 
     async def _headers(self, rpc: Rpc, heights: Sequence[int]) -> list[bytes]:
-        ids = await _all(rpc, [("getblockhash", [height]) for height in heights])
-        raws = await _all(rpc, [("getblockheader", [id_, False]) for id_ in ids])
+        ids = await _batch_or_raise(rpc, [("getblockhash", [height]) for height in heights])
+        raws = await _batch_or_raise(rpc, [("getblockheader", [id_, False]) for id_ in ids])
         return [_bytes(rpc, raw)[:80] for raw in raws]
 
     def height_of(self, block: bytes) -> int | None:
         """Return the height of a block of the present chain, by its id."""
         return self._heights.get(block)
 
-    def forget(self, height: int) -> None:
+    def prune(self, height: int) -> None:
         """Drop headers far below a final height."""
         if self._syncing.locked():
             return  # the running sync holds a copy of the branch; the next call drops them
-        for header in self.branch.forget(height):
+        for header in self.branch.prune(height):
             self._heights.pop(header.id, None)
 
     async def block(self, height: int) -> BitcoinBlock:
@@ -186,7 +186,7 @@ class Daemons:
 
         return await self.endpoints.first_answer(fetch)
 
-    async def is_waiting(self, txid: bytes) -> bool:
+    async def is_in_mempool(self, txid: bytes) -> bool:
         """Return whether a transaction is in a daemon's mempool.
 
         Raises:
@@ -197,7 +197,7 @@ class Daemons:
             try:
                 await rpc.call("getmempoolentry", [txid[::-1].hex()])
             except RpcError as error:
-                if error.code != _UNKNOWN:
+                if error.code != _RPC_UNKNOWN_TRANSACTION:
                     raise
                 return False
             return True
@@ -229,14 +229,14 @@ class Daemons:
                     await endpoint.rpc.call("sendrawtransaction", [raw.hex()])
                 accepted = True
             except RpcError as error:
-                accepted, last_error = accepted or error.code == _ALREADY, error.message
+                accepted, last_error = accepted or error.code == _RPC_ALREADY_MINED, error.message
             except (RemoteFault, trio.TooSlowError) as error:
                 last_error = str(error)
         if not accepted:
             raise RemoteFault("daemons", Reason.TX_REFUSED, last_error)
 
 
-async def _all(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
+async def _batch_or_raise(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
     with trio.fail_after(ATTEMPT_S):
         results = await rpc.batch(requests)
     for result in results:

@@ -20,7 +20,7 @@ class Reader:
     def __init__(self, raw: bytes, at: int = 0) -> None:
         self.raw, self.at = raw, at
 
-    def take(self, size: int) -> bytes:
+    def read(self, size: int) -> bytes:
         """Return the next bytes."""
         end = self.at + size
         if end > len(self.raw):
@@ -28,21 +28,21 @@ class Reader:
         chunk, self.at = self.raw[self.at : end], end
         return chunk
 
-    def number(self, size: int) -> int:
+    def read_int(self, size: int) -> int:
         """Return a little-endian integer."""
-        return int.from_bytes(self.take(size), "little")
+        return int.from_bytes(self.read(size), "little")
 
-    def compact(self) -> int:
+    def read_compact_size(self) -> int:
         """Read a CompactSize integer."""
-        first = self.number(1)
-        return first if first < 253 else self.number(1 << first - 252)
+        first = self.read_int(1)
+        return first if first < 253 else self.read_int(1 << first - 252)
 
-    def sized(self) -> bytes:
+    def read_prefixed(self) -> bytes:
         """Read bytes with a CompactSize length prefix."""
-        return self.take(self.compact())
+        return self.read(self.read_compact_size())
 
 
-def compact(number: int) -> bytes:
+def compact_size(number: int) -> bytes:
     """Encode a CompactSize integer."""
     if number < 253:
         return bytes([number])
@@ -50,12 +50,12 @@ def compact(number: int) -> bytes:
     return bytes([252 + size.bit_length() - 1]) + number.to_bytes(size, "little")
 
 
-def sized(data: bytes) -> bytes:
+def length_prefixed(data: bytes) -> bytes:
     """Prefix bytes with their CompactSize length."""
-    return compact(len(data)) + data
+    return compact_size(len(data)) + data
 
 
-def tagged(tag: str, data: bytes) -> bytes:
+def tagged_hash(tag: str, data: bytes) -> bytes:
     """Return the tagged hash of BIP340."""
     head = hashlib.sha256(tag.encode()).digest()
     return hashlib.sha256(head + head + data).digest()
@@ -65,7 +65,7 @@ def script_number(number: int) -> bytes:
     """Return the script that pushes a positive number onto the stack."""
     if number <= 16:
         return bytes([0x50 + number])
-    return sized(number.to_bytes(number.bit_length() // 8 + 1, "little"))
+    return length_prefixed(number.to_bytes(number.bit_length() // 8 + 1, "little"))
 
 
 def pay_to_taproot(output_key: bytes) -> bytes:
@@ -104,7 +104,7 @@ def _checksum(values: list[int]) -> int:
     return check
 
 
-def _head(prefix: str) -> list[int]:
+def _expand_prefix(prefix: str) -> list[int]:
     return [ord(c) >> 5 for c in prefix] + [0] + [ord(c) & 31 for c in prefix]
 
 
@@ -122,7 +122,9 @@ def address(network: BitcoinNetwork, locking: bytes) -> str:
     number = int.from_bytes(program, "big") << pad
     digits = [number >> shift & 31 for shift in range(bits + pad - 5, -1, -5)]
     data = [version, *digits]
-    check = _checksum(_head(network.prefix) + data + [0] * 6) ^ (_BECH32M if version else _BECH32)
+    check = _checksum(_expand_prefix(network.prefix) + data + [0] * 6) ^ (
+        _BECH32M if version else _BECH32
+    )
     data += [check >> 5 * (5 - at) & 31 for at in range(6)]
     return network.prefix + "1" + "".join(_CHARS[digit] for digit in data)
 
@@ -143,7 +145,7 @@ def locking_script(network: BitcoinNetwork, text: str) -> bytes:
     if -1 in data or len(data) < 8:
         raise ValueError(f"{text!r} is too short or has an invalid character")
     version, values = data[0], data[1:-6]
-    if _checksum(_head(prefix) + data) != (_BECH32M if version else _BECH32):
+    if _checksum(_expand_prefix(prefix) + data) != (_BECH32M if version else _BECH32):
         raise ValueError(f"{text!r} is mistyped: its checksum is wrong")
     number = 0
     for value in values:

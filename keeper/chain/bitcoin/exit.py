@@ -26,10 +26,10 @@ from p2p.frost.group import SECP256K1_GROUP
 from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.tweak import tweaked_key
 
-_LINE: Final = re.compile(
+_DESCRIPTOR: Final = re.compile(
     r"tr\(([0-9a-f]{64}),and_v\(v:pk\(([0-9a-f]{64})\),older\((\d+)\)\)\)(?:#[a-z0-9]{8})?"
 )
-MAX_COINS: Final = 500
+MAX_INPUTS: Final = 500
 """The input limit of one transaction: 30,000 virtual bytes, a third of the relay limit."""
 
 
@@ -37,7 +37,7 @@ MAX_COINS: Final = 500
 class ExitPath:
     """A deposit address's keys: Taproot's internal key I, the owner's key, the output key."""
 
-    inner: bytes
+    internal_key: bytes
     owner: bytes
     output: bytes
 
@@ -53,7 +53,7 @@ def parse_descriptor(text: str) -> ExitPath:
     Raises:
         ValueError: the text is not such a descriptor.
     """
-    match = _LINE.fullmatch("".join(text.lower().replace("'", "").replace('"', "").split()))
+    match = _DESCRIPTOR.fullmatch("".join(text.lower().replace("'", "").replace('"', "").split()))
     if match is None or int(match[3]) != EXIT_AFTER:
         raise ValueError("not the descriptor of a deposit address: expected tr(… older(…))")
     inner, owner = bytes.fromhex(match[1]), bytes.fromhex(match[2])
@@ -80,10 +80,10 @@ def exit_transaction(
     key = PrivateKey(secret)
     if key.public_key.format()[1:] != exit_path.owner:
         raise ValueError("this key is not the owner's key in the descriptor")
-    if not 0 < len(coins) <= MAX_COINS:
-        raise ValueError(f"{len(coins)} coins; one transaction takes out 1 to {MAX_COINS}")
+    if not 0 < len(coins) <= MAX_INPUTS:
+        raise ValueError(f"{len(coins)} coins; one transaction takes out 1 to {MAX_INPUTS}")
     script = exit_script(exit_path.owner)
-    control = bytes([LEAF_VERSION | exit_path.output[0] & 1]) + exit_path.inner
+    control = bytes([LEAF_VERSION | exit_path.output[0] & 1]) + exit_path.internal_key
     inputs = tuple(Input(outpoint, EXIT_AFTER) for outpoint, _ in coins)
     total = sum(value for _, value in coins)
 

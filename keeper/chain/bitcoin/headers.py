@@ -14,8 +14,8 @@ from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 
 RETARGET_BLOCKS: Final = 2016
 """Blocks between two changes of the difficulty."""
-MEDIAN_OF: Final = 11
-AHEAD_S: Final = 7200
+MEDIAN_TIME_SPAN: Final = 11
+MAX_FUTURE_TIME_S: Final = 7200
 """The maximum by which a block's time may be ahead of the local clock."""
 MAX_TIME_WARP_S: Final = 600
 """Under BIP94, the maximum by which a period's first block may be older than its parent."""
@@ -142,8 +142,8 @@ class Branch:
         After a trusted start it is 0 until eleven headers are known. Timestamps can decrease, and
         the median of fewer headers may be later than the one that miners used.
         """
-        recent = sorted(header.time for header in self.headers[-MEDIAN_OF:])
-        if self.first and len(recent) < MEDIAN_OF:
+        recent = sorted(header.time for header in self.headers[-MEDIAN_TIME_SPAN:])
+        if self.first and len(recent) < MEDIAN_TIME_SPAN:
             return 0
         return recent[len(recent) // 2]
 
@@ -176,8 +176,10 @@ class Branch:
         earliest = self.median_time() + 1
         if self.network.bip94 and (self.height + 1) % RETARGET_BLOCKS == 0:
             earliest = max(earliest, self.tip.time - MAX_TIME_WARP_S)
-        if not earliest <= header.time <= now + AHEAD_S:
-            raise ValueError(f"timestamp {header.time} is outside {earliest} to {now + AHEAD_S}")
+        if not earliest <= header.time <= now + MAX_FUTURE_TIME_S:
+            raise ValueError(
+                f"timestamp {header.time} is outside {earliest} to {now + MAX_FUTURE_TIME_S}"
+            )
         work = int.from_bytes(self.network.work_hash(raw), "little")
         if work > target_of(header.bits):
             raise ValueError("invalid proof of work: the block hash is above the target")
@@ -195,7 +197,7 @@ class Branch:
         """Return the work of all headers above a height."""
         return sum(header.work for header in self.headers[height - self.first + 1 :])
 
-    def forget(self, height: int) -> list[BitcoinHeader]:
+    def prune(self, height: int) -> list[BitcoinHeader]:
         """Drop and return the headers that no rule needs once `height` is final."""
         keep = (height // RETARGET_BLOCKS - 1) * RETARGET_BLOCKS - 1
         if keep <= self.first:

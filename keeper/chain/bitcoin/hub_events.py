@@ -47,13 +47,13 @@ class HubEvents:
     spec: ChainSpec
     token: bytes
     first: int
-    _read: deque[tuple[int, int, HubEvent]] = field(default_factory=deque)
+    _pending: deque[tuple[int, int, HubEvent]] = field(default_factory=deque)
     """(time, block, event) of the events that are not due yet."""
 
     @property
     def resume(self) -> int:
         """The block to read from after a restart. Some events may then be returned again."""
-        return self._read[0][1] if self._read else self.first
+        return self._pending[0][1] if self._pending else self.first
 
     async def until(self, time: int) -> list[HubEvent]:
         """Return the events since the previous call, up to a timestamp.
@@ -73,15 +73,15 @@ class HubEvents:
             numbers = sorted({number for number, _ in events})
             headers = await self.hub.by_number(numbers) if numbers else []
             times = {header.ref.number: header.timestamp for header in headers}
-            self._read.extend([(times[number], number, event) for number, event in events])
+            self._pending.extend([(times[number], number, event) for number, event in events])
             self.first = until + 1
         due = []
-        while self._read and self._read[0][0] <= time:
-            due.append(self._read.popleft()[2])
+        while self._pending and self._pending[0][0] <= time:
+            due.append(self._pending.popleft()[2])
         return due
 
     def _is_past(self, time: int) -> bool:
-        return bool(self._read) and self._read[-1][0] > time
+        return bool(self._pending) and self._pending[-1][0] > time
 
     def _decode(self, log: Log) -> HubEvent | None:
         if log.topics[0] == EPOCH_INSTALLED and log.address == self.spec.contract("Committee"):

@@ -1,7 +1,7 @@
 """Turn the blocks of a Bitcoin-family chain into the records that a `Vault` contract would log.
 
     blocks ───────────────┐                       Balance, WithdrawRequested, LeafUsed
-    requests on the hub ──┴─▶ `take` ─▶           and its own records: Coins, Held and the keys
+    requests on the hub ──┴─▶ `apply_block` ─▶    and its own records: Coins, Held and the keys
 
 The vault is the set of addresses at which the committee holds deposits. A record is an
 emulated event log, and a coin is a UTXO.
@@ -16,9 +16,9 @@ highest rate. It does not count if its key had already been replaced, or once it
 A payment of the vault names its decision: leaf ‖ receiving account ‖ nonce. Only the committee's
 key can sign an input with `RBF_SEQUENCE`, because the owner's script forbids that sequence.
 
-Payments decided under rule set 2 have the lock time `RULES_2`. Their outputs count under the
-current and the previous committee's key, and the part of their inputs that did not count yet goes
-on maturing. This lock time keeps the records of earlier payments identical in every release,
+Payments decided under rule set 2 have the lock time `RULES_2_LOCK_TIME`. Their outputs count under
+the current and the previous committee's key, and the part of their inputs that did not count yet
+goes on maturing. This lock time keeps the records of earlier payments identical in every release,
 although this ledger knows no epochs.
 """
 
@@ -44,13 +44,13 @@ FEE_RATE_TOPIC = type_hash("FeeRate(uint256)")
 
 KEYS_KEPT: Final = 2
 """The number of committees whose addresses are watched: the current and the previous one."""
-AGED_S: Final = 75 * 86_400
+MAX_UTXO_AGE_S: Final = 75 * 86_400
 """An output that has not moved for this long no longer counts as collateral."""
 INPUT_VSIZE, SPEND_VSIZE = 58, 240
 """Virtual bytes of one further input, and of a payment with one input."""
-RULES_2: Final = 1
+RULES_2_LOCK_TIME: Final = 1
 """Lock time of payments under rule set 2. It is a block height long past, so it locks nothing."""
-RATES: Final = 6
+FEE_RATE_BLOCKS: Final = 6
 """Blocks whose median gives the fee rate."""
 MIN_RATE: Final = 1000
 """The minimum relay fee rate, in base units per 1,000 virtual bytes."""
@@ -60,7 +60,7 @@ Record = tuple[bytes, tuple[bytes, ...], bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class Coin:
+class VaultUtxo:
     """An unspent output of the vault.
 
     Args:
@@ -84,14 +84,14 @@ class Coin:
 COIN_BYTES: Final = 116
 
 
-def decode_coins(data: bytes) -> tuple[Coin, ...]:
+def decode_coins(data: bytes) -> tuple[VaultUtxo, ...]:
     """Return the coins of a `Coins` record, by outpoint."""
     coins = []
     for at in range(0, len(data) - COIN_BYTES + 1, COIN_BYTES):
         row = data[at : at + COIN_BYTES]
         outpoint = Outpoint(row[:32], int.from_bytes(row[32:36], "little"))
         value, time = int.from_bytes(row[36:44], "big"), int.from_bytes(row[44:52], "big")
-        coins.append(Coin(outpoint, value, row[52:84], row[84:], time))
+        coins.append(VaultUtxo(outpoint, value, row[52:84], row[84:], time))
     return tuple(coins)
 
 
@@ -159,7 +159,7 @@ class Remark:
 class _AccountUtxo:
     """A UTXO, its account and its deposit height, which is None for outputs of vault payments."""
 
-    coin: Coin
+    coin: VaultUtxo
     account: bytes
     deposited: int | None
     counts: bool
@@ -185,8 +185,8 @@ class BitcoinLedger:
     owners: dict[bytes, bytes] = field(default_factory=dict)
     _addresses: dict[bytes, tuple[bytes, bytes, bytes]] = field(default_factory=dict)
     """Locking script → (committee, account, owner)."""
-    _coins: dict[Outpoint, _AccountUtxo] = field(default_factory=dict)
-    _of: dict[bytes, dict[Outpoint, _AccountUtxo]] = field(default_factory=dict)
+    _utxos: dict[Outpoint, _AccountUtxo] = field(default_factory=dict)
+    _utxos_by_account: dict[bytes, dict[Outpoint, _AccountUtxo]] = field(default_factory=dict)
     _deposits: dict[int, int] = field(default_factory=dict)
     """Block → sum of its deposits, while they do not count in full."""
     _depositors: dict[int, set[bytes]] = field(default_factory=dict)
@@ -200,9 +200,9 @@ class BitcoinLedger:
     @property
     def total(self) -> int:
         """The sum of all coins of the vault."""
-        return sum(utxo.coin.value for utxo in self._coins.values())
+        return sum(utxo.coin.value for utxo in self._utxos.values())
 
-    def take(
+    def apply_block(
         self,
         height: int,
         time: int,
@@ -226,14 +226,14 @@ class BitcoinLedger:
         records: list[Record] = []
         for event in hub_events:
             records += self._apply_hub_event(event)
-        records += self._rate(rate)
+        records += self._fee_rate_records(rate)
         touched, relevant = set[bytes](), []
         for txid, transaction in transactions:
-            changed = self._spend(height, time, txid, transaction, records)
+            changed = self._apply_transaction(height, time, txid, transaction, records)
             if changed:
                 touched |= changed
                 relevant.append((txid, transaction))
-        records += self._count(height, time, touched)
+        records += self._balance_records(height, time, touched)
         return records, relevant
 
     # ---- the hub
@@ -267,28 +267,28 @@ class BitcoinLedger:
         address = vault_address(self.network, committee, account, owner)
         self._addresses[address.locking] = (committee, account, owner)
 
-    def _rate(self, rate: int) -> Iterator[Record]:
-        self._rates = [*self._rates, rate][-RATES:]
+    def _fee_rate_records(self, rate: int) -> Iterator[Record]:
+        self._rates = [*self._rates, rate][-FEE_RATE_BLOCKS:]
         middle = sorted(self._rates)[len(self._rates) // 2]
         usual = min(max(middle, MIN_RATE), 1000 * self.network.stress_rate)
         yield b"", (FEE_RATE_TOPIC,), usual.to_bytes(32, "big")
 
     # ---- transactions
 
-    def _spend(
+    def _apply_transaction(
         self, height: int, time: int, txid: bytes, transaction: Transaction, records: list[Record]
     ) -> set[bytes]:
         """Apply a transaction, and return the accounts whose UTXOs it changed."""
         spent = [
             (utxo, input_.sequence)
             for input_ in transaction.inputs
-            if (utxo := self._coins.pop(input_.outpoint, None)) is not None
+            if (utxo := self._utxos.pop(input_.outpoint, None)) is not None
         ]
         for utxo, _ in spent:
-            del self._of[utxo.account][utxo.coin.outpoint]
+            del self._utxos_by_account[utxo.account][utxo.coin.outpoint]
         touched = {utxo.account for utxo, _ in spent}
         is_vault_payment = bool(spent) and all(sequence == RBF_SEQUENCE for _, sequence in spent)
-        uses_rules_2 = is_vault_payment and transaction.lock_time == RULES_2
+        uses_rules_2 = is_vault_payment and transaction.lock_time == RULES_2_LOCK_TIME
         for utxo, _ in spent if uses_rules_2 else ():
             if utxo.deposited is not None and utxo.deposited in self._deposits:
                 immature = self._immature.setdefault(utxo.deposited, Counter())
@@ -298,7 +298,7 @@ class BitcoinLedger:
         if remark is not None:
             records.append((txid, (LEAF_USED_TOPIC, remark.leaf), b""))
             receivers.update({remark.to} - {NO_EXIT_KEY})
-            records += self._served(touched, remark, txid)
+            records += self._clear_request(touched, remark, txid)
         receiver_addresses = self._addresses_of(receivers)
         for index, output in enumerate(transaction.outputs):
             derivation = receiver_addresses.get(output.locking) or self._addresses.get(
@@ -309,11 +309,11 @@ class BitcoinLedger:
             ):
                 continue
             committee, account, owner = derivation
-            coin = Coin(Outpoint(txid, index), output.value, committee, owner, time)
+            coin = VaultUtxo(Outpoint(txid, index), output.value, committee, owner, time)
             counts = uses_rules_2 or committee == self.keys[-1]
             utxo = _AccountUtxo(coin, account, None if is_vault_payment else height, counts)
-            self._coins[coin.outpoint] = utxo
-            self._of.setdefault(account, {})[coin.outpoint] = utxo
+            self._utxos[coin.outpoint] = utxo
+            self._utxos_by_account.setdefault(account, {})[coin.outpoint] = utxo
             if not is_vault_payment:
                 self._deposits[height] = self._deposits.get(height, 0) + output.value
                 self._depositors.setdefault(height, set()).add(account)
@@ -333,7 +333,7 @@ class BitcoinLedger:
             for owner in {NO_EXIT_KEY, self.owners.get(account, NO_EXIT_KEY)}
         }
 
-    def _served(self, payers: set[bytes], remark: Remark, txid: bytes) -> Iterator[Record]:
+    def _clear_request(self, payers: set[bytes], remark: Remark, txid: bytes) -> Iterator[Record]:
         """Clear the request that a payment served; a later request stays open."""
         for account in payers:
             request = self._requests.get(account)
@@ -344,25 +344,28 @@ class BitcoinLedger:
 
     # ---- balances
 
-    def _count(self, height: int, time: int, touched: set[bytes]) -> Iterator[Record]:
+    def _balance_records(self, height: int, time: int, touched: set[bytes]) -> Iterator[Record]:
         """Yield the records of changed UTXOs and balances."""
         for account in sorted(touched):
-            coins = sorted((utxo.coin for utxo in self._of.get(account, {}).values()), key=_place)
+            coins = sorted(
+                (utxo.coin for utxo in self._utxos_by_account.get(account, {}).values()),
+                key=_outpoint,
+            )
             yield b"", (COINS_TOPIC, account), b"".join([coin.encode() for coin in coins])
         if touched:
             yield b"", (HELD_TOPIC,), self.total.to_bytes(32, "big")
         to_recompute = set(touched)
-        for utxo in self._coins.values():
-            if time - utxo.coin.time < AGED_S:
+        for utxo in self._utxos.values():
+            if time - utxo.coin.time < MAX_UTXO_AGE_S:
                 break
             to_recompute.add(utxo.account)
-        for account in sorted(to_recompute | self._waiting(height)):
+        for account in sorted(to_recompute | self._maturing_accounts(height)):
             balance = self._balance(height, time, account)
             if balance != self._balances.get(account, 0):
                 self._balances[account] = balance
                 yield b"", (BALANCE_TOPIC, account, word(self.token)), balance.to_bytes(32, "big")
 
-    def _waiting(self, height: int) -> set[bytes]:
+    def _maturing_accounts(self, height: int) -> set[bytes]:
         """Return the accounts with maturing deposits, and drop the blocks that have now matured."""
         accounts = set[bytes]().union(*self._depositors.values())
         for deposit_height, total in list(self._deposits.items()):
@@ -379,10 +382,10 @@ class BitcoinLedger:
         return depth * self.network.credit_step(deposited)
 
     def _balance(self, height: int, time: int, account: bytes) -> int:
-        utxos, rate = self._of.get(account, {}).values(), self.network.stress_rate
+        utxos, rate = self._utxos_by_account.get(account, {}).values(), self.network.stress_rate
         worth = 0
         for utxo in utxos:
-            if not utxo.counts or time - utxo.coin.time >= AGED_S:
+            if not utxo.counts or time - utxo.coin.time >= MAX_UTXO_AGE_S:
                 continue
             value = utxo.coin.value
             total = self._deposits.get(utxo.deposited or 0, 0)
@@ -397,5 +400,5 @@ class BitcoinLedger:
         return max(0, worth - SPEND_VSIZE * rate)
 
 
-def _place(coin: Coin) -> Outpoint:
+def _outpoint(coin: VaultUtxo) -> Outpoint:
     return coin.outpoint

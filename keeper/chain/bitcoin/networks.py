@@ -35,7 +35,8 @@ class BitcoinNetwork:
         reward, halving: the first block subsidy, and the number of blocks until it halves.
         credit_from: the number of confirmations from which a deposit counts as collateral.
         dust: the smallest taproot output that nodes relay.
-        replaces: nodes accept replace-by-fee. Otherwise only a child transaction raises the fee.
+        supports_rbf: nodes accept replace-by-fee. Otherwise only a child transaction raises the
+            fee.
         stress_rate: the fee rate per virtual byte that an account must be able to pay.
         retargets: whether the difficulty changes at all.
         min_step: the minimum that a confirmation adds to the credited amount.
@@ -56,7 +57,7 @@ class BitcoinNetwork:
     halving: int
     credit_from: int
     dust: int
-    replaces: bool
+    supports_rbf: bool
     stress_rate: int
     retargets: bool = True
     min_step: int = 0
@@ -104,7 +105,7 @@ _BITCOIN = BitcoinNetwork(
     halving=210_000,
     credit_from=3,
     dust=330,
-    replaces=True,
+    supports_rbf=True,
     stress_rate=200,
     segwit_height=481_824,
 )
@@ -120,7 +121,7 @@ _LITECOIN = BitcoinNetwork(
     halving=840_000,
     credit_from=12,
     dust=3_300,
-    replaces=False,
+    supports_rbf=False,
     stress_rate=100,
     segwit_height=1_201_536,
     mweb=True,

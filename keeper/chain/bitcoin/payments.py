@@ -16,15 +16,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from keeper.chain.bitcoin.encoding import op_return_script
-from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2, Coin, Remark
+from keeper.chain.bitcoin.ledger import INPUT_VSIZE, MIN_RATE, RULES_2_LOCK_TIME, Remark, VaultUtxo
 from keeper.chain.bitcoin.networks import BitcoinNetwork, sha256d
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Input, Outpoint, Transaction
 from keeper.chain.bitcoin.vault import VaultAddress, vault_address
 from keeper.common.codec import OmitDefault
 
-MAX_COINS: Final = 32
+MAX_INPUTS: Final = 32
 """The input limit of one payment. All inputs are signed in one session."""
-MAX_RAISES: Final = 12
+MAX_FEE_BUMPS: Final = 12
 """The limit on fee bumps. Twelve bumps multiply the rate by 1.5¹² = 130, which raises the minimum
 rate above that of the most congested day.
 """
@@ -50,7 +50,7 @@ class BitcoinPayment:
 
     leaf: bytes
     account: bytes
-    coins: tuple[Coin, ...]
+    coins: tuple[VaultUtxo, ...]
     payout: BitcoinOutput | None
     remark: bytes
     committee: bytes
@@ -63,7 +63,7 @@ class BitcoinPayment:
     @property
     def lock_time(self) -> int:
         """The lock time of its transactions, by which the ledger recognises the rule set."""
-        return RULES_2 if self.rule_set >= 2 else 0
+        return RULES_2_LOCK_TIME if self.rule_set >= 2 else 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,17 +85,17 @@ class Spend:
         return sum(value for _, value in self.spent) - paid
 
 
-def name_of_move(coins: Sequence[Coin]) -> bytes:
+def move_id(coins: Sequence[VaultUtxo]) -> bytes:
     """Return the ID of a payment that moves these UTXOs."""
     return sha256d(b"move" + b"".join([coin.outpoint.encode() for coin in coins]))
 
 
-def decided(leaf: bytes, to: bytes = bytes(32), nonce: int = 0) -> bytes:
+def encode_remark(leaf: bytes, to: bytes = bytes(32), nonce: int = 0) -> bytes:
     """Return the remark of a payment that carries out a decision."""
     return Remark(leaf, to, nonce).encode()
 
 
-def rate_of(network: BitcoinNetwork, first: int, raised: int, rule_set: int = 1) -> int:
+def bumped_fee_rate(network: BitcoinNetwork, first: int, raised: int, rule_set: int = 1) -> int:
     """Return a fee rate after `raised` increases by half, capped at the network's stress rate.
 
     From rule set 2 on an increase adds at least one unit per virtual byte, or is left out: older
@@ -114,14 +114,19 @@ def rate_of(network: BitcoinNetwork, first: int, raised: int, rule_set: int = 1)
 
 def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...]:
     """Return a payment's chain of transactions, or none if it cannot pay its fee."""
-    raised = payment.raised if network.replaces else 0
-    first = _payment(network, payment, rate_of(network, payment.rate, raised, payment.rule_set))
+    raised = payment.raised if network.supports_rbf else 0
+    first = _payment(
+        network, payment, bumped_fee_rate(network, payment.rate, raised, payment.rule_set)
+    )
     if first is None:
         return ()
     package = [first]
     for raises in range(1, payment.raised - raised + 1):
         child = _child(
-            network, payment, package, rate_of(network, payment.rate, raises, payment.rule_set)
+            network,
+            payment,
+            package,
+            bumped_fee_rate(network, payment.rate, raises, payment.rule_set),
         )
         if child is None:
             break
@@ -193,11 +198,11 @@ def _child(
     return Spend(child, ((change_address, value),))
 
 
-def select_inputs(coins: Sequence[Coin], rate: int) -> tuple[Coin, ...]:
+def select_inputs(coins: Sequence[VaultUtxo], rate: int) -> tuple[VaultUtxo, ...]:
     """Select a payment's inputs: all UTXOs that are worth their fee, sorted by outpoint.
 
-    This consolidates small UTXOs. If there are more than `MAX_COINS`, the largest are selected.
+    This consolidates small UTXOs. If there are more than `MAX_INPUTS`, the largest are selected.
     """
     economical = [coin for coin in coins if coin.value > _fee(INPUT_VSIZE, rate)]
-    largest = sorted(economical, key=lambda coin: (-coin.value, coin.outpoint))[:MAX_COINS]
+    largest = sorted(economical, key=lambda coin: (-coin.value, coin.outpoint))[:MAX_INPUTS]
     return tuple(sorted(largest, key=lambda coin: coin.outpoint))

@@ -29,7 +29,7 @@ from keeper.chain.bitcoin.ledger import (
 from keeper.chain.bitcoin.transactions import Transaction, read_transaction
 from keeper.common.store import Store
 
-RECENT = 64
+CACHED_BLOCKS = 64
 """The number of blocks whose records are cached, which is more than one request covers."""
 _EVENT_TYPES = (NewKey, NewOwner, WithdrawalRequest)
 
@@ -47,7 +47,7 @@ class Scan:
     """
 
     def __init__(self, store: Store, chain: int, fresh: Callable[[], BitcoinLedger]) -> None:
-        self._store, self._chain, self._fresh = store, chain, fresh
+        self._store, self._chain, self._new_ledger = store, chain, fresh
         store.table(
             "coins",
             1,
@@ -61,12 +61,12 @@ class Scan:
         self._load()
 
     def _load(self) -> None:
-        self.state, self.height = self._fresh(), -1
+        self.state, self.height = self._new_ledger(), -1
         self._recent.clear()
-        for scanned in self._fold(self.state):
+        for scanned in self._replay(self.state):
             self._remember(*scanned)
 
-    def _fold(self, state: BitcoinLedger) -> Iterator[ScannedBlock]:
+    def _replay(self, state: BitcoinLedger) -> Iterator[ScannedBlock]:
         rows = self._store.read(
             "SELECT height, header, seen FROM coin_blocks WHERE chain = ? ORDER BY height",
             (self._chain,),
@@ -76,17 +76,17 @@ class Scan:
             events = [_EVENT_TYPES[kind](*fields) for kind, *fields in event_rows]
             transactions = [_read(raw) for raw in raws]
             time = BitcoinHeader.of(header).time
-            records, _ = state.take(height, time, rate, events, transactions)
+            records, _ = state.apply_block(height, time, rate, events, transactions)
             yield height, records, state.total
 
     def _remember(self, height: int, records: list[Record], total: int) -> None:
         self.height = height
         self._recent[height] = records, total
-        while len(self._recent) > RECENT:
+        while len(self._recent) > CACHED_BLOCKS:
             self._recent.popitem(last=False)
 
     @property
-    def hub(self) -> int | None:
+    def hub_resume_block(self) -> int | None:
         """The hub block from which to resume reading, or None before the first scanned block."""
         rows = self._store.read(
             "SELECT hub FROM coin_blocks WHERE chain = ? AND height = ?",
@@ -116,12 +116,12 @@ class Scan:
         )
         return rows[0][0] if rows else None
 
-    def take(
+    def apply_block(
         self, height: int, block: BitcoinBlock, rate: int, hub_events: Sequence[HubEvent], hub: int
     ) -> None:
         """Apply and store the next block. If the write is lost, the block is scanned again."""
         events = [[_EVENT_TYPES.index(type(event)), *_fields(event)] for event in hub_events]
-        records, relevant = self.state.take(
+        records, relevant = self.state.apply_block(
             height, block.header.time, rate, hub_events, block.transactions[1:]
         )
         packed = msgpack.packb(
@@ -134,7 +134,7 @@ class Scan:
             )
         self._remember(height, records, self.state.total)
 
-    def drop(self, height: int) -> None:
+    def rewind(self, height: int) -> None:
         """Delete a block and all later ones, after a reorganization of final blocks."""
         with self._store.durable() as rows:
             rows.execute(
@@ -148,7 +148,7 @@ class Scan:
             for height in range(first, last + 1):
                 yield height, self._recent[height][0]
             return
-        for height, records, _ in self._fold(self._fresh()):
+        for height, records, _ in self._replay(self._new_ledger()):
             if first <= height <= last:
                 yield height, records
 

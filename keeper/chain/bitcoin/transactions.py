@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from keeper.chain.bitcoin.encoding import Reader, compact, sized, tagged
+from keeper.chain.bitcoin.encoding import Reader, compact_size, length_prefixed, tagged_hash
 from keeper.chain.bitcoin.networks import sha256d
 
 RBF_SEQUENCE: Final = 0xFFFFFFFD
@@ -45,7 +45,11 @@ class Input:
 
     def encode(self) -> bytes:
         """Return its bytes."""
-        return self.outpoint.encode() + sized(self.script) + self.sequence.to_bytes(4, "little")
+        return (
+            self.outpoint.encode()
+            + length_prefixed(self.script)
+            + self.sequence.to_bytes(4, "little")
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +61,7 @@ class BitcoinOutput:
 
     def encode(self) -> bytes:
         """Return its bytes."""
-        return struct.pack("<q", self.value) + sized(self.locking)
+        return struct.pack("<q", self.value) + length_prefixed(self.locking)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +78,16 @@ class Transaction:
         """Return the bytes, with witnesses as nodes relay it or without as its id hashes it."""
         witness = witness and bool(self.witnesses)
         raw = struct.pack("<i", self.version) + (b"\0\1" if witness else b"")
-        raw += compact(len(self.inputs)) + b"".join([input_.encode() for input_ in self.inputs])
-        raw += compact(len(self.outputs)) + b"".join([output.encode() for output in self.outputs])
+        raw += compact_size(len(self.inputs)) + b"".join(
+            [input_.encode() for input_ in self.inputs]
+        )
+        raw += compact_size(len(self.outputs)) + b"".join(
+            [output.encode() for output in self.outputs]
+        )
         if witness:
-            stacks = [compact(len(w)) + b"".join(map(sized, w)) for w in self.witnesses]
+            stacks = [
+                compact_size(len(w)) + b"".join(map(length_prefixed, w)) for w in self.witnesses
+            ]
             raw += b"".join(stacks)
         return raw + self.lock_time.to_bytes(4, "little")
 
@@ -108,7 +118,7 @@ class Transaction:
         for part in (
             outpoints,
             b"".join([struct.pack("<q", output.value) for output in spent]),
-            b"".join([sized(output.locking) for output in spent]),
+            b"".join([length_prefixed(output.locking) for output in spent]),
             sequences,
             b"".join([output.encode() for output in self.outputs]),
         ):
@@ -116,7 +126,7 @@ class Transaction:
         tail = leaf + b"\0" + b"\xff" * 4 if leaf else b""
         raw += bytes([2 if leaf else 0])
         indices = range(len(self.inputs))
-        return [tagged("TapSighash", raw + at.to_bytes(4, "little") + tail) for at in indices]
+        return [tagged_hash("TapSighash", raw + at.to_bytes(4, "little") + tail) for at in indices]
 
 
 def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
@@ -128,25 +138,28 @@ def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
         ValueError: the bytes are not a valid transaction.
     """
     begin = reader.at
-    head = reader.take(4)
+    head = reader.read(4)
     flags = 0
     if reader.raw[reader.at : reader.at + 1] == b"\0":
-        reader.take(1)
-        flags = reader.number(1)
+        reader.read(1)
+        flags = reader.read_int(1)
         if not flags or flags & ~(_WITNESS_FLAG | _EXTENSION_FLAG):
             raise ValueError(f"a transaction with flags {flags}")
     body = reader.at
-    inputs = tuple([_input(reader) for _ in range(reader.compact())])
-    outputs = tuple([_output(reader) for _ in range(reader.compact())])
+    inputs = tuple([_input(reader) for _ in range(reader.read_compact_size())])
+    outputs = tuple([_output(reader) for _ in range(reader.read_compact_size())])
     end = reader.at
     witnesses: tuple[tuple[bytes, ...], ...] = ()
     if flags & _WITNESS_FLAG:
         witnesses = tuple(
-            [tuple([reader.sized() for _ in range(reader.compact())]) for _ in inputs]
+            [
+                tuple([reader.read_prefixed() for _ in range(reader.read_compact_size())])
+                for _ in inputs
+            ]
         )
-    if flags & _EXTENSION_FLAG and reader.number(1):
+    if flags & _EXTENSION_FLAG and reader.read_int(1):
         raise ValueError("a transaction of the extension block among the others")
-    tail = reader.take(4)
+    tail = reader.read(4)
     raw = reader.raw
     stripped = raw[begin : reader.at] if not flags else head + raw[body:end] + tail
     version, lock_time = struct.unpack("<i", head)[0], int.from_bytes(tail, "little")
@@ -158,11 +171,11 @@ def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
 
 
 def _input(reader: Reader) -> Input:
-    outpoint = Outpoint(reader.take(32), reader.number(4))
-    script = reader.sized()
-    return Input(outpoint, reader.number(4), script)
+    outpoint = Outpoint(reader.read(32), reader.read_int(4))
+    script = reader.read_prefixed()
+    return Input(outpoint, reader.read_int(4), script)
 
 
 def _output(reader: Reader) -> BitcoinOutput:
-    value = int.from_bytes(reader.take(8), "little", signed=True)
-    return BitcoinOutput(value, reader.sized())
+    value = int.from_bytes(reader.read(8), "little", signed=True)
+    return BitcoinOutput(value, reader.read_prefixed())

@@ -15,7 +15,12 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from keeper.chain.bitcoin.encoding import pay_to_taproot, script_number, sized, tagged
+from keeper.chain.bitcoin.encoding import (
+    length_prefixed,
+    pay_to_taproot,
+    script_number,
+    tagged_hash,
+)
 from keeper.chain.bitcoin.networks import BitcoinNetwork
 from keeper.chain.bitcoin.transactions import LEAF_VERSION
 from p2p.frost.group import SECP256K1_GROUP
@@ -44,7 +49,7 @@ class VaultAddress:
     committee: bytes
     account: bytes
     owner: bytes
-    inner: bytes
+    internal_key: bytes
     output: bytes
     tweaks: tuple[int, int]
 
@@ -61,30 +66,30 @@ class VaultAddress:
     @property
     def control(self) -> bytes:
         """The control block, which proves that the address commits to `exit`."""
-        return bytes([LEAF_VERSION | self.output[0] & 1]) + self.inner
+        return bytes([LEAF_VERSION | self.output[0] & 1]) + self.internal_key
 
     @property
     def descriptor(self) -> str:
         """The output descriptor (BIP386) from which a wallet builds the unilateral exit."""
         if self.owner == NO_EXIT_KEY:
-            return f"tr({self.inner.hex()})"
+            return f"tr({self.internal_key.hex()})"
         exit_path = f"and_v(v:pk({self.owner.hex()}),older({EXIT_AFTER}))"
-        return f"tr({self.inner.hex()},{exit_path})"
+        return f"tr({self.internal_key.hex()},{exit_path})"
 
 
 def exit_script(owner: bytes) -> bytes:
     """Return the tapscript `and_v(v:pk(owner),older(EXIT_AFTER))`."""
-    return sized(owner) + b"\xad" + script_number(EXIT_AFTER) + b"\xb2"
+    return length_prefixed(owner) + b"\xad" + script_number(EXIT_AFTER) + b"\xb2"
 
 
 def leaf_hash(script: bytes) -> bytes:
     """Return the hash of a script in the tree (BIP341)."""
-    return tagged("TapLeaf", bytes([LEAF_VERSION]) + sized(script))
+    return tagged_hash("TapLeaf", bytes([LEAF_VERSION]) + length_prefixed(script))
 
 
 def tap_tweak(inner: bytes, root: bytes) -> int:
     """Return the tweak that commits a key to the root of its script tree (BIP341)."""
-    return int.from_bytes(tagged("TapTweak", inner + root), "big") % SECP256K1_GROUP.order
+    return int.from_bytes(tagged_hash("TapTweak", inner + root), "big") % SECP256K1_GROUP.order
 
 
 def is_key(raw: bytes) -> bool:
@@ -107,7 +112,7 @@ def vault_address(
     """
     order = SECP256K1_GROUP.order
     tweak_input = network.genesis_id + committee + account
-    account_tweak = int.from_bytes(tagged("flowkeeper/deposit/1", tweak_input), "big") % order
+    account_tweak = int.from_bytes(tagged_hash("flowkeeper/deposit/1", tweak_input), "big") % order
     key = SECP256K1_GROUP.decode(b"\x02" + committee)
     inner = tweaked_key(TAPROOT_SUITE, key, (account_tweak,)).raw[1:]
     root = b"" if owner == NO_EXIT_KEY else leaf_hash(exit_script(owner))

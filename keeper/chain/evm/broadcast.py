@@ -20,7 +20,7 @@ from keeper.common.reasons import Reason
 
 RELAYED_S = 60.0
 """A transaction that a relay accepted counts as known for this long, and is then sent again."""
-_KNOWN = (
+_ALREADY_KNOWN_ERRORS = (
     "already known",
     "already imported",
     "alreadyknown",
@@ -67,7 +67,7 @@ class Broadcaster:
                     self._record_relayed(transaction)
                 return transaction
             text = answer.detail.lower()
-            if any(known in text for known in _KNOWN):
+            if any(known in text for known in _ALREADY_KNOWN_ERRORS):
                 return transaction
             if isinstance(answer, RpcError):
                 refusals.append(answer.detail)

@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
+from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, fees, mpt
 from keeper.chain.evm.broadcast import Broadcaster
 from keeper.chain.evm.decoding import decoded, estimated, result_or_raise
@@ -203,16 +203,16 @@ class EvmChain:
             RemoteFault: NO_QUORUM.
         """
         if level is not Level.UNSAFE:
-            return self._follower.known(level) or await self._agreed_head(level)
-        with self.latest.watching():
-            header = self._follower.known(level) or await self._agreed_head(level)
+            return self._follower.cached_head(level) or await self._agreed_head(level)
+        with self.latest.recording_failures():
+            header = self._follower.cached_head(level) or await self._agreed_head(level)
         self.latest.observe(header.ref.number, header.timestamp)
         return header
 
     async def _agreed_head(self, level: Level = Level.UNSAFE) -> Header:
         if level is Level.FINAL and not isinstance(self.finality, Tag):
             return await self._final_by_rule()
-        return await self._heads.agree(level, lambda: self._follower.asks_final)
+        return await self._heads.agree(level, lambda: self._follower.is_final_due)
 
     async def _final_by_rule(self) -> Header:
         """Return the final block under a depth or light client rule."""
@@ -230,7 +230,7 @@ class EvmChain:
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights, as a quorum has them."""
-        return await self._headers.numbered(numbers)
+        return await self._headers.at_heights(numbers)
 
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash; no endpoint can forge it."""
@@ -254,7 +254,7 @@ class EvmChain:
     ) -> tuple[Log, ...]:
         """Return the logs of linked blocks: proven, or as a quorum has them."""
         with _as_missing_block(headers[-1].ref):
-            return await self._logs.of_stretch(addresses, headers)
+            return await self._logs.of_blocks(addresses, headers)
 
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
@@ -373,7 +373,7 @@ class EvmChain:
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
-        return await self.endpoints.first_answer(fetch, HEAVY_S)
+        return await self.endpoints.first_answer(fetch, HEAVY_TIMEOUT_S)
 
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
         """Return how many transactions of the account are mined."""

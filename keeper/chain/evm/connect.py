@@ -14,7 +14,7 @@ _ATTEMPT_S = 10.0
 """A longer timeout than a running keeper's, because a command does not try again."""
 
 
-async def over(
+async def with_chain(
     endpoints: Sequence[str], chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]
 ) -> T:
     """Run `work` on a chain, with hedged requests across all its endpoints.

@@ -22,17 +22,17 @@ from keeper.common.abi import calldata
 from keeper.common.units import Wei
 
 _FEE_BLOCKS = 5
-_FULL = 0.9
+_FULL_BLOCK_RATIO = 0.9
 """The share of the gas limit from which a block may have left out transactions."""
-_DATA_FEES = "0x420000000000000000000000000000000000000f"
-_DATA_FEE_OF_OURS = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
+_GAS_PRICE_ORACLE = "0x420000000000000000000000000000000000000f"
+_L1_FEE_CALLDATA = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
 """The OP stack's upper bound for publishing 1,000 bytes, the size of our longest transactions."""
 REQUESTS: tuple[Request, ...] = (
     ("eth_feeHistory", [hex(_FEE_BLOCKS), "latest", [50]]),
     ("eth_maxPriorityFeePerGas", []),
-    ("eth_call", [{"to": _DATA_FEES, "data": _DATA_FEE_OF_OURS}, "latest"]),
+    ("eth_call", [{"to": _GAS_PRICE_ORACLE, "data": _L1_FEE_CALLDATA}, "latest"]),
 )
-SCHEDULE_S = 3_600
+SCHEDULE_CHECK_S = 3_600
 """The time between two checks of the gas schedule. Each is one billed call, in the same batch."""
 _LATEST: Request = ("eth_getBlockByNumber", ["latest", False])
 _MAX_OWN_TIPS = 256
@@ -54,7 +54,7 @@ class FeeReader:
     async def read(self) -> Fees:
         """Return the next block's base fee and the usual tip, each as the endpoints' median."""
         now, endpoints = trio.current_time(), self._endpoints
-        requests = (*REQUESTS, _LATEST) if now - self._checked_at >= SCHEDULE_S else REQUESTS
+        requests = (*REQUESTS, _LATEST) if now - self._checked_at >= SCHEDULE_CHECK_S else REQUESTS
 
         async def fetch(rpc: Rpc) -> tuple[Fees, Sequence[Any]]:
             results = await rpc.batch(requests)
@@ -112,7 +112,9 @@ class FeeReader:
             if not tip and isinstance(suggested, str):
                 tip = self._median_of_others([codec.quantity(suggested)])
             has_data_fee = isinstance(data, str) and len(data) == 2 + 64
-            has_space = all(isinstance(share, int | float) and share < _FULL for share in used)
+            has_space = all(
+                isinstance(share, int | float) and share < _FULL_BLOCK_RATIO for share in used
+            )
             return Fees(
                 Wei(base),
                 Wei(tip),

@@ -9,7 +9,7 @@ The ancestors of an agreed block therefore need no quorum, and are fetched once 
 from collections import OrderedDict
 from collections.abc import Sequence
 
-from keeper.chain.endpoints import HEAVY_S, Endpoints
+from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints
 from keeper.chain.evm import codec
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.port import BlockRef, Header
@@ -37,27 +37,27 @@ class HeaderCache:
 
     def __init__(self, chain: ChainId, endpoints: Endpoints) -> None:
         self._chain, self._endpoints = chain, endpoints
-        self._known: OrderedDict[bytes, Header] = OrderedDict()
+        self._cache: OrderedDict[bytes, Header] = OrderedDict()
 
     def read(self, rpc: Rpc, block: object) -> Header:
         """Verify and cache the header of a JSON-RPC block; a bad one is the endpoint's fault.
 
         A cached header is not verified again, since heads are polled more often than they change.
         """
-        cached = self._known.get(codec.claimed_hash(block))
+        cached = self._cache.get(codec.claimed_hash(block))
         if cached is not None:
             return cached
         header = decoded(rpc, lambda: codec.header(self._chain, block))
-        self._known[header.ref.hash] = header
-        oldest = next(iter(self._known.values()))
-        while len(self._known) > CACHE_SIZE or oldest.timestamp < header.timestamp - CACHE_S:
-            self._known.popitem(last=False)
-            oldest = next(iter(self._known.values()))
+        self._cache[header.ref.hash] = header
+        oldest = next(iter(self._cache.values()))
+        while len(self._cache) > CACHE_SIZE or oldest.timestamp < header.timestamp - CACHE_S:
+            self._cache.popitem(last=False)
+            oldest = next(iter(self._cache.values()))
         return header
 
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash, or None where no endpoint has it."""
-        cached = self._known.get(block_hash)
+        cached = self._cache.get(block_hash)
         if cached is not None:
             return cached
 
@@ -77,7 +77,7 @@ class HeaderCache:
                 return None
             raise
 
-    async def numbered(self, numbers: Sequence[int]) -> list[Header]:
+    async def at_heights(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights, as a quorum has them."""
 
         async def fetch(rpc: Rpc) -> tuple[Header, ...]:
@@ -96,7 +96,7 @@ class HeaderCache:
         expected_hash, number = last.hash, int(last.number)
         headers: list[Header] = []
         while number >= first:
-            cached = self._known.get(expected_hash)
+            cached = self._cache.get(expected_hash)
             if cached is None:
                 # One request per batch, so that earlier batches stay cached if one fails.
                 low = max(first, number - min(_BATCH, self._endpoints.batch_size) + 1)
@@ -123,7 +123,9 @@ class HeaderCache:
                 expected_hash = header.parent
             return headers
 
-        return await self._endpoints.first_answer(fetch, HEAVY_S if len(numbers) > _FEW else None)
+        return await self._endpoints.first_answer(
+            fetch, HEAVY_TIMEOUT_S if len(numbers) > _FEW else None
+        )
 
 
 def _misnumbered(chain: ChainId, header: Header, number: int) -> RemoteFault:

@@ -39,7 +39,7 @@ class LatestBlock:
             self.number, self.timestamp, self.advanced_at = number, timestamp, self.seen_at
 
     @contextmanager
-    def watching(self) -> Iterator[None]:
+    def recording_failures(self) -> Iterator[None]:
         """Record a failure of the request that is made inside this context."""
         try:
             yield
@@ -52,7 +52,7 @@ class LatestBlock:
         self, fetch: Callable[[Rpc], Awaitable[ReadResults]], timeout_s: float
     ) -> ReadResults:
         """Return a reading from the best endpoint, or from all if that one stopped advancing."""
-        with self.watching():
+        with self.recording_failures():
             reading = await self._endpoints.first_answer(fetch, timeout_s)
         now = trio.current_time()
         stuck = reading.number == self.number and now - self.advanced_at > STALE_S
@@ -84,5 +84,7 @@ class LatestBlock:
     def _is_stale(self, endpoint: EndpointHealth, timestamp: int, reference: int) -> bool:
         lag = reference - timestamp
         if lag > STALE_S:
-            self._endpoints.failed(endpoint, f"its newest block is {lag} s behind another endpoint")
+            self._endpoints.record_failure(
+                endpoint, f"its newest block is {lag} s behind another endpoint"
+            )
         return lag > STALE_S

@@ -11,7 +11,7 @@ covers the blocks that an index follows; older history relies on the endpoints' 
 
 from collections.abc import Sequence
 
-from keeper.chain.endpoints import HEAVY_S, Endpoints, TooFewAnswers
+from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
@@ -25,7 +25,7 @@ from keeper.common.units import ChainId
 
 FIRST_SPAN = 1_000
 """Blocks in the first query. The range then grows until the provider refuses it."""
-_PROVEN = 8
+_RECEIPT_BATCH_BLOCKS = 8
 """Blocks whose receipts are read at once: a full block's are a few MB."""
 
 
@@ -61,7 +61,7 @@ class Logs:
             return await self._proven(addresses, [header], topics)
         return await self._range(addresses, at.number, at.number, topics, at)
 
-    async def of_stretch(
+    async def of_blocks(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:
         """Return the logs of linked blocks in order; a block without receipts has none."""
@@ -135,7 +135,7 @@ class Logs:
                 raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs of another block")
             return _checked_against_filter(rpc, logs, addresses, topics)
 
-        return await self._endpoints.agree(fetch, attempt_s=HEAVY_S)
+        return await self._endpoints.agree(fetch, attempt_s=HEAVY_TIMEOUT_S)
 
     async def _proven(
         self, addresses: Sequence[bytes], headers: Sequence[Header], topics: Sequence[bytes]
@@ -143,7 +143,7 @@ class Logs:
         """Return the logs of these blocks from their verified receipts."""
         address_set, topic_set = frozenset(addresses), frozenset(topics)
         logs: list[Log] = []
-        at, size = 0, _PROVEN
+        at, size = 0, _RECEIPT_BATCH_BLOCKS
         while at < len(headers):
             batch = headers[at : at + size]
             try:
@@ -182,7 +182,7 @@ class Logs:
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
-        return await self._endpoints.first_answer(fetch, HEAVY_S)
+        return await self._endpoints.first_answer(fetch, HEAVY_TIMEOUT_S)
 
 
 def _checked_against_filter(

@@ -168,7 +168,7 @@ class Multicaller:
                     rows = []
                 remaining += chunk[len(rows) :]
                 for index, (status, used, data) in zip(chunk, rows, strict=False):
-                    self._measured(job, index, used)
+                    self._record_gas(job, index, used)
                     if status is not CallStatus.TOO_LARGE:
                         job.results[index] = _result(status is CallStatus.SUCCEEDED, data)
             if not remaining or len(remaining) == len(
@@ -193,7 +193,7 @@ class Multicaller:
             chunks[-1].append(index)
         return chunks
 
-    def _measured(self, job: _Job, index: int, used: int) -> None:
+    def _record_gas(self, job: _Job, index: int, used: int) -> None:
         if len(self._costs) >= _MAX_COSTS:
             self._costs.clear()
         key = _cost_key(job, index)

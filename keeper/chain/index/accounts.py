@@ -12,7 +12,8 @@ agreed state includes their block.
 
 On a sampled chain (one with slow finality, see `follower.py`) most blocks are added without their
 hash, because each header is a billed call. A caller that needs such a block gets None, as if this
-keeper were lagging, and the block's number goes into `wanted`. The watcher then fetches the header.
+keeper were lagging, and the block's number goes into `missing_hashes`. The watcher then fetches the
+header.
 """
 
 from collections import OrderedDict
@@ -21,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead
-from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.common.units import ChainId
 
 RETAINED_BLOCKS = 1024
@@ -56,12 +57,12 @@ class AccountIndex:
         self.chain = chain
         self.distrusted = False
         """Set if a state proof contradicts the records. The keeper then stops using the index."""
-        self.wanted: set[int] = set()
+        self.missing_hashes: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
-        self._first = first_table(folds=folds)
+        self._first = initial_table(folds=folds)
         self._blocks: OrderedDict[int, IndexedBlock] = OrderedDict()
         self._agreed = -1
-        self._old: dict[int, IndexedBlock] = {}
+        self._pinned: dict[int, IndexedBlock] = {}
         """Blocks before the newest `RETAINED_BLOCKS` that lie close above `_cut`."""
         self._cut = -1
 
@@ -81,7 +82,7 @@ class AccountIndex:
             raise ValueError(f"block {number} does not follow block {last.number}")
         if last is None:
             self._cut = number
-        self._take(IndexedBlock(number, block_hash, timestamp, table))
+        self._add(IndexedBlock(number, block_hash, timestamp, table))
 
     def append(
         self, number: int, block_hash: bytes, timestamp: int, logs: Iterable[IndexedLog]
@@ -96,34 +97,34 @@ class AccountIndex:
             raise ValueError(f"block {number} does not follow block {last.number}")
         before = self._first if last is None else last.table
         table = before.apply(logs)
-        self._take(IndexedBlock(number, block_hash, timestamp, table.forget(self._agreed)))
+        self._add(IndexedBlock(number, block_hash, timestamp, table.prune(self._agreed)))
 
-    def _take(self, block: IndexedBlock) -> None:
+    def _add(self, block: IndexedBlock) -> None:
         self._blocks[block.number] = block
         while len(self._blocks) > RETAINED_BLOCKS:
             old, evicted = self._blocks.popitem(last=False)
             if self._cut <= old < self._cut + PINNED_BLOCKS:
-                self._old[old] = evicted
+                self._pinned[old] = evicted
 
-    def agree(self, number: int) -> None:
+    def mark_agreed(self, number: int) -> None:
         """Record that an agreed state includes this block."""
         self._agreed = self._cut = max(self._agreed, number)
-        for old in [old for old in self._old if old < self._cut]:
-            del self._old[old]
+        for old in [old for old in self._pinned if old < self._cut]:
+            del self._pinned[old]
 
     def _find(self, number: int) -> IndexedBlock | None:
-        block = self._blocks.get(number) or self._old.get(number)
+        block = self._blocks.get(number) or self._pinned.get(number)
         if block is not None and not block.hash:
-            self.wanted.add(number)
+            self.missing_hashes.add(number)
             return None
         return block
 
-    def identify(self, number: int, block_hash: bytes, timestamp: int) -> None:
+    def set_header(self, number: int, block_hash: bytes, timestamp: int) -> None:
         """Add the hash and the time of a block that entered without them."""
-        for blocks in (self._blocks, self._old):
+        for blocks in (self._blocks, self._pinned):
             if number in blocks:
                 blocks[number] = replace(blocks[number], hash=block_hash, timestamp=timestamp)
-        self.wanted.discard(number)
+        self.missing_hashes.discard(number)
 
     def at(self, number: int, block_hash: bytes, account_root: bytes) -> Table | None:
         """Return the table after a block, or None unless its hash and root match the index."""

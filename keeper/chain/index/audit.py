@@ -26,7 +26,7 @@ from keeper.contracts.records.vault import BALANCE_TOPIC, vaults
 from keeper.settings.network import ChainSpec
 
 VAULT_BALANCES = 2
-PERPS_PLACE, PERPS_HOLDINGS, PERPS_REALISED = 19, 23, 28
+PERPS_MARKET_INDEX, PERPS_HOLDINGS, PERPS_REALISED = 19, 23, 28
 _WORD = 1 << 256
 
 
@@ -34,7 +34,7 @@ _WORD = 1 << 256
 class AuditEntry:
     """A record of the index, and its storage slot in the contract."""
 
-    what: str
+    description: str
     contract: bytes
     slot: int
     value: int
@@ -51,12 +51,12 @@ class Auditor:
 
     spec: ChainSpec
     chain: Chain
-    _turn: int = 0
+    _cursor: int = 0
     _round: object = None
     """The records at the start of the current round."""
     _proven: object = None
     """The records that passed a whole round without changing."""
-    _places: dict[bytes, int] = field(default_factory=dict)
+    _market_indices: dict[bytes, int] = field(default_factory=dict)
 
     def has_proven(self, records: Table) -> bool:
         """Return whether all of these records were proven, and none has changed since."""
@@ -68,36 +68,36 @@ class Auditor:
         Raises:
             RemoteFault: no endpoint returns a valid proof.
         """
-        await self._learn_places(records, at)
-        batch = list(islice(self._entries(records), self._turn, self._turn + MAX_SLOTS))
-        if self._turn == 0:
+        await self._load_market_indices(records, at)
+        batch = list(islice(self._entries(records), self._cursor, self._cursor + MAX_SLOTS))
+        if self._cursor == 0:
             self._round = records.events
         mismatches: list[str] = []
         for contract in sorted({entry.contract for entry in batch}):
             entries = {entry.slot: entry for entry in batch if entry.contract == contract}
             expected = {slot: entry.value for slot, entry in entries.items()}
             for mismatch in await audit(self.chain, contract, expected, at):
-                description = entries[mismatch.slot].what
+                description = entries[mismatch.slot].description
                 mismatches.append(
                     f"{description} is {mismatch.proven:#x} by proof,"
                     f" {mismatch.expected:#x} by logs"
                 )
         # Advance only now, so that a batch whose proof failed is retried.
-        self._turn = self._turn + len(batch) if len(batch) == MAX_SLOTS else 0
-        if self._turn == 0 and self._round is records.events:
+        self._cursor = self._cursor + len(batch) if len(batch) == MAX_SLOTS else 0
+        if self._cursor == 0 and self._round is records.events:
             self._proven = records.events
         return tuple(mismatches)
 
-    async def _learn_places(self, records: Records, at: Header) -> None:
+    async def _load_market_indices(self, records: Records, at: Header) -> None:
         """Fetch and verify each market's storage index in the venue, which never changes."""
         venue = self.spec.contract("Perps")
         markets = {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
-        unknown = sorted(markets - self._places.keys())[:MAX_SLOTS]
+        unknown = sorted(markets - self._market_indices.keys())[:MAX_SLOTS]
         if venue is not None and unknown:
-            slots = [vyper_slot(PERPS_PLACE, market) for market in unknown]
+            slots = [vyper_slot(PERPS_MARKET_INDEX, market) for market in unknown]
             proof = await self.chain.proof(venue, slots, at)
             for market, (_, market_index) in zip(unknown, proof.slots, strict=True):
-                self._places[market] = market_index
+                self._market_indices[market] = market_index
 
     def _entries(self, records: Records) -> Iterator[AuditEntry]:
         venue = self.spec.contract("Perps")
@@ -114,8 +114,8 @@ class Auditor:
             )
         for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
             assert venue is not None
-            if market in self._places:  # a market unknown to the venue has index 0
-                index = (self._places[market] - 1) % _WORD
+            if market in self._market_indices:  # a market unknown to the venue has index 0
+                index = (self._market_indices[market] - 1) % _WORD
                 slot = vyper_slot(PERPS_HOLDINGS, account, index)
                 yield AuditEntry(f"the position of 0x{account.hex()}", venue, slot, _packed(data))
 

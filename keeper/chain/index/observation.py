@@ -32,9 +32,9 @@ MAX_SEEN = 128
 SEEN_BYTES = 102
 """The maximum encoded size of one commitment and one reveal."""
 
-SIGHTS_HELD = 64
+ROOT_CACHE_SIZE = 64
 """Cache size for the Merkle roots of heads and of prices."""
-BODIES_HELD = 256
+BODY_CACHE_SIZE = 256
 """Cache size for decoded bodies. Each is needed on arrival, in a proposal, and on finalization."""
 MAX_ABSENT = 64
 """The limit on absent members, which allows for a whole committee."""
@@ -115,13 +115,13 @@ class ObservationBody:
 # Cached, because members usually observe the same heads and prices.
 
 
-@lru_cache(maxsize=SIGHTS_HELD)
+@lru_cache(maxsize=ROOT_CACHE_SIZE)
 def _heads_root(heads: tuple[SeenHead, ...]) -> bytes:
     types = ("uint64", "uint64", "bytes32")
     return merkle_root([leaf_hash(HEAD_TYPE, types, (h.chain, h.number, h.hash)) for h in heads])
 
 
-@lru_cache(maxsize=SIGHTS_HELD)
+@lru_cache(maxsize=ROOT_CACHE_SIZE)
 def _prices_root(prices: tuple[SeenPrice, ...]) -> bytes:
     types = ("bytes32", "uint256", "uint64")
     return merkle_root(
@@ -133,7 +133,7 @@ _CODEC = Codec[ObservationBody](ObservationBody)
 encode = _CODEC.encode
 
 
-@lru_cache(maxsize=BODIES_HELD)
+@lru_cache(maxsize=BODY_CACHE_SIZE)
 def decode(raw: bytes) -> ObservationBody | None:
     """Return the body, or None when the bytes are not exactly what `encode` writes.
 
@@ -172,7 +172,7 @@ def _well_formed(body: ObservationBody) -> bool:
             for c in body.commitments
         )
         and all(_bytes(reveal, 32) for reveal in body.reveals)
-        and (body.next_key is None or _well_announced(body.next_key))
+        and (body.next_key is None or _valid_next_key(body.next_key))
         and _strictly_sorted([(h.chain, h.number) for h in body.heads])
         and _strictly_sorted([p.market for p in body.prices])
         and _strictly_sorted([(c.view, c.bidder) for c in body.commitments])
@@ -180,7 +180,7 @@ def _well_formed(body: ObservationBody) -> bool:
     )
 
 
-def _well_announced(key: NextKey) -> bool:
+def _valid_next_key(key: NextKey) -> bool:
     return (
         _bytes(key.config, 32)
         and len(key.absent) <= MAX_ABSENT

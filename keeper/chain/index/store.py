@@ -15,14 +15,14 @@ agreed state includes, and no earlier table is needed again.
 from collections.abc import Iterable, Iterator
 
 from keeper.chain.index.rows import Row
-from keeper.chain.index.table import IndexedLog, Table, first_table
+from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.port import Log as ChainLog
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.contracts.records.terminal_events import ENDED_TOPIC_BY_TOPIC, TERMINAL_EVENTS
 from keeper.settings.network import ChainSpec
 
-EVERY_BLOCKS = 600
+FOLD_INTERVAL_BLOCKS = 600
 """The number of blocks between two folds."""
 QUIET_BLOCKS = 64
 """Progress is not written for up to this many blocks without events.
@@ -42,10 +42,10 @@ class IndexStore:
     def __init__(self, store: Store, spec: ChainSpec) -> None:
         """Resume from the stored events of these contracts, or start from the first block."""
         self._store, self._chain, self._first = store, int(spec.id), spec.start_block
-        self._made_of = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
-        self._empty = first_table(folds=spec.folds)
+        self._spec_hash = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
+        self._empty = initial_table(folds=spec.folds)
         self.until, self.hash, self._folded, self.folded_to = -1, b"", self._empty.folded, -1
-        self._noted = -1
+        self._written_until = -1
         store.table(
             "index",
             1,
@@ -60,13 +60,13 @@ class IndexStore:
         progress = store.read(
             "SELECT block, hash, folded, folded_to FROM index_until"
             " WHERE chain = ? AND made_of = ?",
-            (self._chain, self._made_of),
+            (self._chain, self._spec_hash),
         )
         if progress:
             self.until, self.hash, self._folded, self.folded_to = progress[0]
-            self._noted = self.until
+            self._written_until = self.until
         else:
-            self.forget(self._first)
+            self.delete_from(self._first)
 
     def add(self, until: int, logs: Iterable[ChainLog], block_hash: bytes = b"") -> None:
         """Add the events of the blocks after the previous `until`, up to the new one."""
@@ -81,24 +81,24 @@ class IndexStore:
             for log in logs
         ]
         self.until, self.hash = until, block_hash
-        if not rows and until < self._noted + QUIET_BLOCKS:
+        if not rows and until < self._written_until + QUIET_BLOCKS:
             return
         with self._store.cached() as write:
             write.executemany("INSERT OR REPLACE INTO index_logs VALUES (?, ?, ?, ?, ?)", rows)
-            write.execute(*self._note())
+            write.execute(*self._progress_statement())
 
-    def reach(self, number: int, block_hash: bytes) -> None:
+    def advance_to(self, number: int, block_hash: bytes) -> None:
         """Record that the stored events are complete up to a block."""
         if number > self.until:
             self.until, self.hash = number, block_hash
 
-    def _note(self) -> tuple[str, tuple[object, ...]]:
-        self._noted = self.until
+    def _progress_statement(self) -> tuple[str, tuple[object, ...]]:
+        self._written_until = self.until
         state = (self.until, self.hash, self._folded, self.folded_to)
         statement = "INSERT OR REPLACE INTO index_until VALUES (?, ?, ?, ?, ?, ?)"
-        return statement, (self._chain, self._made_of, *state)
+        return statement, (self._chain, self._spec_hash, *state)
 
-    def forget(self, first: int) -> None:
+    def delete_from(self, first: int) -> None:
         """Delete the events from a block on, or all events if that block was already folded."""
         if first <= max(self.folded_to, self._first):
             first, self._folded, self.folded_to = self._first, self._empty.folded, -1
@@ -107,11 +107,11 @@ class IndexStore:
             write.execute(
                 "DELETE FROM index_logs WHERE chain = ? AND block >= ?", (self._chain, first)
             )
-            write.execute(*self._note())
+            write.execute(*self._progress_statement())
 
-    def is_due(self, number: int) -> bool:
+    def is_fold_due(self, number: int) -> bool:
         """Return whether enough blocks have passed to fold up to this one."""
-        return self.folded_to + EVERY_BLOCKS <= number <= self.until
+        return self.folded_to + FOLD_INTERVAL_BLOCKS <= number <= self.until
 
     def fold(self, number: int) -> None:
         """Delete the records that are superseded or finished as of a block."""
@@ -141,7 +141,7 @@ class IndexStore:
                 [(self._chain, *keys, *place) for keys, place in replaced.items()],
             )
             self._folded, self.folded_to = table.folded, number
-            write.execute(*self._note())
+            write.execute(*self._progress_statement())
 
     def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
         """Yield (indexed topics after the first, data) of one event of one contract, as a table."""

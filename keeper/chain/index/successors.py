@@ -20,7 +20,7 @@ PastLogs = Callable[[bytes, BlockRef], Awaitable[Sequence[Log]]]
 """Returns all logs of a contract, up to and including a block."""
 
 
-async def take_up(
+async def merge_successors(
     until: int, logs: Sequence[Log], known: tuple[bytes, ...], past: PastLogs
 ) -> tuple[int, Sequence[Log], tuple[bytes, ...]]:
     """Merge the logs of new successors. Return (last block, logs, contracts to read from then on).
@@ -48,9 +48,9 @@ async def take_up(
             (before if log.block.number < at.number else merged).append(log)
             if (next_successor := _successor(log)) is not None:
                 pending.append(next_successor)
-    before.sort(key=_place)
+    before.sort(key=_log_order)
     merged += [replace(log, block=at, position=n - len(before)) for n, log in enumerate(before)]
-    return at.number, sorted(merged, key=_place), known
+    return at.number, sorted(merged, key=_log_order), known
 
 
 def _successor(log: Log) -> bytes | None:
@@ -60,5 +60,5 @@ def _successor(log: Log) -> bytes | None:
     )
 
 
-def _place(log: Log) -> tuple[int, int]:
+def _log_order(log: Log) -> tuple[int, int]:
     return log.block.number, log.position

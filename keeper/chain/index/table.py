@@ -19,8 +19,8 @@ of their terminal events (`records/terminal_events.py`), which is part of its ro
 
     root = keccak(b₀ ‖ … ‖ b₂₅₅ ‖ f)      f = keccak(f before ‖ leaf)
 
-A removed record stays readable until the agreed state includes its block. `forget` then drops it
-without changing the root. A caller that needs the full history does not call `forget`.
+A removed record stays readable until the agreed state includes its block. `prune` then drops it
+without changing the root. A caller that needs the full history does not call `prune`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -41,7 +41,7 @@ BUCKETS = 256
 Bucket = Mapping[bytes, tuple[bytes, bytes]]
 """key → (value, leaf), in the order of keys."""
 _EMPTY_BUCKET = bytes(32)
-_NONE = Rows()
+_NO_ROWS = Rows()
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ def _bucket_hash(bucket: Bucket) -> bytes:
     return keccak(b"".join([leaf for _, leaf in bucket.values()])) if bucket else _EMPTY_BUCKET
 
 
-Over = Mapping[bytes, Mapping[Topics, tuple[int, bytes]]]
+FinishedRecords = Mapping[bytes, Mapping[Topics, tuple[int, bytes]]]
 """Event → arguments → (block in which the record finished, data)."""
 _Changes = dict[bytes, dict[Topics, bytes | None]]
 """Event → arguments → data, or None if the record is removed."""
@@ -100,15 +100,15 @@ class Table:
     Args:
         buckets, hashes, events: see the module docstring.
         folded: hash of the folded events; empty if the table does not fold.
-        over: finished records that are not pruned yet.
-        complete_after: `over` has every record that finished after this block.
+        finished: finished records that are not pruned yet.
+        complete_after: `finished` has every record that finished after this block.
     """
 
     buckets: tuple[Bucket, ...]
     hashes: tuple[bytes, ...]
     events: Mapping[bytes, Rows] = field(default_factory=dict)
     folded: bytes = b""
-    over: Over = field(default_factory=dict)
+    finished: FinishedRecords = field(default_factory=dict)
     complete_after: int = -1
 
     @property
@@ -140,8 +140,10 @@ class Table:
         after = self._changed(changes)
         if folded == self.folded:
             return after
-        known = {event: {**self.over.get(event, {}), **rows} for event, rows in finished.items()}
-        return replace(after, folded=folded, over={**self.over, **known})
+        known = {
+            event: {**self.finished.get(event, {}), **rows} for event, rows in finished.items()
+        }
+        return replace(after, folded=folded, finished={**self.finished, **known})
 
     def _ended(
         self,
@@ -152,26 +154,26 @@ class Table:
     ) -> list[Row]:
         """Return the records of an event whose arguments begin with these, changes included."""
         now = changes.get(event, {})
-        rows: dict[Topics, bytes | None] = dict(self.events.get(event, _NONE).starting(first))
+        rows: dict[Topics, bytes | None] = dict(self.events.get(event, _NO_ROWS).starting(first))
         for row in (*rows, *begun.get(event + first[0], ())):
             if row in now and row[: len(first)] == first:
                 rows[row] = now[row]
         return [(topics, data) for topics, data in rows.items() if data is not None]
 
-    def forget(self, number: int) -> "Table":
+    def prune(self, number: int) -> "Table":
         """Return the table with the records that finished up to a block pruned."""
         left = self.since(number)
         return self if left is self else replace(left, complete_after=number)
 
     def since(self, number: int) -> "Table":
         """Return the table with only those finished records that finished after a block."""
-        if all(block > number for rows in self.over.values() for block, _ in rows.values()):
+        if all(block > number for rows in self.finished.values() for block, _ in rows.values()):
             return self
         remaining = {
             event: {topics: record for topics, record in rows.items() if record[0] > number}
-            for event, rows in self.over.items()
+            for event, rows in self.finished.items()
         }
-        return replace(self, over={event: rows for event, rows in remaining.items() if rows})
+        return replace(self, finished={event: rows for event, rows in remaining.items() if rows})
 
     def with_folded(self, folded: bytes, number: int) -> "Table":
         """Return the table with this fold hash, treating records up to a block as pruned."""
@@ -189,7 +191,7 @@ class Table:
         for index, new in touched.items():
             buckets[index] = _changed(buckets[index], new)
             hashes[index] = _bucket_hash(buckets[index])
-        events = {name: self.events.get(name, _NONE).updated(c) for name, c in changes.items()}
+        events = {name: self.events.get(name, _NO_ROWS).updated(c) for name, c in changes.items()}
         events = {**self.events, **events}
         return replace(self, buckets=tuple(buckets), hashes=tuple(hashes), events=events)
 
@@ -200,25 +202,30 @@ class Table:
             entry = self.buckets[keccak(key)[0]].get(key)
             if entry is not None:
                 return entry[0]
-        finished = self.over.get(address + topics[0], {}).get(topics[1:]) if self.over else None
+        finished = (
+            self.finished.get(address + topics[0], {}).get(topics[1:]) if self.finished else None
+        )
         return None if finished is None else finished[1]
 
     def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
         """Yield (indexed topics after the first, data) of one event of one contract, sorted."""
         event = address + topic
-        rows, finished = self.events.get(event, _NONE), self.over.get(event)
+        rows, finished = self.events.get(event, _NO_ROWS), self.finished.get(event)
         if not finished:
             return iter(rows)
         return merge(rows, sorted((topics, data) for topics, (_, data) in finished.items()))
 
     def pieces(self, address: bytes, topic: bytes) -> Iterable[Sequence[Row]]:
         """Return `records` in pieces that versions share, so results can be cached per piece."""
-        rows, finished = self.events.get(address + topic, _NONE), self.over.get(address + topic)
+        rows, finished = (
+            self.events.get(address + topic, _NO_ROWS),
+            self.finished.get(address + topic),
+        )
         return (tuple(self.records(address, topic)),) if finished else rows.pieces
 
     def starting(self, address: bytes, topic: bytes, first: Topics) -> Iterator[Row]:
         """Yield the unfinished records of one event whose arguments start with this prefix."""
-        return self.events.get(address + topic, _NONE).starting(first)
+        return self.events.get(address + topic, _NO_ROWS).starting(first)
 
     def __len__(self) -> int:
         return sum(len(bucket) for bucket in self.buckets)
@@ -229,6 +236,6 @@ EMPTY_TABLE = Table(tuple({} for _ in range(BUCKETS)), (_EMPTY_BUCKET,) * BUCKET
 FOLDING = replace(EMPTY_TABLE, folded=bytes(32))
 
 
-def first_table(*, folds: bool) -> Table:
+def initial_table(*, folds: bool) -> Table:
     """Return the table before the first record, of a chain that folds or not."""
     return FOLDING if folds else EMPTY_TABLE

@@ -30,7 +30,7 @@ from keeper.chain.index.audit import Auditor
 from keeper.chain.index.lag import CutLag
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.successors import take_up
+from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table
 from keeper.chain.port import (
     BlockRef,
@@ -58,15 +58,15 @@ LATEST_ROUND = keccak(b"latestRoundData()")[:4]
 DECIMALS_SELECTOR = keccak(b"decimals()")[:4]
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
-AGAIN_S = 60.0
+REAUDIT_S = 60.0
 """The audit interval while the index is fully proven and unchanged, to detect withheld events.
 It is also the pause after a failed audit, since an endpoint may have pruned every final state.
 """
-_FAR = 8 * RETAINED_BLOCKS
+_SKIP_AHEAD_BLOCKS = 8 * RETAINED_BLOCKS
 """A lag of more blocks than this skips most of them. It exceeds any rollup's finality lag."""
-_STRETCH = 100
+_BLOCKS_PER_APPEND = 100
 """Blocks indexed at once. A failed request loses no more, and progress is visible in between."""
-_WANTED_AT_ONCE = 10
+_HEADERS_PER_REQUEST = 10
 """Headers fetched on demand in one request, which every provider accepts as a batch."""
 
 
@@ -116,24 +116,24 @@ class Watcher:
         spec: ChainSpec,
         chain: Chain,
         cut: SeenHead | None = None,
-        kept: IndexStore | None = None,
+        store: IndexStore | None = None,
         *,
         sample: bool = True,
     ) -> None:
         if sample and isinstance(chain, SampledChain):
             chain.allow_sampling()
         self.spec, self.chain, self._cut = spec, chain, cut
-        self._store = kept or IndexStore(Store(":memory:"), spec)
+        self._store = store or IndexStore(Store(":memory:"), spec)
         self._to_fold, self._due = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         self.prices: tuple[SeenPrice, ...] = ()
-        self._wanted, self._read = trio.Event(), trio.Event()
+        self._prices_requested, self._prices_read = trio.Event(), trio.Event()
         self._auditor = Auditor(spec, chain)
         self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampled = trio.Event(), trio.Event()
         self._priced: BlockRef | None = None
-        self._wrong, self._broken, self.unproven = "", "", ""
+        self._audit_error, self._finality_error, self.unproven = "", "", ""
         self._index_error, self._feed_error = "", ""
         self._lag = CutLag()
         self._polled = chain if isinstance(chain, PolledChain) else None
@@ -154,11 +154,11 @@ class Watcher:
     def last_error(self) -> str:
         """The current error for the operator, or an empty string."""
         return (
-            self._wrong
-            or self._broken
+            self._audit_error
+            or self._finality_error
             or self._index_error
-            or self._health.stopped
-            or self._health.unfinal
+            or self._health.stall_error
+            or self._health.finality_error
             or self._feed_error
             or ("" if self.index.newest else "no final block is read yet")
         )
@@ -178,7 +178,7 @@ class Watcher:
 
     def report_unreachable(self, reason: str) -> None:
         """Record why the chain cannot be followed yet. An empty string clears the error."""
-        self._health.stopped = reason
+        self._health.stall_error = reason
 
     async def run(self) -> None:
         """Follow the chain and its feeds until cancelled."""
@@ -187,7 +187,7 @@ class Watcher:
             for task in (self._follow_feeds, self._audit, self._fold):
                 nursery.start_soon(task)
             with priority(Priority.CONSENSUS):  # a member's votes wait for these tasks
-                for task in (self._follow_finals, self._health.run, self._identify):
+                for task in (self._follow_finals, self._health.run, self._fetch_missing_headers):
                     nursery.start_soon(task)
 
     def _on_event(self, event: ChainEvent) -> None:
@@ -198,32 +198,32 @@ class Watcher:
 
     async def _follow_finals(self) -> None:
         """Index every final block, retrying until an endpoint responds."""
-        while not self._broken:
+        while not self._finality_error:
             await self._finalized.wait()
             self._finalized = trio.Event()
             final = self._health.final
-            if final is not None and not await self._indexed(final):
+            if final is not None and not await self._index_up_to(final):
                 self._finalized.set()
                 await trio.sleep(RETRY_S)
 
-    async def _indexed(self, ref: BlockRef) -> bool:
+    async def _index_up_to(self, ref: BlockRef) -> bool:
         """Index the final blocks up to `ref`, and return whether that succeeded."""
         try:
-            newest = self.index.newest or await self._first(ref)
+            newest = self.index.newest or await self._read_history(ref)
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
                 self._sampled.set()
-                while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= _FAR:
+                while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= _SKIP_AHEAD_BLOCKS:
                     (current,) = await self.chain.by_number([newest.number])
                     if current.ref.hash != newest.hash:
-                        await self._contradicted(newest, current)
+                        await self._handle_finality_violation(newest, current)
                         return True
                     newest = await self._append_without_headers(newest, ref)
-            if ref.number - newest.number > _FAR:
+            if ref.number - newest.number > _SKIP_AHEAD_BLOCKS:
                 newest = await self._skip_ahead(newest, ref)
             if ref.number > newest.number:
                 first, *following = await self.chain.ancestors(ref, newest.number)
                 if first.ref.hash != newest.hash:
-                    await self._contradicted(newest, first)
+                    await self._handle_finality_violation(newest, first)
                     return True
                 await self._append(self.index, following)
         except RemoteFault as fault:
@@ -241,13 +241,13 @@ class Watcher:
             return
         table = self._store.table(cut.number)
         if table.root == cut.account_root:
-            self._store.reach(cut.number, cut.hash)
+            self._store.advance_to(cut.number, cut.hash)
             self._begin(self.index, cut, table)
         elif self._store.until >= cut.number:
             log.warning("index_read_again", chain=self.spec.id, block=cut.number)
-            self._store.forget(self.spec.start_block)
+            self._store.delete_from(self.spec.start_block)
 
-    async def _first(self, ref: BlockRef) -> IndexedBlock:
+    async def _read_history(self, ref: BlockRef) -> IndexedBlock:
         """Read history up to the cut of the newest archived view, or to the final block `ref`."""
         cut = self._cut
         if cut is not None and cut.number <= ref.number:
@@ -282,7 +282,7 @@ class Watcher:
             (current,) = await self.chain.by_number([store.until])
             if current.ref.hash != store.hash:
                 log.warning("index_read_again", chain=self.spec.id, block=store.until)
-                store.forget(self.spec.start_block)
+                store.delete_from(self.spec.start_block)
 
     async def _skip_ahead(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
         """After a long downtime, skip the blocks at which no view will be cut.
@@ -309,7 +309,7 @@ class Watcher:
     async def _append(self, index: AccountIndex, headers: Sequence[Header]) -> None:
         """Index the next final blocks with their logs."""
         while headers:
-            stretch = headers[:_STRETCH]
+            stretch = headers[:_BLOCKS_PER_APPEND]
             read = await self.chain.stretch(self._addresses, stretch)
             until, new_logs = await self._with_successors(stretch[-1].ref.number, read)
             logs = _by_block(new_logs)
@@ -346,16 +346,16 @@ class Watcher:
         assert self.index.newest is not None
         return self.index.newest
 
-    async def _identify(self) -> None:
+    async def _fetch_missing_headers(self) -> None:
         """Fetch the headers of indexed blocks that other members have named."""
         await self._sampled.wait()
         while True:
             await trio.sleep(RETRY_S)
             index = self.index
-            if numbers := sorted(index.wanted.copy(), reverse=True)[:_WANTED_AT_ONCE]:
+            if numbers := sorted(index.missing_hashes.copy(), reverse=True)[:_HEADERS_PER_REQUEST]:
                 with suppress(RemoteFault):  # a later round requests them again
                     for header in await self.chain.by_number(numbers):
-                        index.identify(header.ref.number, header.ref.hash, header.timestamp)
+                        index.set_header(header.ref.number, header.ref.hash, header.timestamp)
                     self._notify()
 
     def _contracts(self, records: Events) -> tuple[bytes, ...]:
@@ -369,16 +369,16 @@ class Watcher:
         async def past(successor: bytes, at: BlockRef) -> Sequence[Log]:
             return await self.chain.history([successor], BlockNumber(self.spec.start_block), at)
 
-        until, logs, self._addresses = await take_up(until, logs, self._addresses, past)
+        until, logs, self._addresses = await merge_successors(until, logs, self._addresses, past)
         return until, logs
 
-    def agree(self, number: int) -> None:
+    def mark_agreed(self, number: int) -> None:
         """Record that an agreed state includes a block of this chain."""
-        self.index.agree(number)
+        self.index.mark_agreed(number)
         if self._polled is not None and number > self._lag.cut:
             self._polled.expect_final(number)
         self._lag.on_cut(number, trio.current_time())
-        if self._store.is_due(number):
+        if self._store.is_fold_due(number):
             with suppress(trio.WouldBlock):  # the previous fold is still running
                 self._to_fold.send_nowait(number)
 
@@ -401,7 +401,7 @@ class Watcher:
         self.moved.set()
         self.moved = trio.Event()
 
-    async def _contradicted(self, newest: IndexedBlock, current: Header) -> None:
+    async def _handle_finality_violation(self, newest: IndexedBlock, current: Header) -> None:
         """Handle a finality violation: index the conflicting blocks, then stop following.
 
         Keepers that report the conflict make the network curse the chain (`margin/breaker.py`):
@@ -412,14 +412,14 @@ class Watcher:
         while indexed.get(changed[0].ref.number - 1, changed[0].parent) != changed[0].parent:
             changed.insert(0, await self._header(changed[0].parent))
         known = indexed.get(changed[0].ref.number - 1) is not None
-        self._store.forget(changed[0].ref.number if known else self.spec.start_block)
+        self._store.delete_from(changed[0].ref.number if known else self.spec.start_block)
         index = AccountIndex(self.spec.id, folds=self.spec.folds)
         await self._read_to(index, changed[0].ref)
         if changed[1:]:
             await self._append(index, changed[1:])
         index.distrusted = self.index.distrusted
         self.index = index
-        self._broken = (
+        self._finality_error = (
             f"the chain broke its finality: block {newest.number} was 0x{newest.hash.hex()}"
             f" and is 0x{current.ref.hash.hex()}; restart the keeper once one of them is canonical"
         )
@@ -434,15 +434,15 @@ class Watcher:
     async def _audit(self) -> None:
         """Audit a batch of the index periodically, and distrust the index after a mismatch."""
         audited_at, proven_at = -math.inf, b""
-        while not self._wrong and not self.spec.ledger:  # UTXO blocks are verified in full
+        while not self._audit_error and not self.spec.ledger:  # UTXO blocks are verified in full
             await aligned_sleep(AUDIT_S)
             newest = self.index.newest
             if newest is None:
                 continue
-            too_soon = newest.hash == proven_at or trio.current_time() < audited_at + AGAIN_S
+            too_soon = newest.hash == proven_at or trio.current_time() < audited_at + REAUDIT_S
             if self._auditor.has_proven(newest.table) and too_soon:
                 continue
-            if self.unproven and trio.current_time() < audited_at + AGAIN_S:
+            if self.unproven and trio.current_time() < audited_at + REAUDIT_S:
                 continue
             audited_at = trio.current_time()
             try:
@@ -456,8 +456,8 @@ class Watcher:
             self.unproven, proven_at = "", newest.hash
             if wrong:
                 self.index.distrusted = True
-                self._store.forget(self.spec.start_block)
-                self._wrong = f"the logs of this chain are not its state: {wrong[0]}"
+                self._store.delete_from(self.spec.start_block)
+                self._audit_error = f"the logs of this chain are not its state: {wrong[0]}"
                 log.error("index_wrong", chain=self.spec.id, block=newest.number, wrong=wrong)
 
     # prices ----------------------------------------------------------------------------------
@@ -474,22 +474,22 @@ class Watcher:
         Safe to cancel: the read continues, and the next caller gets its result.
         """
         if self.spec.feeds:
-            done = self._read
-            self._wanted.set()
+            done = self._prices_read
+            self._prices_requested.set()
             await done.wait()
 
     async def _follow_feeds(self) -> None:
         while True:
-            await self._wanted.wait()
-            self._wanted = trio.Event()
+            await self._prices_requested.wait()
+            self._prices_requested = trio.Event()
             try:
                 self.prices = await self._feeds()
             except RemoteFault as fault:
                 self._feed_error = str(fault)
             else:
                 self._feed_error = ""
-            self._read.set()
-            self._read = trio.Event()
+            self._prices_read.set()
+            self._prices_read = trio.Event()
 
     async def _feeds(self) -> tuple[SeenPrice, ...]:
         """Return the price of every feed at the chain's head, reading at most once per block."""

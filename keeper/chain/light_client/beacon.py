@@ -64,7 +64,7 @@ class LightClient:
         self._previous_max = self._current_max = 0
         self._keys: dict[bytes, DecodedKeys] = {}
         self._signed: dict[int, Update] = {}
-        self._need_trust(now)
+        self._check_trusting_period(now)
 
     @property
     def trusted(self) -> TrustedState:
@@ -85,14 +85,14 @@ class LightClient:
         """
         try:
             require(self.equivocation is None, Reason.EQUIVOCATION, "the committee signed twice")
-            self._need_trust(now)
+            self._check_trusting_period(now)
             self._validate(update, now)
         except ForbiddenUpdate as refusal:
             return UpdateVerdict(refusal.reason, refusal.detail)
         if self._is_equivocation(update):
             slot = update.attested.beacon.slot
             return UpdateVerdict(Reason.EQUIVOCATION, f"two headers of slot {slot} are signed")
-        return self._take(update)
+        return self._process_valid(update)
 
     def force(self, now: int) -> bool:
         """Apply the best update after a period without finality; return whether it was applied.
@@ -111,7 +111,7 @@ class LightClient:
 
     # validation ------------------------------------------------------------------------------
 
-    def _need_trust(self, now: int) -> None:
+    def _check_trusting_period(self, now: int) -> None:
         age = now - self.finalized.beacon.slot
         require(
             age <= self.spec.max_age(now),
@@ -229,7 +229,7 @@ class LightClient:
             del self._signed[min(self._signed)]
         return False
 
-    def _take(self, update: Update) -> UpdateVerdict:
+    def _process_valid(self, update: Update) -> UpdateVerdict:
         """Change the store by a valid update (process_light_client_update)."""
         spec, count = self.spec, update.aggregate.participants
         self._current_max = max(self._current_max, count)

@@ -52,8 +52,8 @@ class BeaconRest:
     """
 
     def __init__(self, url: str, tls: ssl.SSLContext | None = None) -> None:
-        self._at, self._tls = parse(url, ("http", "https")), tls
-        self.name = self._at.name
+        self._url, self._tls = parse(url, ("http", "https")), tls
+        self.name = self._url.name
 
     async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
         """Return the bootstrap of a block.
@@ -135,7 +135,7 @@ class BeaconRest:
     async def _get(self, path: str, accept: str = SSZ_MEDIA_TYPE) -> bytes:
         response = await request(
             "GET",
-            self._at,
+            self._url,
             path=path,
             headers={"Accept": accept},
             timeout_s=math.inf,

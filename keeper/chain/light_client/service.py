@@ -32,7 +32,7 @@ from keeper.settings.sections import LightClientConfig
 
 log = structlog.get_logger(__name__)
 
-ANSWER_S = 10.0
+POLL_TIMEOUT_S = 10.0
 """The timeout of one poll, after which the beacon node counts as down."""
 STALL_EPOCHS = 5
 """A healthy chain makes headers final two epochs behind, rarely three."""
@@ -42,7 +42,7 @@ GLOAS_TRUSTING_S = 5 * 86_400
 """Inside the weak subjectivity period of about 7 days that EIP-8061 leaves."""
 _PERIODS = 16
 """Updates asked for at once: a client 18 days behind catches up with one request."""
-_KEEP_SLOTS = 32
+_SAVE_INTERVAL_SLOTS = 32
 """The state is stored again after the finalized header has advanced by one Ethereum epoch."""
 
 FetchHeader = Callable[[bytes], Awaitable[Header | None]]
@@ -83,7 +83,7 @@ def spec_of(settings: LightClientConfig) -> BeaconSpec:
     )
 
 
-def configured(
+def light_client_of(
     chain: ChainId,
     settings: LightClientConfig,
     store: Store,
@@ -141,13 +141,13 @@ class LightClientService:
     ) -> None:
         self.chain, self.spec = chain, spec
         self.client: LightClient | None = None
-        self.refusal = UpdateVerdict()
+        self.last_verdict = UpdateVerdict()
         self.fault = UpdateVerdict()
         self.finality = LightClientFinality(self.anchor)
         self._source, self._root, self._now, self._store = source, trusted_root, now_slot, store
         self._poll_s, self._stall_slots = poll_s, stall_slots
         self._last: Update | None = None
-        self._kept: TrustedState | None = None
+        self._stored: TrustedState | None = None
         self._fetched: Header | None = None
 
     def anchor(self) -> Header | None:
@@ -177,7 +177,7 @@ class LightClientService:
 
     def health(self) -> UpdateVerdict:
         """Return the beacon node's fault, the last rejection, or a stall of finality."""
-        for verdict in (self.fault, self.refusal):
+        for verdict in (self.fault, self.last_verdict):
             if verdict.reason is not None:
                 return verdict
         if self.client is None:
@@ -197,7 +197,7 @@ class LightClientService:
         """Poll the beacon node once, and fetch the finalized execution header if necessary."""
         before, self.fault = self.last_error, UpdateVerdict()
         try:
-            with trio.fail_after(ANSWER_S):
+            with trio.fail_after(POLL_TIMEOUT_S):
                 await self._advance()
         except RemoteFault as fault:
             self.fault = UpdateVerdict(fault.reason, f"{fault.culprit}: {fault.detail}")
@@ -221,12 +221,12 @@ class LightClientService:
             return
         header, cause = None, "no RPC endpoint has it"
         try:
-            with trio.fail_after(ANSWER_S):
+            with trio.fail_after(POLL_TIMEOUT_S):
                 header = await fetch_header(final.block_hash)
         except RemoteFault as fault:
             cause = f"{fault.culprit}: {fault.detail}"
         except trio.TooSlowError:
-            cause = f"the RPC endpoints did not answer within {ANSWER_S:.0f} s"
+            cause = f"the RPC endpoints did not answer within {POLL_TIMEOUT_S:.0f} s"
         if header is not None and header.ref.hash == final.block_hash:
             self._fetched = header
         elif self.fault.reason is None:
@@ -245,15 +245,15 @@ class LightClientService:
         while client.next is None or self.spec.period(self._now()) > client.period + 1:
             before = client.period, client.next
             for update in await self._source.updates(client.period, _PERIODS, size):
-                self._take(client, update)
+                self._process(client, update)
             if (client.period, client.next) == before:
                 break
         update = await self._source.finality_update(size)
         if update != self._last:
-            self._take(client, update)
-            early = self.refusal.reason is Reason.TOO_FAR_AHEAD
+            self._process(client, update)
+            early = self.last_verdict.reason is Reason.TOO_FAR_AHEAD
             self._last = None if early else update  # retry it: the local clock may be slow
-        await self._keep(client.trusted)
+        await self._save(client.trusted)
 
     async def _started(self) -> LightClient:
         """Return a client that starts from the stored state, or else from the trusted root.
@@ -263,30 +263,30 @@ class LightClientService:
             RemoteFault: the beacon node does not return the bootstrap.
         """
         try:
-            self._kept = await trio.to_thread.run_sync(self._store.load)
+            self._stored = await trio.to_thread.run_sync(self._store.load)
         except BadEncoding as error:
             log.warning("light_client_starts_anew", chain=self.chain, because=str(error))
-        if self._kept is not None:
-            return LightClient(self.spec, self._kept, self._now())
+        if self._stored is not None:
+            return LightClient(self.spec, self._stored, self._now())
         bootstrap = await self._source.bootstrap(self._root, self.spec.committee_size)
         trusted = from_bootstrap(self.spec, self._root, bootstrap)
         return LightClient(self.spec, trusted, self._now())
 
-    async def _keep(self, state: TrustedState) -> None:
+    async def _save(self, state: TrustedState) -> None:
         """Store the state when a committee changes or the header has advanced by an epoch."""
-        stored = self._kept
+        stored = self._stored
         if (
             stored is None
             or (state.current, state.next) != (stored.current, stored.next)
             or state.equivocation != stored.equivocation
-            or state.finalized.beacon.slot >= stored.finalized.beacon.slot + _KEEP_SLOTS
+            or state.finalized.beacon.slot >= stored.finalized.beacon.slot + _SAVE_INTERVAL_SLOTS
         ):
-            await trio.to_thread.run_sync(self._store.keep, state)
-            self._kept = state
+            await trio.to_thread.run_sync(self._store.save, state)
+            self._stored = state
 
-    def _take(self, client: LightClient, update: Update) -> None:
-        self.refusal = client.process(update, self._now())
-        if self.refusal.finalized:
+    def _process(self, client: LightClient, update: Update) -> None:
+        self.last_verdict = client.process(update, self._now())
+        if self.last_verdict.finalized:
             log.info(
                 "finalized",
                 chain=self.chain,

@@ -102,7 +102,7 @@ class TrustStore:
         self._source = sha256(spec.genesis_validators_root + trusted_root)
         store.table("light_client", _VERSION, _TABLE)
 
-    def keep(self, state: TrustedState) -> None:
+    def save(self, state: TrustedState) -> None:
         """Store the state. Only an equivocation is synced to disk; the rest can be proven again."""
         equivocation = state.equivocation
         with self._store.durable() if equivocation else self._store.cached() as rows:

@@ -21,7 +21,7 @@ from keeper.cli.common.output import (
     Home,
     Index,
     JsonFlag,
-    moment,
+    format_expiry,
     print_json,
     print_rows,
     print_table,
@@ -50,7 +50,7 @@ Name = Annotated[str, typer.Argument(help="Account id (32 bytes) or owner addres
 KINDS = ("collateral", "debt", "perp")
 
 
-def about(decision: Decision, account: bytes) -> bool:
+def refers_to(decision: Decision, account: bytes) -> bool:
     """Return whether a decision refers to an account."""
     return account in decision.fields
 
@@ -103,7 +103,7 @@ def _orders(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     ]
 
 
-def _lent(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
+def _pool_shares(state: CertifiedState, account: bytes) -> list[dict[str, int]]:
     """Return an account's share of each liquidity pool and the part being withdrawn, in ppm."""
     pools = decode(state.agreed.rules.get(LEDGER_STATE, b"")).pool_shares
     return [
@@ -157,7 +157,7 @@ def _print_state(state: MarginAccountState) -> None:
         (
             venue.chain,
             dollars(venue.credit_uusd),
-            moment(venue.credit_expiry) if venue.credit_uusd else "-",
+            format_expiry(venue.credit_expiry) if venue.credit_uusd else "-",
             venue.pending_orders,
         )
         for venue in state.venues
@@ -207,18 +207,20 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
         "sealed": state.view.seal is not None,
         "certified": not state.differing,
         "age_s": state.age_s,
-        "stale": bool(state.staleness),
+        "stale": bool(state.staleness_warning),
         "legs": [_leg(leg) for leg in legs],
         "orders": _orders(state, account),
-        "lent": _lent(state, account),
-        "outstanding": [_decision_row(d) for d in state.agreed.outstanding if about(d, account)],
+        "lent": _pool_shares(state, account),
+        "outstanding": [
+            _decision_row(d) for d in state.agreed.outstanding if refers_to(d, account)
+        ],
     }
     value |= margin_facts(margin)
     if as_json:
         print_json(value)
         return
     rows = [("account", "0x" + account.hex()), ("view", value["view"])]
-    rows += [("warning", state.staleness)] if value["stale"] else []
+    rows += [("warning", state.staleness_warning)] if value["stale"] else []
     rows += [(key, "yes" if value[key] else "no") for key in ("sealed", "certified")]
     if margin is not None:
         health = format_units(margin.health_ppm // 100, 4) if margin.requirement else "-"
@@ -246,7 +248,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     if value["lent"]:
         parts = [(r["chain"], f"{r['part_ppm'] / 10_000:.4f} %") for r in value["lent"]]
         print_table(("chain", "share of the pool"), parts, "Liquidity pools: keeper house show")
-    pending = [(r["kind"], r["chain"], moment(r["expiry"])) for r in value["outstanding"]]
+    pending = [(r["kind"], r["chain"], format_expiry(r["expiry"])) for r in value["outstanding"]]
     print_table(("decision", "chain", "until"), pending, "Pending decisions")
 
 
@@ -267,7 +269,7 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
         }
         for view in archive.since(0)
         for decision in view.decisions
-        if about(decision, account)
+        if refers_to(decision, account)
     ]
     if as_json:
         print_json(rows)
@@ -278,7 +280,7 @@ def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag =
             r["view"],
             r["kind"],
             r["chain"],
-            moment(r["expiry"]),
+            format_expiry(r["expiry"]),
             r["sealed"],
             r["on_its_way"],
         )

@@ -10,7 +10,7 @@ from keeper.cli.common.output import (
     Home,
     Index,
     JsonFlag,
-    moment,
+    format_expiry,
     print_json,
     print_rows,
     print_value,
@@ -80,7 +80,7 @@ def credit(
         print_json(asdict(granted))
         return
     rows = [("chain", granted.chain), ("limit", dollars(granted.limit_uusd))]
-    print_rows("Credit", [*rows, ("valid until", moment(granted.expiry))])
+    print_rows("Credit", [*rows, ("valid until", format_expiry(granted.expiry))])
 
 
 def order(

@@ -61,7 +61,9 @@ def add(
     path, kind, asset = settings.home / "keeper.toml", kind.strip().lower(), asset.strip().upper()
     chosen = [chain_of(text, settings.endpoints, "--chain") for text in chain or ()]
     name = known.section_name(kind, asset)
-    row = known.section(kind, asset, _joined(kind, asset, chosen, list(settings.endpoints)))
+    row = known.section(
+        kind, asset, _supported_chains(kind, asset, chosen, list(settings.endpoints))
+    )
     existing = settings.bridges.get(name, {})
     overrides = {"fee_ppm": fee_ppm, "service": service, "api_key": api_key}
     row |= (
@@ -85,7 +87,7 @@ def add(
     )
 
 
-def _joined(
+def _supported_chains(
     kind: str, asset: str, chosen: list[ChainId], configured: list[ChainId]
 ) -> list[ChainId]:
     if asset not in known.ASSETS.get(kind, ()):
@@ -157,7 +159,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     settings = config.load(home.expanduser().resolve())
     routes, rows = configured_routes(settings), []
     if routes:
-        account = account_of(keys.of(settings), SenderRole.SETTLEMENT)
+        account = account_of(keys.load_from_config(settings), SenderRole.SETTLEMENT)
         requests = [(bridge, crossing, 0) for _, bridge, crossing in routes]
         gas = stored_gas_estimates(settings.store_file)
         quotes = trio.run(
@@ -165,7 +167,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
             settings.endpoints,
             lambda clients: check_routes(clients, requests, account, estimates=gas),
         )
-        rows = [_plain(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
+        rows = [_route_json(route[0], quote) for route, quote in zip(routes, quotes, strict=True)]
     if as_json:
         print_json(rows)
     elif rows:
@@ -175,7 +177,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         console().print("No bridge is configured. `keeper bridge add` adds CCTP for USDC.")
 
 
-def _plain(name: str, quote: RouteQuote) -> dict[str, Any]:
+def _route_json(name: str, quote: RouteQuote) -> dict[str, Any]:
     return {
         "bridge": name,
         "asset": symbol_text(quote.crossing.asset),

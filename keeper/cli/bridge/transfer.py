@@ -30,7 +30,7 @@ from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.amounts import chain_of, parse_units
-from keeper.cli.common.onchain import notes_of, send
+from keeper.cli.common.onchain import pending_transactions_of, send
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_json
@@ -75,7 +75,7 @@ def send_test_transfer(
         chain_of(text, settings.endpoints, "--from, --to") for text in (origin, destination)
     )
     name, bridge, crossing = _route(settings, name, ends)
-    sender = sender_for(keys.of(settings), SenderRole.SETTLEMENT)
+    sender = sender_for(keys.load_from_config(settings), SenderRole.SETTLEMENT)
     endpoints = {chain: settings.endpoints[chain] for chain in ends}
     label = keccak(bridge.address(crossing) + crossing.asset).hex()[:8]
     record = settings.home / f"bridge-test-{ends[0]}-{ends[1]}-{label}.json"
@@ -103,7 +103,9 @@ def send_test_transfer(
     transaction = bytes.fromhex(sent["transaction"][2:])
 
     async def follow(clients: dict[ChainId, EvmChain]) -> Stage:
-        relay = CliSender(clients[ends[1]], sender, notes_of(settings), console(err=True).print)
+        relay = CliSender(
+            clients[ends[1]], sender, pending_transactions_of(settings), console(err=True).print
+        )
         return await _follow(clients, relay, bridge, crossing, transaction, timeout)
 
     stage = trio.run(with_chains, endpoints, follow)

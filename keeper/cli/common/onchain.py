@@ -13,13 +13,13 @@ import trio
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.settings import config, keys
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import CliSender, Notes
+from keeper.transactions.cli_sender import CliSender, PendingTransactions
 from keeper.transactions.signer import Sender, sender_of
 from keeper.transactions.web3signer import NotSigned
 
@@ -37,9 +37,9 @@ def read_secret(path: Path) -> bytes:
     )
 
 
-def notes_of(settings: config.Config) -> Notes:
+def pending_transactions_of(settings: config.Config) -> PendingTransactions:
     """Return the record of transactions that earlier attempts left unconfirmed."""
-    return Notes(settings.home / "under-way.json")
+    return PendingTransactions(settings.home / "under-way.json")
 
 
 async def _with_sender(
@@ -48,9 +48,9 @@ async def _with_sender(
     key: bytes | Sender,
     work: Callable[[CliSender], Awaitable[T]],
 ) -> T:
-    notes = notes_of(settings)
+    notes = pending_transactions_of(settings)
     report = partial(typer.echo, err=True)
-    return await over(
+    return await with_chain(
         settings.endpoints[chain],
         chain,
         lambda client: work(CliSender(client, sender_of(key), notes, report)),
@@ -75,7 +75,7 @@ def send(
         raise UnreachableError(fault.detail, where=fault.culprit, remedy=fault.remedy) from fault
 
 
-def resumes(
+def would_resume(
     settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
 ) -> bool:
     """Return whether `send` would resume an earlier attempt of these calls.
@@ -90,12 +90,12 @@ def resumes(
 
 
 async def _call(settings: config.Config, chain: ChainId, method: str, *params: Any) -> Any:
-    return await over(
+    return await with_chain(
         settings.endpoints[chain], chain, lambda client: client.endpoints.call(method, params)
     )
 
 
-def ask(
+def call_view(
     settings: config.Config, chain: ChainId, to: bytes, name: str, function: str, *args: object
 ) -> tuple[Any, ...]:
     """Call a view function of a network contract at the latest block.

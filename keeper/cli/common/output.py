@@ -27,7 +27,7 @@ Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin acc
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 
-PIPED = 10_000
+PIPED_WIDTH = 10_000
 """Console width when the output is piped, so that lines are not wrapped."""
 
 
@@ -35,7 +35,7 @@ def console(*, err: bool = False) -> Console:
     """Return a console that obeys NO_COLOR, and neither styles nor wraps piped output."""
     out = Console(stderr=err, highlight=False)
     if not out.is_terminal and "COLUMNS" not in os.environ:
-        out.width = PIPED
+        out.width = PIPED_WIDTH
     return out
 
 
@@ -67,12 +67,12 @@ def print_json(value: Any) -> None:
     sys.stdout.write(json.dumps(value, default=plain) + "\n")
 
 
-def moment(at: int) -> str:
+def format_expiry(at: int) -> str:
     """Format a decision's expiry: a time, or a block number if its contracts count blocks."""
     return f"block {at}" if at < MIN_TIMESTAMP else datetime.fromtimestamp(at, UTC).isoformat(" ")
 
 
-def until(at: int) -> dict[str, Any]:
+def expiry_field(at: int) -> dict[str, Any]:
     """Return a decision's expiry as a JSON field."""
     return {"until_block" if at < MIN_TIMESTAMP else "until": at}
 
@@ -115,7 +115,7 @@ def print_sent(transactions: Sequence[str], title: str = "Sent") -> None:
     print_table(("transaction",), [(transaction,) for transaction in transactions], title)
 
 
-def address_of(text: str, where: str) -> bytes:
+def parse_address_option(text: str, where: str) -> bytes:
     """Parse an address into 20 bytes.
 
     Raises:

@@ -30,7 +30,7 @@ def apply(settings: Config) -> str:
     """Ask a running standalone keeper to reload, and return the outcome as a sentence."""
     if not is_running(settings.home):
         return NOT_RUNNING
-    if not settings.alone:
+    if not settings.standalone:
         return RESTART
     request, deadline = reload.request(settings.home), time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:

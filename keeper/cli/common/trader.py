@@ -10,8 +10,8 @@ import typer
 
 from keeper.bridges import known
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
-from keeper.cli.common.onchain import notes_of, read_secret
+from keeper.chain.evm.connect import with_chain
+from keeper.cli.common.onchain import pending_transactions_of, read_secret
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.common.units import ChainId
@@ -19,7 +19,7 @@ from keeper.flows.client import Client
 from keeper.flows.client.connection import Connection, Wallet
 from keeper.settings import config
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import CliSender, Notes
+from keeper.transactions.cli_sender import CliSender, PendingTransactions
 from keeper.transactions.signer import Signer
 
 _PANEL = "Network and key"
@@ -96,7 +96,7 @@ def open_client(
                 "no network is given", remedy="add --network network.json, or set KEEPER_NETWORK"
             ) from None
         network, state_dir = settings.network_file, settings.home / "trader"
-        notes = notes_of(settings)
+        notes = pending_transactions_of(settings)
         endpoints |= {int(chain): tuple(urls) for chain, urls in settings.endpoints.items()}
     if rpc:
         from keeper.cli.init import parse_endpoints
@@ -123,13 +123,17 @@ def open_client(
     client.connection.chain_names = known.chain_ids()
     if secret is not None:
         client.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-        notes = notes or Notes(client.state_dir / "unconfirmed.json")
+        notes = notes or PendingTransactions(client.state_dir / "unconfirmed.json")
         client.connection.wallet = partial(_send_once, client.connection, Signer(secret), notes)
     return client
 
 
 def _send_once(
-    connection: Connection, signer: Signer, notes: Notes, transaction: dict[str, Any], _: str
+    connection: Connection,
+    signer: Signer,
+    notes: PendingTransactions,
+    transaction: dict[str, Any],
+    _: str,
 ) -> str:
     """Send a transaction so that repeating an interrupted command does not send it again."""
     chain = ChainId(transaction["chainId"])
@@ -142,5 +146,5 @@ def _send_once(
     def send(client: EvmChain) -> Awaitable[list[str]]:
         return CliSender(client, signer, notes, report).send([call])
 
-    hashes: list[str] = trio.run(over, connection.urls(chain), chain, send)
+    hashes: list[str] = trio.run(with_chain, connection.urls(chain), chain, send)
     return hashes[0]

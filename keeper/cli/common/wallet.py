@@ -37,7 +37,7 @@ def sign_order_in_browser(page: Mapping[str, Any], port: int) -> tuple[bytes, by
     Raises:
         ConfigError: it was not signed in time, or the port is taken.
     """
-    return trio.run(_collect, "order", _exact(page), port, lambda _: True)
+    return trio.run(_collect, "order", _stringify_large_integers(page), port, lambda _: True)
 
 
 def send_in_browser(transaction: dict[str, Any], description: str, port: int) -> bytes:
@@ -52,10 +52,10 @@ def send_in_browser(transaction: dict[str, Any], description: str, port: int) ->
     return trio.run(_collect, "transaction", page, port, lambda sent: len(sent) == 32)[0]
 
 
-def _exact(value: Any) -> Any:
+def _stringify_large_integers(value: Any) -> Any:
     """Return a JSON value with large integers as decimal strings, which wallets accept."""
     if isinstance(value, Mapping):
-        return {key: _exact(part) for key, part in value.items()}
+        return {key: _stringify_large_integers(part) for key, part in value.items()}
     return str(value) if isinstance(value, int) and value >= _MAX_EXACT else value
 
 

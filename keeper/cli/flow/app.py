@@ -24,16 +24,16 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.onchain import ask, head_time, read_secret, send
+from keeper.cli.common.onchain import call_view, head_time, read_secret, send
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
-    moment,
+    expiry_field,
+    format_expiry,
     print_json,
     print_rows,
     print_sent,
     print_table,
-    until,
 )
 from keeper.cli.flow import check, plan, reduce
 from keeper.common.errors import ConfigError, LocalError
@@ -68,14 +68,14 @@ app.command("check")(check.check)
 
 File = Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")]
 OUTCOMES = ("waiting", "commit", "abort")
-HELD = (STAGE_PLEDGED, STAGE_LOCKED)
+ESCROWED_STAGES = (STAGE_PLEDGED, STAGE_LOCKED)
 
 
 def _epoch(settings: config.Config, spec: NetworkSpec) -> int:
     committee = spec.chain(spec.hub).contract("Committee")
     if committee is None:
         raise ConfigError("the hub has no committee", where="network.json")
-    (epoch,) = ask(settings, spec.hub, committee, "Committee", "current")
+    (epoch,) = call_view(settings, spec.hub, committee, "Committee", "current")
     return int(epoch)
 
 
@@ -88,7 +88,8 @@ def draft(
         int, typer.Option("--within", min=1, max=MAX_WAIT_S, help="Seconds allowed for locking.")
     ] = 900,
     deposits_s: Annotated[
-        int, typer.Option("--deposits-within", min=1, help="Seconds until deposits are placed.")
+        int,
+        typer.Option("--deposits-within", min=1, help="Seconds expiry_field deposits are placed."),
     ] = 300,
     number: Annotated[int, typer.Option(help="Distinguishes flows with identical legs.")] = 0,
     as_json: JsonFlag = False,
@@ -116,7 +117,7 @@ def open_flow(
     settings = config.load(home.resolve())
     flow = read_flow(network.load(settings.network_file), read_json(file), str(file))
     function = "pledge" if flow.terms.arm_by else "prepare"
-    sent = [] if key is None else _enter(settings, flow, read_secret(key), function)
+    sent = [] if key is None else _pledge_or_lock(settings, flow, read_secret(key), function)
     _print_flow(flow, sent, as_json)
 
 
@@ -137,16 +138,16 @@ def lock(
                 where=f"chain {leg.chain}",
                 remedy="wait for its payer; after arm_by the flow ends and deposits come back",
             )
-    _print_flow(flow, _enter(settings, flow, read_secret(key), "prepare"), as_json)
+    _print_flow(flow, _pledge_or_lock(settings, flow, read_secret(key), "prepare"), as_json)
 
 
 def _stage(settings: config.Config, flow: Flow, index: int) -> int:
     leg = flow.legs[index]
-    (stage,) = ask(settings, leg.chain, leg.escrow, "Escrow", "stage", flow.id, leg.hash)
+    (stage,) = call_view(settings, leg.chain, leg.escrow, "Escrow", "stage", flow.id, leg.hash)
     return int(stage)
 
 
-def _enter(settings: config.Config, flow: Flow, secret: bytes, function: str) -> list[str]:
+def _pledge_or_lock(settings: config.Config, flow: Flow, secret: bytes, function: str) -> list[str]:
     """Approve, then pledge or lock a payer's remaining legs. Return the transaction hashes."""
     payer, sent, is_payer = address_of(secret), list[str](), False
     target_stage = STAGE_LOCKED if function == "prepare" else STAGE_PLEDGED
@@ -206,7 +207,7 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
         records = state.tables.get(spec.id)
         if records is None:
             continue
-        for lock in escrow.prepared(spec, records):
+        for lock in escrow.escrowed_legs(spec, records):
             outcome, late = escrow.outcome(spec, records, lock.flow)
             start = {"flow": lock.flow, "outcome": 0, "late": 0}
             start |= {"arm_by": lock.terms.arm_by, "lock_by": lock.terms.lock_by, "legs": []}
@@ -239,7 +240,7 @@ def _leg(escrowed: escrow.EscrowedLeg, outcome: int, late: int) -> dict[str, Any
         "deposit": escrowed.leg.deposit,
         "does": effect(escrowed.leg),
         "settled": OUTCOMES[outcome],
-        "state": released_state if escrowed.left else held_state,
+        "state": released_state if escrowed.paid_out else held_state,
     }
 
 
@@ -289,7 +290,7 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
             "sealed": view.seal is not None,
             "chain": decision.chain,
             "outcome": OUTCOMES[int(decision.fields[1])],  # type: ignore[arg-type]  # its layout
-            **until(decision.expiry),
+            **expiry_field(decision.expiry),
         }
         for view in archive.since(0)
         for decision in view.decisions
@@ -308,7 +309,7 @@ def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         for leg in flow["legs"]
     ]
     print_rows("Flow", rows)
-    cells = [(*rest, moment(at)) for *rest, at in (row.values() for row in decisions)]
+    cells = [(*rest, format_expiry(at)) for *rest, at in (row.values() for row in decisions)]
     print_table(("view", "sealed", "chain", "outcome", "until"), cells, "Outcomes")
 
 
@@ -357,7 +358,7 @@ def escape(
     secret, sent = read_secret(key), list[str]()
     payer = address_of(secret)
     for leg in flow.legs:
-        if leg.payer == payer and _stage(settings, flow, leg.index) in HELD:
+        if leg.payer == payer and _stage(settings, flow, leg.index) in ESCROWED_STAGES:
             data = encode_call("Escrow", "escape", flow.id, leg.struct)
             sent += send(settings, leg.chain, secret, [BatchCall(leg.escrow, data)])
     _print_flow(flow, sent, as_json)

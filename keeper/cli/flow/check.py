@@ -54,8 +54,8 @@ def check(
     planned = read_planned(read_json(plan), str(plan))
     maker_offers = read_offers(read_json(offers), str(offers))
     place = planned.plan.request.destination
-    lanes = flow_plan.conditions(state, settings, maker_offers, place, deposit_ppm, flow)
-    seconds = flow_plan.seconds_held(state, planned.account)
+    lanes = flow_plan.lane_states(state, settings, maker_offers, place, deposit_ppm, flow)
+    seconds = flow_plan.safe_seconds(state, planned.account)
     result = check_plan(
         state.spec,
         build_graph(state.spec, lanes),
@@ -70,7 +70,7 @@ def check(
         faults.append(f"the plan assumes deposits of {planned.deposit_ppm} ppm, {expected}")
     if seconds == 0:
         faults.append("the account may be liquidated before anything arrives")
-    extra_legs = [{"index": leg.index, **leg_to_json(leg)} for leg in result.beyond]
+    extra_legs = [{"index": leg.index, **leg_to_json(leg)} for leg in result.extra_legs]
     value = {
         "flow": flow.id,
         "sound": not faults,
@@ -96,7 +96,7 @@ def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]]) -> None:
     print_rows("Plan", rows)
     if extra_legs:
         cells = [
-            (leg["index"], leg["chain"], leg["payer"], leg["amount"], _does(leg))
+            (leg["index"], leg["chain"], leg["payer"], leg["amount"], _describe_leg(leg))
             for leg in extra_legs
         ]
         columns = ("leg", "chain", "payer", "amount", "does")
@@ -107,5 +107,5 @@ def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]]) -> None:
         console().print("the plan is sound, and the flow carries it out")
 
 
-def _does(leg: dict[str, Any]) -> str:
+def _describe_leg(leg: dict[str, Any]) -> str:
     return f"reduces {leg['market']}" if "market" in leg else f"pays {leg['receiver']}"

@@ -17,7 +17,7 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.onchain import ask
+from keeper.cli.common.onchain import call_view
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_json
@@ -82,10 +82,10 @@ def plan(
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--payer, --account") from error
     places = (parse_place(origin), parse_place(target))
-    required, seconds = _wanted(state, receiver, places[1], amount, health_ppm)
+    required, seconds = _amount_and_deadline(state, receiver, places[1], amount, health_ppm)
     maker_offers = read_offers(read_json(offers), str(offers))
     graph = build_graph(
-        state.spec, conditions(state, settings, maker_offers, places[1], deposit_ppm)
+        state.spec, lane_states(state, settings, maker_offers, places[1], deposit_ppm)
     )
     quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
     if quote is None:
@@ -109,11 +109,11 @@ def plan(
     _show(quote, seconds, [leg_to_json(leg) for leg in legs], as_json)
 
 
-def _wanted(
+def _amount_and_deadline(
     state: CertifiedState, account: bytes, place: Place, amount: int, health_ppm: int
 ) -> tuple[int, int]:
     """Return the amount that must arrive and the deadline in seconds (0 if there is no risk)."""
-    exposed = _exposed(state, account)
+    exposed = _legs_at_risk(state, account)
     if exposed is None:
         if not amount:
             raise ConfigError(
@@ -145,7 +145,9 @@ def _wanted(
     return amount, seconds
 
 
-def _exposed(state: CertifiedState, account: bytes) -> tuple[tuple[Leg, ...], AccountMargin] | None:
+def _legs_at_risk(
+    state: CertifiedState, account: bytes
+) -> tuple[tuple[Leg, ...], AccountMargin] | None:
     """Return an account's legs and margin, or None if it has no positions at risk.
 
     Raises:
@@ -160,9 +162,9 @@ def _exposed(state: CertifiedState, account: bytes) -> tuple[tuple[Leg, ...], Ac
     return (legs, margin) if margin.requirement else None
 
 
-def seconds_held(state: CertifiedState, account: bytes) -> int | None:
+def safe_seconds(state: CertifiedState, account: bytes) -> int | None:
     """Return the seconds for which an account is sure to stay healthy; None if not at risk."""
-    exposed = _exposed(state, account)
+    exposed = _legs_at_risk(state, account)
     return None if exposed is None else _seconds(state, *exposed)
 
 
@@ -170,7 +172,7 @@ def _seconds(state: CertifiedState, legs: tuple[Leg, ...], margin: AccountMargin
     return seconds_above(state.parameters.margin, state.prices, legs, margin, PPM)
 
 
-def conditions(
+def lane_states(
     state: CertifiedState,
     settings: config.Config,
     offers: tuple[MakerOffer, ...],
@@ -208,9 +210,13 @@ def conditions(
             (token.address for token in destination.tokens if token.asset == offer.asset), None
         )
         if token is not None:
-            (balance,) = ask(settings, destination.id, token, "DevToken", "balanceOf", offer.maker)
+            (balance,) = call_view(
+                settings, destination.id, token, "DevToken", "balanceOf", offer.maker
+            )
             balance += (
-                0 if flow is None else _given(settings, flow, destination.id, token, offer.maker)
+                0
+                if flow is None
+                else _escrowed_amount(settings, flow, destination.id, token, offer.maker)
             )
             due = obligations.get((Place(destination.id, offer.asset), offer.maker), 0)
             stopped = _stopped(state, settings, offer)
@@ -219,13 +225,15 @@ def conditions(
     return lanes
 
 
-def _given(settings: config.Config, flow: Flow, chain: ChainId, token: bytes, payer: bytes) -> int:
+def _escrowed_amount(
+    settings: config.Config, flow: Flow, chain: ChainId, token: bytes, payer: bytes
+) -> int:
     """Return the amount of a token that a payer has deposited or locked for an unsettled flow."""
     committed = 0
     for leg in flow.legs:
         if (leg.chain, leg.token, leg.payer) == (chain, token, payer):
             call = ("Escrow", "stage", flow.id, leg.hash)
-            (stage,) = ask(settings, chain, leg.escrow, *call)
+            (stage,) = call_view(settings, chain, leg.escrow, *call)
             committed += leg.deposit if stage in (STAGE_PLEDGED, STAGE_LOCKED) else 0
             committed += leg.due if stage == STAGE_LOCKED else 0
     return committed
@@ -236,7 +244,7 @@ def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) 
         breaker = state.spec.chain(chain).contract("Breaker")
         if breaker is not None:
             call = ("Breaker", "level", offer.scope, int(RestrictedAction.WITHDRAW))
-            (level,) = ask(settings, chain, breaker, *call)
+            (level,) = call_view(settings, chain, breaker, *call)
             if level >= BreakerLevel.STOP:
                 return True
     return False

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.onchain import ask
+from keeper.cli.common.onchain import call_view
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address
@@ -61,7 +61,7 @@ def reduce(
         )
     fees = {}
     for leg in positions:
-        (row,) = ask(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
+        (row,) = call_view(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
         fees[leg.chain, leg.market] = int(row[6])  # the market's fee_ppm
     engine = state.engine()
     try:

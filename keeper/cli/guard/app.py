@@ -17,8 +17,8 @@ from keeper.bridges.known import chain_ids
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
-    address_of,
     console,
+    parse_address_option,
     print_json,
     print_rows,
     print_table,
@@ -59,7 +59,7 @@ VenueName = Annotated[
 OneVenue = Annotated[str, typer.Option("--venue", help="The venue, if it is guarded at several.")]
 
 
-def place_of(text: str) -> tuple[ChainId, bytes]:
+def parse_source(text: str) -> tuple[ChainId, bytes]:
     """Return (chain, asset) of `42161:USDC` or `arbitrum:USDC`.
 
     Raises:
@@ -95,10 +95,10 @@ def add(
         source = context.get_parameter_source(name)
         return None if source is not None and source.name == "DEFAULT" else value
 
-    guard, owner = GuardContext(home), address_of(address, "ADDRESS")
+    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
     exchange = guard.is_exchange(venue)
     name = margin.account_venue(guard, owner, venue) if exchange else guard.propose_venue(venue)
-    with guard.book() as store:
+    with guard.open_database() as store:
         stored = next(
             (
                 guarded
@@ -114,7 +114,7 @@ def add(
     places = stored.sources if stored else ()
     if sources:
         everything = [text.lower() for text in sources] == ["all"]
-        places = () if everything else tuple(map(place_of, sources))
+        places = () if everything else tuple(map(parse_source, sources))
         if not exchange:
             places = guard.bridged_sources(places)
     account = GuardedAccount(owner, name, settings, places)
@@ -128,8 +128,8 @@ def add(
     guard.check_endpoints()
     rows = guard.inspect(explain_new, account)
     guard.write_venue()
-    with guard.book() as store:
-        store.guard(account)
+    with guard.open_database() as store:
+        store.save_account(account)
     _print_report(rows, as_json)
 
 
@@ -171,7 +171,7 @@ def _print_list(rows: Sequence[Mapping[str, Any]], title: str, empty: str, as_js
 @app.command(name="list")
 def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the guarded accounts."""
-    with GuardContext(home).book() as store:
+    with GuardContext(home).open_database() as store:
         accounts, orders = store.guarded_accounts(), store.orders()
     rows = [
         {
@@ -260,7 +260,7 @@ def rehearse(
 @app.command()
 def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List what the guard did, or would have done, newest first."""
-    with GuardContext(home).book() as store:
+    with GuardContext(home).open_database() as store:
         names = {
             account.key: to_checksum_address(account.owner) for account in store.guarded_accounts()
         }
@@ -285,8 +285,8 @@ def remove(address: Address, venue: OneVenue = "", home: Home = Path()) -> None:
     """Stop guarding an account. A rescue that is under way is still completed."""
     guard = GuardContext(home)
     account = guard.account(address, venue)
-    with guard.book() as store:
-        store.leave(account)
+    with guard.open_database() as store:
+        store.remove_account(account)
         margin.drop_pairs(store, lambda pair: any(leg.account == account.key for leg in pair.legs))
     console().print(f"{to_checksum_address(account.owner)} is no longer under guard")
 

@@ -20,7 +20,7 @@ from keeper.cli.guard.options import (
     DailyLimit,
     Floor,
     Target,
-    number_of,
+    parse_millionths,
     settings_of,
 )
 from keeper.cli.policy.backtest import ScenarioOption
@@ -29,8 +29,8 @@ from keeper.cli.policy.options import (
     DatesOption,
     DecimalOption,
     SkipBad,
-    plain_errors,
-    reading,
+    read_options_of,
+    user_errors,
 )
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM
@@ -123,12 +123,12 @@ def backtest(
         )
     if pair:
         read_options, terms = (
-            reading(market, decimal, dates, skip_bad),
+            read_options_of(market, decimal, dates, skip_bad),
             pair_backtest.terms_of(leverage, reserve),
         )
         opening = Opening(1, step_s=TICK_S)
         with (
-            plain_errors(),
+            user_errors(),
             as_record(scenario or record, read_options, opening, data, 0) as record_file,
         ):
             outcomes, notes = (
@@ -141,18 +141,18 @@ def backtest(
         return
     settings = settings_of(floor, target, most)
     lowest = highest_trigger(settings, block_time) + MARGIN_PPM
-    lowest = number_of(health, "--health", "1.01", "10") if health else lowest
+    lowest = parse_millionths(health, "--health", "1.01", "10") if health else lowest
     if lowest < settings.floor_ppm:
         raise ConfigError(
             f"loans would open at {ratio(lowest)}, below the floor {ratio(settings.floor_ppm)}",
             where="--health",
             remedy="choose a lower floor, or a health factor above it",
         )
-    read_options, rng = reading(market, decimal, dates, skip_bad), random.Random(seed)
+    read_options, rng = read_options_of(market, decimal, dates, skip_bad), random.Random(seed)
     cases = [random_loan(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
     opening = Opening(1, step_s=block_time)
     with (
-        plain_errors(),
+        user_errors(),
         as_record(scenario or record, read_options, opening, data, accounts or 0) as record_file,
     ):
         if accounts:
@@ -163,7 +163,9 @@ def backtest(
         fixed = replay(cases, baseline, prices_in(record_file, market), block_time, FIXED_RULE)
         notes = notes_in(record_file)
     if as_json:
-        print_json(_plain(guarded) | {"fixed_threshold": _plain(fixed), "notes": notes})
+        print_json(
+            _outcomes_json(guarded) | {"fixed_threshold": _outcomes_json(fixed), "notes": notes}
+        )
         return
     rows = [
         (name, value, other)
@@ -230,7 +232,7 @@ def loans_of(start: MarketView, market: str, rng: random.Random) -> list[ModelLo
     return loans
 
 
-def _plain(outcomes: BacktestOutcomes) -> dict[str, Any]:
+def _outcomes_json(outcomes: BacktestOutcomes) -> dict[str, Any]:
     return {
         "positions": outcomes.positions,
         "liquidated_without_guard": outcomes.unguarded_lost,

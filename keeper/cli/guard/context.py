@@ -18,7 +18,7 @@ from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.endpoints import check_chain_ids
-from keeper.cli.common.output import address_of, console
+from keeper.cli.common.output import console, parse_address_option
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
 from keeper.common.units import ChainId, symbol_text
@@ -40,7 +40,7 @@ from keeper.venues.deployments import qualified_section_name, section_name, sect
 
 T = TypeVar("T")
 MORPHO = "morpho_blue"
-GUARDED = ("aave_v3", MORPHO)
+GUARDED_KINDS = ("aave_v3", MORPHO)
 IS_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
@@ -68,10 +68,10 @@ class GuardContext:
         """Return the name of a venue's section, followed by its market if one is given."""
         if exchange := self._exchange_name(name):
             return "/".join((exchange, *name.split("/")[1:])).removesuffix("/cross")
-        place, slash, market = self._spelled(name).partition("/")
+        place, slash, market = self._normalize_case(name).partition("/")
         return section_name(place, self.settings.venues) + slash + market.lower()
 
-    def _spelled(self, name: str) -> str:
+    def _normalize_case(self, name: str) -> str:
         """Return a venue's name in lower case, unless the home has a section with this spelling."""
         place = name.partition("/")[0]
         venues = self.settings.venues
@@ -96,11 +96,11 @@ class GuardContext:
                 remedy=f"{command} adds it",
             )
         kind = row.get("kind")
-        if kind not in GUARDED:
+        if kind not in GUARDED_KINDS:
             raise ConfigError(
                 f"{section} is of kind {kind!r}, where nothing is guarded",
                 where=self.where,
-                remedy=f"name a venue of kind {' or '.join(GUARDED)}",
+                remedy=f"name a venue of kind {' or '.join(GUARDED_KINDS)}",
             )
         if kind == MORPHO and not IS_ID(market):
             problem = (
@@ -147,7 +147,7 @@ class GuardContext:
         Raises:
             ConfigError: the venue is unknown, or cannot be guarded.
         """
-        place = self._spelled(name).partition("/")[0]
+        place = self._normalize_case(name).partition("/")[0]
         if "@" in place and section_name(place, self.settings.venues) not in self.settings.venues:
             section = place.partition("@")[2]
             self._proposed = (
@@ -209,7 +209,7 @@ class GuardContext:
         return normalized
 
     @contextmanager
-    def book(self) -> Iterator[GuardStore]:
+    def open_database(self) -> Iterator[GuardStore]:
         """Open `guard.db`."""
         with closing(open_store(self.settings)) as store:
             yield store
@@ -220,8 +220,8 @@ class GuardContext:
         Raises:
             ConfigError: it is not guarded, or it is guarded at several venues.
         """
-        owner, venue = address_of(address, "ADDRESS"), self.section(venue)
-        with self.book() as store:
+        owner, venue = parse_address_option(address, "ADDRESS"), self.section(venue)
+        with self.open_database() as store:
             matching = [
                 guarded
                 for guarded in store.guarded_accounts()
@@ -244,8 +244,8 @@ class GuardContext:
         self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
     ) -> T:
         """Read all accounts, with some added or replaced, and return the result of `work`."""
-        funds = account_of(keys.of(self.settings), SenderRole.SETTLEMENT)
-        with self._plain_errors():
+        funds = account_of(keys.load_from_config(self.settings), SenderRole.SETTLEMENT)
+        with self._user_errors():
             result: T = trio.run(inspect, self.settings, funds, work, changed if read else None)
         return result
 
@@ -256,12 +256,12 @@ class GuardContext:
             market = Markets(self.settings, chains).get(account.venue)
             return await read_position(market, account.owner)
 
-        with self._plain_errors():
+        with self._user_errors():
             position: Position = trio.run(with_chains, self.settings.endpoints, read)
         return position
 
     @contextmanager
-    def _plain_errors(self) -> Iterator[None]:
+    def _user_errors(self) -> Iterator[None]:
         try:
             yield
         except RemoteFault as fault:

@@ -18,15 +18,15 @@ import typer
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
-    address_of,
     console,
+    parse_address_option,
     print_json,
     print_rows,
     print_table,
 )
 from keeper.cli.guard.context import GuardContext, read_status
-from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT, number_of
-from keeper.cli.portfolio import percent_of
+from keeper.cli.guard.options import DEFAULT_DAILY_LIMIT, parse_millionths
+from keeper.cli.portfolio import parse_percent
 from keeper.common import ecdsa
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
@@ -72,7 +72,7 @@ def account_venue(guard: GuardContext, owner: bytes, venue: str) -> str:
     """
     section, _, name = venue.partition("/")
     section = guard.section(section)
-    with guard.book() as store:
+    with guard.open_database() as store:
         if any(
             (guarded.owner, guarded.venue) == (owner, guard.section(venue))
             for guarded in store.guarded_accounts()
@@ -137,13 +137,13 @@ def key(
     """
     guard = GuardContext(home)
     venue = guard.section(venue)
-    with guard.book() as store:
+    with guard.open_database() as store:
         owners = {
             guarded.owner
             for guarded in store.guarded_accounts()
             if guarded.venue.partition("/")[0] == venue
         }
-    owners = {address_of(account, "--account")} if account else owners
+    owners = {parse_address_option(account, "--account")} if account else owners
     if len(owners) != 1:
         problem = "several addresses are" if owners else "no address is"
         raise ConfigError(f"{problem} guarded at {venue}", remedy="name one with --account")
@@ -202,7 +202,7 @@ def _leg(guard: GuardContext, running: Guard, text: str) -> tuple[str, PairLeg, 
         raise ConfigError(f"{text!r} is not a leg", remedy="write it like hyperliquid:ETH")
     venue, symbol = guard.section(parts["venue"]), parts["symbol"]
     underlyings = {underlying_of(form)[0].lower() for form in (symbol, symbol.upper())}
-    owner = address_of(parts["owner"], text) if parts["owner"] else None
+    owner = parse_address_option(parts["owner"], text) if parts["owner"] else None
     matching, held_assets = {}, set()
     for account in running.accounts:
         if venue not in (account.venue, account.venue.partition("/")[0]) or owner not in (
@@ -260,7 +260,7 @@ def pair(
     The guard then reduces both as a last resort. If one leg shrinks for any reason, it reduces the
     other to match, so run `keeper guard unpair` before you close one leg yourself.
     """
-    guard, limit = GuardContext(home), percent_of(reduce_at_most, "--reduce-at-most", 0, 100)
+    guard, limit = GuardContext(home), parse_percent(reduce_at_most, "--reduce-at-most", 0, 100)
 
     async def legs(running: Guard) -> list[tuple[str, PairLeg, Decimal]]:
         return sorted(
@@ -274,13 +274,13 @@ def pair(
             f"{sizes} do not hedge each other", remedy="name a long and a short in one asset"
         )
     tolerated = (
-        number_of(band, "--band", "1", "1000000000")
+        parse_millionths(band, "--band", "1", "1000000000")
         if band
         else micro(long.size * price) // BAND_DIVISOR
     )
     declared = Pair(secrets.token_bytes(8), underlying, (long, short), tolerated, micro(limit))
     keys = {long.account, short.account}
-    with guard.book() as store:
+    with guard.open_database() as store:
         drop_pairs(
             store,
             lambda existing: (
@@ -341,7 +341,7 @@ def unpair(
     home: Home = Path(),
 ) -> None:
     """Delete a pair. Its accounts stay guarded, and no order is sent for them."""
-    with GuardContext(home).book() as store:
+    with GuardContext(home).open_database() as store:
         matching = [
             pair
             for pair in MarginStore(store.database).pairs()

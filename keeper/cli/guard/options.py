@@ -34,7 +34,7 @@ _AMBIGUOUS = re.compile(r"\$?[1-9]\d{0,2}\.\d{3}")
 """A number such as 5.000, whose point may separate thousands."""
 
 
-def number_of(text: str, where: str, minimum: str, maximum: str) -> int:
+def parse_millionths(text: str, where: str, minimum: str, maximum: str) -> int:
     """Return a decimal number in millionths.
 
     Raises:
@@ -66,11 +66,11 @@ def settings_of(
         stored = GuardSettings(
             PPM, int(Decimal(DEFAULT_TARGET) * PPM), int(DEFAULT_DAILY_LIMIT) * PPM
         )
-    floor_ppm = stored.floor_ppm if floor is None else number_of(floor, "--floor", "1", "10")
+    floor_ppm = stored.floor_ppm if floor is None else parse_millionths(floor, "--floor", "1", "10")
     target_ppm = stored.target_ppm
     if target is not None:
         automatic = target.strip().lower() == "auto"
-        target_ppm = AUTO if automatic else number_of(target, "--target", "1.01", "20")
+        target_ppm = AUTO if automatic else parse_millionths(target, "--target", "1.01", "20")
     if target_ppm != AUTO and target_ppm <= floor_ppm:
         raise ConfigError(
             f"the target {ratio(target_ppm)} is not above the floor {ratio(floor_ppm)}",
@@ -83,5 +83,7 @@ def settings_of(
             where="--max",
             remedy=f"write {limit.replace('.', '')}, or at most two decimals",
         )
-    dollars = stored.daily_limit if limit is None else number_of(limit, "--max", "1", "1000000000")
+    dollars = (
+        stored.daily_limit if limit is None else parse_millionths(limit, "--max", "1", "1000000000")
+    )
     return GuardSettings(floor_ppm, target_ppm, dollars)

@@ -17,14 +17,14 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import parse_units
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import Home, console, print_json, print_rows
 from keeper.cli.common.wallet import sign_order_in_browser
 from keeper.cli.guard.context import GuardContext
-from keeper.cli.guard.options import number_of
+from keeper.cli.guard.options import parse_millionths
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError
 from keeper.common.units import PPM, ChainId, ceil_div
@@ -42,7 +42,7 @@ from keeper.guard.unwind_order import (
     helper_of,
 )
 from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
-from keeper.guard.unwind_signing import SigningInputs, signing_of
+from keeper.guard.unwind_signing import SigningInputs, read_signing_inputs
 from keeper.settings import keys
 from keeper.transactions.accounts import account_of, sender_for
 from keeper.transactions.batch_sender import BatchCall
@@ -116,20 +116,21 @@ def order(
     account, previous = _account(guard, address, venue)
     pool, position = guard.pool(account.venue), guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
-    sender = account_of(keys.of(guard.settings), SenderRole.SETTLEMENT)
+    sender = account_of(keys.load_from_config(guard.settings), SenderRole.SETTLEMENT)
     inputs: SigningInputs = _on_chain(
-        guard, chain, lambda client: signing_of(client, pool, position, collateral, debt)
+        guard, chain, lambda client: read_signing_inputs(client, pool, position, collateral, debt)
     )
     automatic = below.strip() == "auto" or (browser and "below" not in explicit)
     unwind_order = UnwindOrder(
         account.owner, inputs.collateral.token, inputs.debt.token,
-        RECOMMENDED_BELOW_PPM if automatic else number_of(below, "--below", "1.001", "2"),
-        number_of(above, "--above", "1.01", "20"), number_of(slip, "--slip", "0", "10") // 10_000,
+        RECOMMENDED_BELOW_PPM if automatic else parse_millionths(below, "--below", "1.001", "2"),
+        parse_millionths(above, "--above", "1.01", "20"),
+        parse_millionths(slip, "--slip", "0", "10") // 10_000,
         until or int(time.time()) + days * 86_400,
     )  # fmt: skip
     draft = guard.settings.home / DRAFT.format(owner=account.owner.hex())
     if inputs.version == CURRENT_VERSION:
-        drafted = _drafted(draft, unwind_order.until)
+        drafted = _read_draft(draft, unwind_order.until)
         unwind_order = _with_limits(unwind_order, inputs, previous, drafted, max_amount)
         unwind_order = replace(unwind_order, allow_full=allow_full or hedge, executor=sender)
         if hedge:
@@ -138,7 +139,7 @@ def order(
                 unwind_order, below_ppm=NO_DEBT, above_ppm=NO_DEBT, max_sold=max_sold
             )
     else:
-        _older_helper("--hedge" if hedge else "--max-amount" if max_amount else "")
+        _report_old_helper("--hedge" if hedge else "--max-amount" if max_amount else "")
     if signature:
         signatures = _hex(signature, "--signature"), _hex(permit, "--permit")
     elif browser:
@@ -173,20 +174,20 @@ def _account(
 ) -> tuple[GuardedAccount, SignedOrder | None]:
     """Return a guarded account and its current order."""
     account = guard.account(address, venue)
-    with guard.book() as store:
+    with guard.open_database() as store:
         return account, store.order(account)
 
 
 def _on_chain(guard: GuardContext, chain: ChainId, work: Any) -> Any:
     try:
-        return trio.run(over, guard.settings.endpoints[chain], chain, work)
+        return trio.run(with_chain, guard.settings.endpoints[chain], chain, work)
     except ValueError as error:
         raise ConfigError(
             str(error), where=guard.where, remedy="`keeper guard explain` shows the position"
         ) from error
 
 
-def _drafted(path: Path, until: int) -> dict[str, int]:
+def _read_draft(path: Path, until: int) -> dict[str, int]:
     try:
         row = json.loads(path.read_bytes())
         return {key: int(value) for key, value in dict(row).items() if row["until"] == until}
@@ -219,7 +220,7 @@ def _with_interest(units: int) -> int:
     return ceil_div(grown, step) * step
 
 
-def _older_helper(needed_by: str) -> None:
+def _report_old_helper(needed_by: str) -> None:
     text = "the pool has only the first helper contract, whose orders have no maximum amount"
     remedy = "`keeper guard deploy-helper` deploys the current one"
     if needed_by:
@@ -298,8 +299,8 @@ def _accept(
             if inputs.is_contract and not inputs.allowance
             else "see docs/how-to/unwind-orders.md",
         )
-    with guard.book() as store:
-        store.take_order(account, quote.signed)
+    with guard.open_database() as store:
+        store.save_order(account, quote.signed)
     out, unwind_order = console(), quote.signed.order
     out.print(f"the order stands until {_date(unwind_order.until)}")
     out.print(
@@ -352,7 +353,7 @@ def deploy_helper(
         helpers = {
             "address": (Call(helper_of(pool), calldata("pool()")), helper_data(pool))
         } | helpers
-    own_keys = keys.of(guard.settings)
+    own_keys = keys.load_from_config(guard.settings)
     roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 
     async def look(client: EvmChain) -> tuple[Any, Any]:

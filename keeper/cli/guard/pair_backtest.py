@@ -6,13 +6,13 @@ A pair is a long and a short that hedge each other. Its twin is the same pair wi
 from collections.abc import Sequence
 
 from keeper.cli.common.output import console, print_json, print_table
-from keeper.cli.portfolio import percent_of
+from keeper.cli.portfolio import parse_percent
 from keeper.guard.margin.backtest import PairOutcome, PairTerms, summary
 
 
 def terms_of(leverage: int, reserve: str) -> PairTerms:
     """Return the terms of the pairs."""
-    return PairTerms(leverage, float(percent_of(reserve, "--reserve", 0, 100)))
+    return PairTerms(leverage, float(parse_percent(reserve, "--reserve", 0, 100)))
 
 
 def show(

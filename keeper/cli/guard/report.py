@@ -33,7 +33,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     assert decision is not None
     state, protection, limit = planned.state, status.protection, account.settings.daily_limit
     protection = protection if running else while_stopped(protection)
-    holds_s = state.rule.holds_s(state.health_ppm)
+    holds_s = state.rule.survives_s(state.health_ppm)
 
     def holdings(kind: str) -> str:
         legs = [leg for leg in state.legs if leg.kind == kind]

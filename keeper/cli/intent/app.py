@@ -19,12 +19,19 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from keeper.cli.common.onchain import ask, head_time, notes_of, read_secret, resumes, send
+from keeper.cli.common.onchain import (
+    call_view,
+    head_time,
+    pending_transactions_of,
+    read_secret,
+    send,
+    would_resume,
+)
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_sent, print_table
 from keeper.cli.common.trader import KeyFile, Network, Rpc, named_network, open_client
 from keeper.cli.intent import gasless, outcomes
 from keeper.cli.intent.order_file import (
-    asked,
+    order_with_deadline,
     print_order,
     read_object,
     read_order,
@@ -111,20 +118,20 @@ def open_order(
     origin, parsed_order = read_order(spec, row, str(order))
     secret, settler = read_secret(key), settler_of(origin)
     user = address_of(secret)
-    (nonce,) = ask(settings, origin.id, settler, "Intents", "nonces", user)
+    (nonce,) = call_view(settings, origin.id, settler, "Intents", "nonces", user)
     now = head_time(settings, origin.id)
     unconfirmed = _unconfirmed_order(settings, settler, parsed_order, now)
-    if unconfirmed and not resumes(
+    if unconfirmed and not would_resume(
         settings, origin.id, secret, _calls(settler, parsed_order, unconfirmed)
     ):
         unconfirmed = None
-    onchain_order = unconfirmed or asked(home, row, parsed_order, now)
+    onchain_order = unconfirmed or order_with_deadline(home, row, parsed_order, now)
     resolved = resolve(spec.id, origin.id, settler, user=user, nonce=nonce, order=onchain_order)
     if unconfirmed and nonce:  # an order that is already open used the previous nonce
         previous = resolve(
             spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=unconfirmed
         )
-        (locked,) = ask(settings, origin.id, settler, "Intents", "orders", previous.order_id)
+        (locked,) = call_view(settings, origin.id, settler, "Intents", "orders", previous.order_id)
         resolved = previous if int(locked[0], 16) else resolved
     _warn_of_low_fee(spec, origin, parsed_order)
     sent = (
@@ -150,15 +157,15 @@ def _unconfirmed_order(
     settings: config.Config, settler: bytes, order: OrderTerms, now: int
 ) -> OnchainOrder | None:
     """Return this order with its deadline if an earlier attempt left it unconfirmed."""
-    for to, data in notes_of(settings).calls():
+    for to, data in pending_transactions_of(settings).calls():
         deadline = int.from_bytes(data[36:68], "big")
         onchain_order = OnchainOrder(deadline, order.encode())
-        if to == settler and now < deadline < 1 << 32 and data == _opening(onchain_order):
+        if to == settler and now < deadline < 1 << 32 and data == _open_calldata(onchain_order):
             return onchain_order
     return None
 
 
-def _opening(onchain_order: OnchainOrder) -> bytes:
+def _open_calldata(onchain_order: OnchainOrder) -> bytes:
     struct = (onchain_order.fill_deadline, onchain_order.order_data_type, onchain_order.order_data)
     return encode_call("Intents", "open", struct)
 
@@ -169,7 +176,7 @@ def _calls(settler: bytes, order: OrderTerms, onchain_order: OnchainOrder) -> li
             order.input_token,
             encode_call("DevToken", "approve", settler, order.input_amount),
         ),
-        BatchCall(settler, _opening(onchain_order)),
+        BatchCall(settler, _open_calldata(onchain_order)),
     ]
 
 
@@ -231,7 +238,9 @@ def escape(
         )
     origin = state.spec.chain(matching[0]["origin"])
     call = BatchCall(settler_of(origin), encode_call("Intents", "escape", matching[0]["order"]))
-    _sent(send(config.load(home.resolve()), origin.id, read_secret(key), [call]), as_json)
+    _print_transactions(
+        send(config.load(home.resolve()), origin.id, read_secret(key), [call]), as_json
+    )
 
 
 @app.command()
@@ -250,7 +259,7 @@ def collect(
         owner, asset, settler = read_address(who), read_token(spec, token), settler_of(spec)
     except (KeyError, ValueError) as error:
         raise ConfigError(f"cannot collect: {error}", where="WHO, --chain or --token") from error
-    (owed,) = ask(settings, spec.id, settler, "Intents", "owed", owner, asset)
+    (owed,) = call_view(settings, spec.id, settler, "Intents", "owed", owner, asset)
     if key is None:
         if as_json:
             print_json({"owed": owed})
@@ -260,14 +269,14 @@ def collect(
     if not owed:
         raise ConfigError("nothing is owed", where=f"chain {chain}")
     call = BatchCall(settler, encode_call("Intents", "collect", owner, asset))
-    _sent(send(settings, spec.id, read_secret(key), [call]), as_json)
+    _print_transactions(send(settings, spec.id, read_secret(key), [call]), as_json)
 
 
 def _prefix(name: str) -> str:
     return name.removeprefix("0x").lower()
 
 
-def _sent(sent: list[str], as_json: bool) -> None:
+def _print_transactions(sent: list[str], as_json: bool) -> None:
     if as_json:
         print_json({"transactions": sent})
         return

@@ -14,9 +14,15 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.onchain import ask, head_time, read_secret, send
+from keeper.cli.common.onchain import call_view, head_time, read_secret, send
 from keeper.cli.common.output import Home, JsonFlag
-from keeper.cli.intent.order_file import asked, print_order, read_object, read_order, settler_of
+from keeper.cli.intent.order_file import (
+    order_with_deadline,
+    print_order,
+    read_object,
+    read_order,
+    settler_of,
+)
 from keeper.common.ecdsa import sign as sign_digest
 from keeper.common.ecdsa import signer_of
 from keeper.common.errors import ConfigError
@@ -50,7 +56,7 @@ def sign(
     origin, parsed_order = read_order(spec, row, str(order))
     secret = read_secret(key)
     now = head_time(settings, origin.id)
-    inner = asked(home, row, parsed_order, now)
+    inner = order_with_deadline(home, row, parsed_order, now)
     signed = GaslessOrder(
         origin_settler=settler_of(origin),
         user=address_of(secret),
@@ -60,18 +66,21 @@ def sign(
         fill_deadline=inner.fill_deadline,
         order_data=inner.order_data,
     )
-    out.write_text(json.dumps(plain(signed, sign_digest(secret, signed.digest())), indent=2) + "\n")
+    out.write_text(
+        json.dumps(signed_order_to_json(signed, sign_digest(secret, signed.digest())), indent=2)
+        + "\n"
+    )
     print_order(_resolved(spec, signed), [], as_json)
 
 
-def plain(order: GaslessOrder, signature: bytes) -> dict[str, Any]:
-    """Return the JSON object that `signed_order` parses."""
+def signed_order_to_json(order: GaslessOrder, signature: bytes) -> dict[str, Any]:
+    """Return the JSON object that `parse_signed_order` parses."""
     numbers = {name: getattr(order, name) for name in _NUMBERS}
     texts = {name: "0x" + getattr(order, name).hex() for name in _BYTES}
     return numbers | texts | {"signature": "0x" + signature.hex()}
 
 
-def signed_order(row: dict[str, Any], where: str) -> tuple[GaslessOrder, bytes]:
+def parse_signed_order(row: dict[str, Any], where: str) -> tuple[GaslessOrder, bytes]:
     """Parse an order and its user's signature.
 
     Raises:
@@ -105,12 +114,12 @@ def open_for(
     """Open an order that its user has signed."""
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
-    order, signature = signed_order(read_object(file), str(file))
+    order, signature = parse_signed_order(read_object(file), str(file))
     origin = next((chain for chain in spec.chains if chain.id == order.origin_chain), None)
     if origin is None or origin.contract("Intents") != order.origin_settler:
         raise ConfigError("the order's settler does not belong to this network", where=str(file))
     inner = decode_order(order.order_data)
-    (allowance,) = ask(
+    (allowance,) = call_view(
         *(settings, origin.id, inner.input_token, "DevToken", "allowance"),
         *(order.user, order.origin_settler),
     )

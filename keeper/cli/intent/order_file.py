@@ -151,7 +151,9 @@ def read_order(
     )
 
 
-def asked(home: Path, row: Mapping[str, Any], order: OrderTerms, now: int) -> OnchainOrder:
+def order_with_deadline(
+    home: Path, row: Mapping[str, Any], order: OrderTerms, now: int
+) -> OnchainOrder:
     """Return an order with its deadline.
 
     Raises:
@@ -160,14 +162,14 @@ def asked(home: Path, row: Mapping[str, Any], order: OrderTerms, now: int) -> On
     """
     if "health_ppm" not in row:
         return OnchainOrder(now + within_s(row), order.encode())
-    need = _need(order, int(row["health_ppm"]))
-    seconds = _seconds(home, need)
+    need = _required_deposit(order, int(row["health_ppm"]))
+    seconds = _safe_seconds(home, need)
     if "fill_within_s" in row:
         seconds = min(seconds, within_s(row))
     return make_order(need, order.input_token, order.input_amount, now, seconds)
 
 
-def _need(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
+def _required_deposit(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
     """Return an order's output as the deposit that the receiving margin account requires."""
     if not any(order.vault):
         raise ConfigError(
@@ -184,7 +186,7 @@ def _need(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
     )
 
 
-def _seconds(home: Path, need: RequiredDeposit) -> int:
+def _safe_seconds(home: Path, need: RequiredDeposit) -> int:
     """Return the seconds for which an account's health factor is sure to stay above its floor.
 
     Raises:

@@ -28,9 +28,9 @@ from keeper.cli.policy.options import (
     MarketOption,
     PolicyName,
     SkipBad,
-    plain_errors,
     read_config,
-    reading,
+    read_options_of,
+    user_errors,
     with_progress,
 )
 from keeper.cli.policy.promote import promote_home
@@ -58,7 +58,7 @@ def views_for(
 ) -> list[MarketView]:
     """Return views to check a policy on: a node's, a converted record's, or a built-in crash."""
     if record is None:
-        return sample_views.crash()
+        return sample_views.crash_views()
     with as_record(str(record), how, data=data) as path:
         from_node = is_recorded(path)
         stride = 1 if from_node else max(1, backtests.count_ticks(path) // 100)
@@ -76,7 +76,7 @@ def new(
     as_json: JsonFlag = False,
 ) -> None:
     """Write a package with a working policy, a test, a configuration and a README."""
-    with plain_errors():
+    with user_errors():
         files = scaffold.write(folder, name, kind)
     title = "".join(part.capitalize() for part in name.split("_"))
     target = f"{folder / name / name}.py:{title}"
@@ -104,7 +104,7 @@ def list_policies(as_json: JsonFlag = False) -> None:
 @app.command()
 def schema(policy: PolicyName, as_json: JsonFlag = False) -> None:
     """Show a policy's manifest and settings."""
-    with plain_errors():
+    with user_errors():
         _, target = discovery.resolve(policy)
         manifest = discovery.describe(target)
     if as_json:
@@ -145,9 +145,9 @@ def check(
 
     Also names the sandbox isolation in force. Exits with status 1 if a check fails.
     """
-    with plain_errors():
+    with user_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms)
-        views = views_for(record, data, reading(market, decimal, dates, skip_bad))
+        views = views_for(record, data, read_options_of(market, decimal, dates, skip_bad))
         manifest = discovery.describe(spec.target)
         isolation = discovery.isolation()
         report = with_progress(
@@ -206,7 +206,7 @@ def promote(
     A policy moves up one mode at a time, and must pass the checks to go beyond shadow. Moving down
     is always allowed. The node reads its configuration when it starts.
     """
-    with plain_errors():
+    with user_errors():
         _, target = discovery.resolve(policy)
         if ".py:" in policy:
             policy = target  # the node runs in another directory

@@ -21,11 +21,11 @@ from keeper.cli.policy.options import (
     MarketOption,
     PathOption,
     SkipBad,
-    plain_errors,
-    print_prints,
+    print_policy_output,
     protect_inputs,
     read_config,
-    reading,
+    read_options_of,
+    user_errors,
     with_progress,
 )
 from policies.backtest import recorded, report, rivals
@@ -56,12 +56,14 @@ CrashGasOption = Annotated[
 ]
 
 
-def _on_chain(settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: float) -> Settings:
+def _with_chain_costs(
+    settings: Settings, chain: str, gas_gwei: float, crash_gas_gwei: float
+) -> Settings:
     normal_gas, crash = round(gas_gwei * GWEI), round(crash_gas_gwei * GWEI)
     return msgspec.structs.replace(settings, chain=chain, gas_wei=normal_gas, crash_gas_wei=crash)
 
 
-def _named(context: typer.Context, name: str) -> str:
+def _allow_no_record(context: typer.Context, name: str) -> str:
     """Make the record argument optional if --scenario is given."""
     if name:
         context.default_map = {**(context.default_map or {}), "record": name}
@@ -73,7 +75,7 @@ ScenarioOption = Annotated[
     typer.Option(
         "--scenario",
         is_eager=True,
-        callback=_named,
+        callback=_allow_no_record,
         help="A named day instead of a record; `keeper policy days` lists them.",
     ),
 ]
@@ -144,7 +146,7 @@ def backtest(
     tasks that it would have won against the revealed bids.
     """
     settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * UUSD_PER_USD)
-    with plain_errors():
+    with user_errors():
         if export is not None:
             tabular.check_path(export)
         outputs = (html, export, export and _decisions_path(export))
@@ -162,10 +164,10 @@ def backtest(
                 *specs,
                 rivals=others,
                 seeds=seeds,
-                settings=_on_chain(settings, chain, gas_gwei, crash_gas_gwei),
+                settings=_with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
                 decisions=export is not None,
-                how=reading(market, decimal, dates, skip_bad),
+                how=read_options_of(market, decimal, dates, skip_bad),
                 data=data,
                 accounts=accounts,
                 desk=desk,
@@ -177,7 +179,7 @@ def backtest(
         if export is not None:
             result.save(export)
             tabular.save(result.decisions, _decisions_path(export))
-    print_prints(result.scores)
+    print_policy_output(result.scores)
     if as_json:
         print_json(result.as_json())
         return
@@ -249,7 +251,7 @@ def sweep(
     as_json: JsonFlag = False,
 ) -> None:
     """Backtest many settings of a policy on all cores or a cluster, and show the best."""
-    with plain_errors():
+    with user_errors():
         protect_inputs((out,), (record, accounts, others))
         result = with_progress(
             None,
@@ -257,14 +259,14 @@ def sweep(
             lambda step: search.sweep(
                 scenario or record,
                 policy,
-                [search.choice_of(choice) for choice in choices],
+                [search.parse_range(choice) for choice in choices],
                 draw=draw,
                 seeds=seeds,
                 stretches=stretches,
                 rivals=others,
-                settings=_on_chain(Settings(seed=seed), chain, gas_gwei, crash_gas_gwei),
+                settings=_with_chain_costs(Settings(seed=seed), chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
-                how=reading(market, decimal, dates, skip_bad),
+                how=read_options_of(market, decimal, dates, skip_bad),
                 data=data,
                 accounts=accounts,
                 out=out,
@@ -284,10 +286,10 @@ def sweep(
             (
                 *(row[name] for name in result.names),
                 row["runs"],
-                report.money(row["net"]),
-                report.money(row["drawdown"]),
-                report.share(row["win_ppm"]),
-                report.money(row["bad_debt"]),
+                report.format_usd(row["net"]),
+                report.format_usd(row["drawdown"]),
+                report.format_percent(row["win_ppm"]),
+                report.format_usd(row["bad_debt"]),
             )
             for row in best
         ],
@@ -300,8 +302,8 @@ def sweep(
                 (
                     row["stretch"] + 1,
                     *(row[name] for name in result.names),
-                    report.money(row["net"]),
-                    report.money(row["best"]),
+                    report.format_usd(row["net"]),
+                    report.format_usd(row["best"]),
                 )
                 for row in forward
             ],
@@ -321,7 +323,7 @@ def days(
 ) -> None:
     """List the historical days for `--scenario`, or write the prices of one."""
     if save:
-        with plain_errors():
+        with user_errors():
             named.save_day(save, out, data)
         facts: dict[str, Any] = {"scenario": save, "prices": str(out)}
         print_json(facts) if as_json else print_rows("written", list(facts.items()))
@@ -339,7 +341,7 @@ def rivals_of(
     as_json: JsonFlag = False,
 ) -> None:
     """Fit rivals to the bids that a node received: their share, delay and frequency."""
-    with plain_errors():
+    with user_errors():
         protect_inputs((out,), (record,))
         fitted = rivals.fit(record, recorded.max_profit_of)
         text = rivals.to_text(fitted)
@@ -353,10 +355,10 @@ def rivals_of(
         [
             (
                 rival.name,
-                report.share(rival.share_ppm),
-                report.share(rival.spread_ppm),
+                report.format_percent(rival.share_ppm),
+                report.format_percent(rival.spread_ppm),
                 f"{rival.delay} views",
-                report.share(rival.missed_ppm),
+                report.format_percent(rival.missed_ppm),
             )
             for rival in fitted
         ],

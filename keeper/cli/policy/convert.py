@@ -16,13 +16,13 @@ from keeper.cli.policy.options import (
     MarketOption,
     PathOption,
     SkipBad,
-    plain_errors,
     protect_inputs,
-    reading,
+    read_options_of,
+    user_errors,
 )
 from policies.data import convert as converter
 from policies.data.series import read
-from policies.data.sources import notes_in, own_or_count
+from policies.data.sources import accounts_or_count, notes_in
 from policies.records.format import head_of
 
 
@@ -53,14 +53,14 @@ def convert(
 
     Rows may be unordered or duplicated, and gaps are removed. Every correction is reported.
     """
-    read_options = reading(market, decimal, dates, skip_bad)
-    with plain_errors():
+    read_options = read_options_of(market, decimal, dates, skip_bad)
+    with user_errors():
         files = (series, *(also or ()))
         protect_inputs((out,), (*files, own))
         merged = converter.merge_by_market(
             [series for file in files for series in read(file, read_options)]
         )
-        opening_accounts = own_or_count(own or accounts, read_options.decimal)
+        opening_accounts = accounts_or_count(own or accounts, read_options.decimal)
         if not opening_accounts:
             raise ValueError("a backtest needs an account at least")
         path_seed = seed if path is CandlePath.RANDOM else None

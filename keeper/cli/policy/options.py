@@ -73,13 +73,15 @@ PathOption = Annotated[
 ]
 
 
-def reading(market: str, decimal: str | None, dates: str | None, skip_bad: bool) -> ReadOptions:
+def read_options_of(
+    market: str, decimal: str | None, dates: str | None, skip_bad: bool
+) -> ReadOptions:
     """Return the options for reading a price file."""
     return ReadOptions(market, decimal or "", dates or "", skip_bad)
 
 
 @contextmanager
-def plain_errors() -> Iterator[None]:
+def user_errors() -> Iterator[None]:
     """Turn an error of a plug-in, a record or a name into a one-line message."""
     try:
         yield
@@ -135,7 +137,7 @@ def with_progress(total: int | None, as_json: bool, work: Callable[[ProgressCall
         return work(step)
 
 
-def print_prints(scores: Sequence[Sequence[Score]]) -> None:
+def print_policy_output(scores: Sequence[Sequence[Score]]) -> None:
     """Write the policies' own output to stderr, so that it never mixes with the result."""
     for first, *_ in scores:
         if first.prints:

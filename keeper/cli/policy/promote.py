@@ -81,7 +81,7 @@ def promote_home(
     text = _with_line(text, "policies", kind, policy)
     for name, mode in modes.items():
         text = _with_line(text, "modes", name, mode)
-    after = _read_as(home, text)
+    after = _parse_settings(home, text)
     policy_modes = {**before.policy_modes, kind: {"policy": policy, "mode": to}}
     if after is None or (after.node.mode, after.policy_modes) != (node, policy_modes):
         lines = "".join(f', {name} = "{mode}" into [modes]' for name, mode in modes.items())
@@ -113,7 +113,7 @@ def _modes(before: Config, kind: str, to: str) -> dict[str, str]:
     return {kind: to} if to != before.node.mode or kind in before.modes else {}
 
 
-def _read_as(home: Path, text: str) -> Config | None:
+def _parse_settings(home: Path, text: str) -> Config | None:
     """Return the settings in a text, or None if it is invalid."""
     try:
         return read(home, tomllib.loads(text))

@@ -29,9 +29,9 @@ from keeper.cli.policy.options import (
     PolicyName,
     ProgressCallback,
     SkipBad,
-    plain_errors,
     read_config,
-    reading,
+    read_options_of,
+    user_errors,
     with_progress,
 )
 from keeper.common.errors import ConfigError
@@ -56,7 +56,7 @@ def drill_network(home: Path, spec: PolicySpec, cache: Path) -> Callable[[Progre
     loaded = load_config(home)
     network = load_network(loaded.network_file)
     endpoints = {chain.id: loaded.endpoints[chain.id][0] for chain in network.chains}
-    parent = drills.newest_of(loaded.store_file)
+    parent = drills.newest_snapshot(loaded.store_file)
     return lambda step: trio.run(
         partial(drills.drill, network, endpoints, spec, cache, parent, step)
     )
@@ -133,7 +133,7 @@ def drill(
     was not liquidated.
     """
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
-    with plain_errors():
+    with user_errors():
         spec = discovery.spec_of(policy, read_config(config), budget_ms=5_000)
         if home is not None:
             work = drill_network(home, spec, cache)
@@ -150,7 +150,7 @@ def drill(
                 line.account,
                 "yes" if line.liquidated else "NO",
                 line.closes,
-                report.money(line.realised),
+                report.format_usd(line.realised),
                 line.why,
             )
             for line in result.lines
@@ -169,7 +169,7 @@ def shadow(
     as_json: JsonFlag = False,
 ) -> None:
     """Decide on a node's live snapshots without bond or key, and compare with the winners."""
-    with plain_errors():
+    with user_errors():
         spec = discovery.spec_of(policy, read_config(config))
         require_decisions(record, awaited=seconds > 0)
         comparison = trio.run(replay.compare, spec, follow(record, seconds))
@@ -183,7 +183,7 @@ def shadow(
         ("it would have won", comparison.would_win),
         ("it would have lost", comparison.would_lose),
         ("it did not bid on", comparison.unseen),
-        ("profit of those it would have won", f"{report.money(comparison.profit)} USD"),
+        ("profit of those it would have won", f"{report.format_usd(comparison.profit)} USD"),
     ]
     print_rows(f"{policy} in shadow mode", rows)
 
@@ -204,10 +204,10 @@ def replay_(
 
     Exits with status 1 if a decision differs. The wording of a reason is not compared.
     """
-    with plain_errors():
+    with user_errors():
         source = context.get_parameter_source("policy")
         if source is None or source.name == "DEFAULT":
-            policy = _installed(replay.decider_of(record, desk), record)
+            policy = _installed(replay.first_policy_name(record, desk), record)
         spec = discovery.spec_of(policy, read_config(config))
         result = trio.run(replay.replay, spec, record, desk)
     facts = {**asdict(result), "same": not result.different}
@@ -252,9 +252,9 @@ def explain(
     as_json: JsonFlag = False,
 ) -> None:
     """Show the decisions on a task, their views, and the result."""
-    with plain_errors():
+    with user_errors():
         require_decisions(record)
-        matching = replay.tasks_like(record, task)
+        matching = replay.tasks_with_prefix(record, task)
         if len(matching) != 1:
             raise ConfigError(
                 f"{len(matching)} tasks start with {task!r}",
@@ -270,7 +270,7 @@ def explain(
             desk = history.decisions[0][0].desk
             replayed = trio.run(replay.replay, spec, record, desk, history.task)
     if as_json:
-        print_json(_plain(history, replayed))
+        print_json(_history_json(history, replayed))
         return
     for line in _history_lines(history):
         console().print(line, highlight=False)
@@ -288,10 +288,10 @@ def _replay_text(policy: str | None, history: replay.TaskHistory, replayed: repl
     )
 
 
-def _plain(history: replay.TaskHistory, replayed: replay.Replay | None) -> dict[str, Any]:
+def _history_json(history: replay.TaskHistory, replayed: replay.Replay | None) -> dict[str, Any]:
     return {
         "task": history.task,
-        "decisions": [_line(entry, decision) for entry, decision in history.decisions],
+        "decisions": [_decision_json(entry, decision) for entry, decision in history.decisions],
         "views": [{"view": view, "hash": digest} for view, digest in history.views],
         "bids": [bid.price for bid in history.bids],
         "uncertified": [
@@ -313,7 +313,7 @@ def _plain(history: replay.TaskHistory, replayed: replay.Replay | None) -> dict[
     }
 
 
-def _line(entry: Decided, decision: Decision) -> dict[str, Any]:
+def _decision_json(entry: Decided, decision: Decision) -> dict[str, Any]:
     return {
         "view": entry.view,
         "by": entry.source,
@@ -335,22 +335,23 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
             yield f"  because the policy had failed: {entries[0].fault}"
     for bidder, price in dict.fromkeys((bid.bidder, bid.price) for bid in history.bids):
         name = bidder.hex() or "this keeper"
-        yield f"Bid of {name}: {report.money(price)} USD"
+        yield f"Bid of {name}: {report.format_usd(price)} USD"
     for lost in history.uncertified:
         yield (
-            f"View {lost.view}: this keeper's bid of {report.money(lost.price)} USD was not"
+            f"View {lost.view}: this keeper's bid of {report.format_usd(lost.price)} USD was not"
             f" certified: {lost.cause}"
         )
     for award in history.awards:
         winner = award.ranks[0].hex() if award.ranks else "nobody"
-        yield f"View {award.view}: awarded to {winner} for {report.money(award.price)} USD"
+        yield f"View {award.view}: awarded to {winner} for {report.format_usd(award.price)} USD"
     for sent in history.sent:
         yield f"Sent {sent.step} on chain {sent.chain}: 0x{sent.hash.hex()}"
     for receipt in history.received:
         outcome = "went through" if receipt.status else "failed"
         yield (
             f"{receipt.step} {outcome} with {receipt.gas_used:,} gas; predicted"
-            f" {report.money(receipt.predicted)} USD, realised {report.money(receipt.realised)}"
+            f" {report.format_usd(receipt.predicted)} USD,"
+            f" realised {report.format_usd(receipt.realised)}"
         )
 
 
@@ -359,7 +360,7 @@ def tasks(
     as_json: JsonFlag = False,
 ) -> None:
     """List every task a node decided on, for `explain`."""
-    with plain_errors():
+    with user_errors():
         listings = replay.tasks_of(record)
     if as_json:
         rows = [asdict(listing) for listing in listings]
@@ -381,9 +382,9 @@ def tasks(
                 listing.first_view,
                 listing.decisions,
                 listing.last,
-                "-" if listing.highest_bid is None else report.money(listing.highest_bid),
-                "-" if listing.price is None else report.money(listing.price),
-                "-" if listing.realised is None else report.money(listing.realised),
+                "-" if listing.highest_bid is None else report.format_usd(listing.highest_bid),
+                "-" if listing.price is None else report.format_usd(listing.price),
+                "-" if listing.realised is None else report.format_usd(listing.realised),
             )
             for listing in listings
         ],
@@ -401,8 +402,8 @@ def view(
     as_json: JsonFlag = False,
 ) -> None:
     """Print one view as a policy receives it."""
-    read_options = reading(market, decimal, dates, skip_bad)
-    with plain_errors(), as_record(str(record), read_options, data=data) as path:
+    read_options = read_options_of(market, decimal, dates, skip_bad)
+    with user_errors(), as_record(str(record), read_options, data=data) as path:
         selected = next(
             (view for view in views_in(path) if (view.view == number if number else view.tasks)),
             None,

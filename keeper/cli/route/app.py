@@ -48,7 +48,7 @@ def _limits(texts: list[str] | None) -> tuple[tuple[bytes, int], ...]:
     return tuple(limits)
 
 
-def _ask(
+def _load_and_quote(
     path: Path, origin: str, target: str, amount: int, deadline: int, limits: list[str] | None
 ) -> tuple[Graph, Quote]:
     graph = read_graph(path)
@@ -69,9 +69,9 @@ def quote_(
     as_json: JsonFlag = False,
 ) -> None:
     """Show the best plan, hop by hop; with --json a plan that others can check."""
-    route_graph, best = _ask(graph, origin, target, amount, deadline, limit)
+    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit)
     if as_json:
-        print_json(_plain(route_graph, best))
+        print_json(_quote_json(route_graph, best))
         return
     rows = [
         (
@@ -85,7 +85,7 @@ def quote_(
         for hop in best.hops
     ]
     print_table(("through", "from", "amount", "to", "at least", "by"), rows, "Route")
-    _print_sum(best)
+    _print_summary(best)
 
 
 @app.command()
@@ -99,20 +99,20 @@ def explain(
     as_json: JsonFlag = False,
 ) -> None:
     """Draw the plan, list the excluded edges with reasons, and verify its bound as a peer would."""
-    route_graph, best = _ask(graph, origin, target, amount, deadline, limit)
+    route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit)
     fault = check_quote(route_graph, best.request, best, 10**9)
     if as_json:
-        print_json({**_plain(route_graph, best), "check": fault or "ok"})
+        print_json({**_quote_json(route_graph, best), "check": fault or "ok"})
         return
-    for line in drawn(best):
+    for line in tree_lines(best):
         console().print(line, markup=False)
     if best.left_out:
         print_table(("left out", "why"), best.left_out)
-    _print_sum(best)
+    _print_summary(best)
     console().print(f"peer's check: {fault or 'ok'}", markup=False)
 
 
-def _plain(graph: Graph, best: Quote) -> dict[str, Any]:
+def _quote_json(graph: Graph, best: Quote) -> dict[str, Any]:
     """Return the plan for `keeper route check`, with additional details for the reader."""
     return {
         "plan": plan_to_json(plan_of(graph, best)),
@@ -124,7 +124,7 @@ def _plain(graph: Graph, best: Quote) -> dict[str, Any]:
     }
 
 
-def drawn(best: Quote) -> list[str]:
+def tree_lines(best: Quote) -> list[str]:
     """Return the plan as a tree of lines from the origin to the destination."""
     lines = [f"{place_text(best.request.origin)}  {best.sent}"]
 
@@ -147,7 +147,7 @@ def drawn(best: Quote) -> list[str]:
     return lines
 
 
-def _print_sum(best: Quote) -> None:
+def _print_summary(best: Quote) -> None:
     certificate = best.certificate
     print_rows(
         "",

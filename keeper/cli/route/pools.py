@@ -42,7 +42,7 @@ def pools(
     """
     settings = config.load(home.resolve())
     spec = network.load(settings.network_file)
-    pool_addresses = [_place(text, spec, settings) for text in pool]
+    pool_addresses = [_parse_pool(text, spec, settings) for text in pool]
     old_graph = Graph() if graph is None else read_graph(graph)
     new_swaps = trio.run(_read, settings, pool_addresses, latency_s * 1000)
     if as_json:
@@ -57,7 +57,7 @@ def pools(
             swap.chain,
             "/".join(symbol_text(asset) for asset in swap.assets),
             f"{swap.fee_ppm} ppm",
-            len(swap.book.crossings),
+            len(swap.book.initialized_ticks),
             swap.book.tick,
         )
         for swap in new_swaps
@@ -65,7 +65,7 @@ def pools(
     print_table(("pool", "chain", "assets", "fee", "ticks with liquidity", "tick now"), rows)
 
 
-def _place(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[ChainSpec, bytes]:
+def _parse_pool(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[ChainSpec, bytes]:
     chain, _, venue = text.partition(":")
     try:
         location = spec.chain(ChainId(int(chain))), read_address(venue)

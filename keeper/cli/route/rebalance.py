@@ -16,7 +16,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.route.files import read_graph
-from keeper.route.netting import WantedMove, net
+from keeper.route.netting import TransferRequest, net
 from keeper.route.quote import name_of
 from keeper.route.rebalance import Move, Rebalance, RebalancingProblem, exposure_of, rebalance
 from keeper.route.risk import cvar, hazards_of, scenarios
@@ -70,8 +70,10 @@ def plan(
         replace(move, amount=move.amount - part) for move, part in zip(intents, netted, strict=True)
     ]
     problem = RebalancingProblem(
-        _with(_amounts(surplus or ()), [(move.origin, move.amount) for move in remainders]),
-        _with(_amounts(need or ()), [(move.destination, move.amount) for move in remainders]),
+        _add_amounts(_amounts(surplus or ()), [(move.origin, move.amount) for move in remainders]),
+        _add_amounts(
+            _amounts(need or ()), [(move.destination, move.amount) for move in remainders]
+        ),
         deadline * 1000,
         _amounts(gas or ()),
         exposure,
@@ -82,9 +84,12 @@ def plan(
     solution = rebalance(lanes, problem)
     tail = cvar(exposure_of(solution.moves), problem.cases, problem.alpha_ppm)
     if as_json:
-        print_json({**_plain(solution, tail), "netted": sum(netted)})
+        print_json({**_rebalance_json(solution, tail), "netted": sum(netted)})
         return
-    rows = [(_way(move), move.amount, move.arrives, _by(move)) for move in solution.moves]
+    rows = [
+        (_path_text(move), move.amount, move.arrives, _latency_text(move))
+        for move in solution.moves
+    ]
     print_table(("over", "amount", "arrives", "by"), rows, "Moves")
     facts: list[tuple[str, object]] = [("netted", sum(netted)), ("result", solution.status)]
     if solution.moves:
@@ -111,11 +116,11 @@ def _amounts(texts: Sequence[str]) -> Amounts:
     return tuple(sorted(by_chain.items()))
 
 
-def _intent(text: str) -> WantedMove:
+def _intent(text: str) -> TransferRequest:
     way, _, amount = text.partition("=")
     origin, _, destination = way.partition(":")
     try:
-        move = WantedMove(ChainId(int(origin)), ChainId(int(destination)), int(amount))
+        move = TransferRequest(ChainId(int(origin)), ChainId(int(destination)), int(amount))
     except ValueError as error:
         raise ConfigError(
             f"{text!r} is not an intent; write FROM:TO=AMOUNT, as 1:10=500"
@@ -125,7 +130,7 @@ def _intent(text: str) -> WantedMove:
     return move
 
 
-def _with(amounts: Amounts, more: Sequence[tuple[ChainId, int]]) -> Amounts:
+def _add_amounts(amounts: Amounts, more: Sequence[tuple[ChainId, int]]) -> Amounts:
     """Add two lists of amounts, per chain."""
     totals = dict(amounts)
     for chain, amount in more:
@@ -141,15 +146,15 @@ def _limit(text: str) -> tuple[bytes, int]:
         raise ConfigError(f"{text!r} is not a limit; write 0x…=AMOUNT") from error
 
 
-def _way(move: Move) -> str:
+def _path_text(move: Move) -> str:
     return ", ".join(name_of(lane) for lane in move.path)
 
 
-def _by(move: Move) -> str:
+def _latency_text(move: Move) -> str:
     return f"{move.latency_ms / 1000:g} s"
 
 
-def _plain(solution: Rebalance, tail: int) -> dict[str, Any]:
+def _rebalance_json(solution: Rebalance, tail: int) -> dict[str, Any]:
     return {
         "status": solution.status,
         "cost": solution.cost,

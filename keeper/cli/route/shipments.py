@@ -33,7 +33,7 @@ def shipments(
     used until the transfer ends.
     """
     selected = [shipment for shipment in reversed(_read(home)) if shipment.open or not going]
-    rows = [_plain(shipment) for shipment in selected]
+    rows = [_shipment_json(shipment) for shipment in selected]
     if as_json:
         print_json(rows)
         return
@@ -93,8 +93,8 @@ def forget(
     forgotten = replace(selected, state=ShipmentState.FORGOTTEN, why=f"{selected.why}; written off")
     with closing(Store(settings.store_file)) as store:
         ShipmentStore(store).put(forgotten)
-    print_json(_plain(forgotten)) if as_json else print_rows(
-        "written off", list(_plain(forgotten).items())
+    print_json(_shipment_json(forgotten)) if as_json else print_rows(
+        "written off", list(_shipment_json(forgotten).items())
     )
 
 
@@ -128,7 +128,7 @@ def _read(home: Path) -> list[Shipment]:
         ) from error
 
 
-def _plain(shipment: Shipment) -> dict[str, Any]:
+def _shipment_json(shipment: Shipment) -> dict[str, Any]:
     return {
         "shipment": shipment.id.hex(),
         "asset": symbol_text(shipment.crossing.asset),

@@ -14,11 +14,11 @@ from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
-    moment,
+    expiry_field,
+    format_expiry,
     print_json,
     print_sent,
     print_table,
-    until,
 )
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.store import Store
@@ -35,7 +35,7 @@ from keeper.transactions.batch_sender import BatchCall
 from p2p.consensus.wal import StoreLog
 
 
-def waiting(archive: Archive) -> list[Decision]:
+def pending_decisions(archive: Archive) -> list[Decision]:
     """Return the decisions that have not been executed on their chain yet."""
     newest = archive.newest_state()
     outstanding = () if newest is None else newest[1].outstanding
@@ -57,7 +57,11 @@ def bring(
     """
     settings, spec, archive = open_archive(home)
     prefix = name.removeprefix("0x").lower()
-    matching = [decision for decision in waiting(archive) if decision.leaf.hex().startswith(prefix)]
+    matching = [
+        decision
+        for decision in pending_decisions(archive)
+        if decision.leaf.hex().startswith(prefix)
+    ]
     if key is None:
         _show(archive, matching, as_json)
         return
@@ -107,7 +111,7 @@ def _show(archive: Archive, decisions: list[Decision], as_json: bool) -> None:
             "kind": decision.kind,
             "chain": decision.chain,
             "sealed": archive.find_leaf(decision.leaf, 0) is not None,
-            **until(decision.expiry),
+            **expiry_field(decision.expiry),
         }
         for decision in decisions
     ]
@@ -115,6 +119,7 @@ def _show(archive: Archive, decisions: list[Decision], as_json: bool) -> None:
         print_json(rows)
         return
     cells = [
-        (leaf.hex()[:16], *rest, moment(at)) for leaf, *rest, at in (row.values() for row in rows)
+        (leaf.hex()[:16], *rest, format_expiry(at))
+        for leaf, *rest, at in (row.values() for row in rows)
     ]
     print_table(("leaf", "kind", "chain", "sealed", "until"), cells, "Waiting")

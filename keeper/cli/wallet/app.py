@@ -17,8 +17,8 @@ from keeper.bridges.quotes import amount_text
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
-    address_of,
     console,
+    parse_address_option,
     print_json,
     print_table,
     print_value,
@@ -50,19 +50,19 @@ def balances(
 ) -> None:
     """Show what each account holds on each chain, and which account needs gas where."""
     settings = config.load(home.expanduser().resolve())
-    extra = [address_of(text, "--token") for text in token or ()]
-    own_keys = keys.of(settings)
+    extra = [parse_address_option(text, "--token") for text in token or ()]
+    own_keys = keys.load_from_config(settings)
     accounts = {name: account_of(own_keys, role) for name, role in ROLE_BY_ACCOUNT_NAME.items()}
     holdings = read_holdings(settings, accounts, evm_chains(settings), extra)
     if as_json:
-        print_json([_plain(holding) for holding in holdings])
+        print_json([_holding_json(holding) for holding in holdings])
     else:
         _print(holdings)
     if any(holding.error for holding in holdings):
         raise typer.Exit(1)
 
 
-def _plain(holding: AccountBalances) -> dict[str, Any]:
+def _holding_json(holding: AccountBalances) -> dict[str, Any]:
     return {
         "account": holding.name,
         "address": to_checksum_address(holding.address),
@@ -151,7 +151,7 @@ def export(
         )
     if path.exists():
         raise ConfigError("the file exists", where=str(path), remedy="choose another name")
-    own_keys = keys.of(settings)
+    own_keys = keys.load_from_config(settings)
     if password_file is None:
         prompt = "Password for the new keystore"
         password = typer.prompt(prompt, hide_input=True, confirmation_prompt=True, err=True)

@@ -36,7 +36,7 @@ from keeper.transactions.ledger import stored_gas_estimates
 from keeper.venues.port import outputs
 
 ROLE_BY_ACCOUNT_NAME = {name: role for role, name in ACCOUNT_NAMES.items()}
-RESERVE = 10
+RESERVE_ACTIONS = 10
 """The recommended gas balance pays for this many of an account's most expensive actions,
 above the balance at which the keeper raises an alert."""
 _MONITORED = ("rescues", "sending funds over a bridge", "network duties", "liquidations")
@@ -282,7 +282,7 @@ def _gas_need(
     gas = partial(estimates.largest, holding.chain)
     if holding.name == "guard" and guarded:
         if any(venue.partition("/")[0] in local_venues for venue in guarded):
-            return "rescues", gas(CallKind.UNWIND) + gas(CallKind.BRIDGE_DELIVERY), RESERVE
+            return "rescues", gas(CallKind.UNWIND) + gas(CallKind.BRIDGE_DELIVERY), RESERVE_ACTIONS
         origins = {
             crossing.origin
             for bridge in bridges_of_home(settings)
@@ -290,18 +290,18 @@ def _gas_need(
         }
         if holding.chain in origins:
             send = gas(CallKind.APPROVAL) + gas(CallKind.BRIDGE_SEND)
-            return "sending funds over a bridge", send, RESERVE
+            return "sending funds over a bridge", send, RESERVE_ACTIONS
     if holding.incoming:
-        return "delivering a transfer", gas(CallKind.BRIDGE_DELIVERY), RESERVE
-    if not settings.alone:
-        return "network duties", gas(), RESERVE
+        return "delivering a transfer", gas(CallKind.BRIDGE_DELIVERY), RESERVE_ACTIONS
+    if not settings.standalone:
+        return "network duties", gas(), RESERVE_ACTIONS
     liquidates = settings.modes.get("liquidation") != "off"
     if (
         holding.name == "operator"
         and liquidates
         and any(row.get("liquidate", True) for row in local_venues.values())
     ):
-        return "liquidations", gas(), RESERVE
+        return "liquidations", gas(), RESERVE_ACTIONS
     if holding.tokens:  # a node requires the gas limit at twice the base fee in advance
         return "withdrawing its tokens", gas(CallKind.TOKEN_TRANSFER), 4 * len(holding.tokens)
     return "", 0, 0

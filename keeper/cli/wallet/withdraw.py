@@ -12,11 +12,18 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import chain_of, parse_units
 from keeper.cli.common.onchain import send
-from keeper.cli.common.output import Home, JsonFlag, address_of, console, print_json, print_table
+from keeper.cli.common.output import (
+    Home,
+    JsonFlag,
+    console,
+    parse_address_option,
+    print_json,
+    print_table,
+)
 from keeper.cli.wallet.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
@@ -66,13 +73,13 @@ def withdraw(
     The transfers are listed for confirmation first. This works in every mode, and beside a running
     keeper, which then has less to protect its accounts with.
     """
-    settings, recipient = config.load(home.expanduser().resolve()), address_of(to, "TO")
+    settings, recipient = config.load(home.expanduser().resolve()), parse_address_option(to, "TO")
     chains = evm_chains(settings)
     if chain:
         chains = [chain_of(chain, chains, "--chain")]
-    extra = [address_of(token, "--token")] if token.lower().startswith("0x") else []
+    extra = [parse_address_option(token, "--token")] if token.lower().startswith("0x") else []
     names = [account_name(account)] if account else list(ROLE_BY_ACCOUNT_NAME)
-    own_keys = keys.of(settings)
+    own_keys = keys.load_from_config(settings)
     accounts = {name: account_of(own_keys, ROLE_BY_ACCOUNT_NAME[name]) for name in names}
     own_account = next((name for name, at in accounts.items() if at == recipient), "")
     accounts.pop(own_account, None)
@@ -202,7 +209,7 @@ def _send_all(
             if transfer.token is NATIVE and holding in failed:
                 raise LocalError("kept as gas, because a token of this account was not withdrawn")
             call, units = trio.run(
-                over, settings.endpoints[holding.chain], holding.chain,
+                with_chain, settings.endpoints[holding.chain], holding.chain,
                 lambda client, transfer=transfer: _call(client, transfer, recipient),
             )  # fmt: skip
             sender = sender_for(own_keys, ROLE_BY_ACCOUNT_NAME[holding.name])

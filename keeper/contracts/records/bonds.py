@@ -38,7 +38,7 @@ class BondStatus(IntEnum):
     TOMBSTONED = 4
 
     @property
-    def stays(self) -> bool:
+    def can_compete(self) -> bool:
         """Whether the bond is neither unbonding nor tombstoned, so the keeper can compete."""
         return self in (BondStatus.ACTIVE, BondStatus.JAILED)
 
@@ -58,7 +58,7 @@ class BondRecord:
 
         The hub's locked amount is ignored, because anyone can submit an old award there.
         """
-        return self.amount if self.status.stays else 0
+        return self.amount if self.status.can_compete else 0
 
 
 def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
@@ -74,7 +74,7 @@ def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
     return by_keeper
 
 
-def is_punished(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) -> bool:
+def is_slashed(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) -> bool:
     """Return whether a keeper was already slashed for a task or commitment, which happens once."""
     contract = spec.contract("Bonds")
     return (

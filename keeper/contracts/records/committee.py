@@ -33,7 +33,7 @@ KEY_REVOKED = topic("Committee", "KeyRevoked")
 FIRST_EPOCH = 1
 """The deployer's epoch, which starts from the empty state. Later epochs start from a snapshot."""
 
-RULES_AHEAD = 32
+FUTURE_RULE_SETS = 32
 """Number of future rule sets that are recognised in a config: enough for years of releases."""
 
 
@@ -67,7 +67,7 @@ def bonded(
     return {
         keeper: (bond.amount, peers[keeper])
         for keeper, bond in bonds.bonds(hub, records).items()
-        if bond.status.stays and is_peer_id(peers.get(keeper, b""))
+        if bond.status.can_compete and is_peer_id(peers.get(keeper, b""))
     }
 
 
@@ -76,7 +76,7 @@ def bonded_peers(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> fro
     return frozenset(peer for _, peer in bonded(network, tables).values())
 
 
-def one_a_peer(
+def unique_by_peer_id(
     keepers: Mapping[bytes, tuple[int, bytes]], *priority: Collection[bytes]
 ) -> dict[bytes, tuple[int, bytes]]:
     """Return bonded keepers without those whose peer id is duplicated: anyone can register any id.
@@ -100,7 +100,7 @@ def candidates(
     network: NetworkSpec, tables: Mapping[ChainId, Records]
 ) -> tuple[Member, ...] | None:
     """Return the first committee by address, or None while too few keepers are bonded."""
-    keepers = one_a_peer(bonded(network, tables))
+    keepers = unique_by_peer_id(bonded(network, tables))
     if len(keepers) < network.committee_size:
         return None
     largest = sorted(keepers, key=lambda keeper: (-keepers[keeper][0], keeper))
@@ -120,7 +120,7 @@ def installed(spec: ChainSpec, records: Records, number: int) -> Epoch | None:
     return Epoch(number, key, config, tuple(bytes.fromhex(member[2:]) for member in members))
 
 
-def registered_as(
+def registered_epoch(
     network: NetworkSpec, tables: Mapping[ChainId, Records], number: int
 ) -> Epoch | None:
     """Return the epoch of this number if every chain has installed the same one."""
@@ -135,7 +135,7 @@ def registered_as(
 def registered(network: NetworkSpec, tables: Mapping[ChainId, Records]) -> Epoch | None:
     """Return the newest epoch that is identical on every chain, or None."""
     newest, number = None, FIRST_EPOCH
-    while (epoch := registered_as(network, tables, number)) is not None:
+    while (epoch := registered_epoch(network, tables, number)) is not None:
         newest, number = epoch, number + 1
     return newest
 
@@ -160,7 +160,7 @@ def pending(spec: ChainSpec, records: Records, epoch: int) -> PendingChange | No
     )
 
 
-def last_moment(spec: ChainSpec, records: Records, epoch: int) -> int | None:
+def last_valid_time(spec: ChainSpec, records: Records, epoch: int) -> int | None:
     """Return the last chain time at which an epoch's seals are accepted, or None without expiry."""
     data = _record(spec, records, EPOCH_EXPIRES, epoch)
     return None if data is None or len(data) < WORD_BYTES else unsigned(data, 0) - 1
@@ -176,7 +176,7 @@ def committee_of(
     network: NetworkSpec, epoch: int, members: tuple[Member, ...], rule_set: int
 ) -> Committee:
     """Return the committee whose config the members sign."""
-    return Committee(network.id, epoch, members, network.under(rule_set).digest())
+    return Committee(network.id, epoch, members, network.with_rule_set(rule_set).digest())
 
 
 def registered_committee(
@@ -186,13 +186,13 @@ def registered_committee(
 
     The config also commits to a rule set, which may be that of a newer release.
     """
-    numbers = range(1, RULE_SETS[-1] + RULES_AHEAD + 1)
+    numbers = range(1, RULE_SETS[-1] + FUTURE_RULE_SETS + 1)
     tried = (committee_of(network, epoch.number, members, number) for number in numbers)
     return next((committee for committee in tried if committee.config == epoch.config), None)
 
 
 def rule_set_of(network: NetworkSpec, committee: Committee) -> int:
     """Return the version of the rule set that a committee of this network applies."""
-    numbers = range(1, RULE_SETS[-1] + RULES_AHEAD + 1)
+    numbers = range(1, RULE_SETS[-1] + FUTURE_RULE_SETS + 1)
     signed = committee.parameters_digest
-    return next(number for number in numbers if network.under(number).digest() == signed)
+    return next(number for number in numbers if network.with_rule_set(number).digest() == signed)

@@ -38,7 +38,7 @@ ZERO_WORD = bytes(32)
 """The market of a leg that is a payment."""
 SIDE_BITS = 248
 """A trade's side is stored above this many bits of the receiver: 1 long, 2 short, 0 close."""
-KEPT = 1 << 15
+LEG_CACHE_SIZE = 1 << 15
 """Cache size for decoded and hashed legs, because every view reads all open legs."""
 
 
@@ -135,7 +135,7 @@ class FlowLeg:
         return _leg_hash(self)
 
 
-@lru_cache(maxsize=KEPT)
+@lru_cache(maxsize=LEG_CACHE_SIZE)
 def _leg_hash(leg: FlowLeg) -> bytes:
     return flow_leg_hash(
         leg.index,
@@ -180,14 +180,14 @@ class EscrowedLeg:
         flow: id over the terms and all legs.
         leg, terms: the values that the ID commits to.
         stage: `STAGE_PLEDGED` or `STAGE_LOCKED`.
-        left: whether the amount has left the escrow again.
+        paid_out: whether the amount has left the escrow again.
     """
 
     flow: bytes
     leg: FlowLeg
     terms: FlowTerms
     stage: int
-    left: bool = False
+    paid_out: bool = False
 
     @property
     def index(self) -> int:
@@ -195,7 +195,7 @@ class EscrowedLeg:
         return self.leg.index
 
 
-def prepared(
+def escrowed_legs(
     spec: ChainSpec, records: Records, skip: Container[bytes] = ()
 ) -> Iterator[EscrowedLeg]:
     """Yield the legs ever pledged or locked on a chain, sorted by flow and index.
@@ -210,10 +210,10 @@ def prepared(
         if escrow is not None and flow not in skip:
             leg = decoded(spec.id, escrow, flow, index, data)
             paid_out = records.get(escrow, PAID_TOPIC, flow, index) is not None
-            yield replace(leg, left=True) if paid_out else leg
+            yield replace(leg, paid_out=True) if paid_out else leg
 
 
-@lru_cache(maxsize=KEPT)
+@lru_cache(maxsize=LEG_CACHE_SIZE)
 def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: bytes) -> EscrowedLeg:
     """Return the leg of one `Prepared` event."""
     return EscrowedLeg(

@@ -28,7 +28,7 @@ from keeper.contracts.records.events import Piece, rows, signed, unsigned, well_
 from keeper.contracts.records.request_index import cached_index
 from keeper.settings.network import ChainSpec
 
-VENUES_HELD, PIECES_HELD = 64, 1024
+CACHED_VENUES, CACHED_PIECES = 64, 1024
 """Cache sizes for decoded credits: venues, and record pieces per venue."""
 
 MEMBER_FEE_PERCENT = 20
@@ -114,7 +114,7 @@ def credit_limits(spec: ChainSpec, records: Records) -> dict[bytes, CreditLimit]
 # Many rules read these records in each view, so each piece is decoded only once.
 
 
-@lru_cache(maxsize=VENUES_HELD)
+@lru_cache(maxsize=CACHED_VENUES)
 def _requests_at(
     chain: ChainId, venue: bytes
 ) -> Callable[[Iterable[Piece]], Mapping[bytes, CreditRequest]]:
@@ -126,7 +126,7 @@ def _requests_at(
     )
 
 
-@lru_cache(maxsize=VENUES_HELD)
+@lru_cache(maxsize=CACHED_VENUES)
 def _limits_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditLimit, ...]]:
     return memoize_by_identity(
         lambda piece: tuple(
@@ -135,7 +135,7 @@ def _limits_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditLi
             )
             for (account,), data in well_formed(piece, 1, 3)
         ),
-        PIECES_HELD,
+        CACHED_PIECES,
     )
 
 
@@ -147,7 +147,7 @@ def credit_limit(spec: ChainSpec, records: Records, account: bytes) -> CreditLim
     return CreditLimit(spec.id, venue, account, *numbers)
 
 
-def promised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
+def reserved_credit(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return account → µUSD of its credit that a flow's leg holds until it is carried out."""
     promises = rows(records, spec.contract("Perps"), PROMISED_TOPIC, 1, 1)
     return {account: unsigned(data, 0) for (account,), data in promises if unsigned(data, 0)}

@@ -19,7 +19,7 @@ from keeper.contracts.records.events import rows, unsigned
 from keeper.settings.network import ChainSpec
 
 WISHED_TOPIC = type_hash("Wished(bytes32,uint256,uint64,uint256,uint256)")
-UNIT = 10**6
+SHARES_PER_UUSD = 10**6
 """Shares per µUSD in a new pool. The large factor makes rounding losses negligible."""
 MIN_PAYOUT_DIVISOR = 4
 """The queue is paid at least a quarter at a time, because each payment is a transaction."""
@@ -74,7 +74,7 @@ class PoolShares:
     bad_debt_since: OmitDefault[int] = 0
     committed: OmitDefault[tuple[PoolRequest, ...]] = ()
 
-    def joining(self, account: bytes | None = None) -> int:
+    def unpriced_deposits(self, account: bytes | None = None) -> int:
         """Return the µUSD of one account, or of all, that the pool holds without shares yet."""
         return sum(request.lend for request in self.committed if account in (None, request.account))
 
@@ -92,7 +92,7 @@ class PoolShares:
             value: the pool's upper value before the deposit; not negative.
         """
         value += 1  # rounded up
-        own = self.own if self.total else value * UNIT
+        own = self.own if self.total else value * SHARES_PER_UUSD
         total = self.total or own
         lender = self.lenders.get(account, Lender(0))
         lender = replace(lender, shares=lender.shares + amount * total // value)

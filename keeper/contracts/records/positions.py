@@ -66,7 +66,7 @@ def pot_account(network: NetworkSpec, venue: bytes) -> bytes:
 
 
 @partial(
-    memoize_by_identity, most=8
+    memoize_by_identity, maxsize=8
 )  # by identity: hashing a descriptor costs more than most callers' work
 def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
     """Return the accounts that belong to no trader. They are never liquidated."""
@@ -82,7 +82,7 @@ def accounts(
     network: NetworkSpec,
     tables: Tables,
     rules: Mapping[str, bytes] | None = None,
-    whole: Tables | None = None,
+    all_tables: Tables | None = None,
 ) -> dict[bytes, tuple[Leg, ...]]:
     """Return account → legs sorted by key, over every chain that has a table.
 
@@ -91,7 +91,7 @@ def accounts(
         tables: the records of each chain at the cut.
         rules: states of the decision rules in the previous snapshot; without them nothing has been
             cleared yet.
-        whole: all records, where `tables` has those of some accounts only.
+        all_tables: all records, where `tables` has those of some accounts only.
     """
     ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(tables, {})
     by_account: dict[bytes, list[Leg]] = {}
@@ -102,7 +102,7 @@ def accounts(
         for reader in READERS:
             for account, legs in reader(spec, records).items():
                 by_account.setdefault(account, []).extend(legs)
-        markets = perps.markets(spec, (whole or tables)[spec.id])
+        markets = perps.markets(spec, (all_tables or tables)[spec.id])
         for account, leg in _unsettled_legs(spec, records, ledger, markets).items():
             by_account.setdefault(account, []).append(leg)
     return {

@@ -14,7 +14,7 @@ from keeper.contracts.records.events import Piece
 Key = TypeVar("Key")
 Request = TypeVar("Request")
 
-PIECES_HELD, VERSIONS_HELD = 4_096, 4
+CACHED_PIECES, CACHED_VERSIONS = 4_096, 4
 """Cache sizes per contract: about 250,000 requests, and the versions that open views read."""
 
 
@@ -22,7 +22,7 @@ def cached_index(
     decode: Callable[[Piece], Mapping[Key, Request]],
 ) -> Callable[[Iterable[Piece]], Mapping[Key, Request]]:
     """Return a cached function that turns the pieces of one event into a single mapping."""
-    decoded = memoize_by_identity(decode, PIECES_HELD)
+    decoded = memoize_by_identity(decode, CACHED_PIECES)
 
     def merge(pieces: Iterable[Piece]) -> Mapping[Key, Request]:
         merged: dict[Key, Request] = {}
@@ -30,10 +30,10 @@ def cached_index(
             merged.update(decoded(piece))
         return merged
 
-    return memoize_by_identity(merge, VERSIONS_HELD)
+    return memoize_by_identity(merge, CACHED_VERSIONS)
 
 
-def among(index: Mapping[bytes, Request], accounts: Collection[bytes]) -> list[bytes]:
+def indexed_accounts(index: Mapping[bytes, Request], accounts: Collection[bytes]) -> list[bytes]:
     """Return the accounts that are in an index, in time proportional to the smaller of the two."""
     few, many = (index, accounts) if len(index) <= len(accounts) else (accounts, index)
     return [account for account in few if account in many]

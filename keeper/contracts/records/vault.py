@@ -34,7 +34,7 @@ from keeper.contracts.records.events import (
     unsigned,
     well_formed,
 )
-from keeper.contracts.records.request_index import among, cached_index
+from keeper.contracts.records.request_index import cached_index, indexed_accounts
 from keeper.settings.network import ChainSpec
 
 BALANCE_TOPIC = type_hash("Balance(bytes32,address,uint256)")
@@ -128,7 +128,7 @@ def listed_requests(
     requests, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED_TOPIC)
     for token in spec.tokens:
         index = _request_index(spec.id, vault, token.address)(pieces)
-        requests += [index[account] for account in among(index, accounts)]
+        requests += [index[account] for account in indexed_accounts(index, accounts)]
     return sorted(requests, key=lambda request: (request.account, request.token))
 
 
@@ -185,7 +185,7 @@ def exits(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, int]]:
             yield account, ready
 
 
-def handing_over(spec: ChainSpec, records: Records, now: int) -> Iterator[ChainSpec]:
+def migrating_vaults(spec: ChainSpec, records: Records, now: int) -> Iterator[ChainSpec]:
     """Yield the chain with each vault whose balances anyone can move to a successor.
 
     Args:
@@ -212,7 +212,7 @@ def _sums(piece: Sequence[tuple[tuple[bytes, ...], bytes]]) -> Mapping[bytes, in
     return amounts
 
 
-_kept_sums = memoize_by_identity(_sums, most=4_096)  # enough for 250,000 balances
+_cached_sums = memoize_by_identity(_sums, maxsize=4_096)  # enough for 250,000 balances
 
 
 def totals(spec: ChainSpec, records: Records) -> dict[bytes, int]:
@@ -220,7 +220,7 @@ def totals(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     amounts: dict[bytes, int] = {}
     for vault in vaults(spec, records):
         for piece in records.pieces(vault.vault, BALANCE_TOPIC):
-            for token, amount in _kept_sums(piece).items():
+            for token, amount in _cached_sums(piece).items():
                 amounts[token] = amounts.get(token, 0) + amount
         for _, token, amount in queued_leaves(records, vault.vault).values():
             amounts[token] = amounts.get(token, 0) + amount

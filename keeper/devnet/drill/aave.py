@@ -113,7 +113,7 @@ class _Fork:
         self.anvil, self.chain, self.target = anvil, chain, target
         self.market = target.market
         self.keeper = Signer(anvil.key(9)).address
-        self._start: dict[bytes, int] = {}
+        self._start_prices: dict[bytes, int] = {}
         self._feeds: dict[bytes, bytes] = {}
 
     async def head(self) -> BlockRef:
@@ -125,7 +125,7 @@ class _Fork:
         self.market = await read_reserves(self.chain, target.market, target.tokens)
         at = await self.head()
         prices = await outputs(self.chain, aave_v3.price_reads(self.market), at)
-        self._start = aave_v3.decode_prices(self.market, prices)
+        self._start_prices = aave_v3.decode_prices(self.market, prices)
         reads = [
             aave_v3.source_read(self.market.oracle, reserve.token)
             for reserve in self.market.reserves
@@ -153,9 +153,9 @@ class _Fork:
         request = {"from": me, "to": token, "data": "0x" + call.data.hex()}
         await self.anvil.rpc.call("eth_sendTransactionSync", [request])
 
-    async def fall(self, price_ppm: int) -> None:
+    async def set_collateral_price(self, price_ppm: int) -> None:
         """Set the collateral's price to a share of where it started."""
-        price = self._start[self.target.collateral] * price_ppm // PPM
+        price = self._start_prices[self.target.collateral] * price_ppm // PPM
         feed = "0x" + self._feeds[self.target.collateral].hex()
         await self.anvil.rpc.call("anvil_setCode", [feed, constant_code(price)])
         await self.anvil.mine()
@@ -266,14 +266,14 @@ async def drill(
                     "nobody owes anything here", where=f"pool 0x{target.market.pool.hex()}",
                     remedy="check --pool and --from-block",
                 )  # fmt: skip
-            lines = await _fall(forked, spec, users, anvil.key(9), progress)
+            lines = await _lower_price_and_liquidate(forked, spec, users, anvil.key(9), progress)
         finally:
             await chain.aclose()
     liquidated = sum(line.liquidated for line in lines)
     return Drill(len(users), liquidated, tuple(lines))
 
 
-async def _fall(
+async def _lower_price_and_liquidate(
     fork: _Fork, spec: PolicySpec, users: Sequence[bytes], key: bytes, progress: Progress
 ) -> list[AccountRow]:
     """Lower the price step by step until every account was closed."""
@@ -298,7 +298,7 @@ async def _fall(
             if all(user in rows and rows[user].liquidated for user in users):
                 break
             price_ppm = price_ppm * (PPM - FALL_PPM) // PPM
-            await fork.fall(price_ppm)
+            await fork.set_collateral_price(price_ppm)
         nursery.cancel_scope.cancel()
     store.close()
     never = "never fell below a health of 1"

@@ -66,7 +66,7 @@ class ChainFork:
     spec: ChainSpec
     anvil: Anvil
     chain: EvmChain
-    followed: EvmChain
+    watcher_client: EvmChain
     watcher: Watcher
 
     async def set_code(self, address: bytes, code: str) -> None:
@@ -90,11 +90,11 @@ class ChainFork:
             await self.anvil.rpc.call("evm_setNextBlockTimestamp", [moment])
             await self.anvil.mine()
 
-    async def indexed(self) -> None:
+    async def wait_until_indexed(self) -> None:
         """Mine until all blocks so far are final, and wait until the watcher has indexed them."""
         head = (await self.chain.head()).ref.number
         await self.anvil.mine(self.spec.finality_depth + 1)
-        self.followed.poke()
+        self.watcher_client.poke()
         with trio.move_on_after(INDEX_S):
             while True:
                 newest = self.watcher.index.newest
@@ -121,11 +121,11 @@ class ChainForks:
         for fork in self.by_chain.values():
             await fork.anvil.rpc.call("evm_setNextBlockTimestamp", [max(min_time_s, *times)])
 
-    async def indexed(self) -> None:
+    async def wait_until_indexed(self) -> None:
         """Wait until every chain's watcher has caught up."""
         async with trio.open_nursery() as nursery:
             for fork in self.by_chain.values():
-                nursery.start_soon(fork.indexed)
+                nursery.start_soon(fork.wait_until_indexed)
 
     async def prices(self) -> tuple[SeenPrice, ...]:
         """Return the prices of all feeds."""
@@ -159,7 +159,7 @@ class ChainForks:
 
 
 @asynccontextmanager
-async def copies_of(
+async def fork_network(
     network: NetworkSpec, endpoints: Mapping[ChainId, str], cache: Path
 ) -> AsyncIterator[ChainForks]:
     """Fork every chain of a network inside the context, and replace its committee contract."""

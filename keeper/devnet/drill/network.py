@@ -29,7 +29,7 @@ from keeper.common.units import PPM, ChainId, Wei, symbol
 from keeper.contracts.calls import execute
 from keeper.contracts.records.positions import system_accounts
 from keeper.devnet.drill.blocks import execute_in_order
-from keeper.devnet.drill.forks import BOND_WEI, ChainFork, copies_of
+from keeper.devnet.drill.forks import BOND_WEI, ChainFork, fork_network
 from keeper.devnet.drill.report import AccountRow, Drill, Progress, silent
 from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.auction.bidder import Bidder, Reservation
@@ -61,15 +61,15 @@ from policies.sandbox.host import PolicyHost, PolicySpec
 
 STEP_PPM = 30_000
 """One price step is 3 %, so an account is found just below its limit, as in a real fall."""
-DOWN, UP = 60, 60
+STEPS_DOWN, STEPS_UP = 60, 60
 """Steps in each direction: down to 16 % of the starting price, and up to six times it."""
-VIEWS = 40
+MAX_VIEWS_PER_PRICE = 40
 """Views per price. An auction takes three, and a market's liquidation limit may delay closes."""
 PAUSE_S = 0.02
 
 
 @dataclass(slots=True)
-class Tally:
+class AccountResult:
     """The result for one account."""
 
     closes: int = 0
@@ -105,34 +105,34 @@ class DrillSession:
             self.network.id, setting.epoch, setting.config, signer.address, setting.parameters
         )
         self._system_accounts = system_accounts(self.network)
-        self._coin = coin_market(setting.parameters)
+        self._native_market = native_token_market(setting.parameters)
         self._acts: dict[bytes, Act] = {}
-        self._run: set[bytes] = set()
-        self.tallies: dict[bytes, Tally] = {}
+        self._executed: set[bytes] = set()
+        self.results: dict[bytes, AccountResult] = {}
         self.bonuses: dict[Place, int] = {}
 
     async def read_bonuses(self) -> None:
         """Read the venues' liquidation bonuses."""
         markets = [market.symbol for market in self.committee.setting.parameters.margin.markets]
-        for fork in self.committee.copies.by_chain.values():
+        for fork in self.committee.forks.by_chain.values():
             self.bonuses |= await bonuses_of(self.network, fork.chain, markets)
 
     def find_accounts(self) -> None:
         """Record every account that holds a position."""
         for account, legs in self.committee.snapshot.legs.items():
             if account not in self._system_accounts and any(_is_open(leg) for leg in legs):
-                self.tallies[account] = Tally()
+                self.results[account] = AccountResult()
 
     @property
-    def left(self) -> int:
+    def remaining(self) -> int:
         """The number of accounts that are not liquidated yet."""
-        return sum(not tally.done for tally in self.tallies.values())
+        return sum(not tally.done for tally in self.results.values())
 
     async def at_price(self, price_ppm: int) -> None:
         """Derive views at the current prices until no task is open."""
-        for _ in range(VIEWS):
+        for _ in range(MAX_VIEWS_PER_PRICE):
             state = await self.committee.view()
-            self._note(price_ppm)
+            self._update_results(price_ppm)
             for body in self.bidder.follow(self.committee.snapshot.header.view, state)[0]:
                 self.committee.bodies[keccak(body)] = body
             await self._execute(state)
@@ -141,10 +141,10 @@ class DrillSession:
             if not (self.committee.commits or state.awards or state.revealing):
                 return  # nothing to close, or the policy skips: retry at the next price
 
-    def _note(self, price_ppm: int) -> None:
+    def _update_results(self, price_ppm: int) -> None:
         """Update each account's health and result."""
         snapshot = self.committee.snapshot
-        for account, tally in self.tallies.items():
+        for account, tally in self.results.items():
             margin = snapshot.margins.get(account)
             still_open = any(_is_open(leg) for leg in snapshot.legs.get(account, ()))
             liquidatable = margin is not None and not margin.healthy and still_open
@@ -154,7 +154,7 @@ class DrillSession:
             if tally.closes and not liquidatable and not tally.done:
                 tally.done = True
                 tally.after_ppm = 0 if margin is None else margin.health_ppm
-        self.progress("accounts", len(self.tallies) - self.left)
+        self.progress("accounts", len(self.results) - self.remaining)
 
     async def _bid(self, state: AwardState) -> None:
         """Run the policy and commit to its bids."""
@@ -175,7 +175,7 @@ class DrillSession:
             if isinstance(decision, Act) and task is not None:
                 self._acts[decision.task] = decision
             if isinstance(decision, Skip) and task is not None:
-                tally = self.tallies.get(task.target.account)
+                tally = self.results.get(task.target.account)
                 if tally is not None and not tally.closes:
                     tally.why = outcome.fault or decision.why
         commit = self.bidder.commit(
@@ -189,26 +189,26 @@ class DrillSession:
             committee.commits.append(commit)
 
     async def _gas(self) -> tuple[api.Gas, ...]:
-        price = self.committee.snapshot.state.prices.get(self._coin)
+        price = self.committee.snapshot.state.prices.get(self._native_market)
         if price is None:
             return ()
-        forks = self.committee.copies.by_chain.values()
+        forks = self.committee.forks.by_chain.values()
         return tuple([await gas_of(fork.chain, price.price_e8) for fork in forks])
 
     async def _execute(self, state: AwardState) -> None:
         """Carry out the awards of this view, each on its chain, in its window."""
         leaves = {decision.leaf: decision for decision in self.committee.snapshot.decisions}
-        for chain, fork in self.committee.copies.by_chain.items():
+        for chain, fork in self.committee.forks.by_chain.items():
             due = [
                 award
                 for award in state.awards
-                if award.task.id not in self._run
+                if award.task.id not in self._executed
                 and award.leaf in leaves
                 and award.task.target.chain == chain
             ]
             if not due:
                 continue
-            self._run |= {award.task.id for award in due}
+            self._executed |= {award.task.id for award in due}
             await fork.mine_to(max(award.start for award in due))
             intents = [self._intent(award, leaves[award.leaf]) for award in due]
             outcomes = await execute_in_order(fork, self.executor, intents)
@@ -216,7 +216,7 @@ class DrillSession:
                 await self._count(fork, award, outcome)
 
     def _intent(self, award: OpenAward, decision: Decision) -> Intent:
-        seal, proof = self.committee.certified(decision)
+        seal, proof = self.committee.seal_and_proof(decision)
         margin_account = self.network.account(self._signer.address)
         call = execute(decision, seal, proof, award.task.size, margin_account)
         return Intent(
@@ -232,7 +232,7 @@ class DrillSession:
 
     async def _count(self, fork: ChainFork, award: OpenAward, outcome: TaskOutcome) -> None:
         """Add an execution to its account's result."""
-        tally = self.tallies.setdefault(award.task.target.account, Tally())
+        tally = self.results.setdefault(award.task.target.account, AccountResult())
         if not outcome.succeeded:
             tally.why = outcome.detail or (outcome.reason or outcome.status).value
             return
@@ -242,7 +242,7 @@ class DrillSession:
             return
         tally.closes += 1
         tally.why = act.why
-        price = self.committee.snapshot.state.prices.get(self._coin)
+        price = self.committee.snapshot.state.prices.get(self._native_market)
         tally.predicted += act.profit - award.price
         tally.realised += earned(award, 0, receipt, 0 if price is None else price.price_e8)
 
@@ -260,7 +260,7 @@ class DrillSession:
                 tally.after_ppm,
                 tally.why,
             )
-            for account, tally in sorted(self.tallies.items())
+            for account, tally in sorted(self.results.items())
         )
         return Drill(len(lines), sum(line.liquidated for line in lines), lines)
 
@@ -269,7 +269,7 @@ def _is_open(leg: Leg) -> bool:
     return leg.kind is LegKind.PERP and leg.size != 0
 
 
-def coin_market(parameters: Parameters) -> bytes:
+def native_token_market(parameters: Parameters) -> bytes:
     """Return the market that prices the native token: the default one, or else the first."""
     markets = [market.symbol for market in parameters.margin.markets]
     usual = symbol(ChainSection(()).coin)
@@ -301,7 +301,9 @@ async def drill(
     signer = EcdsaSigner(secret)
     parameters = Parameters.decode(network.parameters)
     if parent is not None:
-        parameters = governance.in_force(parameters, parent.state.rules.get(governance.STATE, b""))
+        parameters = governance.in_force(
+            parameters, parent.state.rules.get(governance.STATE_KEY, b"")
+        )
     setting = EpochSetting(
         network,
         parameters,
@@ -313,9 +315,9 @@ async def drill(
         quorum=1,
         rules=(TransferRule(), AwardRule()),
     )
-    async with copies_of(network, endpoints, cache) as forks, trio.open_nursery() as nursery:
+    async with fork_network(network, endpoints, cache) as forks, trio.open_nursery() as nursery:
         await forks.fund_keeper(secret)
-        committee = SoloCommittee(forks, setting, _begin(setting, parent))
+        committee = SoloCommittee(forks, setting, _starting_snapshot(setting, parent))
         store, host = Store(":memory:"), PolicyHost(spec)
         chains = {chain: fork.chain for chain, fork in forks.by_chain.items()}
         keys = {(chain, SenderRole.URGENT): lambda: secret for chain in chains}
@@ -323,13 +325,13 @@ async def drill(
         nursery.start_soon(executor.run)
         await nursery.start(host.run)
         session = DrillSession(committee, host, executor, signer, progress)
-        await _both_ways(session)
+        await _move_prices_down_and_up(session)
         nursery.cancel_scope.cancel()
     store.close()
     return session.report()
 
 
-def newest_of(store_file: Path) -> Snapshot | None:
+def newest_snapshot(store_file: Path) -> Snapshot | None:
     """Return the newest final snapshot in a node's database, or None before the first."""
     if not store_file.exists():
         return None
@@ -342,7 +344,7 @@ def newest_of(store_file: Path) -> Snapshot | None:
     return Snapshot(newest.header, state[1], newest.decisions, {}, {}, newest.root)
 
 
-def _begin(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
+def _starting_snapshot(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
     """Return the starting state: a node's state without its auctions, or an empty one.
 
     The block cut is dropped, because a fork's blocks differ from the original's.
@@ -358,27 +360,27 @@ def _begin(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
     )
 
 
-async def _both_ways(session: DrillSession) -> None:
+async def _move_prices_down_and_up(session: DrillSession) -> None:
     """Move all markets down and then up, a step at a time, until every account is liquidated."""
     committee = session.committee
-    start = {price.market: price.price_e8 for price in await committee.copies.prices()}
+    start = {price.market: price.price_e8 for price in await committee.forks.prices()}
     moving = {market.symbol for market in committee.setting.parameters.margin.markets} & set(start)
-    await committee.copies.publish(start)
+    await committee.forks.publish(start)
     await committee.view()
     await session.read_bonuses()
     session.find_accounts()
-    if not session.tallies:
+    if not session.results:
         raise LocalError(
             "nobody holds a position here",
             where="the venues of the network",
             remedy="open some first",
         )
-    for steps, factor in ((DOWN, PPM - STEP_PPM), (UP, PPM + STEP_PPM)):
+    for steps, factor in ((STEPS_DOWN, PPM - STEP_PPM), (STEPS_UP, PPM + STEP_PPM)):
         price_ppm = PPM
         for _ in range(steps):
-            if not session.left:
+            if not session.remaining:
                 return
             price_ppm = price_ppm * factor // PPM
             moved = {market: start[market] * price_ppm // PPM for market in moving}
-            await committee.copies.publish({**start, **moved})
+            await committee.forks.publish({**start, **moved})
             await session.at_price(price_ppm)

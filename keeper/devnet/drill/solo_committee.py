@@ -34,14 +34,14 @@ class SoloCommittee:
     snapshot's state.
 
     Args:
-        copies: the local forks of the network's chains.
+        forks: the local forks of the network's chains.
         setting: the network and the epoch's members.
         snapshot: the newest snapshot.
         commits: the bid commitments of the open auctions.
         bodies: the revealed bids, by commitment.
     """
 
-    copies: ChainForks
+    forks: ChainForks
     setting: EpochSetting
     snapshot: Snapshot
     commits: list[Commit] = field(default_factory=list)
@@ -49,7 +49,7 @@ class SoloCommittee:
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the account table after exactly this block, or None."""
-        index = self.copies.by_chain[ref.chain].watcher.index
+        index = self.forks.by_chain[ref.chain].watcher.index
         return index.at(ref.number, ref.hash, ref.account_root)
 
     async def view(self) -> AwardState:
@@ -64,14 +64,14 @@ class SoloCommittee:
         """Move the forks' clocks to the next tick, and derive a snapshot from their state."""
         network, header = self.setting.network, self.snapshot.header
         next_ms = network.genesis_time_ms + (header.tick + 1) * network.tick_ms
-        await self.copies.advance(ceil_div(next_ms, 1000))
-        await self.copies.indexed()
+        await self.forks.advance(ceil_div(next_ms, 1000))
+        await self.forks.wait_until_indexed()
         heads: list[SeenHead] = []
-        for fork in self.copies.by_chain.values():
+        for fork in self.forks.by_chain.values():
             heads += fork.watcher.index.recent()
         now_ms = 1000 * max(head.timestamp for head in heads)
         tick = (now_ms - network.genesis_time_ms) // network.tick_ms
-        prices = await self.copies.prices()
+        prices = await self.forks.prices()
         now = (network.genesis_time_ms + tick * network.tick_ms) // 1000
         body = ObservationBody(
             tick,
@@ -94,7 +94,7 @@ class SoloCommittee:
         self.snapshot = result[0]
         return self.snapshot
 
-    def certified(self, decision: Decision) -> tuple[SealTuple, tuple[bytes, ...]]:
+    def seal_and_proof(self, decision: Decision) -> tuple[SealTuple, tuple[bytes, ...]]:
         """Return the seal and Merkle proof of a decision in the newest view."""
         header, leaves = self.snapshot.header, self.snapshot.leaves(self.setting)
         proof = merkle_proof(leaves, leaves.index(decision.leaf))

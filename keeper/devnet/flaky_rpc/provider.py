@@ -29,7 +29,7 @@ class Provider:
 
     def __init__(self, profile: Profile, chain: Rpc) -> None:
         self.profile, self.chain = profile, chain
-        self._requests, self._asked = 0, deque[float]()
+        self._requests, self._call_times = 0, deque[float]()
         self.down, self.meter = False, Meter()
         self._units, self._filled_at = float(profile.units_per_s * profile.burst_s), 0.0
         self.refused: dict[str, int] = {
@@ -60,7 +60,7 @@ class Provider:
             return 200, _error(None, -32600, f"batch size exceeds {self.profile.batch}")
         stale = self._every(self.profile.stale_every)
         self.refused["stale"] += stale
-        responses = await self._all(calls, stale)
+        responses = await self._answer_calls(calls, stale)
         if isinstance(body, list):
             return 200, responses
         return 429 if responses[0].get("error", {}).get("code") == 429 else 200, responses[0]
@@ -72,11 +72,11 @@ class Provider:
         if not self.profile.calls_per_s:
             return False
         now = trio.current_time()
-        while self._asked and self._asked[0] < now - 1:
-            self._asked.popleft()
-        if len(self._asked) + calls > max(self.profile.calls_per_s, calls):
+        while self._call_times and self._call_times[0] < now - 1:
+            self._call_times.popleft()
+        if len(self._call_times) + calls > max(self.profile.calls_per_s, calls):
             return True
-        self._asked.extend([now] * calls)
+        self._call_times.extend([now] * calls)
         return False
 
     def _refusal(self, method: str, params: Sequence[Any]) -> tuple[int, str] | None:
@@ -96,7 +96,7 @@ class Provider:
             return -32602, too_wide
         return None
 
-    async def _all(self, calls: Sequence[Any], stale: bool) -> list[Any]:
+    async def _answer_calls(self, calls: Sequence[Any], stale: bool) -> list[Any]:
         head = None
         if any(_tag(call) for call in calls):
             head = int(await self.chain.call("eth_blockNumber"), 16)

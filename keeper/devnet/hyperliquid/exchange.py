@@ -12,7 +12,7 @@ from decimal import ROUND_DOWN, Decimal
 from typing import Any
 
 from keeper.common import ecdsa
-from keeper.devnet.hyperliquid.ledger import ZERO, ExchangeAccount, ExchangeLedger, text
+from keeper.devnet.hyperliquid.ledger import ZERO, ExchangeAccount, ExchangeLedger, format_number
 from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.markets import dex_of
 
@@ -80,7 +80,7 @@ class StandInExchange(ExchangeLedger):
     def _info(self, body: Mapping[str, Any]) -> Any:
         user, dex = body.get("user", "").lower(), body.get("dex", "")
         trader = self.traders.get(user, ExchangeAccount())
-        marks = {coin: text(self.markets[coin].mark) for coin in self._coins(dex)}
+        marks = {coin: format_number(self.markets[coin].mark) for coin in self._coins(dex)}
         usdc = {"name": "USDC", "szDecimals": 8, "weiDecimals": 8, "index": 0, "tokenId": USDC_ID}
         spot_meta = {"tokens": [usdc | {"isCanonical": True}], "universe": []}
         answers: dict[str, Callable[[], Any]] = {
@@ -217,7 +217,7 @@ class StandInExchange(ExchangeLedger):
                 self.record(
                     {
                         "type": "withdraw",
-                        "usdc": text(amount - 1),
+                        "usdc": format_number(amount - 1),
                         "nonce": action["time"],
                         "fee": "1.0",
                     },
@@ -283,11 +283,18 @@ class StandInExchange(ExchangeLedger):
         )
         status, error = next((row[1:] for row in checks if not row[0]), ("filled", ""))
         oid = trader.actions
-        row = {"coin": coin, "side": "B" if order["b"] else "A", "oid": oid, "origSz": text(size)}
-        row["sz"] = text(size if error else size - filled)
+        row = {
+            "coin": coin,
+            "side": "B" if order["b"] else "A",
+            "oid": oid,
+            "origSz": format_number(size),
+        }
+        row["sz"] = format_number(size if error else size - filled)
         entry = {"order": row, "status": status, "statusTimestamp": self.now_ms}
         trader.orders[order.get("c", oid)] = {"status": "order", "order": entry}
         if error:
             return {"error": f"{error} asset={order['a']}"}
         self.trade(user, coin, side * filled, price)
-        return {"filled": {"totalSz": text(filled), "avgPx": text(price), "oid": oid}}
+        return {
+            "filled": {"totalSz": format_number(filled), "avgPx": format_number(price), "oid": oid}
+        }

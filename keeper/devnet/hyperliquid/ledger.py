@@ -19,7 +19,7 @@ ZERO = Decimal(0)
 FEE = Decimal("0.00045")
 
 
-def text(number: Decimal) -> str:
+def format_number(number: Decimal) -> str:
     """Format a number as the venue's answers do."""
     digits = f"{round(number, 10).normalize():f}"
     return digits if "." in digits else digits + ".0"
@@ -94,7 +94,7 @@ class ExchangeLedger:
         """Return which of a trader's balances backs a dex."""
         return dex if trader.mode in ("disabled", "default") else "spot"
 
-    def _crossed(self, trader: ExchangeAccount, pool: str) -> dict[str, OpenPosition]:
+    def _cross_positions(self, trader: ExchangeAccount, pool: str) -> dict[str, OpenPosition]:
         return {
             coin: position
             for coin, position in trader.positions.items()
@@ -109,7 +109,7 @@ class ExchangeLedger:
 
     def cross(self, trader: ExchangeAccount, pool: str) -> tuple[Decimal, Decimal, Decimal]:
         """Return (equity, maintenance margin, notional) of a cross account."""
-        rows = self._crossed(trader, pool).items()
+        rows = self._cross_positions(trader, pool).items()
         return (
             trader.cash[pool] + sum(self._profit(*row) for row in rows),
             sum((self._notional(*row) * self.markets[row[0]].rate for row in rows), ZERO),
@@ -142,7 +142,7 @@ class ExchangeLedger:
         trader = self.traders[user]
         trader.cash[self.pool(trader, dex)] += amount
         delta = {"type": "send", "user": "0x" + "20" * 20, "destination": user, "token": "USDC"}
-        self.record(delta | {"destinationDex": dex, "amount": text(Decimal(amount))}, user)
+        self.record(delta | {"destinationDex": dex, "amount": format_number(Decimal(amount))}, user)
 
     def open(self, user: str, coin: str, size: Decimal | int, margin: int | None = None) -> None:
         """Give an address a position at the mark price; with `margin` it is isolated."""
@@ -186,7 +186,11 @@ class ExchangeLedger:
 
     def _forced_fill(self, user: str, coin: str, size: Decimal, **fields: object) -> None:
         self._updates += 1
-        fill = {"coin": coin, "sz": text(abs(size)), "px": text(self.markets[coin].mark)}
+        fill = {
+            "coin": coin,
+            "sz": format_number(abs(size)),
+            "px": format_number(self.markets[coin].mark),
+        }
         self.traders[user].fills.append(
             {**fill, "time": self.now_ms, "tid": self._updates, **fields}
         )
@@ -204,7 +208,7 @@ class ExchangeLedger:
                 trader.positions[coin].margin is not None,
                 self.pool(trader, dex_of(coin)),
             )
-            for name in [coin] if isolated else list(self._crossed(trader, pool)):
+            for name in [coin] if isolated else list(self._cross_positions(trader, pool)):
                 facts = {"liquidatedUser": user, "method": "backstop"}
                 self._forced_fill(user, name, trader.positions.pop(name).size, liquidation=facts)
             trader.cash[pool] *= isolated
@@ -219,14 +223,14 @@ class ExchangeLedger:
         notional = self._notional(coin, position)
         return {
             "coin": coin,
-            "szi": text(position.size),
-            "entryPx": text(position.entry),
+            "szi": format_number(position.size),
+            "entryPx": format_number(position.entry),
             "leverage": {"type": "cross" if position.margin is None else "isolated", "value": 10},
-            "positionValue": text(notional),
-            "unrealizedPnl": text(self._profit(coin, position)),
-            "returnOnEquity": text(self._profit(coin, position) * 10 / notional),
-            "marginUsed": text(notional / 10 if position.margin is None else equity),
-            "liquidationPx": text(price) if price > 0 else None,
+            "positionValue": format_number(notional),
+            "unrealizedPnl": format_number(self._profit(coin, position)),
+            "returnOnEquity": format_number(self._profit(coin, position) * 10 / notional),
+            "marginUsed": format_number(notional / 10 if position.margin is None else equity),
+            "liquidationPx": format_number(price) if price > 0 else None,
             "maxLeverage": market.max_leverage,
         }
 
@@ -243,13 +247,13 @@ class ExchangeLedger:
         def summary(value: Decimal) -> dict[str, str]:
             figures = value, notional, trader.cash[dex], notional / 10
             names = "accountValue", "totalNtlPos", "totalRawUsd", "totalMarginUsed"
-            return dict(zip(names, map(text, figures), strict=True))
+            return dict(zip(names, map(format_number, figures), strict=True))
 
         return {
             "marginSummary": summary(equity + self._isolated(trader, coins)),
             "crossMarginSummary": summary(equity),
-            "crossMaintenanceMarginUsed": text(required),
-            "withdrawable": text(self.withdrawable(trader, dex)),
+            "crossMaintenanceMarginUsed": format_number(required),
+            "withdrawable": format_number(self.withdrawable(trader, dex)),
             "assetPositions": [
                 {"type": "oneWay", "position": self._position(trader, coin)} for coin in coins
             ],
@@ -261,7 +265,7 @@ class ExchangeLedger:
         trader = self.traders.get(user, ExchangeAccount())
         total, required, _ = self.cross(trader, "spot")
         ratio = (
-            {"portfolioMarginRatio": text(required / total)}
+            {"portfolioMarginRatio": format_number(required / total)}
             if trader.mode == "portfolioMargin"
             else {}
         )
@@ -271,8 +275,8 @@ class ExchangeLedger:
         row = {
             "coin": "USDC",
             "token": 0,
-            "total": text(total),
-            "hold": text(hold),
+            "total": format_number(total),
+            "hold": format_number(hold),
             "entryNtl": "0.0",
         }
         return {"balances": [row] if total else [], **ratio}

@@ -28,16 +28,16 @@ from keeper.common.errors import LocalError
 from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import KeeperProcess, scaled_timeout
-from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
+from keeper.devnet.contract_harness import Contract, ContractHarness, automining
 from keeper.devnet.hyperliquid import forwarder
 from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import run_reaper
 from keeper.devnet.scenarios.guard import (
-    COIN_WEI,
     ETHER,
     FIRST_CHAIN_ID,
+    GAS_FUNDS_WEI,
     START_PRICE_USD,
     USD,
     GuardStage,
@@ -74,13 +74,13 @@ class BasisStage:
 
     def address(self, trader_index: int) -> str:
         """Return a trader's address."""
-        return self.lending.harness.people[trader_index].lower()
+        return self.lending.harness.accounts[trader_index].lower()
 
     async def open_pairs(self) -> None:
         """Give both traders their positions."""
         stage = self.lending
         for trader_index, extra in ((GUARDED, 0), (TWIN, RESERVE // 2)):
-            owner = stage.harness.people[trader_index]
+            owner = stage.harness.accounts[trader_index]
             await stage.aave.borrow(
                 owner, stage.weth, SIZE * ETHER, stage.usdc, (DEBT - extra) * USD
             )
@@ -90,8 +90,8 @@ class BasisStage:
     async def sizes(self) -> tuple[float, float]:
         """Return the guarded trader's ether on Aave, and the size of the short."""
         stage = self.lending
-        reserve_data = await stage.aave.data.call(
-            "getUserReserveData", stage.weth.address, stage.harness.people[GUARDED]
+        reserve_data = await stage.aave.data_provider.call(
+            "getUserReserveData", stage.weth.address, stage.harness.accounts[GUARDED]
         )
         with self.lock:
             short = self.exchange.traders[self.address(GUARDED)].positions.get("ETH")
@@ -132,7 +132,7 @@ token = "{self.usdc.address}"
 """
 
 
-async def open_stage(
+async def start_venues(
     stack: AsyncExitStack, folder: Path, cache: Path
 ) -> tuple[BasisStage, KeeperProcess]:
     """Start the venues, and make a funded home in shadow mode that guards nothing yet."""
@@ -152,21 +152,21 @@ async def open_stage(
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
     keeper = KeeperProcess(0, folder / "keeper-0", free_port(), 0, guard=reaper)
-    keys = home_folder.make(
+    keys = home_folder.create(
         keeper.home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="shadow",
         p2p_port=None, http_port=keeper.http_port, password_file=password, work=TEST_KDF_COST,
     )  # fmt: skip
     funds = to_checksum_address(role_address(keys.operator, SenderRole.SETTLEMENT))
-    async with mining_at_once(anvils[0]), mining_at_once(anvils[1]):
+    async with automining(anvils[0]), automining(anvils[1]):
         usdc = await reserve_chain.token("USDC", 6)
         stage = BasisStage(
-            guard_stage, usdc, await reserve_chain.own("DevHookMessenger", usdc.address)
+            guard_stage, usdc, await reserve_chain.deploy_own("DevHookMessenger", usdc.address)
         )
         await stage.open_pairs()
         await usdc.tx("mint", funds, RESERVE * USD)
     for anvil in anvils:
         for account in (funds, to_checksum_address(keys.address)):
-            await anvil.rpc.call("anvil_setBalance", [account, hex(COIN_WEI)])
+            await anvil.rpc.call("anvil_setBalance", [account, hex(GAS_FUNDS_WEI)])
     url = stack.enter_context(serve(stage.exchange.handle, stage.lock))
     with (keeper.home / "keeper.toml").open("a") as file:
         file.write(stage.sections(url, stack.enter_context(serve(forwarder.fees))))
@@ -252,7 +252,7 @@ async def play(
                     stage.exchange.set_mark("ETH", Decimal(dollars))
                 for trader_index in (GUARDED, TWIN):
                     health = await stage.lending.aave.health(
-                        stage.lending.harness.people[trader_index]
+                        stage.lending.harness.accounts[trader_index]
                     )
                     if (
                         health < ETHER
@@ -295,7 +295,7 @@ async def run(folder: Path, cache: Path, announce: Callable[[str], None]) -> dic
             f"starting two chains, Aave v3 and a stand-in Hyperliquid,"
             f" with ether at ${START_PRICE_USD:,}"
         )
-        stage, keeper = await open_stage(stack, folder, cache)
+        stage, keeper = await start_venues(stack, folder, cache)
         announce("putting both legs under guard, and declaring them a pair")
         await _guard_pair(stage, keeper.home)
         return await play(stage, keeper, announce)

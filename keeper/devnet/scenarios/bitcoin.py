@@ -18,7 +18,7 @@ from coincurve import PrivateKey
 from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.bitcoin.encoding import locking_script
 from keeper.chain.bitcoin.hub_events import EXIT_KEY_TOKEN
-from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, Coin, decode_coins
+from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, VaultUtxo, decode_coins
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.vault import NO_EXIT_KEY, vault_address
 from keeper.common.errors import ConfigError, RemoteFault
@@ -32,7 +32,7 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.contract_calls import transaction
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.launch import address_of_peer, fund, join, make_home
+from keeper.devnet.launch import bootstrap_multiaddr, fund, join, make_home
 from keeper.devnet.litecoind import FIRST_PRICE, LEDGER, UNITS_PER_COIN
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
@@ -79,52 +79,54 @@ class _Scenario:
         self.cluster, self.feeds, self.announce = cluster, feeds, announce
         self.spec = next(chain for chain in cluster.spec.chains if chain.ledger)
         self.vault = self.spec.contract("Vault") or b""
-        self.rules, self.daemon = NETWORKS[LEDGER], cluster.coins[0]
+        self.rules, self.daemon = NETWORKS[LEDGER], cluster.litecoin_daemons[0]
         value = DEPOSIT * FIRST_PRICE // 10**10
         trader = make_trader(cluster, 0, value, LEVERAGE_PPM, feeds.prices[MARKET])
         self.trader: Trader = replace(trader, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
         self.pool = pool_account(cluster.spec, venue_chain(cluster).id)
-        self.members, self.begin = list(cluster.keepers), 0
+        self.members, self.start_height = list(cluster.keepers), 0
 
     async def play(self) -> dict[str, Any]:
         """Run all steps and return the report."""
         cluster, announce = self.cluster, self.announce
         await cluster.wait("a sealed view", all_sealed, 90)
-        self.begin = await self.daemon.ask("getblockcount")
+        self.start_height = await self.daemon.submit("getblockcount")
         actions = TraderActions(cluster, [self.trader])
         await actions.fund()
-        await self._ask(EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner)
+        await self._request_withdraw(
+            EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner
+        )
         announce("the owner's key is registered on the hub; waiting for a deposit address")
         address = await self._address()
         await self.daemon.pay(address, DEPOSIT)
         announce(f"{DEPOSIT // UNITS_PER_COIN} LTC are on their way to {address}")
-        await actions.deposit_and_ask()
+        await actions.deposit_and_request_credit()
         await until("credit for coins", lambda: _credited(actions), 120)
         last = await actions.open()
         await cluster.wait("a cut with the position", cut_passed(actions.venue.id, last), 60)
         announce("credit is certified, a position is open; one more keeper joins")
-        await self._one_more()
+        await self._add_keeper()
         await self.feeds.move(MARKET, SHOCK_PPM)
         announce(f"{MARKET} moves by {SHOCK_PPM * 100 / PPM:+.1f} %")
         await until("a loss paid in coins", lambda: self._coins(self.pool), 240)
-        await self._quiet()
+        await self._wait_until_idle()
         announce(
             "keepers liquidated, and the loss is paid in coins; the trader closes what is left"
         )
         await self._close(actions)
-        await self._quiet()
-        first = await self._leave(2)
+        await self._wait_until_idle()
+        first = await self._withdraw_share(2)
         announce(
             f"{first / UNITS_PER_COIN:g} LTC are paid out; waiting for the next committee's key"
         )
-        await self._swept()
+        await self._wait_for_key_rotation()
         announce("all outputs have moved to the next key; withdrawing the rest")
-        second = await self._leave(1)
-        await self._quiet()
+        second = await self._withdraw_share(1)
+        await self._wait_until_idle()
         return await self._report(first + second)
 
-    async def _quiet(self) -> None:
+    async def _wait_until_idle(self) -> None:
         """Wait until the first committee's members have nothing open."""
         idle_polls = 0
         names = ("unhealthy", "tasks", "awards", "outstanding", "unsettled")
@@ -148,7 +150,7 @@ class _Scenario:
             passed = cut_passed(actions.venue.id, closed)
             await self.cluster.wait("a cut with the close", passed, 60, self.members)
 
-    async def _ask(self, token: bytes, amount: int, to: bytes) -> None:
+    async def _request_withdraw(self, token: bytes, amount: int, to: bytes) -> None:
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
         vault, rpc = hub.contract("Vault"), self.cluster.hub.rpc
         request = transaction("Vault", vault, "request_withdraw", 0, token, amount, to)
@@ -181,11 +183,11 @@ class _Scenario:
         await until("an address to pay in", known, 90)
         return addresses[0]
 
-    async def _coins(self, account: bytes) -> tuple[Coin, ...]:
+    async def _coins(self, account: bytes) -> tuple[VaultUtxo, ...]:
         table = (await self._state()).tables[self.spec.id]
         return decode_coins(table.get(self.vault, COINS_TOPIC, account) or b"")
 
-    async def _one_more(self) -> None:
+    async def _add_keeper(self) -> None:
         """Start another keeper, as `keeper join` does, so that the next committee includes it."""
         cluster = self.cluster
         keeper = KeeperProcess(
@@ -195,13 +197,13 @@ class _Scenario:
             free_port(),
             guard=cluster.guard,
         )
-        make_home(cluster, keeper, (address_of_peer(cluster.keepers[0]),))
+        make_home(cluster, keeper, (bootstrap_multiaddr(cluster.keepers[0]),))
         await fund(cluster, [keeper])
         await join(cluster, [keeper])
         await keeper.start()
         cluster.keepers.append(keeper)
 
-    async def _swept(self) -> None:
+    async def _wait_for_key_rotation(self) -> None:
         """Wait until a later committee's key is installed and holds all coins."""
 
         async def moved() -> bool:
@@ -213,9 +215,9 @@ class _Scenario:
 
         await until("coins under the next key", moved, 300)
 
-    async def _leave(self, share: int) -> int:
+    async def _withdraw_share(self, share: int) -> int:
         """Withdraw 1/`share` of the trader's balance and return the amount once it is paid."""
-        payee = await self.daemon.ask("getnewaddress", "", "bech32")
+        payee = await self.daemon.submit("getnewaddress", "", "bech32")
         token = self.spec.tokens[0].address
 
         async def held() -> int:
@@ -224,7 +226,7 @@ class _Scenario:
 
         before = await held()
         amount = before // share
-        await self._ask(token, amount, locking_script(self.rules, payee)[2:])
+        await self._request_withdraw(token, amount, locking_script(self.rules, payee)[2:])
 
         async def paid() -> bool:
             return await self.daemon.received(payee) >= amount
@@ -246,12 +248,12 @@ class _Scenario:
         facts[self.spec.id] = ChainFacts(self.spec, table=state.tables[self.spec.id])
         stores = [await read_store(keeper) for keeper in self.cluster.keepers]
         best = max(stores, key=lambda store: len(store.views))
-        moved = await self._moved(state)
+        moved = await self._vault_movements(state)
         loss = sum(coin.value for coin in await self._coins(self.pool))
         report: dict[str, Any] = {
             "ok": False,
             "keepers": len(self.cluster.keepers),
-            "daemons": len(self.cluster.coins),
+            "daemons": len(self.cluster.litecoin_daemons),
             "committees": int.from_bytes(self._key(state)[32:], "big"),
             "liquidated": len(executions(facts[venue_chain(self.cluster).id])),
             "units": {
@@ -278,9 +280,9 @@ class _Scenario:
     def _key(self, state: CertifiedState) -> bytes:
         return state.tables[self.spec.id].get(self.vault, VAULT_KEY_TOPIC) or bytes(64)
 
-    async def _moved(self, state: CertifiedState) -> VaultMovements:
+    async def _vault_movements(self, state: CertifiedState) -> VaultMovements:
         """Follow every coin of the vault through the second daemon's blocks."""
-        daemon, table = self.cluster.coins[-1], state.tables[self.spec.id]
+        daemon, table = self.cluster.litecoin_daemons[-1], state.tables[self.spec.id]
         epochs = [
             installed(
                 self.cluster.spec.chain(self.cluster.spec.hub),
@@ -298,8 +300,8 @@ class _Scenario:
             for owner in (NO_EXIT_KEY, self.exit_key)
         }
         vault_outputs, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
-        for height in range(self.begin + 1, await daemon.ask("getblockcount") + 1):
-            block = await daemon.ask("getblock", await daemon.ask("getblockhash", height), 2)
+        for height in range(self.start_height + 1, await daemon.submit("getblockcount") + 1):
+            block = await daemon.submit("getblock", await daemon.submit("getblockhash", height), 2)
             for mined in block["tx"][1:]:
                 places = [(spent.get("txid", ""), spent.get("vout", 0)) for spent in mined["vin"]]
                 spent = sum(vault_outputs.pop(place, 0) for place in places)

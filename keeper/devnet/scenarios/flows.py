@@ -37,7 +37,13 @@ from keeper.devnet.scenarios.flows_report import (
     make_report,
 )
 from keeper.devnet.scenarios.hedge import HedgedOwner, PlannedReduction
-from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, cut_passed, quiet, until
+from keeper.devnet.scenarios.liquidation import (
+    MARKET,
+    all_sealed,
+    cut_passed,
+    until,
+    wait_until_idle,
+)
 from keeper.devnet.scenarios.report import AGES_S, unhealthy
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions, make_trader
 from keeper.flows.deadline import RequiredDeposit, make_order
@@ -73,7 +79,7 @@ GRIEF_ARM_S, GRIEF_LOCK_S = 10, 30
 """Short deadlines, for chains with one-second blocks that are final three blocks deep."""
 GAP_PPB = 1_000_000
 """The gap from the bound that a peer accepts in a route, to allow for fixed fees and rounding."""
-GIVEN, ASKED = 2_000 * USD, 1_990 * USD
+ORDER_INPUT, ORDER_OUTPUT = 2_000 * USD, 1_990 * USD
 """The order's input on the hub, and its output at the venue."""
 ASSET = symbol("USDC")
 
@@ -83,11 +89,11 @@ Announce = Callable[[str], None]
 async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster of three chains and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
-        return await _Stage(cluster, feeds, announce).play()
+        return await _FlowsScenario(cluster, feeds, announce).play()
 
 
 @dataclass
-class _Stage:
+class _FlowsScenario:
     """The scenario's participants and steps."""
 
     cluster: Cluster
@@ -123,20 +129,20 @@ class _Stage:
         cluster = self.cluster
         await cluster.wait("a sealed view", all_sealed, 90)
         await self._open_positions()
-        await self._draw_near()
-        await self._take_reserve()
+        await self._lower_price_to_near_limit()
+        await self._withdraw_reserve()
         committed = [await self._migrate("over the cheapest lane", TARGETS_PPM[0])]
         grief = await self._grief()
         committed.append(
             await self._migrate("past a lane without capacity", TARGETS_PPM[1], kill=True)
         )
-        await self._curse(self.over)
+        await self._pause_maker(self.over)
         committed.append(await self._migrate("past a cursed lane", TARGETS_PPM[2]))
         order = await self._order()
         pair, reduced = await self._reduce_pair()
-        await self._fall_on()
+        await self._lower_price_until_twin_fails()
         await self._finish(grief, ABORT, GRIEF_LOCK_S + 60)
-        await quiet(cluster, "everything cleared", 120)
+        await wait_until_idle(cluster, "everything cleared", 120)
         self.announce("reading chains and stores")
         facts = await read_chains(cluster)
         stores = [await read_store(keeper) for keeper in cluster.keepers]
@@ -168,8 +174,8 @@ class _Stage:
         )
         actions = TraderActions(self.cluster, [self.owner, self.twin])
         await actions.fund()
-        await actions.deposit_and_ask()
-        await self.hedge.ask()
+        await actions.deposit_and_request_credit()
+        await self.hedge.submit()
         holdings = {
             (chain, maker.address): INVENTORY
             for chain in self.cluster.chains
@@ -180,7 +186,7 @@ class _Stage:
         await self.actors.fund(holdings)
         self.minted = holdings
         await self._fund_keepers()
-        await self._put_reserve()
+        await self._deposit_reserve()
 
         async def credited() -> bool:
             return await actions.credited() == 2 and await self.hedge.credited()
@@ -200,12 +206,12 @@ class _Stage:
             if keeper.keys is not None
         ]
         mints = [
-            transaction("DevToken", token, "mint", filler, 2 * ASKED, gas=GAS_LIMIT)
+            transaction("DevToken", token, "mint", filler, 2 * ORDER_OUTPUT, gas=GAS_LIMIT)
             for filler in self.fillers
         ]
         await wallet.send(*mints)
 
-    async def _put_reserve(self) -> None:
+    async def _deposit_reserve(self) -> None:
         """Put the owner's reserve into another margin account of the same owner."""
         vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         sends = [
@@ -214,7 +220,7 @@ class _Stage:
         ]
         await self.actors.send({self.hub: {self.owner.owner: sends}})
 
-    async def _draw_near(self) -> None:
+    async def _lower_price_to_near_limit(self) -> None:
         """Let the price fall until the account is near its limit."""
         for _ in range(MAX_STEPS):
             margin = self._margin(await read_chains(self.cluster), self.owner)
@@ -226,7 +232,7 @@ class _Stage:
             await self.feeds.move(MARKET, STEP_PPM)
         raise LocalError("the account never came near its limit")
 
-    async def _take_reserve(self) -> None:
+    async def _withdraw_reserve(self) -> None:
         """Withdraw the reserve, and wait until the certified release is paid."""
         vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         owner = self.owner.owner
@@ -252,8 +258,8 @@ class _Stage:
         required = token_amount_for(
             collateral_shortfall(margin.equity, margin.requirement, target_ppm), 10**8, 6, 0
         )
-        seconds = self._seconds(facts, margin)
-        graph = build_graph(self.cluster.spec, await self._conditions(facts))
+        seconds = self._safe_seconds(facts, margin)
+        graph = build_graph(self.cluster.spec, await self._lane_states(facts))
         places = (Place(self.hub, ASSET), Place(self.venue, ASSET))
         quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
         if quote is None:
@@ -273,8 +279,8 @@ class _Stage:
         self.announce(
             f"{description}: {quote.delivered} to {' → '.join(map(str, (self.hub, *chains)))}"
         )
-        await self.actors.enter(flow, "pledge")
-        await self.actors.enter(flow, "prepare")
+        await self.actors.pledge_or_lock(flow, "pledge")
+        await self.actors.pledge_or_lock(flow, "prepare")
         if kill:
             await self._kill()
         played = ScenarioFlow(description, flow, COMMIT, 0, quote, margin.health_ppm)
@@ -296,7 +302,7 @@ class _Stage:
         reduced, legs = self.hedge.reduction(facts, self._engine(facts))
         flow = await self._flow(legs, 0, LOCK_S)
         self.announce("a hedged pair is reduced at two venues, both sides or none")
-        await self.actors.enter(flow, "prepare")
+        await self.actors.pledge_or_lock(flow, "prepare")
         played = ScenarioFlow(
             "that reduces a pair", flow, COMMIT, 0, None, reduced.plan.before.health_ppm
         )
@@ -305,7 +311,7 @@ class _Stage:
 
     async def _flow(self, legs: tuple[FlowLeg, ...], arm_s: int, lock_s: int) -> Flow:
         committee = self.actors.contract(self.hub, "Committee")
-        epoch = await self.actors.ask(self.hub, committee, "Committee", "current")
+        epoch = await self.actors.submit(self.hub, committee, "Committee", "current")
         now = await self.actors.now()
         terms = FlowTerms(epoch, 0, now + arm_s if arm_s else 0, now + lock_s)
         return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - arm_s)
@@ -317,14 +323,16 @@ class _Stage:
         async def settled() -> bool:
             return 0 not in (await self.actors.outcomes(flow)).values()
 
-        await until(f"the outcome of the flow {played.why}", settled, seconds)
+        await until(f"the outcome of the flow {played.description}", settled, seconds)
         if set((await self.actors.outcomes(flow)).values()) != {outcome}:
-            raise LocalError(f"the flow {played.why} has another outcome")
+            raise LocalError(f"the flow {played.description} has another outcome")
         facts = await read_chains(self.cluster)
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         await self.actors.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
 
-    async def _conditions(self, facts: Mapping[ChainId, ChainFacts]) -> dict[MakerOffer, LaneState]:
+    async def _lane_states(
+        self, facts: Mapping[ChainId, ChainFacts]
+    ) -> dict[MakerOffer, LaneState]:
         """Read the current condition of every lane."""
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         promised = open_obligations(self.cluster.spec, tables)
@@ -370,12 +378,12 @@ class _Stage:
             )
         )
         flow = await self._flow(legs, GRIEF_ARM_S, GRIEF_LOCK_S)
-        await self.actors.enter(flow, "pledge")
-        await self.actors.enter(flow, "prepare", [near])
+        await self.actors.pledge_or_lock(flow, "pledge")
+        await self.actors.pledge_or_lock(flow, "prepare", [near])
         self.announce("a user makes the cheapest maker lock all its funds, then abandons the flow")
         return ScenarioFlow("that nobody completes", flow, ABORT, 1, None, 0)
 
-    async def _curse(self, maker: Party) -> None:
+    async def _pause_maker(self, maker: Party) -> None:
         """Let the third chain's breaker stop a maker."""
         scope = maker.address.ljust(32, b"\0")
         breaker = self.actors.contract(self.third, "Breaker")
@@ -386,7 +394,7 @@ class _Stage:
     async def _order(self) -> ScenarioOrder:
         """Open an order for collateral that is due before the health can fall too low."""
         facts = await read_chains(self.cluster)
-        seconds = self._seconds(facts, self._margin(facts, self.owner))
+        seconds = self._safe_seconds(facts, self._margin(facts, self.owner))
         spec, owner = self.cluster.spec, self.owner.owner
         settler, token = self.actors.contract(self.hub, "Intents"), self.actors.token(self.hub)
         deposit = RequiredDeposit(
@@ -395,9 +403,9 @@ class _Stage:
             settler=self.actors.contract(self.venue, "Intents"),
             vault=self.actors.contract(self.venue, "Vault"),
             token=self.actors.token(self.venue),
-            amount=ASKED,
+            amount=ORDER_OUTPUT,
         )
-        onchain_order = make_order(deposit, token, GIVEN, await self.actors.now(), seconds)
+        onchain_order = make_order(deposit, token, ORDER_INPUT, await self.actors.now(), seconds)
         resolved = resolve(spec.id, self.hub, settler, user=owner, nonce=0, order=onchain_order)
         struct = (
             onchain_order.fill_deadline,
@@ -405,21 +413,21 @@ class _Stage:
             onchain_order.order_data,
         )
         sends = [
-            transaction("DevToken", token, "approve", settler, GIVEN, gas=GAS_LIMIT),
+            transaction("DevToken", token, "approve", settler, ORDER_INPUT, gas=GAS_LIMIT),
             transaction("Intents", settler, "open", struct, gas=2 * GAS_LIMIT),
         ]
-        self.announce(f"an order asks for {ASKED} at the venue within {seconds} s")
+        self.announce(f"an order asks for {ORDER_OUTPUT} at the venue within {seconds} s")
         await self.actors.send({self.hub: {owner: sends}})
 
         async def paid() -> bool:
             return await self.actors.token_balance(self.hub, settler) == 0
 
         await until("a delivery by a keeper, and its payment", paid, 90)
-        return ScenarioOrder(resolved.order_id, GIVEN, ASKED, frozenset(self.fillers))
+        return ScenarioOrder(resolved.order_id, ORDER_INPUT, ORDER_OUTPUT, frozenset(self.fillers))
 
     # The final price fall.
 
-    async def _fall_on(self) -> None:
+    async def _lower_price_until_twin_fails(self) -> None:
         """Let the price fall until the position without flows has to be liquidated."""
         for _ in range(MAX_STEPS):
             facts = await read_chains(self.cluster)
@@ -449,7 +457,7 @@ class _Stage:
         )
         return engine.margin(engine.rows(accounts(self.cluster.spec, tables)[trader.account]))
 
-    def _seconds(self, facts: Mapping[ChainId, ChainFacts], margin: AccountMargin) -> int:
+    def _safe_seconds(self, facts: Mapping[ChainId, ChainFacts], margin: AccountMargin) -> int:
         """Return how long the account surely stays healthy.
 
         Raises:

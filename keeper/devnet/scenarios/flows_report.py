@@ -28,7 +28,7 @@ from keeper.devnet.results import (
     StoreFacts,
     executions,
     mean_gas,
-    spread,
+    percentiles,
 )
 from keeper.devnet.scenarios.hedge import PlannedReduction
 from keeper.devnet.scenarios.report import conserved
@@ -44,7 +44,7 @@ class ScenarioFlow:
     """A flow of the scenario.
 
     Args:
-        why: its description.
+        description: its description.
         flow: its terms.
         outcome: the expected result, commit or abort.
         late: one bit for each leg that is expected to miss its time to lock.
@@ -52,7 +52,7 @@ class ScenarioFlow:
         health_ppm: the account's health before the flow.
     """
 
-    why: str
+    description: str
     flow: Flow
     outcome: int
     late: int
@@ -71,8 +71,8 @@ class ScenarioOrder:
     """The scenario's order: its input and output amounts, and the accounts that may fill it."""
 
     id: bytes
-    given: int
-    asked: int
+    input_amount: int
+    output_amount: int
     fillers: frozenset[bytes]
 
 
@@ -125,7 +125,7 @@ async def make_report(
         "chains": len(facts),
         "keepers": len(stores),
         "routes": [_route(run, record) for run in record.committed],
-        "outcomes": {flow.why: _outcomes(facts, flow) for flow in flows},
+        "outcomes": {flow.description: _outcomes(facts, flow) for flow in flows},
         "conflicting_outcomes": _conflicts(stores, flows),
         "delivered": {
             "planned": sum(run.route.delivered for run in record.committed if run.route),
@@ -134,7 +134,7 @@ async def make_report(
         "deposit_paid_to_who_had_locked": _compensated(facts, record.grief),
         "order": _order(facts, record.order),
         "reduced": _reduced(facts, record),
-        "off_by": _off_by(actors, record),
+        "off_by": _balance_differences(actors, record),
         "left_in_escrows": escrowed,
         "conserved": conserved(actors.cluster, facts, best),
         "liquidated": sorted(
@@ -146,7 +146,7 @@ async def make_report(
             if account in liquidated
         ),
         **{
-            name: spread(values)
+            name: percentiles(values)
             for name, values in times(
                 actors, facts, best, [run.flow for run in (*record.committed, record.pair)]
             ).items()
@@ -162,18 +162,20 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
     """Return the assertions that do not hold."""
     routes = [route["makers"] for route in report["routes"]]
     flows = (*record.committed, record.grief, record.pair)
-    expected = {flow.why: flow.outcome for flow in flows}
+    expected = {flow.description: flow.outcome for flow in flows}
     checks = {
         "the cheapest lane is taken": routes[0] == ["near"],
         "a lane without capacity is replaced by another": routes[1] == ["over", "on"],
         "a cursed lane is left for another": routes[2] == ["far"],
-        "a flow ran over three chains": len(report["outcomes"][record.committed[1].why]) == 3,
+        "a flow ran over three chains": len(report["outcomes"][record.committed[1].description])
+        == 3,
         "every chain with a leg knows the one outcome": all(
             by_chain and set(by_chain.values()) == {expected[description]}
             for description, by_chain in report["outcomes"].items()
         ),
         "every leg's chain has settled": all(
-            report["outcomes"][flow.why].keys() == {str(leg.chain) for leg in flow.flow.legs}
+            report["outcomes"][flow.description].keys()
+            == {str(leg.chain) for leg in flow.flow.legs}
             for flow in flows
         ),
         "no keeper holds two outcomes of a flow": report["conflicting_outcomes"] == 0,
@@ -181,7 +183,7 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
         "who did not lock paid who had": report["deposit_paid_to_who_had_locked"]
         == record.grief.flow.legs[0].deposit,
         "the order was delivered once, by a keeper, who was paid": report["order"]
-        == {"delivered": 1, "paid": record.order.given, "to_a_keeper": True},
+        == {"delivered": 1, "paid": record.order.input_amount, "to_a_keeper": True},
         "both sides of the pair were reduced as planned, and it stays hedged": report["reduced"]
         == {
             "venues": 2,
@@ -206,7 +208,7 @@ def _route(flow_run: ScenarioFlow, record: FlowScenarioRecord) -> dict[str, Any]
     assert flow_run.route is not None
     hops = flow_run.route.hops
     return {
-        "why": flow_run.why,
+        "why": flow_run.description,
         "makers": [record.names[maker] for maker in flow_run.makers],
         "chains": [hops[0].edge.origin.chain, *(hop.edge.destination.chain for hop in hops)],
         "sent": flow_run.route.sent,
@@ -303,7 +305,7 @@ def _reduced(facts: Facts, record: FlowScenarioRecord) -> dict[str, Any]:
     }
 
 
-def _off_by(actors: FlowActors, record: FlowScenarioRecord) -> dict[str, int]:
+def _balance_differences(actors: FlowActors, record: FlowScenarioRecord) -> dict[str, int]:
     """Return each balance that differs from what the flows imply, with the difference."""
     due: dict[tuple[ChainId, bytes], int] = defaultdict(int, record.minted)
     for run in record.committed:
@@ -312,7 +314,7 @@ def _off_by(actors: FlowActors, record: FlowScenarioRecord) -> dict[str, int]:
             due[leg.chain, leg.receiver[12:]] += leg.amount
     hub = actors.cluster.spec.hub
     owner = record.committed[0].flow.legs[0].payer
-    due[hub, owner] -= record.order.given
+    due[hub, owner] -= record.order.input_amount
     late, waited = record.grief.flow.legs
     due[late.chain, late.payer] -= late.deposit
     due[late.chain, waited.payer] += late.deposit
@@ -341,8 +343,8 @@ def times(
     }
     durations: dict[str, list[float]] = defaultdict(list)
     for flow in flows:
-        entered = _stamps(facts, PREPARED_TOPIC, flow.id)
-        settled = _stamps(facts, SETTLED_TOPIC, flow.id)
+        entered = _block_times(facts, PREPARED_TOPIC, flow.id)
+        settled = _block_times(facts, SETTLED_TOPIC, flow.id)
         view = sealed.get(flow.id)
         if not entered or not settled or view is None or view.sealed_ms is None:
             continue
@@ -359,7 +361,7 @@ def times(
     return durations
 
 
-def _stamps(facts: Facts, event_topic: bytes, flow: bytes) -> list[int]:
+def _block_times(facts: Facts, event_topic: bytes, flow: bytes) -> list[int]:
     """Return the block times of a flow's events of one kind, over all chains."""
     return [
         chain.times[log.block]

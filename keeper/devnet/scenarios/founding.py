@@ -27,8 +27,8 @@ from keeper.devnet.rehearsal import Rehearsal, run_chains
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
     Announce,
+    KeeperStatuses,
     Options,
-    Seen,
     all_sealed,
     take_positions,
     until,
@@ -80,7 +80,7 @@ class FoundingScenario:
         """Write and edit the plan, and deploy it."""
         await self.founder.run(NEW)
         plan = self.folder / "mine.toml"
-        plan.write_text(self._chains.completed(plan.read_text(), WAIT_S))
+        plan.write_text(self._chains.complete_plan(plan.read_text(), WAIT_S))
         await self.founder.run(DEPLOY)
         spec = network.load(self.folder / "mine.json")
         chains = {anvil.chain: anvil for anvil in self._chains.anvils}
@@ -113,25 +113,27 @@ class FoundingScenario:
         announce("four operators create homes, post bonds and start their keepers")
         await self.prepare(first)
         await first.launch(JOIN)
-        await _each(others, self.prepare)
-        await _each(others, lambda operator: operator.launch(JOIN))
+        await _run_concurrently(others, self.prepare)
+        await _run_concurrently(others, lambda operator: operator.launch(JOIN))
         cluster.keepers += members
         await cluster.wait("the first key", _waiting_for("registration"), 120)
         announce("the founder checks the ceremony's record and registers the key")
         shutil.copy(first.home / "keys" / "recovery-1.bin", self.folder)
         await self.founder.run(FOUND, answer=b"y\n")
         await cluster.wait("a sealed view", all_sealed, 60)
-        await _each(others, self.check)
-        return sum(len(operator.typed) for operator in (self.founder, *members))
+        await _run_concurrently(others, self.check)
+        return sum(len(operator.command_lines) for operator in (self.founder, *members))
 
 
-async def _each(operators: Sequence[Operator], work: Callable[[Operator], Awaitable[None]]) -> None:
+async def _run_concurrently(
+    operators: Sequence[Operator], work: Callable[[Operator], Awaitable[None]]
+) -> None:
     async with trio.open_nursery() as nursery:
         for operator in operators:
             nursery.start_soon(work, operator)
 
 
-def _waiting_for(code: str) -> Callable[[Seen], bool]:
+def _waiting_for(code: str) -> Callable[[KeeperStatuses], bool]:
     return lambda seen: all(
         any(wait["code"] == code for wait in value["waits"]) for value in seen.values()
     )
@@ -157,7 +159,7 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
             yield FoundingScenario(operators[-1], operators[:-1], chains)
         finally:
             with trio.CancelScope(shield=True):
-                await _each(operators, Operator.stop)
+                await _run_concurrently(operators, Operator.stop)
 
 
 async def run(
@@ -242,7 +244,7 @@ async def _handover(
     await cluster.wait("the timelock", _waiting_for("timelock"), 180, [fifth])
     await fifth.run(STATUS)
 
-    def sealing(seen: Seen) -> bool:
+    def sealing(seen: KeeperStatuses) -> bool:
         return all(
             (status["phase"], status.get("epoch")) == ("member", 2)
             and status["sealed_view"] > status["began"]

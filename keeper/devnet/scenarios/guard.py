@@ -31,7 +31,7 @@ from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
 from keeper.devnet.cluster import KeeperProcess, keeper_command, scaled_timeout
-from keeper.devnet.contract_harness import Contract, ContractHarness, mining_at_once
+from keeper.devnet.contract_harness import Contract, ContractHarness, automining
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.launch import PASSWORD
@@ -53,7 +53,7 @@ STEPS = (1900, 1800, 1700, 1600, 1500, 1400, 1300, 1200, 1130, 1070, 1020, 970, 
 PAUSE_S = 3.0
 FUNDS = 5_000
 """Dollars available to the guard, enough for two rescues."""
-COIN_WEI = 100 * ETHER
+GAS_FUNDS_WEI = 100 * ETHER
 DEBT = 12_000
 """Dollars that the guarded account and its twin each owe."""
 GUARDED, TWIN = 1, 2
@@ -129,7 +129,7 @@ class GuardStage:
 kind = "aave_v3"
 chain = {self.anvil.chain}
 pool = "{aave.pool.address}"
-data = "{aave.data.address}"
+data = "{aave.data_provider.address}"
 oracle = "{aave.oracle.address}"
 coin = "WETH"
 router = "{dex.router.address}"
@@ -141,7 +141,7 @@ sales = "all"
 async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
     """Set up a chain with a lending market and borrowers at the starting price."""
     harness = ContractHarness(anvil)
-    async with mining_at_once(anvil):
+    async with automining(anvil):
         weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
         aave = await deploy_aave(harness, cache)
         feed = await harness.feed(START_PRICE_USD * E8)
@@ -151,15 +151,17 @@ async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT)
         await aave.lend(weth, 10_000 * ETHER)
         dex = await deploy_uniswap(harness, weth.address, cache)
         await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
-        cctp = await harness.own("DevCctp", domain, usdc.address, harness.people[ATTESTER_INDEX])
+        cctp = await harness.deploy_own(
+            "DevCctp", domain, usdc.address, harness.accounts[ATTESTER_INDEX]
+        )
         borrowers = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
         for borrower, owed in borrowers:
-            user = harness.people[borrower]
+            user = harness.accounts[borrower]
             await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
     return GuardStage(domain, harness, aave, dex, weth, usdc, feed, cctp)
 
 
-async def _join(stages: Sequence[GuardStage]) -> None:
+async def _link_bridges(stages: Sequence[GuardStage]) -> None:
     """Register the CCTP contracts with each other."""
     for stage in stages:
         for other in stages:
@@ -207,7 +209,7 @@ async def command(home: Path, *arguments: str) -> str:
 
 async def _order(home: Path, stage: GuardStage) -> None:
     """Sign the owner's order that allows unwinding the guarded account as a last resort."""
-    owner = stage.harness.people[GUARDED]
+    owner = stage.harness.accounts[GUARDED]
     await command(home, "guard", "deploy-helper", "--venue", "aave0")
     arguments = ("guard", "order", owner, "--collateral", "WETH", "--debt", "USDC")
     typed = json.loads(await command(home, *arguments))
@@ -238,7 +240,7 @@ async def _keeper(
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
     keeper = KeeperProcess(0, home, free_port(), 0, guard=guard)
-    keys = home_folder.make(
+    keys = home_folder.create(
         home, None,
         {stage.anvil.chain: (url,) for stage, url in zip(stages, urls, strict=True)}, PASSWORD,
         mode="live", p2p_port=None, http_port=keeper.http_port, password_file=password,
@@ -252,11 +254,11 @@ async def _keeper(
     )
     for stage in stages:
         for address in (operator_account, keeper_account):
-            await stage.anvil.rpc.call("anvil_setBalance", [address, hex(COIN_WEI)])
+            await stage.anvil.rpc.call("anvil_setBalance", [address, hex(GAS_FUNDS_WEI)])
     await funds_stage.usdc.tx("mint", keeper_account, script.funds * USD)
     for stage in stages:
         await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
-    add = "guard", "add", loan_stage.harness.people[GUARDED], "--venue", "aave0"
+    add = "guard", "add", loan_stage.harness.accounts[GUARDED], "--venue", "aave0"
     if script.is_replay:
         await command(home, *add)
         await command(home, "guard", "deploy-helper", "--venue", "aave0")
@@ -310,7 +312,7 @@ async def run(
             await deploy_stage(anvil, at, cache / "npm", script.debt)
             for at, anvil in enumerate(anvils)
         ]
-        await _join(stages)
+        await _link_bridges(stages)
         urls = [anvil.url for anvil in anvils]
         for at, profile in enumerate(providers):
             urls[at] = await stack.enter_async_context(serve_provider(profile, anvils[at].rpc))
@@ -349,7 +351,7 @@ async def _play(
             for stage in stages:
                 nursery.start_soon(stage.price, dollars)
         # The health factor is read before the pause, in which the guard answers this price.
-        health = await stages[0].aave.health(stages[0].harness.people[GUARDED])
+        health = await stages[0].aave.health(stages[0].harness.accounts[GUARDED])
         lowest_health = min(lowest_health, health)
         # A replay's pause includes the time that the prices took.
         await trio.sleep_until(
@@ -412,7 +414,7 @@ async def _report(
 ) -> dict[str, Any]:
     """Return the report, computed from the chains."""
     loan_stage = stages[0]
-    guarded = loan_stage.harness.people[GUARDED].lower()
+    guarded = loan_stage.harness.accounts[GUARDED].lower()
     closed, earned = list[tuple[int, str]](), 0
     for stage in stages:
         logs = await _logs(stage.aave.pool, LIQUIDATION_CALL)
@@ -432,7 +434,7 @@ async def _report(
     latencies = [
         after - before for before, after in zip(sorted(sent_at), sorted(arrived), strict=False)
     ]
-    health = await loan_stage.aave.health(loan_stage.harness.people[GUARDED])
+    health = await loan_stage.aave.health(loan_stage.harness.accounts[GUARDED])
     value = {
         "guarded_saved": int(not lost and health > ETHER),
         "lowest_health": round(lowest_health / ETHER, 3),
@@ -450,7 +452,7 @@ async def _report(
             ("the guarded account is saved", value["guarded_saved"] == 1),
             (
                 "its twin without a guard is liquidated",
-                (0, loan_stage.harness.people[TWIN].lower()) in closed,
+                (0, loan_stage.harness.accounts[TWIN].lower()) in closed,
             ),
             ("funds came from the other chain", value["transfers"] > 0),
             ("it was unwound once they were spent", script.is_replay or value["unwound"] > 0),
@@ -473,6 +475,8 @@ async def _unwound(stage: GuardStage) -> list[dict[str, Any]]:
 async def _earned(stage: GuardStage, account: str, price: int) -> int:
     """Return the µUSD earned by liquidations on a chain: current holdings less initial ones."""
     usdc = await stage.usdc.call("balanceOf", account)
-    native = int(await stage.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - COIN_WEI
+    native = (
+        int(await stage.anvil.rpc.call("eth_getBalance", [account, "latest"]), 16) - GAS_FUNDS_WEI
+    )
     ether = await stage.weth.call("balanceOf", account) + native
     return int(usdc) + int(ether) * price * USD // ETHER

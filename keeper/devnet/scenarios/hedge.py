@@ -52,11 +52,11 @@ class HedgedOwner:
             for side, chain in zip((long, short), chains, strict=True)
         ]
 
-    async def ask(self) -> None:
+    async def submit(self) -> None:
         """Deposit, and ask for credit at both venues."""
         for actions in self._trader_actions:
             await actions.fund()
-            await actions.deposit_and_ask()
+            await actions.deposit_and_request_credit()
 
     async def credited(self) -> bool:
         """Return whether both venues have granted the credit."""

@@ -29,13 +29,13 @@ WITHDRAWING_TRADERS = 5
 WITHDRAW_PPM = 200_000
 QUIET_POLLS = 4
 POLL_S = 0.5
-AT_ONCE = 600
+TRADERS_PER_BATCH = 600
 """Traders per batch of credit requests. With thousands at once, the first credit would expire
 before the last is granted.
 """
 
 Announce = Callable[[str], None]
-Seen = Mapping[int, dict[str, Any]]
+KeeperStatuses = Mapping[int, dict[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,9 +85,9 @@ async def take_positions(
 ) -> None:
     """Make the deposits of `all_traders`, then open the positions of `actions` with credit."""
     announce(f"views are sealed; {options.traders} traders deposit and ask for credit")
-    if len(actions.traders) <= AT_ONCE:
+    if len(actions.traders) <= TRADERS_PER_BATCH:
         await all_traders.fund()
-        await all_traders.deposit_and_ask()
+        await all_traders.deposit_and_request_credit()
         await _open_with_credit(cluster, actions, options, announce)
         return
     depositing, opening = trio.Lock(), trio.Lock()
@@ -98,13 +98,13 @@ async def take_positions(
             await batch.fund()
             await batch.deposit()
         async with opening:
-            await batch.ask_for_credit()
+            await batch.request_credit()
             await _open_with_credit(
                 cluster, batch, replace(options, traders=len(traders)), announce
             )
 
-    starts = range(0, len(actions.traders), AT_ONCE)
-    await gather([partial(take, actions.traders[at : at + AT_ONCE]) for at in starts])
+    starts = range(0, len(actions.traders), TRADERS_PER_BATCH)
+    await gather([partial(take, actions.traders[at : at + TRADERS_PER_BATCH]) for at in starts])
 
 
 async def _open_with_credit(
@@ -127,23 +127,23 @@ async def fall_and_clear(
 ) -> dict[str, Any]:
     """Move the price, wait for the liquidations, let some traders withdraw, and report."""
     record = await _shock(cluster, feeds, options, announce)
-    record = await _settle_down(cluster, options, record, announce)
+    record = await _restart_keeper_and_wait(cluster, options, record, announce)
     leaving = _leaving(actions.traders, record, options)
     announce(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
     record = await _leave(cluster, actions, leaving, record, options, announce)
-    await quiet(cluster, "everything cleared", options.timeout_s(60))
+    await wait_until_idle(cluster, "everything cleared", options.timeout_s(60))
     announce("reading chains and stores")
     facts = await read_chains(cluster)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
     return make_report(cluster, facts, stores, record)
 
 
-def all_sealed(seen: Seen) -> bool:
+def all_sealed(seen: KeeperStatuses) -> bool:
     """Return whether every keeper has a sealed view."""
     return all(value.get("sealed_view", 0) > 0 for value in seen.values())
 
 
-def cut_passed(chain: int, block: int) -> Callable[[Seen], bool]:
+def cut_passed(chain: int, block: int) -> Callable[[KeeperStatuses], bool]:
     """Return a predicate: every keeper's cut of a chain has reached a block."""
     return lambda seen: all(
         value.get("cut", {}).get(str(chain), 0) >= block for value in seen.values()
@@ -199,7 +199,7 @@ async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Ann
     return RunRecord(int(block["timestamp"], 16), unhealthy_accounts, 0, (0, 0))
 
 
-async def _settle_down(
+async def _restart_keeper_and_wait(
     cluster: Cluster, options: Options, record: RunRecord, announce: Announce
 ) -> RunRecord:
     """Kill and restart a keeper in the middle of the work; wait until everything is done."""
@@ -215,15 +215,15 @@ async def _settle_down(
         record = replace(record, restarts=record.restarts + 1)
         announce(f"keeper {victim.index} restarts; the others continued")
     # an account with credit may still gain, so bad debt is shared only when the credit expires
-    await quiet(cluster, "liquidations and claims", options.timeout_s(180))
+    await wait_until_idle(cluster, "liquidations and claims", options.timeout_s(180))
     return record
 
 
-async def quiet(cluster: Cluster, description: str, seconds: float) -> None:
+async def wait_until_idle(cluster: Cluster, description: str, seconds: float) -> None:
     """Wait until no keeper has anything open for a while."""
     idle_polls = 0
 
-    def idle(seen: Seen) -> bool:
+    def idle(seen: KeeperStatuses) -> bool:
         nonlocal idle_polls
         busy = any(
             value.get(name, 1)
@@ -260,9 +260,9 @@ async def _leave(
         last = await actions.close(leaving)
         announce("the positions are closed; their results are cleared")
         await cluster.wait("a cut with the closes", cut_passed(actions.venue.id, last), 60)
-        await quiet(cluster, "their results cleared", 60)
+        await wait_until_idle(cluster, "their results cleared", 60)
     announce("withdrawals are requested and certified")
-    await actions.ask_back(leaving, WITHDRAW_PPM)
+    await actions.request_withdrawals(leaving, WITHDRAW_PPM)
     requested = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
 
     async def paid() -> bool:

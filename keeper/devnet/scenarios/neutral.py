@@ -34,7 +34,7 @@ band = {BAND * USD}
 start_ppm = 500_000
 target_ppm = 0
 """
-SLOW_S, STILL_S = 15, 10
+SLOW_S, HALT_S = 15, 10
 """Seconds for which the second venue's chain is six times slower, and then halted."""
 SETTLED_S = 5
 """Time for a delayed trade to complete: two blocks and their finality."""
@@ -114,7 +114,7 @@ async def _play(
     announce("a keeper and its twin deposit, and ask for credit at two venues")
     for side in (long, short):
         await side.fund()
-        await side.deposit_and_ask()
+        await side.deposit_and_request_credit()
 
     async def credited() -> bool:
         return [await side.credited() for side in (long, short)] == [len(traders)] * 2
@@ -131,8 +131,8 @@ async def _play(
     for step in range(STEPS):
         announce(f"the owners add {STEP:,} dollars to their longs ({step + 1} of {STEPS})")
         if step == STEPS // 3:
-            nursery.start_soon(_disturb, cluster, second.id, sampler, announce)
-        await _ask_again(cluster, traders[1], (first, second))
+            nursery.start_soon(_slow_and_halt_chain, cluster, second.id, sampler, announce)
+        await _renew_credit(cluster, traders[1], (first, second))
         await _open(actions(first, STEP), feeds)
         await feeds.move(MARKET, 1_000 if step % 2 else -1_000)
         await trio.sleep(3)
@@ -195,7 +195,7 @@ async def _open(actions: TraderActions, feeds: Feeds) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ...]) -> None:
+async def _renew_credit(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ...]) -> None:
     """Let the twin renew its credit, as the keeper does by itself."""
     for venue in venues:
         perps = venue.contract("Perps")
@@ -204,12 +204,12 @@ async def _ask_again(cluster: Cluster, twin: Trader, venues: tuple[ChainSpec, ..
         await wallet.send(transaction("Perps", perps, "request_credit", 0, CREDIT))
 
 
-async def _disturb(
+async def _slow_and_halt_chain(
     cluster: Cluster, chain: ChainId, sampler: PositionSampler, announce: Announce
 ) -> None:
     """Slow a chain down, then halt it for a while."""
     rpc = cluster.chains[chain].rpc
-    for seconds, block_s, condition in ((SLOW_S, 6, "slow"), (STILL_S, 0, "still")):
+    for seconds, block_s, condition in ((SLOW_S, 6, "slow"), (HALT_S, 0, "still")):
         announce(f"chain {chain} is {condition} for {seconds} s")
         sampler.stopped = block_s == 0
         await rpc.call("evm_setIntervalMining", [block_s])

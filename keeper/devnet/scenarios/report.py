@@ -24,7 +24,7 @@ from keeper.devnet.results import (
     StoreFacts,
     executions,
     mean_gas,
-    spread,
+    percentiles,
 )
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
@@ -107,9 +107,9 @@ def make_report(
         "conserved": conserved(cluster, facts, best),
         "double_executions": sum(len(logs) > 1 for logs in by_task.values()),
         "keeper_restarts": record.restarts,
-        "tick_to_final_ms": spread(_tick_to_final(cluster, stores)),
-        "shock_to_award_s": spread(_shock_to_award(best.views, record)),
-        "shock_to_claim_s": spread(_shock_to_claim(facts, best.views, record)),
+        "tick_to_final_ms": percentiles(_tick_to_final(cluster, stores)),
+        "shock_to_award_s": percentiles(_shock_to_award(best.views, record)),
+        "shock_to_claim_s": percentiles(_shock_to_claim(facts, best.views, record)),
         "gas": _gas(facts, venue),
         "transactions_per_task": _per_task(venue, len(by_task)),
         "extra_transactions": extra_transactions(venue),
@@ -178,7 +178,7 @@ def conserved(cluster: Cluster, facts: Mapping[ChainId, ChainFacts], store: Stor
     tokens = all(
         sums.held.get((chain, token), 0) == amount
         for chain, chain_facts in facts.items()
-        for token, amount in chain_facts.held.items()
+        for token, amount in chain_facts.vault_balances.items()
     )
     zero = not any(sums.realised.values()) and not any(sums.settled.values())
     return tokens and zero and sums.unsettled == 0

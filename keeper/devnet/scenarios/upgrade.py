@@ -38,12 +38,12 @@ from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchSender, broadcast
 from p2p.consensus.quorum import quorum
 
-HOURLY = 300_000 * USD
+HOURLY_LIMIT = 300_000 * USD
 """A vault's hourly limit in this scenario. It covers some traders' losses."""
 SAVINGS = 400_000 * USD
-ASKED_PPM = 900_000
+WITHDRAWAL_PPM = 900_000
 """The share of the savings to withdraw. It exceeds the hourly limit, so the old vault queues it."""
-STILL_S = 5.0
+HALT_S = 5.0
 """How long one chain is halted while balances move on another."""
 DEPLOYER = 5
 """The mnemonic account that deploys the new vaults. Any account can."""
@@ -57,11 +57,11 @@ class OnchainHoldings:
     """Every account's holdings according to the contracts.
 
     Args:
-        of: (chain, account, token) → in vaults, in their queues, and in the owner's hands.
+        by_account: (chain, account, token) → in vaults, in their queues, and in the owner's hands.
         vaults: (chain, vault) → tokens there.
     """
 
-    of: Mapping[Place, int]
+    by_account: Mapping[Place, int]
     vaults: Mapping[tuple[ChainId, bytes], int]
 
 
@@ -84,22 +84,22 @@ async def _play(
     )
     await liquidation.take_positions(cluster, actions, all_traders, options, announce)
     announce("a large withdrawal is queued, and one that would leave too little margin is refused")
-    await all_traders.ask_back([saver], ASKED_PPM)
-    await all_traders.ask_back(traders[:1], PPM)
+    await all_traders.request_withdrawals([saver], WITHDRAWAL_PPM)
+    await all_traders.request_withdrawals(traders[:1], PPM)
     await until("a queued withdrawal", partial(_has_queued_decision, cluster), 60)
-    await liquidation.quiet(cluster, "everything cleared", 60)
+    await liquidation.wait_until_idle(cluster, "everything cleared", 60)
     # A payout changes balances, so the trading fees are paid out before the comparison starts.
     await until("the payout of the members' fees", partial(_fees_paid, cluster), 90)
-    await liquidation.quiet(cluster, "the payout in a final view", 60)
+    await liquidation.wait_until_idle(cluster, "the payout in a final view", 60)
 
     old = {spec.id: spec.vault for spec in cluster.contracts}
-    before = await _owned(cluster, [old], all_traders.traders)
+    before = await _read_holdings(cluster, [old], all_traders.traders)
     first = await _view(cluster)
     new = await _hand_over(cluster, announce)
     await until("the keepers' move of the balances", partial(_only_dust, cluster), 90)
     await _move_dust(cluster, announce)
     await until("empty old vaults", partial(_empty, cluster, old), 20)
-    after = await _owned(cluster, [old, new], all_traders.traders)
+    after = await _read_holdings(cluster, [old, new], all_traders.traders)
     last = await _view(cluster)
     announce("the old vaults are empty; the market falls")
     chains = [spec.with_vault(new.get(spec.id, b"")) for spec in cluster.spec.chains]
@@ -113,8 +113,12 @@ async def _play(
         for view in store.views
         if first <= view.header.view <= last
     }
-    places = before.of.keys() | after.of.keys()
-    changed = [place for place in places if before.of.get(place, 0) != after.of.get(place, 0)]
+    places = before.by_account.keys() | after.by_account.keys()
+    changed = [
+        place
+        for place in places
+        if before.by_account.get(place, 0) != after.by_account.get(place, 0)
+    ]
     report |= {
         "owned_alike": len(places) - len(changed),
         "owned_otherwise": len(changed),
@@ -172,7 +176,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     chain_option = ("--chain", str(hub.id))
     answer = await _keeper(voters[0], "vault", "new", *chain_option, "--key", str(key))
     new_vaults = {hub.id: bytes.fromhex(answer["vault"][2:])}
-    hub_balance = (await _held(cluster, {hub.id: hub.vault}))[hub.id]
+    hub_balance = (await _vault_balances(cluster, {hub.id: hub.vault}))[hub.id]
     async with trio.open_nursery() as nursery:
         for voter in voters:
             nursery.start_soon(_keeper, voter, "vault", "hand-over", answer["vault"], *chain_option)
@@ -183,7 +187,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
     halted = cluster.chains[cluster.contracts[-1].id]
     announce(f"balances of the hub move, and chain {halted.chain} stands still")
     await halted.rpc.call("evm_setIntervalMining", [0])
-    await trio.sleep(STILL_S)
+    await trio.sleep(HALT_S)
     await halted.rpc.call("evm_setIntervalMining", [halted.spec.block_time_s])
     return new_vaults
 
@@ -193,9 +197,12 @@ async def _migrate_other_chain(
 ) -> bytes:
     """Do on another chain what `keeper vault` does, and return the new vault."""
     rpc, token, delays = cluster.chains[spec.id].rpc, spec.tokens[0].address, Delays()
-    breaker, times = spec.contract("Breaker") or b"", (delays.big, delays.exit, delays.hand_over_s)
+    breaker, times = (
+        spec.contract("Breaker") or b"",
+        (delays.queue, delays.exit, delays.hand_over_s),
+    )
     wallet = BatchSender(rpc, spec.id, cluster.chains[spec.id].key(DEPLOYER))
-    new_vault = await deploy_vault(wallet, spec, VaultRules(*times, {token: HOURLY}, breaker))
+    new_vault = await deploy_vault(wallet, spec, VaultRules(*times, {token: HOURLY_LIMIT}, breaker))
     raws = []
     for voter in voters:
         assert voter.keys is not None
@@ -215,7 +222,7 @@ async def _keeper(keeper: KeeperProcess, *arguments: str) -> dict[str, Any]:
     return value
 
 
-async def _held(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> dict[ChainId, int]:
+async def _vault_balances(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> dict[ChainId, int]:
     """Return each vault's balance of its chain's first token."""
     amounts = {}
     for chain, vault in vaults.items():
@@ -251,21 +258,21 @@ async def _move_dust(cluster: Cluster, announce: Announce) -> None:
 
 
 async def _empty(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> bool:
-    return not any((await _held(cluster, vaults)).values())
+    return not any((await _vault_balances(cluster, vaults)).values())
 
 
 async def _balance_fell(cluster: Cluster, chain: ChainSpec, before: int) -> bool:
-    return (await _held(cluster, {chain.id: chain.vault}))[chain.id] < before
+    return (await _vault_balances(cluster, {chain.id: chain.vault}))[chain.id] < before
 
 
-async def _owned(
+async def _read_holdings(
     cluster: Cluster, generations: Sequence[Mapping[ChainId, bytes]], traders: Sequence[Trader]
 ) -> OnchainHoldings:
     """Read every account's holdings in the vaults, their queues and the owners' wallets."""
     holdings: dict[Place, int] = {}
     vault_balances: dict[tuple[ChainId, bytes], int] = {}
     for vaults in generations:
-        for chain, amount in (await _held(cluster, vaults)).items():
+        for chain, amount in (await _vault_balances(cluster, vaults)).items():
             vault_balances[chain, vaults[chain]] = amount
         chains = [chain.with_vault(vaults.get(chain.id, b"")) for chain in cluster.spec.chains]
         with_vaults = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))

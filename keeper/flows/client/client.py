@@ -16,7 +16,7 @@ from eth_utils.address import to_checksum_address
 from keeper.common.amounts import parse_units, without_dollar_sign
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
-from keeper.common.files import any_figure, json_of, read_text
+from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, symbol_text
 from keeper.contracts import artifact
@@ -84,7 +84,7 @@ class Client:
         owner = _address(address) if secret is None else keys.address_of(secret)
         base = Path(os.environ.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
         folder = Path(state_dir or base / "flowkeeper") / spec.id.hex()[:16] / owner.hex()
-        listed = json_of(read_text(path), any_figure).get("rpc", {})
+        listed = parse_json(read_text(path), finite_number).get("rpc", {})
         self.connection = Connection(
             spec,
             _endpoints(listed, str(path)) | _endpoints(rpc or {}, "rpc"),
@@ -98,7 +98,7 @@ class Client:
             self.connection.wallet = LocalWallet(self.connection, secret)
         self.state_dir = folder
         self._store = IntentStore(folder / "intents")
-        self._check = check_margin and not spec.has_coins  # the estimate cannot see bitcoin
+        self._check = check_margin and not spec.has_bitcoin_chain  # the estimate cannot see bitcoin
 
     @property
     def address(self) -> str:

@@ -202,7 +202,7 @@ def place_order(
     arguments = (("index", connection.index), ("limit", worst_e8), ("market", symbol(market.name)))
     kind, venue = StepKind.REDUCE if close else StepKind.OPEN, connection.address(chain, "Perps")
     step = Step("trade", chain.id, kind, venue, (*arguments, ("size", size)))
-    call = step_call(step, at_once=market.fill_fee is None)
+    call = step_call(step, immediate=market.fill_fee is None)
     try:
         connection.call(chain.id, call.to, call.data)
         needs_credit = renew and not close and _credit_is_tight(connection, market, size)

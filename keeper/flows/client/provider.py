@@ -11,7 +11,7 @@ from web3.providers.base import JSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.http import retry_after_s
 from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.chain.rate_limit import RateLimiter
@@ -131,7 +131,7 @@ class FailoverProvider(JSONBaseProvider):
             except RpcError as error:
                 return {"error": {"code": error.code, "message": error.message, "data": error.data}}
 
-        body = trio.run(over, (url,), self._chain, call)
+        body = trio.run(with_chain, (url,), self._chain, call)
         return cast(RPCResponse, {"jsonrpc": "2.0", "id": 1, **body})
 
 

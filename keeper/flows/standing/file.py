@@ -18,7 +18,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from keeper.common.ecdsa import public_key_of
-from keeper.common.files import json_of
+from keeper.common.files import parse_json
 from keeper.common.merkle import multiproof, multiproof_root
 from keeper.flows.standing import ring
 from keeper.flows.standing.margin_table import (
@@ -205,7 +205,7 @@ def read_file(text: str) -> AccountStatement:
         ValueError: the file is malformed or has too many candidates.
     """
     try:
-        body = json_of(text)
+        body = parse_json(text)
         if body["format"] != FORMAT or body["version"] not in (UNNAMED_VERSION, NAMED_VERSION):
             raise ValueError("another format or version")
         rows, keys = body["candidates"], _from_base64(body["keys"], WORD_BYTES + 1)

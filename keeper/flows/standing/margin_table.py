@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from keeper.common.files import json_of
+from keeper.common.files import parse_json
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.merkle import merkle_root
 from keeper.flows.standing.statement import Statement
@@ -119,7 +119,7 @@ def parse_table(text: str) -> MarginTable:
     Raises:
         ValueError: the table is malformed or does not match the seal.
     """
-    body = json_of(text)
+    body = parse_json(text)
     try:
         if (body["format"], body["version"]) != (FORMAT, VERSION):
             raise ValueError("another format or version")

@@ -21,7 +21,7 @@ NAMED_STANDING = (
 )
 DOMAIN = "EIP712Domain(string name,string version)"
 NAME, VERSION = "Flowkeeper standing", "1"
-ROUND = frozenset({1, 2, 5, 25})
+ROUND_DIGITS = frozenset({1, 2, 5, 25})
 """The permitted digits of a claimed equity, without its trailing zeros."""
 MAX_USD = 10**15
 MAX_PERCENT = 1_000
@@ -55,7 +55,7 @@ class Statement:
     challenge: str = ""
 
     def __post_init__(self) -> None:
-        if not 0 < self.equity_usd <= MAX_USD or _digits(self.equity_usd) not in ROUND:
+        if not 0 < self.equity_usd <= MAX_USD or _digits(self.equity_usd) not in ROUND_DIGITS:
             raise ValueError("claim a round equity: 1, 2, 2.5 or 5 with zeros, like 250000")
         if self.health_percent % 10 or not 100 <= self.health_percent <= MAX_PERCENT:
             raise ValueError("claim a round health from 1 to 10 in tenths, like 1.3")

@@ -132,7 +132,7 @@ class AaveMarket:
                 aave_v3.first_word(rows[2]),
             )
         return [
-            _holdings_of(
+            _decode_holdings(
                 used_reserves,
                 bits,
                 list(islice(outputs, len(used_reserves.reserves))),
@@ -236,7 +236,7 @@ def _matches_total(value: int, word: bytes) -> bool:
     return abs(value - total) <= total // TOLERANCE + USD // 100
 
 
-def _holdings_of(
+def _decode_holdings(
     used: aave_v3.AaveDeployment,
     reserve_ids: int,
     outputs: Sequence[bytes],

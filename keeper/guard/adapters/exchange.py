@@ -38,7 +38,7 @@ from keeper.venues.exchanges import (
     EXCHANGE_KINDS,
     ExchangeClient,
     ExchangeRefusal,
-    settlement_of,
+    settlement_currency,
 )
 from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
 from keeper.venues.underlyings import underlying_of
@@ -141,14 +141,14 @@ class ExchangeVenue(base.MarginVenue):
         blocked = margin.unsupported or (key_problem if self._key.fatal else "")
         state, currency = (
             self.observe(margin, blocked or margin.mismatch or key_problem),
-            settlement_of(margin),
+            settlement_currency(margin),
         )
         if margin.isolated:
             pool = by_name.get(
                 f"{currency}:cross", by_name["cross"] if currency == "USDT" else None
             )
             operation, source_name = "margin", f"the free {currency} margin"
-            available = MarginState(pool).spare() if pool else 0
+            available = MarginState(pool).spare_margin() if pool else 0
             problem = (
                 "" if self._kind.adds_isolated_margin else "ccxt cannot add isolated margin here"
             )

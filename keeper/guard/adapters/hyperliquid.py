@@ -29,7 +29,7 @@ from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.guard.adapters import hyperliquid_users as reads
-from keeper.guard.adapters.hyperliquid_agents import agent_of, check_approval
+from keeper.guard.adapters.hyperliquid_agents import check_approval, derive_agent
 from keeper.guard.adapters.hyperliquid_deposits import DepositOrigin, HookDeposits, built_in_origins
 from keeper.guard.adapters.hyperliquid_outcomes import EXPIRY_S, HyperliquidOutcomes
 from keeper.guard.formatting import NO_DEBT
@@ -60,9 +60,9 @@ from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import (
     SPOT,
     STANDARD_MODES,
+    cross_account_of,
     master_of,
     parsing,
-    pool_of,
     read_all,
     read_user,
 )
@@ -113,16 +113,16 @@ class HyperliquidVenue(base.MarginVenue):
         )
         self._deposits = HookDeposits(origins, section.cctp_service, context.evm, self.clock, fetch)
         self._keeper = context.evm.funding_address.lower()
-        self._operator, self._nonce = b"", 0
+        self._operator_key, self._nonce = b"", 0
         self._profit_key: signing.TransferSigner | str = "move_profit has no key_file"
         self._balances: dict[str, int] = {}
         self._symbols: dict[bytes, set[str]] = {}
         self._balance_at, self._balance_error = float("-inf"), ""
 
     async def _open_keys(self) -> None:
-        if self._operator:
+        if self._operator_key:
             return
-        self._operator = await trio.to_thread.run_sync(self.context.operator_key)
+        self._operator_key = await trio.to_thread.run_sync(self.context.operator_key)
         if self.section.move_profit and self.section.move_profit.key_file:
             try:
                 self._profit_key = signing.TransferSigner(
@@ -139,7 +139,7 @@ class HyperliquidVenue(base.MarginVenue):
     async def agent(self, salt: bytes) -> signing.AgentSigner:
         """Return the agent wallet of a salt."""
         await self._open_keys()
-        return agent_of(self._operator, salt, mainnet=self.mainnet)
+        return derive_agent(self._operator_key, salt, mainnet=self.mainnet)
 
     async def _approval(self, user: str, *, needed: bool = False) -> KeyCheck:
         command = f"keeper guard key {self.name} --account {user}"
@@ -237,7 +237,7 @@ class HyperliquidVenue(base.MarginVenue):
             nursery.start_soon(lambda: self._deposits.refresh(urgent=urgent))
         reserves = self._deposits.reserves()
         reserves |= {
-            self._reserve(dex): Reserve(_balance_name(dex), balance)
+            self._reserve_id(dex): Reserve(_balance_name(dex), balance)
             for dex, balance in self._balances.items()
         }
         readings: dict[bytes, AccountReading | str] = {}
@@ -251,7 +251,7 @@ class HyperliquidVenue(base.MarginVenue):
                 liquidations += [] if approval is None else self._liquidations(account)
         return VenueReading(readings, reserves, liquidations=liquidations, pause_s=reads.POLL_S)
 
-    def _reserve(self, dex: str) -> str:
+    def _reserve_id(self, dex: str) -> str:
         return f"{self.name}:{dex or 'perps'}"
 
     def _liquidations(self, account: GuardedAccount) -> list[LiquidationEvent]:
@@ -281,7 +281,7 @@ class HyperliquidVenue(base.MarginVenue):
         dex, mode = dex_of(name), user.state.mode
         if dex not in markets.collateral or not (name in markets.by_coin or name.endswith("cross")):
             return f"{name} is not a market or a dex of {self.name}"
-        pool = user.accounts[pool_of(name, mode, markets)]
+        pool = user.accounts[cross_account_of(name, mode, markets)]
         margin = user.accounts.get(name, MarginAccount(self.name, name, (), ZERO, isolated=True))
         margin = pool if name.endswith("cross") else margin
         agent_problem = f"{approval.text}; run `{approval.remedy}`" if approval.remedy else ""
@@ -301,7 +301,7 @@ class HyperliquidVenue(base.MarginVenue):
                 _balance_name(origin),
                 NO_DEBT,
                 ACTION_S,
-                self._reserve(origin),
+                self._reserve_id(origin),
                 unusable=remote or self._balance_error,
                 wording="" if margin.isolated else ADD_MARGIN,
             )
@@ -314,7 +314,7 @@ class HyperliquidVenue(base.MarginVenue):
         if margin.isolated:
             reserve = f"{self.name}:{_user(account)}:{pool.name}"
             reserves[reserve] = Reserve(
-                f"free margin of {_user(account)[:8]}…", MarginState(pool).spare()
+                f"free margin of {_user(account)[:8]}…", MarginState(pool).spare_margin()
             )
             sources.append(
                 base.margin_source(
@@ -335,7 +335,7 @@ class HyperliquidVenue(base.MarginVenue):
         return AccountReading(state, tuple(sources), state.reductions(blocked), withdrawals)
 
     def _keeper_key(self) -> signing.TransferSigner:
-        return signing.TransferSigner(role_key(self._operator, SenderRole.SETTLEMENT))
+        return signing.TransferSigner(role_key(self._operator_key, SenderRole.SETTLEMENT))
 
     def _next_nonce(self) -> int:
         self._nonce = max(self._nonce + 1, self._users.now_ms())
@@ -373,7 +373,7 @@ class HyperliquidVenue(base.MarginVenue):
                 await self._transfer(draft.amount, target, user, dex), [user]
             )
             return base.with_action(
-                draft, details | {"request": request}, paid_from=self._reserve(target)
+                draft, details | {"request": request}, paid_from=self._reserve_id(target)
             )
         if draft.outgoing:
             return base.with_action(

@@ -16,7 +16,7 @@ WARN_MS = 7 * 86_400_000
 """How long before the end of an approval its owner is asked to renew it."""
 
 
-def agent_of(operator: bytes, salt: bytes, *, mainnet: bool) -> AgentSigner:
+def derive_agent(operator: bytes, salt: bytes, *, mainnet: bool) -> AgentSigner:
     """Derive an agent wallet, so that its key is never stored.
 
     Each wallet has a new salt, because the venue forgets the nonces of an expired wallet, and its

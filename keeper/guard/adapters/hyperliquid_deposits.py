@@ -100,14 +100,14 @@ class HookDeposits:
         for chain, token in self._tokens.items():
             evm.balances.track(chain, token)
 
-    def _held(self, chain: ChainId) -> int:
+    def _usdc_balance(self, chain: ChainId) -> int:
         return self._evm.balances.funds[chain].tokens.get(self._tokens[chain], 0)
 
     def reserves(self) -> dict[str, Reserve]:
         """Return the keeper's USDC by chain."""
         return {
             reserve_id(chain, token): Reserve(
-                f"USDC on {known.chain_name(chain)}", self._held(chain)
+                f"USDC on {known.chain_name(chain)}", self._usdc_balance(chain)
             )
             for chain, token in self._tokens.items()
         }
@@ -115,15 +115,15 @@ class HookDeposits:
     async def refresh(self, *, urgent: bool) -> None:
         """Renew the fees that are due, of chains with funds. It waits only briefly for them."""
         if urgent:
-            self._evm.balances.hurry()
+            self._evm.balances.poll_faster()
         async with trio.open_nursery() as nursery:
             for chain, quote in self._quotes.items():
-                if self._held(chain) and self._clock() - quote.at >= (
+                if self._usdc_balance(chain) and self._clock() - quote.at >= (
                     RETRY_S if quote.error else QUOTE_S
                 ):
-                    nursery.start_soon(self._renew, chain)
+                    nursery.start_soon(self._fetch_quote, chain)
 
-    async def _renew(self, chain: ChainId) -> None:
+    async def _fetch_quote(self, chain: ChainId) -> None:
         route = f"{self._origins[chain].domain}/{HYPEREVM_DOMAIN}"
         url = f"{self._service}/v2/burn/USDC/fees/{route}?forward=true&hyperCoreDeposit=true"
         self._quotes[chain] = _Quote(self._clock(), error="Circle's fee service does not answer")
@@ -168,7 +168,9 @@ class HookDeposits:
                 )
             elif funds.native < max(gas * balances.gas_price(chain), 1):
                 source = replace(source, unusable=f"the guard's account lacks gas on {chain_name}")
-            elif quote.error and not self._held(chain):  # the fee is read only for chains with USDC
+            elif quote.error and not self._usdc_balance(
+                chain
+            ):  # the fee is read only for chains with USDC
                 source = replace(
                     source, unusable=f"the guard's account has no USDC on {chain_name}"
                 )
@@ -179,7 +181,10 @@ class HookDeposits:
         """Return a draft with the approval and the burn. The fee is taken from its amount."""
         chain = ChainId(int(draft.source.split()[1]))
         origin, token, quote = self._origins[chain], self._tokens[chain], self._quotes[chain]
-        messenger, units = read_address(origin.messenger), min(draft.amount, self._held(chain))
+        messenger, units = (
+            read_address(origin.messenger),
+            min(draft.amount, self._usdc_balance(chain)),
+        )
         fee = quote.forward_fee + ppm_ceil(units, quote.fee_ppm)
         if quote.error or units - fee < PPM:
             raise ValueError(quote.error or "the balance does not cover Circle's fee")

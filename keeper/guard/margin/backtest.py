@@ -122,7 +122,7 @@ class _SimulatedPair:
             self.sizes[leg] -= closed
         self.pending = [action for action in self.pending if action[0] > now]
 
-    def _waiting(self, leg: int, method: RescueMethod) -> float:
+    def _pending_amount(self, leg: int, method: RescueMethod) -> float:
         return sum(action[3] for action in self.pending if action[1:3] == (leg, method))
 
     def decide(self, now: float, price: float, swing: float) -> None:
@@ -137,8 +137,8 @@ class _SimulatedPair:
                 MarginAccount("", "", (holding,) if size else (), equity), "", swing
             )
             readings[key] = AccountReading(state, (_DEPOSIT,), state.reductions())
-            incoming = int(self._waiting(leg, RescueMethod.TRANSFER) * USD)
-            usage = Usage(self._waiting(leg, RescueMethod.UNWIND) > 0, incoming, incoming)
+            incoming = int(self._pending_amount(leg, RescueMethod.TRANSFER) * USD)
+            usage = Usage(self._pending_amount(leg, RescueMethod.UNWIND) > 0, incoming, incoming)
             accounts[key] = PlannedAccount(
                 _SETTINGS, state, (_DEPOSIT, *readings[key].reductions), usage
             )
@@ -166,12 +166,12 @@ class _SimulatedPair:
             prices = path.prices[part]
             due = np.zeros(len(prices), bool)
             for leg in range(2):
-                funded = self.reserve >= _DEPOSIT.minimum and not self._waiting(
+                funded = self.reserve >= _DEPOSIT.minimum and not self._pending_amount(
                     leg, RescueMethod.TRANSFER
                 )
                 levels = (path.top_up_below if funded else path.reduce_below)[part]
                 distances = (self.liquidation_price(leg) / prices - 1) * (2 * leg - 1)
-                due |= distances < (0 if self._waiting(leg, RescueMethod.UNWIND) else levels)
+                due |= distances < (0 if self._pending_amount(leg, RescueMethod.UNWIND) else levels)
             if due.any():
                 return first + int(due.argmax())
         return max(end, tick + 1)

@@ -72,7 +72,7 @@ class AllVenues:
         self._config, self._store, self._live, self._clock = config, store, live, clock
         self.lending, self.funding_address = lending, lending.funding_address
         self.exchanges: dict[str, GuardedVenue] = {}
-        self._operator_key = cache(lambda: keys.of(config).operator)
+        self._operator_key = cache(lambda: keys.load_from_config(config).operator)
 
     def exchange(self, venue: str) -> GuardedVenue | None:
         """Return the exchange of a venue's name; None for a lending market.

@@ -121,7 +121,7 @@ class HedgeInputs:
 
 
 @dataclass(frozen=True, slots=True)
-class _Side:
+class _LegState:
     """A leg now. One that was never read is assumed to have kept its size."""
 
     leg: PairLeg
@@ -133,14 +133,14 @@ class _Side:
         return micro(scale * abs(self.leg.size) * self.price)
 
 
-def _sides(pair: Pair, accounts: Mapping[bytes, PlannedAccount]) -> list[_Side]:
+def _leg_states(pair: Pair, accounts: Mapping[bytes, PlannedAccount]) -> list[_LegState]:
     sides = []
     for leg in pair.legs:
         account = (
             margin_account_of(accounts[leg.account].state) if leg.account in accounts else None
         )
         if account is None:
-            sides.append(_Side(leg, Decimal(pair.matched_ppm) / PPM))
+            sides.append(_LegState(leg, Decimal(pair.matched_ppm) / PPM))
             continue
         holdings = [
             holding for holding in account.holdings if holding.underlying == pair.underlying
@@ -148,7 +148,7 @@ def _sides(pair: Pair, accounts: Mapping[bytes, PlannedAccount]) -> list[_Side]:
         price_and_lot = (
             (holdings[0].price, max(holding.lot for holding in holdings)) if holdings else ()
         )
-        sides.append(_Side(leg, account.size_of(pair.underlying) / leg.size, *price_and_lot))
+        sides.append(_LegState(leg, account.size_of(pair.underlying) / leg.size, *price_and_lot))
     return sides
 
 
@@ -157,7 +157,7 @@ def _reduction(pair: Pair, account: PlannedAccount) -> FundingSource | None:
     return next((unwind for unwind in unwinds if unwind.underlying in (pair.underlying, "")), None)
 
 
-def _limited(pair: Pair, side: _Side, source: FundingSource) -> FundingSource:
+def _within_pair_limit(pair: Pair, side: _LegState, source: FundingSource) -> FundingSource:
     """Return a reduction within what is left of the pair's limit."""
     unrecorded = max(pair.matched_ppm - micro(side.scale), 0)
     left = pair.max_reduce_ppm * pair.peak_ppm // PPM - pair.reduced_ppm - unrecorded
@@ -181,7 +181,7 @@ def plan_hedged(
 
     The `sources` of `accounts` include their reductions. Those outside any pair are dropped.
     """
-    inputs, all_sides = dict(accounts), [_sides(pair, accounts) for pair in pairs]
+    inputs, all_sides = dict(accounts), [_leg_states(pair, accounts) for pair in pairs]
     paired = {
         (side.leg.account, pair.underlying): (pair, side)
         for pair, sides in zip(pairs, all_sides, strict=True)
@@ -190,7 +190,7 @@ def plan_hedged(
     for key, account in accounts.items():
         if reductions := {reduction.id for reduction in hedge_inputs.readings[key].reductions}:
             sources = [
-                _limited(*paired[key, source.underlying], source)
+                _within_pair_limit(*paired[key, source.underlying], source)
                 if source.id in reductions
                 else source
                 for source in account.sources
@@ -200,19 +200,19 @@ def plan_hedged(
     decisions = dict(zip(inputs, plan(list(inputs.values()), reserves), strict=True))
     statuses = []
     for pair, sides in zip(pairs, all_sides, strict=True):
-        statuses.append(_match(pair, sides, accounts, decisions, hedge_inputs))
+        statuses.append(_match_legs(pair, sides, accounts, decisions, hedge_inputs))
         if all(leg.account in hedge_inputs.fresh for leg in pair.legs):
             for winner, loser in (pair.legs, pair.legs[::-1]):
                 _move_profit(winner, loser, accounts[loser.account], decisions, hedge_inputs)
     return inputs, decisions, statuses
 
 
-def _add(decisions: dict[bytes, AccountPlan], key: bytes, action: Action) -> None:
+def _prepend_action(decisions: dict[bytes, AccountPlan], key: bytes, action: Action) -> None:
     decision = decisions[key]
     decisions[key] = replace(decision, actions=(action, *decision.actions), why=action.why)
 
 
-def _obstacle(pair: Pair, side: _Side, account: PlannedAccount | None) -> str:
+def _obstacle(pair: Pair, side: _LegState, account: PlannedAccount | None) -> str:
     """Return why a leg cannot be reduced now, or an empty string."""
     if account is None:
         return "it has not been read"
@@ -227,7 +227,7 @@ def _obstacle(pair: Pair, side: _Side, account: PlannedAccount | None) -> str:
     return source.unusable
 
 
-def _loan_limit(pair: Pair, side: _Side, account: PlannedAccount) -> str:
+def _loan_limit(pair: Pair, side: _LegState, account: PlannedAccount) -> str:
     """Return why a loan with a usable order could follow only a part of the way, if that is so."""
     source, value = _reduction(pair, account), side.value(side.scale)
     if source is None or not source.threshold_ppm:
@@ -246,9 +246,9 @@ def _loan_limit(pair: Pair, side: _Side, account: PlannedAccount) -> str:
     return ""
 
 
-def _match(
+def _match_legs(
     pair: Pair,
-    sides: Sequence[_Side],
+    sides: Sequence[_LegState],
     accounts: Mapping[bytes, PlannedAccount],
     decisions: dict[bytes, AccountPlan],
     hedge_inputs: HedgeInputs,
@@ -305,7 +305,7 @@ def _match(
             amount = amount * PPM // (PPM + source.cost_ppm)
         amount = min(amount, source.capacity)
         reason = f"{text}: close {dollars(amount)} at {large.leg.venue} to match the other leg"
-        _add(decisions, key, Action(source, amount, reason))
+        _prepend_action(decisions, key, Action(source, amount, reason))
     return PairStatus(
         pair, delta, since_s, f"{text}; {large.leg.venue} is being reduced", matching=True
     )
@@ -352,4 +352,4 @@ def _move_profit(
             f"the health factor at {loser.venue} is {ratio(state.health_ppm)}, below"
             f" {ratio(level)}: withdraw {dollars(amount)} of profit at {winner.venue} for it"
         )
-        _add(decisions, winner.account, Action(offer.source, amount, reason))
+        _prepend_action(decisions, winner.account, Action(offer.source, amount, reason))

@@ -95,7 +95,7 @@ class MarginState:
             raise ValueError(f"the account has no position in {underlying}")
         return max(perps, key=lambda perp: abs(perp.value))
 
-    def spare(self) -> int:
+    def spare_margin(self) -> int:
         """Return what can leave the account without bringing it near any trigger."""
         keep = distance_at(self.rule.levels[-1][1] + self.rule.step_ppm)
         surplus = self.account.surplus(self.account.adverse_moves(keep))

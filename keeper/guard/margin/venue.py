@@ -101,7 +101,7 @@ class MarginVenue(ABC):
         self.latest: dict[bytes, tuple[GuardedAccount, AccountReading]] = {}
         self._swings: dict[str, Swing] = {}
         self._never_sent: set[bytes] = set()
-        self._answers: dict[bytes, ActionResponse] = {}
+        self._responses: dict[bytes, ActionResponse] = {}
 
     @abstractmethod
     async def read_accounts(
@@ -142,8 +142,8 @@ class MarginVenue(ABC):
     ) -> VenueReading:
         """Look up the open rescues, and then read the accounts."""
         progress = {rescue.id: await self._progress(rescue) for rescue in rescues}
-        for closed in self._answers.keys() - progress.keys():
-            del self._answers[closed]
+        for closed in self._responses.keys() - progress.keys():
+            del self._responses[closed]
         reading = await self.read_accounts(accounts, urgent=urgent or bool(rescues))
         self.latest = {
             account.key: (account, account_reading)
@@ -153,7 +153,7 @@ class MarginVenue(ABC):
         return replace(reading, progress=progress)
 
     async def _progress(self, rescue: Rescue) -> RescueProgress:
-        response = self._answers.get(rescue.id)
+        response = self._responses.get(rescue.id)
         if response is not None and response.refusal and response.certain:
             return RescueProgress(rescue, Phase.FAILED, detail=response.refusal)
         try:
@@ -215,7 +215,9 @@ class MarginVenue(ABC):
         self._never_sent.discard(rescue.id)
         expired = 0 < rescue.deadline < self.clock()
         if self.context.live and (first or (self.rejects_duplicates and not expired)):
-            self._answers[rescue.id] = ActionResponse(await self.send(action), first, self.clock())
+            self._responses[rescue.id] = ActionResponse(
+                await self.send(action), first, self.clock()
+            )
 
 
 def with_action(draft: Rescue, action: SignedAction, **fields: object) -> Rescue:
@@ -279,7 +281,7 @@ def withdrawals_of(
         partner: ProfitRoute(
             FundingSource(
                 RescueMethod.TRANSFER, f"{PROFIT} {venue} {partner}", f"profit at {venue}",
-                state.spare(), WITHDRAWAL_S, unusable=unusable,
+                state.spare_margin(), WITHDRAWAL_S, unusable=unusable,
             ),
             move_profit.daily_limit * PPM,
         )

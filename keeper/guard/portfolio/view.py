@@ -31,7 +31,7 @@ def move_text(move: Decimal) -> str:
 
 def after_move(account: MarginAccount, move: Decimal) -> tuple[Decimal, Decimal]:
     """Return (equity, missing margin) after every underlying has moved by the same fraction."""
-    moved = account.moved(dict.fromkeys(account.adverse, move))
+    moved = account.moved(dict.fromkeys(account.adverse_directions, move))
     return moved.equity, max(-moved.surplus({}), Decimal(0)) * account.can_be_liquidated
 
 

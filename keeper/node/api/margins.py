@@ -32,7 +32,7 @@ class MarginsRoute:
         snapshots = self._snapshots()
         sealed = None if snapshots is None else snapshots.sealed
         if self._cached is None or self._cached[0] is not sealed:
-            sheet = None if snapshots is None else snapshots.sheet(self._owners.owners)
+            sheet = None if snapshots is None else snapshots.margin_table(self._owners.owners)
             if sheet is None:
                 return Response(b'{"error": "no view with margins is sealed here yet"}', 404)
             self._cached = (sealed, Response(table_to_json(sheet).encode()))

@@ -15,7 +15,7 @@ from keeper.node.api import status
 from keeper.node.components import NodeComponents
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
-from keeper.node.epoch.rule_versions import outdated, upcoming
+from keeper.node.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.node.monitoring.reachability import UNCHECKED, Reachability
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.accounts import account_of
@@ -61,7 +61,7 @@ class NetworkStatus:
         linked = sum(row.reachable and row.role.value == "committee" for row in self._p2p.peers())
         work = self._epochs.work
         needed = work.session.committee.quorum - 1 if isinstance(work, MemberWork) else 0
-        blocked_by = outdated(self._parts.network, self._epochs)
+        blocked_by = unsupported_rules_text(self._parts.network, self._epochs)
         if work and not blocked_by:
             blocked_by = (work.session if isinstance(work, MemberWork) else work.state).last_error
         health = status.readiness(
@@ -76,7 +76,7 @@ class NetworkStatus:
         )
         cooldown = self.cooldown()
         notes = {
-            "outdated": upcoming(self._parts.network, self._epochs),
+            "outdated": unsupported_upgrade_text(self._parts.network, self._epochs),
             "behind": cooldown.text if cooldown else "",
         }
         waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]

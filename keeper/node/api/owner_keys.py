@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 
 POLL_S = 10.0
 """The poll interval. A poll costs one request for each chain that has new blocks."""
-BATCH = 20
+BATCH_SIZE = 20
 """Transactions per batch request; providers accept this many on every transport."""
 
 
@@ -84,8 +84,8 @@ class OwnerKeyStore:
         new = {row.topics[1]: row for row in logs if row.topics[1] not in self.owners}
         rows = list(new.values())
         owners: dict[bytes, AccountOwner] = {}
-        for offset in range(0, len(rows), BATCH):
-            batch = rows[offset : offset + BATCH]
+        for offset in range(0, len(rows), BATCH_SIZE):
+            batch = rows[offset : offset + BATCH_SIZE]
             keys = await chain.signers([row.transaction for row in batch])
             for row, key in zip(batch, keys, strict=True):
                 owner = None if key is None else self._owner(row, key)

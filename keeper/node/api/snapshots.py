@@ -66,7 +66,7 @@ class SnapshotRoutes:
                 accounts.append(value | {"number": number})
         return accounts
 
-    def sheet(self, owners: Mapping[bytes, AccountOwner]) -> MarginTable | None:
+    def margin_table(self, owners: Mapping[bytes, AccountOwner]) -> MarginTable | None:
         """Return every margin of the newest sealed snapshot, or None where none is sealed."""
         sealed = self.sealed
         archived = None if sealed is None else self._archive.get(sealed.header.view)

@@ -132,7 +132,7 @@ class NetworkAccounts:
             ]
         return [account for account in self._order if query in account] if query else self._order
 
-    def lowest(self, account: bytes) -> int | None:
+    def lowest_health(self, account: bytes) -> int | None:
         """Return an account's lowest sampled health factor."""
         healths = self._health_history(account)
         return min(healths) if healths else None

@@ -21,7 +21,7 @@ MAX_EARNINGS = 4_096
 """Earnings stored individually, so that those reported again after a restart are not counted
 twice. The dashboard sums them every few seconds.
 """
-_EARNED = (
+_CREATE_EARNED = (
     "CREATE TABLE earned (id INTEGER PRIMARY KEY, key BLOB NOT NULL UNIQUE, what TEXT NOT NULL,"
     " uusd INTEGER NOT NULL, chain INTEGER NOT NULL, gas_gwei INTEGER NOT NULL)",
     "CREATE TABLE earned_before (what TEXT NOT NULL, chain INTEGER NOT NULL,"
@@ -99,8 +99,8 @@ class EventLog:
             " uusd INTEGER, account TEXT, facts TEXT NOT NULL)",
             "CREATE INDEX happenings_account ON happenings (account, id)",
             "CREATE TABLE told (key TEXT PRIMARY KEY, trouble TEXT NOT NULL) WITHOUT ROWID",
-            *_EARNED,
-            steps={(1, 2): _number_earned, (2, 3): _replace_labels},
+            *_CREATE_EARNED,
+            migrations={(1, 2): _number_earned, (2, 3): _replace_labels},
         )
 
     def add(self, event: DashboardEvent, at_ms: int) -> bool:
@@ -159,8 +159,8 @@ class EventLog:
         """Store newly announced alerts, and delete the resolved ones."""
         with self._store.cached() as rows:
             for alert in raised:
-                steps = [(step.text, step.command) for step in alert.todo]
-                raw = json.dumps([alert.kind, alert.about, alert.why, steps])
+                steps = [(step.text, step.command) for step in alert.remedies]
+                raw = json.dumps([alert.kind, alert.about, alert.cause, steps])
                 rows.execute("INSERT OR REPLACE INTO told VALUES (?, ?)", (alert.key, raw))
             rows.executemany("DELETE FROM told WHERE key = ?", [(alert.key,) for alert in resolved])
 
@@ -212,7 +212,7 @@ class EventLog:
 def _number_earned(rows: sqlite3.Connection) -> None:
     """Migrate to version 2, which numbers the earnings so that old ones can be summed."""
     rows.execute("ALTER TABLE earned RENAME TO earned_once")
-    for statement in _EARNED:
+    for statement in _CREATE_EARNED:
         rows.execute(statement)
     columns = "key, what, uusd, chain, gas_gwei"
     rows.execute(f"INSERT INTO earned ({columns}) SELECT {columns} FROM earned_once")  # noqa: S608 constant text

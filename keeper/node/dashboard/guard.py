@@ -33,7 +33,7 @@ from keeper.node.dashboard.formatting import (
     title,
 )
 from keeper.node.dashboard.guard_alerts import GuardAlerts
-from keeper.node.dashboard.portfolio import portfolio_part
+from keeper.node.dashboard.portfolio import portfolio_section
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 from keeper.node.monitoring.gas_balance import MIN_TRANSACTIONS
 
@@ -45,7 +45,7 @@ URGENCY = {
     ProtectionState.UNPROTECTED: Urgency.ACT,
     ProtectionState.UNKNOWN: Urgency.UNKNOWN,
 }
-TOTALS = {
+TOTAL_LABELS = {
     RescueMethod.REPAY: "Repaid with the keeper's funds",
     RescueMethod.TRANSFER: "Transferred over bridges",
     RescueMethod.UNWIND: "Repaid by selling collateral",
@@ -94,7 +94,7 @@ class GuardDashboard:
         for status in guard.statuses():
             owners[status.account.key] = status.account.owner
             if status.planned is not None:
-                point = now, _bounded(status.planned.state.health_ppm)
+                point = now, _clamped_health(status.planned.state.health_ppm)
                 self._samples[status.account.key].append(point)
         for removed in self._samples.keys() - owners.keys():
             del self._samples[removed]
@@ -243,7 +243,7 @@ class GuardDashboard:
             "bridges": self._bridges(),
             "rescues": self._totals(),
         }
-        return {"guard": part, "portfolio": portfolio_part(guard)}
+        return {"guard": part, "portfolio": portfolio_section(guard)}
 
     def _bridges(self) -> list[dict[str, Any]]:
         routes = {
@@ -267,7 +267,7 @@ class GuardDashboard:
         rows: dict[RescueMethod, dict[str, Any]] = {}
         for rescue in self._guard.journal.rescues.values():
             if phase_of(rescue, self._guard.progress) in (Phase.APPLIED, Phase.DONE):
-                empty = {"id": rescue.method, "name": TOTALS[rescue.method]}
+                empty = {"id": rescue.method, "name": TOTAL_LABELS[rescue.method]}
                 row = rows.setdefault(
                     rescue.method, empty | {"times": 0, "uusd": 0, "cost_uusd": 0}
                 )
@@ -335,12 +335,12 @@ class GuardDashboard:
             "facts": " ".join(facts),
             "state": URGENCY[status.protection.state],
             "standing": status.protection.state.value,
-            "health_ppm": _bounded(state.health_ppm) if state else None,
-            "floor_ppm": _bounded(decision.trigger_ppm if decision else PPM),
-            "target_ppm": _bounded(decision.target_ppm if decision else PPM),
+            "health_ppm": _clamped_health(state.health_ppm) if state else None,
+            "floor_ppm": _clamped_health(decision.trigger_ppm if decision else PPM),
+            "target_ppm": _clamped_health(decision.target_ppm if decision else PPM),
             "line": [point for _, point in samples] or [0],
             "span": f"last {minutes} min",
-            "falls": [_fall(status, fall) for fall in FALLS_PPM] if state else [],
+            "falls": [_fall_scenario(status, fall) for fall in FALLS_PPM] if state else [],
             "last": last["text"] if last else None,
             "last_at": last["at"] if last else None,
             "next": " ".join(
@@ -366,7 +366,7 @@ def _name(owner: bytes | None) -> str:
     return "A removed account" if owner is None else short(owner)
 
 
-def _bounded(health_ppm: int) -> int:
+def _clamped_health(health_ppm: int) -> int:
     return max(0, min(MAX_HEALTH, health_ppm))
 
 
@@ -377,7 +377,7 @@ def _limit_text(status: AccountStatus) -> str:
     return f"{dollars(left)} of the daily limit of {dollars(limit)} is left"
 
 
-def _fall(status: AccountStatus, fall_ppm: int) -> dict[str, Any]:
+def _fall_scenario(status: AccountStatus, fall_ppm: int) -> dict[str, Any]:
     """Return what a gradual price fall would do to an account."""
     assert status.planned is not None
     assert status.decision is not None
@@ -389,4 +389,9 @@ def _fall(status: AccountStatus, fall_ppm: int) -> dict[str, Any]:
         state, text = Urgency.SOON, "guard acts"
     else:
         state, text = Urgency.ACT, "not covered"
-    return {"fall_ppm": fall_ppm, "health_ppm": _bounded(shocked_ppm), "state": state, "then": text}
+    return {
+        "fall_ppm": fall_ppm,
+        "health_ppm": _clamped_health(shocked_ppm),
+        "state": state,
+        "then": text,
+    }

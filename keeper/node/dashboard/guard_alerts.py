@@ -17,7 +17,7 @@ from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 
 MAX_TEXT = 400
-_UNSETTLED = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
+_PENDING_STATES = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
 
 
 def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Remedy:
@@ -48,7 +48,7 @@ def _kind(status: AccountStatus, *, live: bool) -> str:
     state = protection.state
     if protection.open_delta and state is not ProtectionState.UNKNOWN:
         return "delta"
-    if state in _UNSETTLED:
+    if state in _PENDING_STATES:
         return {ProtectionState.UNKNOWN: "unread"}.get(state, state.value)
     assert planned is not None
     used_up = planned.settings.daily_limit - planned.usage.spent < USD
@@ -88,14 +88,14 @@ class GuardAlerts:
             steps = () if kind == "rescuing" else (remedy_of(status, funding_address, live=live),)
             alert, earlier = Alert(kind, name, reason, steps), previous.get(status.account.key, {})
             still_urgent = {
-                other: (replace(old, why=reason, todo=steps or old.todo), since)
+                other: (replace(old, cause=reason, remedies=steps or old.remedies), since)
                 for other, (old, since) in earlier.items()
-                if (protection.endangered or protection.state in _UNSETTLED)
+                if (protection.endangered or protection.state in _PENDING_STATES)
                 and other not in (kind, "unread")
-                and now - since > old.definition.settle_s
+                and now - since > old.definition.raise_after_s
             }
             yield alert
             yield from (old for old, _ in still_urgent.values())
-            if alert.definition.state is Urgency.ACT:
+            if alert.definition.urgency is Urgency.ACT:
                 still_urgent[kind] = alert, earlier.get(kind, (alert, now))[1]
             self._urgent[status.account.key] = still_urgent

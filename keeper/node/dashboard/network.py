@@ -25,7 +25,7 @@ from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.monitoring.alerts import Alert, Urgency
 from keeper.node.monitoring.gas_balance import GasBalanceMonitor
-from keeper.node.monitoring.network_checks import NetworkFaults
+from keeper.node.monitoring.network_checks import NetworkAlerts
 from keeper.settings.config import Config
 from keeper.transactions.accounts import account_of
 from keeper.transactions.ledger import TransactionLedger
@@ -36,7 +36,7 @@ from p2p.types import Committee, Kind
 
 VIEW_SAMPLES = 20
 """Polls over which the view rate is measured: one minute."""
-GAS_S = 60.0
+GAS_POLL_S = 60.0
 """Time between two reads of the gas balances: 1,440 calls a day on each chain."""
 FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
 
@@ -64,17 +64,17 @@ class NetworkDashboard:
             parts,
             epochs,
             status,
-            config.coins,
+            config.native_token_markets,
         )
         self._config = config
         self._log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
-        self._faults = NetworkFaults(parts, epochs, status, self.member)
+        self._faults = NetworkAlerts(parts, epochs, status, self.keeper_name)
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
         roles = SenderRole if config.node.mode == "live" else ()
         senders = {role.value: account_of(parts.keys, role) for role in roles}
         self._gas_balances = GasBalanceMonitor(
-            chains, senders, time.time, parts.executor.unsigned, GAS_S, parts.executor.gas
+            chains, senders, time.time, parts.executor.signer_errors, GAS_POLL_S, parts.executor.gas
         )
         self._earnings = Earnings(
             event_log, TransactionLedger(parts.store), self._gas_balances, self._native_price
@@ -90,7 +90,7 @@ class NetworkDashboard:
             self.accounts,
             event_log,
             self._native_price,
-            self.member,
+            self.keeper_name,
             self._income.on_transfer,
         )
         parts.recorder.on_entry = self._events.on_record_entry
@@ -135,7 +135,7 @@ class NetworkDashboard:
         """The committee of the active epoch."""
         return self._epochs.committee
 
-    def member(self, address: bytes) -> str:
+    def keeper_name(self, address: bytes) -> str:
         """Return the name of a keeper: its index in the committee (seat), or else its address."""
         committee = self.committee
         seat = None if committee is None else committee.index_of(address)
@@ -143,7 +143,7 @@ class NetworkDashboard:
 
     def name(self) -> str:
         """Return this keeper's name and mode."""
-        return f"{self.member(self._parts.keys.address)}, {self._config.modes_text}"
+        return f"{self.keeper_name(self._parts.keys.address)}, {self._config.modes_text}"
 
     # dashboard sections
 
@@ -223,7 +223,7 @@ class NetworkDashboard:
         }
 
     def _risk(self, report: Report | None) -> dict[str, Any]:
-        board = self._faults.board()
+        board = self._faults.tripped_breakers()
         text = (
             f"{count(len(board), 'breaker has', 'breakers have')} tripped."
             if board

@@ -23,9 +23,9 @@ from keeper.snapshot.decisions import Decision
 from policies.lib.view_index import WEI_PRICE
 from policies.records.format import Entry, ReceiptEntry
 
-LOOK_BACK = 500
+LOOK_BACK_VIEWS = 500
 """Views that are read again at startup, to log events that were missed."""
-KEPT = 4_096
+MAX_TARGETS = 4_096
 """Award targets to remember: as many as the recorder keeps awards."""
 
 NativePrice = Callable[[ChainId], int]
@@ -65,7 +65,7 @@ class NetworkEvents:
         """Log the decisions of the views finalized since the last poll."""
         if self._view is None:
             newest = self._archive.newest()
-            self._view = max(0, newest.header.view - LOOK_BACK) if newest else 0
+            self._view = max(0, newest.header.view - LOOK_BACK_VIEWS) if newest else 0
         for archived in self._archive.since(self._view):
             for decision in archived.decisions:
                 if decision.kind == "Award":
@@ -86,10 +86,10 @@ class NetworkEvents:
         assert isinstance(ranks, tuple)
         target = Target(decision.chain, account, venue, market)
         self._targets[target.subject] = target
-        while len(self._targets) > KEPT:
+        while len(self._targets) > MAX_TARGETS:
             self._targets.popitem(last=False)
         winner = "Your keeper" if ranks[0] == self._me else self._member(ranks[0])
-        lowest = self._accounts.lowest(account)
+        lowest = self._accounts.lowest_health(account)
         health_note = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
         self._event_log.add(
             DashboardEvent(

@@ -42,7 +42,7 @@ from keeper.web.server import Response, Route, Send, StreamingResponse
 log = structlog.get_logger(__name__)
 POLL_S = 3.0
 """The poll interval, which is also the interval of the page's keep-alive events."""
-ROWS = 8
+PAGE_ROWS = 8
 """History rows per response: one screenful."""
 MAX_ROWS = 50
 """The maximum number of accounts in one response."""
@@ -148,13 +148,13 @@ class Overview:
         """Add a change to the history."""
         alert, at_ms = change.alert, int(self._clock() * 1000)
         resolved = isinstance(change, AlertResolved)
-        state = Urgency.INFO if resolved or alert.kind == "starting" else alert.definition.state
+        state = Urgency.INFO if resolved or alert.kind == "starting" else alert.definition.urgency
         text = alert.definition.resolved if resolved else alert.definition.title.removesuffix(".")
         about = alert.about
         if about.isdigit():
             about = chain_name(int(about))
         text += f": {about}" if about else ""
-        explanation = "" if resolved else sentence(alert.why)
+        explanation = "" if resolved else sentence(alert.cause)
         key = f"{alert.key} {'over' if resolved else 'began'} {at_ms}"
         self._event_log.add(DashboardEvent(key, state, text, explanation), at_ms)
 
@@ -163,8 +163,8 @@ class Overview:
         labels = change.alert.kind, change.alert.about
         if isinstance(change, AlertRaised):
             self._gauge.labels(*labels).set(1)
-            if change.alert.definition.state in SERIOUS_URGENCIES:
-                log.warning("alert", kind=labels[0], about=labels[1], why=change.alert.why)
+            if change.alert.definition.urgency in SERIOUS_URGENCIES:
+                log.warning("alert", kind=labels[0], about=labels[1], why=change.alert.cause)
         else:
             self._gauge.remove(*labels)
         if self._notifier is not None:
@@ -198,7 +198,7 @@ class Overview:
         return next((account for account in self._accounts if account.find("")), self._accounts[-1])
 
     def _history(self) -> dict[str, Any]:
-        rows = self._event_log.newest(ROWS)
+        rows = self._event_log.newest(PAGE_ROWS)
         summary = "The newest first. Open a row for details." if rows else "Nothing yet."
         return {"say": summary, "rows": rows}
 
@@ -207,7 +207,7 @@ class Overview:
     def routes(self) -> dict[str, Route]:
         """Return the handler of each dashboard path."""
         return {path: page_file(*file) for path, file in FILES.items()} | {
-            "/events": lambda _: StreamingResponse(self._feed),
+            "/events": lambda _: StreamingResponse(self._stream_events),
             "/overview": lambda _: Response(_json(self.sections(trio.current_time()))),
             "/positions": self._positions,
             "/history": self._history_page,
@@ -219,7 +219,7 @@ class Overview:
             for name, part in self.sections(now).items()
         }
 
-    async def _feed(self, send: Send) -> None:
+    async def _stream_events(self, send: Send) -> None:
         """Stream the changed sections as fast as the client reads, skipping outdated versions."""
         sent: dict[str, bytes] = {}
         self._readers += 1
@@ -245,7 +245,7 @@ class Overview:
         else:
             lists = self._accounts if text else (self._primary_accounts(),)
             ids = [account for accounts in lists for account in accounts.find(text)]
-            first, count = _number(parameters, "first", 0), _number(parameters, "count", ROWS)
+            first, count = _number(parameters, "first", 0), _number(parameters, "count", PAGE_ROWS)
             chosen, total = ids[first : first + min(count, MAX_ROWS)], len(ids)
         rows = [row for account in chosen if (row := self._row(account)) is not None]
         return Response(_json({"total": total, "rows": rows}))
@@ -257,7 +257,7 @@ class Overview:
         """Answer /history?before=&until=: rows before an id, or up to a time in ms."""
         parameters = {name: values[0] for name, values in parse_qs(query).items()}
         before, until_ms = _number(parameters, "before", 0), _number(parameters, "until", 0)
-        return Response(_json({"rows": self._event_log.newest(ROWS, before, until_ms)}))
+        return Response(_json({"rows": self._event_log.newest(PAGE_ROWS, before, until_ms)}))
 
 
 def _number(parameters: Mapping[str, str], name: str, default: int) -> int:

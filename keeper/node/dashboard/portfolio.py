@@ -18,7 +18,7 @@ MAX_ROWS = 50
 """The page lists the accounts that are nearest to liquidation. The net delta covers all."""
 
 
-def portfolio_part(guard: Guard) -> dict[str, Any]:
+def portfolio_section(guard: Guard) -> dict[str, Any]:
     """Return the section from the guard's last readings. An account without one is unknown."""
     statuses = sorted(
         guard.statuses(),

@@ -17,7 +17,7 @@ from keeper.node.dashboard.formatting import chain_name, count, dollars, sentenc
 from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.dashboard.venues import bids_summary, venue_rows
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
-from keeper.node.monitoring.gas_balance import CLOCK_EVERY_S, LIQUIDATOR_EVERY_S, GasBalanceMonitor
+from keeper.node.monitoring.gas_balance import CLOCK_POLL_S, LIQUIDATOR_POLL_S, GasBalanceMonitor
 from keeper.node.monitoring.network_checks import chain_alert, disk_alerts, venue_alerts
 from keeper.policy_runtime.venue.runner import NOT_SENT
 from keeper.settings.config import Config
@@ -67,7 +67,7 @@ class StandaloneDashboard:
             paying,
             time.time,
             unsigned,
-            LIQUIDATOR_EVERY_S if paying else CLOCK_EVERY_S,
+            LIQUIDATOR_POLL_S if paying else CLOCK_POLL_S,
             ledger.gas,
         )
         self._earnings = Earnings(event_log, ledger, self._gas_balances, native_price)
@@ -82,7 +82,7 @@ class StandaloneDashboard:
         if self._config.mode_of("liquidation") != "live":
             return []
         return [
-            f"{alert.why}; `keeper wallet balances` shows how much to send"
+            f"{alert.cause}; `keeper wallet balances` shows how much to send"
             for alert in self._gas_balances.active_alerts()
             if alert.kind == "gas"
         ]

@@ -11,7 +11,7 @@ from keeper.node.dashboard.formatting import chain_name, count, dollars, sentenc
 from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import policy_modes_text
 
-PRICE = 100
+E8_PER_UUSD = 100
 """10**-8 USD in a µUSD."""
 Row = tuple[str, object]
 
@@ -41,14 +41,16 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 linked = sum(peer["connected"] or peer.get("relayed", False) for peer in item)
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"
             case "prices":
-                text = (f"{market} {dollars(price // PRICE)}" for market, price in item.items())
+                text = (
+                    f"{market} {dollars(price // E8_PER_UUSD)}" for market, price in item.items()
+                )
                 yield "prices", ", ".join(text)
             case "waits":
                 pass  # the notes of the health report show them
             case "reachability":
                 yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
             case "listening" if item:
-                yield "announced addresses", _plain(item)
+                yield "announced addresses", _flat_text(item)
             case "equity_uusd":
                 yield "equity", dollars(item)
             case "filling" if item:
@@ -61,18 +63,18 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "routing" if item:
                 yield from routing_rows(item)
             case _ if item not in (None, "", [], {}):
-                yield name.replace("_", " "), _plain(item)
+                yield name.replace("_", " "), _flat_text(item)
 
 
-def _plain(item: object) -> object:
+def _flat_text(item: object) -> object:
     """Return mappings and lists as text without brackets and quotes."""
     if isinstance(item, dict):
         known = {key.replace("_", " "): value for key, value in item.items() if value is not None}
-        return ", ".join(f"{key} {_plain(value)}" for key, value in known.items())
+        return ", ".join(f"{key} {_flat_text(value)}" for key, value in known.items())
     if isinstance(item, bool):
         return "yes" if item else "no"
     if isinstance(item, list):
-        return "; ".join(str(_plain(value)) for value in item) or "none"
+        return "; ".join(str(_flat_text(value)) for value in item) or "none"
     return item
 
 

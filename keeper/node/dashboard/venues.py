@@ -12,14 +12,14 @@ from keeper.node.dashboard.formatting import count, dollars, sentence
 from keeper.node.monitoring.alerts import Urgency
 from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, Verdict, monthly
 
-BIDS = {
+BID_LABELS = {
     "told": "would have been sent",
     "won": "won",
     "lost": "lost",
     "reverted": "failed in a block",
     "missed": "came too late",
 }
-VERDICTS = {
+VERDICT_LABELS = {
     Verdict.WON: "won",
     Verdict.EARLIER: "earlier",
     Verdict.SAME_BLOCK: "in the same block",
@@ -35,7 +35,7 @@ def venue_summary(venue: Mapping[str, Any]) -> str:
     """Summarize one liquidator's borrowers, actions, earnings and problems."""
     if "people" not in venue:
         return f"not opened yet: {venue['trouble']}"
-    return "; ".join(filter(None, _parts(venue)))
+    return "; ".join(filter(None, _summary_clauses(venue)))
 
 
 def venue_rows(venue_statuses: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
@@ -52,7 +52,7 @@ def venue_rows(venue_statuses: Iterable[Mapping[str, Any]]) -> list[dict[str, An
     ]
 
 
-def _parts(venue: Mapping[str, Any]) -> Iterator[str]:
+def _summary_clauses(venue: Mapping[str, Any]) -> Iterator[str]:
     yield f"{count(venue['people'], 'borrower')} known, {venue['near']} near liquidation"
     if venue.get("scan_ppm", 10**6) < 10**6:
         yield f"the scan for borrowers is at {venue['scan_ppm'] // 10**4} %"
@@ -85,7 +85,7 @@ def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_C
     parts = [f"{count(sum(verdicts.values()), 'liquidation')} on the chain in {hours}"]
     if verdicts:
         verdict_counts = [
-            f"{verdicts[key]} {text}" for key, text in VERDICTS.items() if key in verdicts
+            f"{verdicts[key]} {text}" for key, text in VERDICT_LABELS.items() if key in verdicts
         ]
         parts[0] += f" (this keeper: {', '.join(verdict_counts)})"
         ahead, tied = dollars(summary["ahead_uusd"]), dollars(summary["contested_uusd"])
@@ -105,7 +105,7 @@ def bids_summary(venue: Mapping[str, Any]) -> str:
         return ""
     ended = [
         f"{auction['bids'][outcome]} {label}"
-        for outcome, label in BIDS.items()
+        for outcome, label in BID_LABELS.items()
         if outcome in auction["bids"]
     ]
     updates = f"{count(auction['updates'], 'auctioned price')} heard"

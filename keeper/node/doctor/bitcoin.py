@@ -8,7 +8,7 @@ from typing import Any
 
 from keeper.chain.bitcoin.client import network_of
 from keeper.chain.bitcoin.daemons import checked_pin
-from keeper.common.endpoint_url import shown
+from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings.network import ChainSpec
@@ -16,7 +16,7 @@ from keeper.settings.network import ChainSpec
 RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 
-async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[Finding]:
+async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[Finding]:
     """Return one finding for each daemon of a chain, or one for an invalid start block."""
     try:
         pin = checked_pin(chain.start_block, chain.pin) if chain.start_block else None
@@ -25,7 +25,7 @@ async def daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[F
         return [failure(f"chain_{chain.id}_start", str(error), remedy)]
     network, findings = network_of(chain), []
     for index, url in enumerate(urls):
-        check, name = f"chain_{chain.id}_daemon_{index}", shown(url)
+        check, name = f"chain_{chain.id}_daemon_{index}", redact_url(url)
         try:
             genesis_hash = await rpc(url, "getblockhash", (0,))
             state = await rpc(url, "getblockchaininfo", ())

@@ -23,11 +23,11 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
 from keeper.chain.evm import codec
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.gas_estimates import GasEstimates
-from keeper.chain.provider_limits import RESTS
+from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import RpcError
-from keeper.common.endpoint_url import shown
+from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import FlowkeeperError, RemoteFault
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
@@ -67,41 +67,44 @@ RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 
 @dataclass(frozen=True, slots=True)
-class Sample:
-    """One endpoint's response. `why` holds the error if it did not respond."""
+class EndpointSample:
+    """One endpoint's response. `error` holds the error if it did not respond."""
 
     url: str
-    took_s: float = math.inf
+    latency_s: float = math.inf
     chain: int = 0
     number: int = 0
     timestamp: int = 0
-    why: str = ""
+    error: str = ""
 
 
-def endpoints(chain: ChainId, samples: Sequence[Sample]) -> list[Finding]:
+def endpoints(chain: ChainId, samples: Sequence[EndpointSample]) -> list[Finding]:
     """Grade each endpoint of one chain."""
     check, findings = f"chain_{chain}", []
     for sample in samples:
-        name = shown(sample.url)
+        name = redact_url(sample.url)
         remedy = f"check its URL and its provider, or replace it in [chains.{chain}]"
-        if not sample.why and sample.chain != chain:
+        if not sample.error and sample.chain != chain:
             remedy = f"replace it in [chains.{chain}] with an endpoint of {chain_name(chain)}"
             findings.append(
                 failure(check, f"{name} serves chain {sample.chain}, not {chain}", remedy)
             )
-        elif sample.why:
-            findings.append(failure(check, f"{name} does not answer: {sample.why}", remedy))
-        elif sample.took_s > SLOW_S:
-            text = f"{name} takes {sample.took_s:.1f} s for an answer"
+        elif sample.error:
+            findings.append(failure(check, f"{name} does not answer: {sample.error}", remedy))
+        elif sample.latency_s > SLOW_S:
+            text = f"{name} takes {sample.latency_s:.1f} s for an answer"
             findings.append(warning(check, text, "use a closer endpoint"))
         else:
-            text = f"{name}: block {sample.number}, {sample.took_s * 1000:.0f} ms"
+            text = f"{name}: block {sample.number}, {sample.latency_s * 1000:.0f} ms"
             findings.append(ok(check, text))
     return findings
 
 
 def compare_endpoints(
-    chain: ChainId, hashes: Mapping[str, str], samples: Sequence[Sample], proven: bool = False
+    chain: ChainId,
+    hashes: Mapping[str, str],
+    samples: Sequence[EndpointSample],
+    proven: bool = False,
 ) -> Finding:
     """Compare the endpoints of one chain with each other.
 
@@ -122,7 +125,9 @@ def compare_endpoints(
             f" [light_client.{chain}]",
         )
     if len(set(hashes.values())) > 1:
-        rows = "; ".join(f"{shown(url)}: {block_hash[:12]}…" for url, block_hash in hashes.items())
+        rows = "; ".join(
+            f"{redact_url(url)}: {block_hash[:12]}…" for url, block_hash in hashes.items()
+        )
         return failure(
             check,
             f"endpoints disagree on a block: {rows}",
@@ -132,7 +137,7 @@ def compare_endpoints(
     lag = highest.number - lowest.number
     if lag > MAX_LAG:
         return warning(
-            check, f"{shown(lowest.url)} lags {lag} blocks behind", "use another endpoint"
+            check, f"{redact_url(lowest.url)} lags {lag} blocks behind", "use another endpoint"
         )
     return ok(check, f"{len(hashes)} endpoints agree, at most {lag} blocks apart")
 
@@ -222,8 +227,8 @@ def bond(status: BondStatus, amount: int, minimum: int, until: int = 0) -> Findi
 class ChainFindings:
     """Findings about chains, and the newest timestamp of each that answered."""
 
-    found: list[Finding] = field(default_factory=list)
-    heads: list[int] = field(default_factory=list)
+    findings: list[Finding] = field(default_factory=list)
+    head_timestamps: list[int] = field(default_factory=list)
 
 
 async def examine(
@@ -234,18 +239,18 @@ async def examine(
     parts: dict[ChainId, ChainFindings] = {}
 
     async def check(chain: ChainSpec) -> None:
-        parts[chain.id] = await _chain(settings, spec, chain, keys, running, rpc)
+        parts[chain.id] = await _check_chain(settings, spec, chain, keys, running, rpc)
 
     async with trio.open_nursery() as nursery:
         for chain in spec.chains:
             nursery.start_soon(check, chain)
     for _, part in sorted(parts.items()):
-        findings.found += part.found
-        findings.heads += part.heads
+        findings.findings += part.findings
+        findings.head_timestamps += part.head_timestamps
     return findings
 
 
-async def _chain(
+async def _check_chain(
     settings: Config,
     spec: NetworkSpec,
     chain: ChainSpec,
@@ -254,10 +259,10 @@ async def _chain(
     rpc: RpcCall,
 ) -> ChainFindings:
     if chain.ledger:
-        from keeper.node.doctor.bitcoin import daemons  # loaded only for UTXO chains
+        from keeper.node.doctor.bitcoin import check_daemons  # loaded only for UTXO chains
 
-        return ChainFindings(await daemons(chain, settings.endpoints.get(chain.id, ()), rpc))
-    samples: dict[str, Sample] = {}
+        return ChainFindings(await check_daemons(chain, settings.endpoints.get(chain.id, ()), rpc))
+    samples: dict[str, EndpointSample] = {}
 
     async def sample(url: str) -> None:
         samples[url] = await _sample(url, rpc)
@@ -267,62 +272,64 @@ async def _chain(
             nursery.start_soon(sample, url)
     ordered = [samples[url] for url in settings.endpoints.get(chain.id, ())]
     findings = ChainFindings(endpoints(chain.id, ordered))
-    responding = [sample for sample in ordered if not sample.why and sample.chain == chain.id]
+    responding = [sample for sample in ordered if not sample.error and sample.chain == chain.id]
     if not responding:
         return findings
-    findings.heads.append(median_low(endpoint.timestamp for endpoint in responding))
-    best = min(responding, key=lambda endpoint: endpoint.took_s).url
+    findings.head_timestamps.append(median_low(endpoint.timestamp for endpoint in responding))
+    best = min(responding, key=lambda endpoint: endpoint.latency_s).url
 
     async def call(method: str, *params: Any) -> Any:
         return await rpc(best, method, params)
 
     try:
         client, hashes = settings.light_client.get(chain.id), await _hashes(responding, rpc)
-        findings.found.append(
+        findings.findings.append(
             compare_endpoints(chain.id, hashes, responding, proven=client is not None)
         )
         max_age_s = _max_state_age(spec)
         before_gloas = client is not None and client.gloas_epoch < 0
-        findings.found += await _check_finality_and_forks(
+        findings.findings += await _check_finality_and_forks(
             chain.id, responding, max_age_s, before_gloas, rpc
         )
-        findings.found += await _history(chain, responding, rpc)
+        findings.findings += await _check_log_history(chain, responding, rpc)
         roles = tuple(SenderRole) if chain.contracts else roles_of(settings, chain.id)
         live = settings.node.mode == "live"
-        posted = partial(over, (best,), chain.id, partial(posted_bonds, spec=spec))
+        posted = partial(with_chain, (best,), chain.id, partial(posted_bonds, spec=spec))
         estimates = stored_gas_estimates(settings.store_file)
-        findings.found += await _check_contracts_and_accounts(
+        findings.findings += await _check_contracts_and_accounts(
             spec, chain, keys, roles, live, running, call, estimates, posted
         )
     except (FlowkeeperError, DecodingError, ArithmeticError, *_MALFORMED) as error:
-        text = f"{shown(best)} returned a malformed response: {type(error).__name__} {error}"
+        text = f"{redact_url(best)} returned a malformed response: {type(error).__name__} {error}"
         remedy = "use another endpoint"
         if _is_provider_limit(error):
             text = f"the remaining checks were skipped, because a provider refuses: {error}"
             remedy = "check the provider's plan and key, or use another endpoint"
-        findings.found.append(failure(f"chain_{chain.id}", text, remedy))
+        findings.findings.append(failure(f"chain_{chain.id}", text, remedy))
     return findings
 
 
 def _is_provider_limit(error: Exception) -> bool:
     """Return whether an error concerns the provider's plan, and not the request."""
-    return isinstance(error, RpcError) and error.refusal in RESTS
+    return isinstance(error, RpcError) and error.refusal in NEEDS_COOLDOWN
 
 
-async def _sample(url: str, rpc: RpcCall) -> Sample:
+async def _sample(url: str, rpc: RpcCall) -> EndpointSample:
     start = trio.current_time()
     try:
         number = int(await rpc(url, "eth_chainId", ()), 16)
         took = trio.current_time() - start
         block = await rpc(url, "eth_getBlockByNumber", ("latest", False))
-        return Sample(url, took, number, int(block["number"], 16), int(block["timestamp"], 16))
+        return EndpointSample(
+            url, took, number, int(block["number"], 16), int(block["timestamp"], 16)
+        )
     except RemoteFault as fault:
-        return Sample(url, why=str(fault))
+        return EndpointSample(url, error=str(fault))
     except _MALFORMED as error:
-        return Sample(url, why=f"no answer of an EVM chain ({type(error).__name__})")
+        return EndpointSample(url, error=f"no answer of an EVM chain ({type(error).__name__})")
 
 
-async def _hashes(responding: Sequence[Sample], rpc: RpcCall) -> dict[str, str]:
+async def _hashes(responding: Sequence[EndpointSample], rpc: RpcCall) -> dict[str, str]:
     common = max(0, min(endpoint.number for endpoint in responding) - 1)
     hashes = {}
     for endpoint in responding:
@@ -349,7 +356,9 @@ def finality(chain: ChainId, name: str, lag_s: int, oldest_s: int) -> Finding:
     return ok(check, text)
 
 
-async def _history(chain: ChainSpec, responding: Sequence[Sample], rpc: RpcCall) -> list[Finding]:
+async def _check_log_history(
+    chain: ChainSpec, responding: Sequence[EndpointSample], rpc: RpcCall
+) -> list[Finding]:
     """Check that the logs since the contracts' first block can be read."""
     addresses = [to_checksum_address(at) for _, at in chain.contracts]
     first = hex(chain.start_block)
@@ -362,7 +371,7 @@ async def _history(chain: ChainSpec, responding: Sequence[Sample], rpc: RpcCall)
             if _is_provider_limit(fault):
                 raise
             text = (
-                f"{shown(endpoint.url)} has block {endpoint.number}, and no logs of block"
+                f"{redact_url(endpoint.url)} has block {endpoint.number}, and no logs of block"
                 f" {chain.start_block}, where the contracts begin: {fault}"
             )
             findings.append(
@@ -372,12 +381,16 @@ async def _history(chain: ChainSpec, responding: Sequence[Sample], rpc: RpcCall)
 
 
 async def _check_finality_and_forks(
-    chain: ChainId, responding: Sequence[Sample], oldest_s: int, before_gloas: bool, rpc: RpcCall
+    chain: ChainId,
+    responding: Sequence[EndpointSample],
+    oldest_s: int,
+    before_gloas: bool,
+    rpc: RpcCall,
 ) -> list[Finding]:
     """Check the next fork, block finality, and state proofs of finalized blocks."""
     findings = []
     for endpoint in responding:
-        name = shown(endpoint.url)
+        name = redact_url(endpoint.url)
         findings += await check_pinned_call(chain, endpoint.url, rpc)
         final = await rpc(endpoint.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
@@ -389,7 +402,7 @@ async def _check_finality_and_forks(
         try:
             await rpc(endpoint.url, "eth_getProof", ("0x" + "00" * 20, [], final["number"]))
         except RemoteFault as fault:
-            findings.append(unproven(chain, name, str(fault)))
+            findings.append(no_state_proofs(chain, name, str(fault)))
     head = await rpc(responding[0].url, "eth_getBlockByNumber", ("latest", False))
     try:
         config = await rpc(responding[0].url, "eth_config", ())
@@ -398,7 +411,7 @@ async def _check_finality_and_forks(
     return [*findings, *forks(chain, head, config, before_gloas)]
 
 
-def unproven(chain: ChainId, name: str, reason: str) -> Finding:
+def no_state_proofs(chain: ChainId, name: str, reason: str) -> Finding:
     """Report that an endpoint has no state proofs, so an index cannot be verified against it."""
     return warning(
         f"chain_{chain}_proofs",

@@ -20,7 +20,7 @@ from p2p.transport.multiaddrs import endpoint
 from policies.sandbox.discovery import isolation, spec_of
 from policies.sandbox.process import PolicyFault
 
-DIAL_S = 3.0
+DIAL_TIMEOUT_S = 3.0
 
 
 def _failed(check: str, error: FlowkeeperError) -> Finding:
@@ -42,7 +42,7 @@ def settings_of(home: Path) -> tuple[Config | None, Finding]:
 
 def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
     """Read the network descriptor and the parameters inside."""
-    if settings.alone:
+    if settings.standalone:
         chains = tuple(ChainSpec(chain, ()) for chain in settings.endpoints)
         spec = NetworkSpec(bytes(32), 0, 1, chains[0].id, chains)
         return spec, ok("network", f"none: this keeper works alone, on {len(chains)} chains")
@@ -65,7 +65,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
     return spec, ok("network", f"{len(spec.chains)} chains, network {short}")
 
 
-def private(
+def check_private(
     check: str, path: Path, mask: int = 0o077, report: Callable[[str, str, str], Finding] = failure
 ) -> Finding:
     """Check the permissions of a file or directory."""
@@ -85,20 +85,20 @@ def private(
 
 def permissions(settings: Config) -> list[Finding]:
     """Check the permissions of the keys, the password and the settings, which may hold API keys."""
-    findings = [private("key_folder", settings.keys, 0o022)]
-    findings.append(private("settings_file", settings.home / "keeper.toml", 0o007, warning))
+    findings = [check_private("key_folder", settings.keys, 0o022)]
+    findings.append(check_private("settings_file", settings.home / "keeper.toml", 0o007, warning))
     own = (settings.keys / OPERATOR_KEY_FILE, settings.keys / IDENTITY_KEY_FILE)
     others = sorted(set(settings.keys.glob("*.key")) - set(own))
-    findings += [private("key_files", path) for path in (*own, *others)]
+    findings += [check_private("key_files", path) for path in (*own, *others)]
     if settings.password_file is not None and settings.password_file.exists():
-        findings.append(private("password", settings.password_file))
+        findings.append(check_private("password", settings.password_file))
     return findings
 
 
-def opened(settings: Config) -> tuple[Keys | None, Finding]:
+def decrypt_keys(settings: Config) -> tuple[Keys | None, Finding]:
     """Decrypt the keys with the password, as the node will."""
     try:
-        decrypted = keys.of(settings)
+        decrypted = keys.load_from_config(settings)
     except LocalError as error:
         return None, _failed("keys", error)
     return decrypted, ok("keys", f"operator 0x{decrypted.address.hex()}")
@@ -145,7 +145,7 @@ def policies(settings: Config) -> Finding:
     return warning("policies", f"{names}; isolation: {sandbox}", remedy)
 
 
-def _bindable(host: str, port: int) -> OSError | None:
+def _bind_error(host: str, port: int) -> OSError | None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -158,7 +158,7 @@ def _bindable(host: str, port: int) -> OSError | None:
 
 def port(check: str, host: str, number: int, running: bool) -> Finding:
     """Check that the node can listen on a port."""
-    error = _bindable(host, number)
+    error = _bind_error(host, number)
     if error is None:
         return ok(check, f"{host}:{number} is free")
     if running and error.errno == errno.EADDRINUSE:
@@ -173,7 +173,7 @@ def port(check: str, host: str, number: int, running: bool) -> Finding:
 def ports(settings: Config, running: bool) -> list[Finding]:
     """Check the p2p and HTTP ports."""
     served = port("http_port", settings.http.host, settings.http.port, running)
-    if settings.alone:
+    if settings.standalone:
         return [served]
     try:
         host, number = endpoint(settings.p2p.listen)
@@ -192,7 +192,7 @@ def ports(settings: Config, running: bool) -> list[Finding]:
 
 
 def _dial(host: str, number: int) -> None:
-    socket.create_connection((host, number), timeout=DIAL_S).close()
+    socket.create_connection((host, number), timeout=DIAL_TIMEOUT_S).close()
 
 
 def bootstrap(

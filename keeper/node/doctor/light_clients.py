@@ -82,14 +82,16 @@ async def check_gloas(chain: ChainId, settings: LightClientConfig) -> Finding:
     check, reason = f"chain_{chain}_gloas", f"no answer in {TIMEOUT_S:g} s"
     with trio.move_on_after(TIMEOUT_S):
         try:
-            return _graded(chain, settings, await BeaconRest(settings.beacon).gloas())
+            return _grade_gloas(chain, settings, await BeaconRest(settings.beacon).gloas())
         except (ConfigError, RemoteFault) as error:
             reason = str(error)
     text = f"cannot compare gloas_epoch with the beacon node's fork schedule: {reason}"
     return warning(check, text, f"check beacon in [light_client.{chain}]")
 
 
-def _graded(chain: ChainId, settings: LightClientConfig, fork: ScheduledFork | None) -> Finding:
+def _grade_gloas(
+    chain: ChainId, settings: LightClientConfig, fork: ScheduledFork | None
+) -> Finding:
     check, section, epoch = f"chain_{chain}_gloas", f"[light_client.{chain}]", settings.gloas_epoch
     if fork is None and epoch < 0:
         return ok(check, "the beacon node has no Gloas fork scheduled")

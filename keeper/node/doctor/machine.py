@@ -20,7 +20,7 @@ SLOW_SYNC_S, MAX_SYNC_S = 0.02, 0.2
 """A vote costs one fsync. At 20 ms a view ends within its time step; at 200 ms it does not."""
 MIN_FREE, LOW_FREE = 256 * 2**20, 2 * 2**30
 """Free bytes for a day and for a month of journals."""
-AHEAD_S = 2
+MAX_CLOCK_SKEW_S = 2
 """A block timestamp further in the future means that the local clock is behind."""
 OLD_HEAD_S = 120
 """If every chain's latest block is older, either all chains have halted or the clock is ahead."""
@@ -39,7 +39,7 @@ def keccak(backend: str = hashing.BACKEND) -> Finding:
 
 def engines(names: Sequence[str] | None = None) -> Finding:
     """Check which margin engines are available."""
-    names = batch.available() if names is None else names
+    names = batch.available_engines() if names is None else names
     text = ", ".join(names)
     if batch.NUMBA in names:
         return ok("engines", text)
@@ -104,7 +104,7 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
     if not heads:
         return warning("clock", "no chain answered to compare it with", "fix the endpoints first")
     ahead = max(heads) - now
-    if ahead > AHEAD_S:
+    if ahead > MAX_CLOCK_SKEW_S:
         return failure(
             "clock", f"a block is {ahead:.0f} s in the future: this clock is behind", remedy
         )

@@ -15,7 +15,7 @@ from p2p.transport.hardening import check_port
 from p2p.transport.host import Libp2pNetwork
 from p2p.transport.multiaddrs import endpoint, is_loopback
 
-CONNECT_S = 10.0
+CONNECT_TIMEOUT_S = 10.0
 """Time to connect to a bootstrap keeper: a name lookup and a few dials."""
 _REMEDIES = {
     Reach.UNKNOWN: "start another keeper, and name it in p2p.bootstrap",
@@ -27,7 +27,7 @@ _REMEDIES = {
 def loopback(settings: Config) -> Iterator[Finding]:
     """Yield a finding if the keeper listens on loopback although its network is not local."""
     try:
-        if settings.alone or not is_loopback(settings.p2p.listen):
+        if settings.standalone or not is_loopback(settings.p2p.listen):
             return
         remote = not all(map(is_loopback, settings.p2p.bootstrap))
     except LocalError:
@@ -50,7 +50,7 @@ def dial_back(settings: Config, status: Any) -> Iterator[Finding]:
         result = Reachability(Reach(known["state"]), known["text"])
     elif status is None and settings.p2p.bootstrap:
         try:
-            result = trio.run(_ask, settings)
+            result = trio.run(_request_dial_back, settings)
         except LocalError as error:
             result = Reachability(Reach.UNKNOWN, error.what)
     else:
@@ -61,14 +61,14 @@ def dial_back(settings: Config, status: Any) -> Iterator[Finding]:
         yield warning("dial_back", result.text, _REMEDIES[result.state])
 
 
-async def _ask(settings: Config) -> Reachability:
+async def _request_dial_back(settings: Config) -> Reachability:
     """Listen on the node's port under a temporary identity, and ask the bootstrap keepers."""
     host = Libp2pNetwork(os.urandom(32), settings.p2p.listen, settings.p2p.bootstrap)
-    peers = host.book.bootstrap()
+    peers = host.address_book.bootstrap()
     check_port(*endpoint(settings.p2p.listen))
     async with trio.open_nursery() as nursery:
         await nursery.start(host.run)
-        with trio.move_on_after(CONNECT_S):
+        with trio.move_on_after(CONNECT_TIMEOUT_S):
             while not any(map(host.is_linked, peers)):  # noqa: ASYNC110 any of several links
                 await trio.sleep(0.1)
         linked = [peer for peer in peers if host.is_linked(peer)]

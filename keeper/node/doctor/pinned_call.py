@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from keeper.common.endpoint_url import shown
+from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
 from keeper.node.doctor.finding import Finding, failure
@@ -23,6 +23,6 @@ async def check_pinned_call(
             url, "eth_call", (_EMPTY_CALL, {"blockHash": block_hash, "requireCanonical": True})
         )
     except RemoteFault as fault:
-        message = f"{shown(url)} cannot run eth_call at a block hash: {fault.detail}"
+        message = f"{redact_url(url)} cannot run eth_call at a block hash: {fault.detail}"
         return [failure(f"chain_{chain}_calls", message, "use an endpoint that supports EIP-1898")]
     return []

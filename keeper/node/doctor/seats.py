@@ -51,7 +51,7 @@ async def _rule_set(
 def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
     """Return a warning if a member is unbonding, or has a seat with nothing left to slash."""
     leaving, seats = statuses.count(BondStatus.LEAVING), len(statuses)
-    empty = sum(not status.stays for status in statuses) - leaving
+    empty = sum(not status.can_compete for status in statuses) - leaving
     remedy = "find a successor to post a bond; the members without one must keep running until then"
     if empty:
         text = f"{empty} of the {seats} members have no bond and lose nothing by stopping or lying"
@@ -84,7 +84,9 @@ async def seat_cost(
     (members,) = await read(committee, "Committee", "members", epoch)
     stakes = [(await read(bonds, "Bonds", "stake", member))[0] for member in members]
     statuses = [BondStatus(stake[-1]) for stake in stakes]
-    amounts = [stake[0] for stake, status in zip(stakes, statuses, strict=True) if status.stays]
+    amounts = [
+        stake[0] for stake, status in zip(stakes, statuses, strict=True) if status.can_compete
+    ]
     min_bond = (await read(bonds, "Bonds", "parameters"))[0]
     seats = max(Parameters.decode(spec.parameters).rotation.seats, spec.committee_size)
     vacancies = _vacancies(statuses)

@@ -10,7 +10,7 @@ SLOW_S = 1.0
 """A liquidation that takes longer to sign loses to competitors."""
 
 
-async def signs(section: SignerSection) -> list[Finding]:
+async def check_signer(section: SignerSection) -> list[Finding]:
     """Have each account sign a message that is not a transaction.
 
     Raises:

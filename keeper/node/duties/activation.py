@@ -103,16 +103,16 @@ class Activator:
         if change is None or chain_time < change.ready_at:
             return
         turns, ready, now = self._turns[spec.id], change.ready_at, self._clock()
-        turns.keep((ready,), now)
-        if now >= turns.at(ready, turn_of(self._me, self._size, spec.id)):
-            turns.tried(ready, now)
+        turns.set_ready((ready,), now)
+        if now >= turns.due_at(ready, turn_of(self._me, self._size, spec.id)):
+            turns.record_attempt(ready, now)
             await self._activate(spec, rotation, change)
 
     async def _activate(self, spec: ChainSpec, rotation: Rotation, change: PendingChange) -> None:
         contract = spec.contract("Committee")
         assert contract is not None, f"chain {spec.id} has no committee"
         members = ["0x" + member.address.hex() for member in rotation.selected]
-        deadline = self._watchers[spec.id].time + ACTIVATION_PROFILE.life_s
+        deadline = self._watchers[spec.id].time + ACTIVATION_PROFILE.lifetime_s
         place = spec.id.to_bytes(8, "big") + deadline.to_bytes(8, "big")
         call = Call(spec.id, contract, encode_call("Committee", "activate", members))
         key = keccak(b"activate" + place + change.config)

@@ -33,7 +33,7 @@ def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
 
 def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
     """Return the call that submits a decision with a view's seal or votes."""
-    proven = view.certify(decision.leaf)
+    proven = view.prove(decision.leaf)
     if view.votes is not None and needs_votes(network, decision):
         return decision_call_by_votes(decision, view.votes, proven.proof)
     return decision_call(decision, proven.seal, proven.proof)
@@ -73,13 +73,15 @@ class Authorizations:
             return view
         return self.with_votes(leaf, from_view)
 
-    def of(self, decision: Decision) -> SealedView | None:
+    def for_decision(self, decision: Decision) -> SealedView | None:
         """Return the view that authorizes a decision, or None while it is not available."""
         if needs_votes(self._network, decision):
             return self.with_votes(decision.leaf)
         return self.for_leaf(decision.chain, decision.leaf)
 
-    async def prepare(self, decision: Decision, view: SealedView, deadline: int) -> None:
+    async def store_root_if_needed(
+        self, decision: Decision, view: SealedView, deadline: int
+    ) -> None:
         """Store a view's root by votes on a chain that does not accept the view's seal.
 
         If another member was faster, the simulation fails and nothing is paid.

@@ -166,7 +166,7 @@ class AwardRunner:
         view = self._view(award)
         if view is None:
             return None
-        proven = view.certify(award.leaf)
+        proven = view.prove(award.leaf)
         call = execute(proven.decision, proven.seal, proven.proof, award.task.size, self._account)
         intent = LIQUIDATION_PROFILE.intent(
             task_key(award.task.id + bytes([rank]), view),
@@ -174,5 +174,5 @@ class AwardRunner:
             window_end(award, rank),
             f"execute award of rank {rank}",
         )
-        await self._authorizations.prepare(proven.decision, view, intent.deadline)
+        await self._authorizations.store_root_if_needed(proven.decision, view, intent.deadline)
         return await self._executor.submit(replace(intent, exclusive=True), settled=False)

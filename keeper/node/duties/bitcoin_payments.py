@@ -38,7 +38,7 @@ from p2p.types import Committee
 
 log = structlog.get_logger(__name__)
 
-INBOX = 512
+MAX_QUEUED_FRAMES = 512
 """Queued frames: a few payments' worth with 31 members. A lost frame is requested again."""
 RECHECK_S = 30.0
 """The interval for checking a broadcast payment, which a daemon may have dropped."""
@@ -78,7 +78,7 @@ class _UnconfirmedPayment:
     signed: dict[bytes, bytes] = field(default_factory=dict)
 
 
-class Payer:
+class BitcoinPayer:
     """Signs and sends a member's payments from the UTXO vaults.
 
     Args:
@@ -115,7 +115,9 @@ class Payer:
         self._open: dict[bytes, _UnconfirmedPayment] = {}
         self._refused: dict[BitcoinPayment, float] = {}
         """Payments that the lock refused, with the time of the next attempt."""
-        self._sender, self._receiver = trio.open_memory_channel[tuple[bytes, bytes] | None](INBOX)
+        self._sender, self._receiver = trio.open_memory_channel[tuple[bytes, bytes] | None](
+            MAX_QUEUED_FRAMES
+        )
 
     # inputs
 
@@ -143,7 +145,7 @@ class Payer:
         gone = self._open.keys() - still_open.keys()
         self._open = still_open
         if gone and self._chains.keys() <= tables.keys():
-            self._lock.forget(self._unspent(tables))
+            self._lock.release_spent(self._unspent(tables))
         transactions = {
             txid: spend
             for open_payment in still_open.values()
@@ -152,7 +154,7 @@ class Payer:
         for group in self._groups:
             group.signer.retain(tuple(transactions))
             own = [txid for txid, spend in transactions.items() if self._group_of(spend) is group]
-            group.turns.keep(own, _now())
+            group.turns.set_ready(own, _now())
         self._wake()
 
     def _unspent(self, tables: Mapping[ChainId, Table]) -> frozenset[bytes]:
@@ -205,7 +207,7 @@ class Payer:
             group = self._group_of(spend)
             if group is not None:
                 group.signer.allow(_job(spend))
-                first = _first(payment) % group.committee.size
+                first = _leader_seed(payment) % group.committee.size
                 self._perform(group, group.signer.offer(first, spend.transaction.txid))
 
     def _group_of(self, spend: Spend) -> _SigningGroup | None:
@@ -284,7 +286,7 @@ class Payer:
         try:
             if not await chain.is_spent(open_payment.payment.coins[0].outpoint):
                 for txid in open_payment.spends:
-                    if not await chain.is_waiting(txid) and not await self._broadcast_or_sign(
+                    if not await chain.is_in_mempool(txid) and not await self._broadcast_or_sign(
                         open_payment, txid
                     ):
                         return
@@ -301,7 +303,7 @@ class Payer:
             return self._sends
         group = self._group_of(open_payment.spends[txid])
         if group is not None and self._is_due(open_payment, txid):
-            group.turns.tried(txid, _now())
+            group.turns.record_attempt(txid, _now())
             self._perform(group, group.signer.coordinate(_now(), txid))
         return False
 
@@ -310,11 +312,11 @@ class Payer:
         group = self._group_of(open_payment.spends[txid])
         if group is None or self._open.get(open_payment.payment.leaf) is not open_payment:
             return False
-        turn = turn_of(group.signer.me, group.committee.size, _first(open_payment.payment))
-        return _now() >= group.turns.at(txid, turn)
+        turn = turn_of(group.signer.me, group.committee.size, _leader_seed(open_payment.payment))
+        return _now() >= group.turns.due_at(txid, turn)
 
 
-def _first(payment: BitcoinPayment) -> int:
+def _leader_seed(payment: BitcoinPayment) -> int:
     """Return the number that selects the first leader."""
     return int.from_bytes(payment.leaf[:4], "big")
 

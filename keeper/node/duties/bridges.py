@@ -43,7 +43,7 @@ class DeliverySender:
     async def __call__(self, send: BridgeCall) -> bool:
         """Return whether the transaction was mined and did not revert."""
         head = await self._chains[send.chain].head()
-        deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.life_s
+        deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
         outcome = await self._executor.submit(
             BRIDGE_DELIVERY_PROFILE.intent(
                 keccak(b"bridge" + send.data + deadline.to_bytes(8, "big")),
@@ -89,7 +89,7 @@ class BridgeRelayers:
     def on_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Handle a frame of the messages topic."""
         del peer
-        reason = self._relayer.take(frame)
+        reason = self._relayer.receive_frame(frame)
         if (
             reason is Reason.BAD_SIGNATURE
         ):  # possibly a signer that only other keepers have configured

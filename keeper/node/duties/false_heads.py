@@ -27,7 +27,7 @@ from p2p.types import SignedObservation
 
 log = structlog.get_logger(__name__)
 
-QUEUE = 64
+MAX_QUEUED_REPORTS = 64
 """Queued reports: one per member, of at most 31."""
 
 
@@ -42,7 +42,7 @@ class FalseHeadReporter:
         me: int,
     ) -> None:
         self._network, self._executor, self._watchers, self._me = network, executor, watchers, me
-        self._sender, self._receiver = trio.open_memory_channel[FalseHead](QUEUE)
+        self._sender, self._receiver = trio.open_memory_channel[FalseHead](MAX_QUEUED_REPORTS)
         self._accused: set[int] = {me}
 
     def on_observations(self, observations: Sequence[SignedObservation]) -> None:
@@ -72,7 +72,7 @@ class FalseHeadReporter:
         if contract is None or newest is None:
             return
         data = encode_call("Committee", "accuse_head", *evidence.arguments())
-        deadline = self._watchers[chain].time + SLASHING_PROFILE.life_s
+        deadline = self._watchers[chain].time + SLASHING_PROFILE.lifetime_s
         description = f"member {evidence.signed.signer} signed a false head {evidence.head.number}"
         key = keccak(b"head" + deadline.to_bytes(8, "big") + data)
         intent = SLASHING_PROFILE.intent(key, Call(chain, contract, data), deadline, description)

@@ -87,14 +87,14 @@ class FeeDistributor:
                 if pot >= min_pot(self._parameters):
                     full[spec.id] = venue, pot
         now = self._clock()
-        self._turns.keep(full, now)
+        self._turns.set_ready(full, now)
         for chain, (venue, pot) in full.items():
-            if now >= self._turns.at(chain, turn_of(self._me, self._size, pot)):
-                self._turns.tried(chain, now)
+            if now >= self._turns.due_at(chain, turn_of(self._me, self._size, pot)):
+                self._turns.record_attempt(chain, now)
                 await self._distribute(chain, venue, pot)
 
     async def _distribute(self, chain: ChainId, venue: bytes, pot: int) -> None:
-        deadline = self._watchers[chain].time + VAULT_UPKEEP_PROFILE.life_s
+        deadline = self._watchers[chain].time + VAULT_UPKEEP_PROFILE.lifetime_s
         key = keccak(b"distribute" + chain.to_bytes(8, "big") + deadline.to_bytes(8, "big"))
         call = Call(chain, venue, encode_call("Perps", "distribute"))
         try:

@@ -54,13 +54,13 @@ Order = tuple[bytes, int]
 """An account, and the number of its oldest pending order."""
 
 
-def waiting(queues: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
+def with_pending_orders(queues: Mapping[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
     """Return the accounts that have a pending order."""
     return {account: queue for account, queue in queues.items() if queue[0] < queue[1]}
 
 
 @dataclass(slots=True)
-class _Venue:
+class _VenueOrders:
     """The pending orders of one venue, up to the last block read."""
 
     spec: ChainSpec
@@ -68,7 +68,7 @@ class _Venue:
     address: bytes
     turns: RoundRobin[Order]
     fee: int | None = None
-    until: int = 0
+    last_block: int = 0
     """Newest block read."""
     reread_at: float = 0.0
     """The time of the next full reread."""
@@ -84,15 +84,15 @@ class _Venue:
             return False
         if now >= self.reread_at:
             self.fee = await fill_fee(self.watcher.chain, self.address)
-            self.queues = waiting(order_queues(self.spec, newest.table))
-            self.until = newest.number
+            self.queues = with_pending_orders(order_queues(self.spec, newest.table))
+            self.last_block = newest.number
             self.reread_at = now + REREAD_S
-        if self.fee is None or head.number <= self.until:
+        if self.fee is None or head.number <= self.last_block:
             return False
-        while self.until < head.number:
+        while self.last_block < head.number:
             with priority(Priority.LIQUIDATION):  # orders wait for these blocks, unlike history
                 until, logs = await self.watcher.chain.span(
-                    [self.address], self.until + 1, head, [ORDERED_TOPIC, FILLED_TOPIC]
+                    [self.address], self.last_block + 1, head, [ORDERED_TOPIC, FILLED_TOPIC]
                 )
             for log in logs:
                 account, number = log.topics[1], unsigned(log.data, 0)
@@ -100,8 +100,8 @@ class _Venue:
                 if log.topics[0] == FILLED_TOPIC:
                     completed = max(completed, number)
                 self.queues[account] = completed, max(placed, number)
-            self.until = until
-        self.queues = waiting(self.queues)
+            self.last_block = until
+        self.queues = with_pending_orders(self.queues)
         oldest = [(account, completed + 1) for account, (completed, _) in self.queues.items()]
         self.checked = {order: self.checked.get(order, (now - POLL_S, False)) for order in oldest}
         return bool(oldest)
@@ -125,7 +125,7 @@ class _Venue:
         for order, answer in zip(chosen, answers, strict=True):
             pays = answer.ok and unsigned(answer.output, 0) >= (self.fee or 0)
             self.checked[order] = now, pays
-        self.turns.keep((order for order, (_, pays) in self.checked.items() if pays), now)
+        self.turns.set_ready((order for order, (_, pays) in self.checked.items() if pays), now)
 
 
 class TradeFiller:
@@ -148,7 +148,7 @@ class TradeFiller:
         self._executor, self._fee_account, self._clock = executor, fee_account, clock
         self._me, self._size = me, size
         self._venues = [
-            _Venue(spec, watchers[spec.id], address, RoundRobin(size, batch=MAX_IN_FLIGHT))
+            _VenueOrders(spec, watchers[spec.id], address, RoundRobin(size, batch=MAX_IN_FLIGHT))
             for spec in network.chains
             for address in (spec.contract("Perps"),)
             if address is not None
@@ -164,7 +164,7 @@ class TradeFiller:
             for venue in self._venues:
                 nursery.start_soon(self._follow, venue, nursery)
 
-    async def _follow(self, venue: _Venue, nursery: trio.Nursery) -> None:
+    async def _follow(self, venue: _VenueOrders, nursery: trio.Nursery) -> None:
         active_at = self._clock()
         while True:
             try:
@@ -174,7 +174,7 @@ class TradeFiller:
             active_at = self._clock() if venue.queues else active_at
             await aligned_sleep(POLL_S if self._clock() - active_at < ACTIVE_S else IDLE_POLL_S)
 
-    async def poll(self, venue: _Venue, nursery: trio.Nursery) -> None:
+    async def poll(self, venue: _VenueOrders, nursery: trio.Nursery) -> None:
         """Start filling the orders that have a price and for which it is this member's turn."""
         now = self._clock()
         if not await venue.read(now):
@@ -183,8 +183,8 @@ class TradeFiller:
         await venue.simulate(self._fee_account, now, {order: self._turn(order) for order in free})
         for order, (_, pays) in venue.checked.items():
             busy = (venue.spec.id, order) in self._busy
-            if pays and not busy and now >= venue.turns.at(order, self._turn(order)):
-                venue.turns.tried(order, now)
+            if pays and not busy and now >= venue.turns.due_at(order, self._turn(order)):
+                venue.turns.record_attempt(order, now)
                 self._busy.add((venue.spec.id, order))
                 nursery.start_soon(self._fill, venue, order)
 
@@ -192,9 +192,9 @@ class TradeFiller:
         account, number = order
         return turn_of(self._me, self._size, int.from_bytes(account[:4], "big") + number)
 
-    async def _fill(self, venue: _Venue, order: Order) -> None:
+    async def _fill(self, venue: _VenueOrders, order: Order) -> None:
         account, number = order
-        deadline = venue.watcher.time + TRADE_PROFILE.life_s
+        deadline = venue.watcher.time + TRADE_PROFILE.lifetime_s
         place = venue.spec.id.to_bytes(8, "big") + venue.address  # chains may share an address
         key = keccak(b"trade" + place + account + bytes(f"{number} {deadline}", "ascii"))
         data = encode_call("Perps", "fill", account, self._fee_account)

@@ -51,7 +51,7 @@ from keeper.transactions.request import Intent, Status, TaskOutcome
 
 log = structlog.get_logger(__name__)
 
-HEADER_S = 6 * 3600.0
+HEADER_INTERVAL_S = 6 * 3600.0
 """The interval for posting a header to each chain. Only external readers need these headers."""
 CHECKS_PER_YIELD = 64
 """Decisions checked before yielding to other tasks. Each check is one query by key."""
@@ -80,7 +80,7 @@ RELAYED_KINDS = frozenset(
 
 
 @dataclass(slots=True, eq=False)
-class _Item:
+class _PendingDecision:
     decision: Decision
     since: float
     delay_s: float = 0.0
@@ -131,7 +131,7 @@ class DecisionRelayer:
         self._network, self._executor = network, executor
         self._authorizations = authorizations
         self._me, self._size, self._clock = me, size, clock
-        self._items: dict[bytes, _Item] = {}
+        self._items: dict[bytes, _PendingDecision] = {}
         self._turns = RoundRobin[bytes](size, batch=MAX_IN_FLIGHT)
         self._slots = {chain.id: trio.CapacityLimiter(MAX_IN_FLIGHT) for chain in network.chains}
         """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
@@ -158,10 +158,11 @@ class DecisionRelayer:
         }
         now = self._clock()
         self._items = {
-            leaf: self._items.get(leaf) or _Item(decision, now, self._delay_s(decision, snapshot))
+            leaf: self._items.get(leaf)
+            or _PendingDecision(decision, now, self._delay_s(decision, snapshot))
             for leaf, decision in current.items()
         }
-        self._turns.keep(self._items, now)
+        self._turns.set_ready(self._items, now)
         self._waiting.set(len(self._items))
         self._wake.set()
 
@@ -201,27 +202,27 @@ class DecisionRelayer:
             leaf, slots = item.decision.leaf, self._slots[item.decision.chain]
             if not slots.available_tokens or leaf not in self._items:
                 continue
-            view = self._authorizations.of(item.decision)
+            view = self._authorizations.for_decision(item.decision)
             if view is not None:
                 slots.acquire_on_behalf_of_nowait(item)
                 item.busy = True
                 now = self._clock()
-                self._turns.tried(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
+                self._turns.record_attempt(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
                 nursery.start_soon(self._relay, item, view)
             elif number % CHECKS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
 
-    def _due(self, item: _Item) -> bool:
+    def _due(self, item: _PendingDecision) -> bool:
         if item.busy or not self._slots[item.decision.chain].available_tokens:
             return False
         return self._clock() >= self._due_at(item)
 
-    def _due_at(self, item: _Item) -> float:
+    def _due_at(self, item: _PendingDecision) -> float:
         leaf = item.decision.leaf
         turn = turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big"))
-        return self._turns.at(leaf, turn) + item.delay_s
+        return self._turns.due_at(leaf, turn) + item.delay_s
 
-    async def _relay(self, item: _Item, view: SealedView) -> None:
+    async def _relay(self, item: _PendingDecision, view: SealedView) -> None:
         try:
             try:
                 intent, outcome = await self._submit(item.decision, view)
@@ -242,7 +243,7 @@ class DecisionRelayer:
         finally:
             item.busy = False
 
-    def _log_refusal(self, item: _Item, outcome: TaskOutcome) -> None:
+    def _log_refusal(self, item: _PendingDecision, outcome: TaskOutcome) -> None:
         """Log a cause for which a decision failed twice in a row, once per chain and kind."""
         decision, before = item.decision, item.refusal
         failed = outcome.status in FAILED and outcome.reason is not Reason.MODE_OFF
@@ -262,7 +263,7 @@ class DecisionRelayer:
 
     async def _submit(self, decision: Decision, view: SealedView) -> tuple[Intent, TaskOutcome]:
         intent = self._intent_for(decision, view)
-        await self._authorizations.prepare(decision, view, intent.deadline)
+        await self._authorizations.store_root_if_needed(decision, view, intent.deadline)
         return intent, await self._executor.submit(intent, settled=False)
 
     def _intent_for(self, decision: Decision, view: SealedView) -> Intent:
@@ -279,7 +280,7 @@ class DecisionRelayer:
             return
         now = self._clock()
         for chain in self._network.chains:
-            if now - self._posted.get(chain.id, -math.inf) >= HEADER_S * self._size:
+            if now - self._posted.get(chain.id, -math.inf) >= HEADER_INTERVAL_S * self._size:
                 self._posted[chain.id] = now
                 nursery.start_soon(self._post_header, chain.id, self._header_view)
 
@@ -316,7 +317,7 @@ def _deadline(network: NetworkSpec, view: SealedView) -> int:
     It counts from the view's time, not from the cut, because a finalized block may be 30 minutes
     old.
     """
-    return _time_s(network, view.archived.header.tick) + SETTLEMENT_PROFILE.life_s
+    return _time_s(network, view.archived.header.tick) + SETTLEMENT_PROFILE.lifetime_s
 
 
 def _time_s(network: NetworkSpec, tick: int) -> int:

@@ -23,7 +23,7 @@ from p2p.consensus.voting import Evidence, slash_arguments
 
 log = structlog.get_logger(__name__)
 
-QUEUE = 64
+MAX_QUEUED_EVIDENCE = 64
 """Queued pairs: one per member and retained view. More pairs about one member add nothing."""
 
 
@@ -32,7 +32,7 @@ class Slasher:
 
     def __init__(self, network: NetworkSpec, executor: Executor, hub: Watcher) -> None:
         self._network, self._executor, self._hub = network, executor, hub
-        self._sender, self._receiver = trio.open_memory_channel[Evidence](QUEUE)
+        self._sender, self._receiver = trio.open_memory_channel[Evidence](MAX_QUEUED_EVIDENCE)
         self._culprits: set[tuple[bytes, int]] = set()
         """The reported members of the latest committee, as (config hash, member index)."""
 
@@ -61,7 +61,7 @@ class Slasher:
         if bonds is None or newest is None:
             return
         data = encode_call("Bonds", "slash_conflict", *slash_arguments(evidence))
-        deadline = self._hub.time + SLASHING_PROFILE.life_s
+        deadline = self._hub.time + SLASHING_PROFILE.lifetime_s
         call = Call(self._network.hub, bonds, data)
         description = f"member {evidence.culprit} equivocated in view {evidence.view}"
         intent = SLASHING_PROFILE.intent(

@@ -30,7 +30,7 @@ from keeper.contracts.port import Call
 from keeper.contracts.records.vault import (
     balances,
     finishable_leaves,
-    handing_over,
+    migrating_vaults,
     vaults,
     withdraw_requests,
 )
@@ -50,7 +50,7 @@ DELAY_TURNS = 7
 """Extra turns for a balance with a pending payment: half a minute, enough for a sealed decision to
 arrive. Then the balance moves, and the payment is decided again.
 """
-DOUBLINGS = 6
+MAX_DOUBLINGS = 6
 """A call that a breaker or a token keeps rejecting is retried every 15 minutes."""
 
 
@@ -80,7 +80,7 @@ class VaultUpkeep:
         self._network, self._parameters, self._executor = network, parameters, executor
         self._watchers, self._clock = watchers, clock
         self._me, self._size = me, size
-        self._turns = RoundRobin[UpkeepCall](size, doublings=DOUBLINGS)
+        self._turns = RoundRobin[UpkeepCall](size, doublings=MAX_DOUBLINGS)
         self._busy: set[UpkeepCall] = set()
         self._snapshot: Snapshot | None = None
 
@@ -101,12 +101,12 @@ class VaultUpkeep:
         if snapshot is None:
             return
         needed = dict(self._needed_calls(snapshot))
-        self._turns.keep(needed, now)
+        self._turns.set_ready(needed, now)
         for job, delayed in needed.items():
             turn = turn_of(self._me, self._size, int.from_bytes(job.arguments[0][:4], "big"))
-            due = self._turns.at(job, turn + (DELAY_TURNS if delayed else 0))
+            due = self._turns.due_at(job, turn + (DELAY_TURNS if delayed else 0))
             if now >= due and job not in self._busy and len(self._busy) < MAX_CONCURRENT:
-                self._turns.tried(job, now)
+                self._turns.record_attempt(job, now)
                 self._busy.add(job)
                 nursery.start_soon(self._send, job)
 
@@ -122,7 +122,7 @@ class VaultUpkeep:
                 for leaf in finishable_leaves(records, vault.vault, now):
                     if leaf in legitimate:
                         yield UpkeepCall(spec.id, vault.vault, "finish", (leaf,)), False
-            for chain in handing_over(spec, records, now):
+            for chain in migrating_vaults(spec, records, now):
                 yield from self._balances_to_move(snapshot, chain, records)
 
     def _balances_to_move(
@@ -154,7 +154,7 @@ class VaultUpkeep:
         return value >= self._parameters.clearing.transfer_minimum
 
     async def _send(self, job: UpkeepCall) -> None:
-        deadline = self._watchers[job.chain].time + VAULT_UPKEEP_PROFILE.life_s
+        deadline = self._watchers[job.chain].time + VAULT_UPKEEP_PROFILE.lifetime_s
         data = encode_call("Vault", job.function, *job.arguments)
         place = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")
         description = f"{job.function} 0x{job.arguments[0].hex()[:16]} in the vault"

@@ -23,7 +23,7 @@ from p2p.wire import decode, encode
 
 POLL_S = 3.0
 """The poll interval. A normal handover finishes sooner."""
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 """The timeout for one peer's response."""
 
 
@@ -62,15 +62,15 @@ class EpochCatchUp:
             later = self._newest()
             if later is not None and later.epoch > self._committee.epoch:
                 before = self._view()
-                proven = await self._round(later)
+                proven = await self._query_peers(later)
                 idle_rounds = idle_rounds + 1 if proven and self._view() == before else 0
 
-    async def end(self, scope: trio.CancelScope) -> None:
+    async def cancel_when_left_behind(self, scope: trio.CancelScope) -> None:
         """Cancel the work of an epoch once it is left behind."""
         await self.run()
         scope.cancel()
 
-    async def _round(self, later: Committee) -> bool:
+    async def _query_peers(self, later: Committee) -> bool:
         """Query every peer once; return whether the later epoch is proven active."""
         proven = False
         for row in self._network.peers():
@@ -87,7 +87,7 @@ class EpochCatchUp:
     async def _ask(self, peer: bytes, request: Sync) -> History | None:
         """Return a peer's unverified history, or None if it has none."""
         try:
-            with trio.fail_after(ANSWER_S):
+            with trio.fail_after(RESPONSE_TIMEOUT_S):
                 raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             answer = decode(raw, peer_id_text(peer)) if raw else None
         except (trio.TooSlowError, RemoteFault):

@@ -288,7 +288,7 @@ async def recover_share(committee: Committee, keys: Keys, network: Network) -> G
         if record is None or replace(record.terms, old=None, dealers=()) != terms_of(committee):
             continue
         with suppress(ValueError):  # a record opens only if all members signed it
-            return record.open(Secret(keys.identity)), record
+            return record.recover_share(Secret(keys.identity)), record
     return None
 
 

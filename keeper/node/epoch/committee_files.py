@@ -23,7 +23,7 @@ from coincurve import PrivateKey, PublicKey
 from eth_utils.address import to_checksum_address
 
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.common.files import json_of, read_text
+from keeper.common.files import parse_json, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.settings.keys import Keys
@@ -79,7 +79,7 @@ class Card:
         return f"{self.listen}/p2p/{identity.peer_id_text(self.peer_id)}"
 
     @property
-    def is_genuine(self) -> bool:
+    def has_valid_signatures(self) -> bool:
         """Whether both keys signed it."""
         digest = _preimage(self.network, self.address, self.peer_id, self.listen)
         try:
@@ -125,7 +125,7 @@ class Card:
             )
         except (KeyError, TypeError, ValueError) as error:
             raise ConfigError(f"not a card: {error}", where=source) from error
-        if not card.is_genuine:
+        if not card.has_valid_signatures:
             raise ConfigError(
                 "the card is not signed by its operator and its peer",
                 where=source,
@@ -229,7 +229,7 @@ class CeremonyPlan:
 
 def _json(path: Path) -> Any:
     try:
-        return json_of(read_text(path))
+        return parse_json(read_text(path))
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the file: {error}", where=str(path)) from error
 
@@ -273,7 +273,7 @@ class KeyFiles:
         for epoch in sorted(int(text) for text in epochs if text.isdigit()):
             yield cls(folder, epoch)
 
-    def check_free(self) -> None:
+    def require_absent(self) -> None:
         """Refuse a ceremony whose result would overwrite files. Raises KeyFileError."""
         for path in self.paths:
             if path.exists():

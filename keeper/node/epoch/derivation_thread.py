@@ -33,7 +33,7 @@ class DerivationThread:
         """The key of the running derivation."""
         self._wake = trio.Event()
 
-    def ask(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
+    def submit(self, key: bytes, work: Callable[[], DerivationResult]) -> DerivationResult | None:
         """Return the result for a key, or queue it and return None. Newer requests may evict it."""
         result = self._results.pop(key, None)
         if isinstance(result, Exception):

@@ -39,14 +39,14 @@ MAX_BACKOFF = 8
 """Largest factor on these timeouts. It doubles after every round without a state: with a fixed
 timeout a busy peer would encode answer after answer, and each would arrive too late."""
 DIGEST_BYTES = 32
-PART = 1 << 20
+PART_BYTES = 1 << 20
 """The maximum bytes of a state in one response. The state's registry lists every account that ever
 existed, so it exceeds one response at 14,000 accounts.
 """
 MAX_PARTS = 64
 """The parts of one state: 900,000 accounts. This bounds the memory that a Byzantine peer can use.
 """
-PARTS_S = 8.0
+PARTS_TIMEOUT_S = 8.0
 """The timeout for all parts from one peer."""
 MAX_FETCHES = 4
 """Missing states requested per round, newest first. One is enough to continue."""
@@ -54,7 +54,7 @@ MAX_PENDING = 256
 """Finalized blocks kept while their state is missing: minutes' worth. Peers supply only recent
 states, and after a start the log replays up to 20,000 blocks of 50 kB.
 """
-EARLY_SEALS = 64
+MAX_EARLY_SEALS = 64
 """Seals kept that arrived before this node finalized their view."""
 
 SealNumbers = tuple[int, int, int]
@@ -178,7 +178,7 @@ class FinalState:
         self.sealed = trio.Event()
         if view > self.view:
             self._early_seals[view] = numbers
-            for old in sorted(self._early_seals)[:-EARLY_SEALS]:
+            for old in sorted(self._early_seals)[:-MAX_EARLY_SEALS]:
                 del self._early_seals[old]
             return
         self._archive.add_seal(view, numbers, _now_ms())
@@ -266,12 +266,12 @@ class FinalState:
                 raise
         self._unreliable |= {peer}  # until all parts have arrived and are verified
         raw = bytearray()
-        with trio.fail_after(self._backoff * PARTS_S):
+        with trio.fail_after(self._backoff * PARTS_TIMEOUT_S):
             for part in range(MAX_PARTS):
                 request = digest + part.to_bytes(4, "big")
                 more = await self._network.request(peer, StreamProtocol.STATE_PARTS, request)
                 raw += more
-                if len(more) < PART:
+                if len(more) < PART_BYTES:
                     break
         return bytes(raw)
 
@@ -302,8 +302,8 @@ class FinalState:
         if len(frame) != DIGEST_BYTES + 4:
             raise RemoteFault(peer.hex(), Reason.MALFORMED, "not a part")
         snapshot = self.application.states.get(frame[:DIGEST_BYTES])
-        first = PART * int.from_bytes(frame[DIGEST_BYTES:], "big")
-        return b"" if snapshot is None else snapshot.state.encode()[first : first + PART]
+        first = PART_BYTES * int.from_bytes(frame[DIGEST_BYTES:], "big")
+        return b"" if snapshot is None else snapshot.state.encode()[first : first + PART_BYTES]
 
 
 def _missing_text(view: int, without: Sequence[str], silent: Sequence[str]) -> str:

@@ -27,11 +27,11 @@ from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.derivation_thread import DerivationThread
 from keeper.node.epoch.final_state import FinalState, ViewGauges
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
-from keeper.node.epoch.registry import Registry
+from keeper.node.epoch.registry import CommitteeRegistry
 from keeper.node.epoch.session import IndexTables, setting_of
 from keeper.policy_runtime.auction.runner import AuctionRunner
-from keeper.policy_runtime.filling.wiring import filler_of, share_funds
-from keeper.policy_runtime.routing.runner import routing_of
+from keeper.policy_runtime.filling.wiring import build_filler, share_funds
+from keeper.policy_runtime.routing.runner import build_routing_runner
 from keeper.settings.config import Config
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.decisions import DecisionRule
@@ -59,7 +59,7 @@ class FollowerWork:
         committee: Committee,
         epoch: Epoch,
         rules: tuple[DecisionRule, ...],
-        registry: Registry,
+        registry: CommitteeRegistry,
         keygen: NextCommitteeKeygen,
     ) -> None:
         self.parts, self.committee, self._epoch = parts, committee, epoch
@@ -88,12 +88,14 @@ class FollowerWork:
             spec_of(name, config.settings_of("liquidation")),
             self.state.application.add_body,
             lambda state: self.award_runner.on_state(state),
-            config.coins,
+            config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
-        filler = filler_of(parts, config, self.setting, self.auction, None)
+        filler = build_filler(parts, config, self.setting, self.auction, None)
         promised, costs = dict if filler is None else filler.reserved_tokens, self.auction.costs
-        self.routing = routing_of(parts, config, self.setting, costs, promised, LaneTraffic())
+        self.routing = build_routing_runner(
+            parts, config, self.setting, costs, promised, LaneTraffic()
+        )
         share_funds(filler, self.routing)
         self.award_runner: AwardRunner = AwardRunner(
             parts.network,
@@ -141,7 +143,7 @@ class FollowerWork:
                 nursery.start_soon(self._retry_indexed, watcher)
             nursery.start_soon(follower.run)
             nursery.start_soon(self._compete)
-            nursery.start_soon(self._catch_up.end, nursery.cancel_scope)
+            nursery.start_soon(self._catch_up.cancel_when_left_behind, nursery.cancel_scope)
             await self.state.closed.wait()
             nursery.cancel_scope.cancel()
         return self.state.last is not None

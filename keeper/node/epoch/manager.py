@@ -23,8 +23,8 @@ from keeper.contracts.records.committee import (
     bonded,
     candidates,
     committee_of,
-    one_a_peer,
     rule_set_of,
+    unique_by_peer_id,
 )
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.components import NodeComponents
@@ -43,7 +43,7 @@ from keeper.node.epoch.committee_files import KeyFiles
 from keeper.node.epoch.follower import FollowerWork
 from keeper.node.epoch.member import MemberWork, rules
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
-from keeper.node.epoch.registry import Registry
+from keeper.node.epoch.registry import CommitteeRegistry
 from keeper.node.epoch.unbonding import UnbondingEnd
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -75,7 +75,7 @@ class EpochManager:
             kdf_cost: the key derivation cost for new key files.
         """
         self.parts, self._config, self._kdf_cost = parts, config, kdf_cost
-        self.registry = Registry(parts.network, parts.watchers, parts.store)
+        self.registry = CommitteeRegistry(parts.network, parts.watchers, parts.store)
         self.keygen = NextCommitteeKeygen(parts, config.keys, config.password, kdf_cost)
         me = parts.keys.address
         self._unbonding = UnbondingEnd(
@@ -115,7 +115,7 @@ class EpochManager:
             missing = self._first_ceremony.missing() if self._first_ceremony else ()
             record = KeyFiles(self._config.keys, FIRST_EPOCH).record
             count = len(bonded(parts.network, tables))
-            return [waits.founding(parts.network, self.phase, count, missing, links, record)]
+            return [waits.first_key_wait(parts.network, self.phase, count, missing, links, record)]
         if self.work is None or (newest := self.work.snapshots.newest) is None:
             return []
         setting = (self.work.session if isinstance(self.work, MemberWork) else self.work).setting
@@ -182,7 +182,9 @@ class EpochManager:
         record = KeyFiles(self._config.keys, FIRST_EPOCH).record
         with suppress(OSError, ValueError, KeyError):  # no usable record, or a member has no bond
             terms = Recovery.decode(record.read_bytes()).terms
-            owners = {peer: key for key, (_, peer) in one_a_peer(bonded(network, tables)).items()}
+            owners = {
+                peer: key for key, (_, peer) in unique_by_peer_id(bonded(network, tables)).items()
+            }
             members = tuple(Member(owners[host], host) for host in terms.hosts)
             committee = committee_of(network, FIRST_EPOCH, members, network.rule_set)
             if committee.config == terms.config and committee.size >= network.committee_size:
@@ -208,7 +210,7 @@ class EpochManager:
     async def _generate(self, committee: Committee) -> None:
         """Run the ceremony, save the share, and stay until the epoch is registered everywhere."""
         bonded = self.registry.bonded_peers()
-        self.parts.p2p.allow(frozenset(member.peer_id for member in committee.members), bonded)
+        self.parts.p2p.set_roles(frozenset(member.peer_id for member in committee.members), bonded)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._route_frames)
             generated = await generate_key(
@@ -288,7 +290,7 @@ class EpochManager:
 
     async def _previous_shares(self, number: int) -> tuple[tuple[Committee, KeyShare], ...]:
         """Return the previous committee and this keeper's share, if UTXOs may be under its key."""
-        epoch = self.registry.epoch(number - 1) if self.parts.network.has_coins else None
+        epoch = self.registry.epoch(number - 1) if self.parts.network.has_bitcoin_chain else None
         committee = None if epoch is None else self.registry.committee(epoch)
         share = None if committee is None else await self._load_share(committee)
         return () if committee is None or share is None else ((committee, share),)
@@ -301,7 +303,7 @@ class EpochManager:
             peers = sorted(self.registry.bonded_peers())
             committee = await fetch_committee(self.parts.network, epoch, peers, self.parts.p2p)
             if committee is not None:
-                Journal(self.parts.store).remember(committee)
+                Journal(self.parts.store).store_committee(committee)
                 return committee
             await trio.sleep(POLL_S)
         return None

@@ -27,14 +27,14 @@ from keeper.node.duties.relayer import DecisionRelayer, HeaderLog
 from keeper.node.duties.vault_upkeep import VaultUpkeep
 from keeper.node.epoch.catch_up import EpochCatchUp
 from keeper.node.epoch.next_committee import NextCommitteeKeygen
-from keeper.node.epoch.registry import Registry
+from keeper.node.epoch.registry import CommitteeRegistry
 from keeper.node.epoch.session import Listeners, Session
 from keeper.node.monitoring.risk import RiskReporter
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.deleverage import deleverage_runner
-from keeper.policy_runtime.filling.wiring import filler_of, share_funds
-from keeper.policy_runtime.hedging import hedger_of
-from keeper.policy_runtime.routing.runner import routing_of
+from keeper.policy_runtime.filling.wiring import build_filler, share_funds
+from keeper.policy_runtime.hedging import build_hedger
+from keeper.policy_runtime.routing.runner import build_routing_runner
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.clearing.breakers import BreakerRule
@@ -61,7 +61,7 @@ from p2p.types import Committee
 from policies.sandbox.discovery import spec_of
 
 if TYPE_CHECKING:
-    from keeper.node.duties.bitcoin_payments import Payer
+    from keeper.node.duties.bitcoin_payments import BitcoinPayer
 
 log = structlog.get_logger(__name__)
 
@@ -71,7 +71,7 @@ def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
 
     A network with a UTXO chain has one more, which sees the decisions of all others.
     """
-    if network is None or not network.has_coins:
+    if network is None or not network.has_bitcoin_chain:
         return _RULES
     from keeper.snapshot.settlement.bitcoin import BitcoinRule  # loaded only for UTXO chains
 
@@ -104,7 +104,7 @@ class MemberWork:
         config: Config,
         committee: Committee,
         share: KeyShare,
-        registry: Registry,
+        registry: CommitteeRegistry,
         keygen: NextCommitteeKeygen,
         earlier: Sequence[tuple[Committee, KeyShare]] = (),
     ) -> None:
@@ -120,8 +120,8 @@ class MemberWork:
             earlier: previous committees whose UTXOs this keeper still signs for.
         """
         self.parts, self._keygen = parts, keygen
-        self.payer: Payer | None = None
-        if parts.network.has_coins:
+        self.payer: BitcoinPayer | None = None
+        if parts.network.has_bitcoin_chain:
             from keeper.node.bitcoin import payer_of  # loaded only for UTXO chains
 
             self.payer = payer_of(parts, ((committee, share), *earlier))
@@ -138,7 +138,7 @@ class MemberWork:
                 self._on_seal,
                 keygen.key_status,
                 {
-                    Topic.BIDS: lambda peer, frame: self.auction.take(peer, frame),
+                    Topic.BIDS: lambda peer, frame: self.auction.on_bid_frame(peer, frame),
                     Topic.MESSAGES: lambda peer, frame: self.bridge_relayers.on_frame(peer, frame),
                     Channel.CEREMONY: keygen.on_frame,
                     **({} if self.payer is None else {Channel.COINS: self.payer.on_frame}),
@@ -164,17 +164,19 @@ class MemberWork:
             spec_of(name, config.settings_of("liquidation")),
             self.session.application.add_body,
             self._on_awards,
-            config.coins,
+            config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
         setting = self.session.setting
-        self.filler = filler_of(parts, config, setting, self.auction, self.session.me)
+        self.filler = build_filler(parts, config, setting, self.auction, self.session.me)
         self.deleverage = deleverage_runner(parts, config, self.session.setting, self.auction.costs)
-        self.hedger = hedger_of(parts, config, setting, self.auction.costs)
+        self.hedger = build_hedger(parts, config, setting, self.auction.costs)
         self.bridge_relayers = BridgeRelayers(parts, config)
         promised = dict if self.filler is None else self.filler.reserved_tokens
         traffic = self.bridge_relayers.traffic
-        self.routing = routing_of(parts, config, setting, self.auction.costs, promised, traffic)
+        self.routing = build_routing_runner(
+            parts, config, setting, self.auction.costs, promised, traffic
+        )
         share_funds(self.filler, self.routing)
         authorizations = Authorizations(
             parts.network, parts.archive, StoreLog(parts.store), parts.watchers, parts.executor
@@ -245,7 +247,7 @@ class MemberWork:
                 nursery.start_soon(self.routing.run)
             nursery.start_soon(self.award_runner.run)
             nursery.start_soon(self.risk.run)
-            nursery.start_soon(self._catch_up.end, nursery.cancel_scope)
+            nursery.start_soon(self._catch_up.cancel_when_left_behind, nursery.cancel_scope)
             await self.session.run()
             nursery.cancel_scope.cancel()
         return self.state.last is not None
@@ -321,7 +323,7 @@ class MemberWork:
         value: dict[str, Any] = {
             "epoch": session.committee.epoch,
             "rule_set": session.setting.rule_set,
-            "began": session.begins.view,
+            "began": session.start.view,
             "member": session.me,
             "members": session.committee.size,
             "view": session.core.view,

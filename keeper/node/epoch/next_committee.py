@@ -87,7 +87,7 @@ class NextCommitteeKeygen:
             if selected != self.selected:
                 self._key, self._culprits = 0, frozenset()
                 if selected is not None:  # a member may change its peer id before it is seated
-                    Journal(self._parts.store).remember(selected)
+                    Journal(self._parts.store).store_committee(selected)
             self.selected, self._is_running = selected, is_running
             self._changed.set()
             self._changed = trio.Event()

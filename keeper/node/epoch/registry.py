@@ -21,8 +21,8 @@ from keeper.contracts.records.committee import (
     Epoch,
     bonded_peers,
     registered,
-    registered_as,
     registered_committee,
+    registered_epoch,
 )
 from keeper.settings.network import NetworkSpec
 from p2p.consensus.journal import Journal
@@ -31,7 +31,7 @@ from p2p.types import Committee, Member
 T = TypeVar("T")
 
 
-class Registry:
+class CommitteeRegistry:
     """Reads the latest finalized tables, and caches its results until a record changes."""
 
     def __init__(
@@ -81,20 +81,20 @@ class Registry:
 
     def epoch(self, number: int) -> Epoch | None:
         """Return an epoch that every chain has."""
-        return registered_as(self._network, self.tables(), number)
+        return registered_epoch(self._network, self.tables(), number)
 
     def committee(self, epoch: Epoch) -> Committee | None:
         """Return the committee of an epoch, or None if its members' peers are not known here."""
-        current = self._cached(epoch, partial(self._of_bonds, epoch))
+        current = self._cached(epoch, partial(self._committee_from_bonds, epoch))
         return current if current is not None else self._journal.committee(epoch.config)
 
-    def _of_bonds(self, epoch: Epoch, tables: dict[ChainId, Table]) -> Committee | None:
+    def _committee_from_bonds(self, epoch: Epoch, tables: dict[ChainId, Table]) -> Committee | None:
         hub = self._network.hub
         peers = bonds.peers(self._network.chain(hub), tables[hub])
         members = tuple(Member(address, peers.get(address, b"")) for address in epoch.members)
         committee = registered_committee(self._network, epoch, members)
         if committee is not None and self._journal.committee(committee.config) is None:
-            self._journal.remember(committee)
+            self._journal.store_committee(committee)
         return committee
 
     def newest_committee(self) -> Committee | None:

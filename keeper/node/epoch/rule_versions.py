@@ -10,7 +10,7 @@ from keeper.snapshot import governance
 REMEDY = "install a newer release"
 
 
-def outdated(network: NetworkSpec, epochs: EpochManager) -> str:
+def unsupported_rules_text(network: NetworkSpec, epochs: EpochManager) -> str:
     """Return a message if this release lacks the active rule version; otherwise empty."""
     if epochs.phase != "outdated" or epochs.committee is None:
         return ""
@@ -18,12 +18,12 @@ def outdated(network: NetworkSpec, epochs: EpochManager) -> str:
     return f"the network decides by rules {rule_set}, which this release does not have: {REMEDY}"
 
 
-def upcoming(network: NetworkSpec, epochs: EpochManager) -> str:
+def unsupported_upgrade_text(network: NetworkSpec, epochs: EpochManager) -> str:
     """Return a message with the date if this release lacks an announced version, or ""."""
     newest = None if epochs.snapshots is None else epochs.snapshots.newest
     if newest is None or epochs.committee is None:
         return ""
-    announced = governance.decode(newest.state.rules.get(governance.STATE, b""))
+    announced = governance.decode(newest.state.rules.get(governance.STATE_KEY, b""))
     if announced.rule_set in (0, *RULE_SETS) or not announced.announces_next(
         rule_set_of(network, epochs.committee)
     ):

@@ -47,32 +47,32 @@ from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.frost.keys import KeyShare
 from p2p.frost.service import FinalView, MemberFrame, SealService
-from p2p.frost.signer import RootSigned, Setup
+from p2p.frost.signer import RootSigned, SealSignerSetup
 from p2p.frost.signer import SealSigner as SealSigner
 from p2p.frost.signlock import SqliteSignLock
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
-from p2p.service import Channel, ConsensusService, Take, verdict_of
+from p2p.service import Channel, ConsensusService, FrameHandler, verdict_of
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, SignedObservation
 
 log = structlog.get_logger(__name__)
 
-BOUND_S = 0.15
+INITIAL_DELAY_BOUND_S = 0.15
 """The initial message delay bound Δ: one intercontinental hop plus processing. It adapts to slower
 networks and busy machines.
 """
 HEARTBEAT_S = 1.5
 """The heartbeat interval of an idle member."""
-SKIP_S = 3.5
+INACTIVE_AFTER_S = 3.5
 """A member counts as inactive once one heartbeat is lost and the next is half a second late."""
-JOURNAL_S = 3.0
+JOURNAL_FLUSH_S = 3.0
 """The interval for flushing the journal. Each flush costs a transaction and a thread switch."""
 HEADS_S = 5.0
 """The interval for refreshing the heads in heartbeats, which are informational only."""
 LINGER_S = 5.0
 """How long a closed epoch waits for the seal of its last view: signing needs a second at most."""
-OWN_OBSERVATIONS = 8
+MAX_QUEUED_OBSERVATIONS = 8
 """Own observations queued while consensus is busy: four seconds of half-second ticks."""
 
 
@@ -124,7 +124,7 @@ class Listeners:
     on_final: Callable[[Snapshot], None]
     on_seal: Callable[[int], None]
     key_status: Callable[[], NextKey | None]
-    handlers: Mapping[str | Channel, Take] = field(default_factory=dict)
+    handlers: Mapping[str | Channel, FrameHandler] = field(default_factory=dict)
     on_observations: Callable[[Sequence[SignedObservation]], None] = lambda _: None
 
 
@@ -174,15 +174,15 @@ class Session:
         timing = Timing(
             genesis=parts.network.genesis_time_ms / 1000,
             tick_s=parts.network.tick_ms / 1000,
-            bound_s=BOUND_S,
-            skip_s=SKIP_S,
+            bound_s=INITIAL_DELAY_BOUND_S,
+            skip_s=INACTIVE_AFTER_S,
             heartbeat_s=HEARTBEAT_S,
             beat_s=HEARTBEAT_S,
         )
         self._journal = Journal(parts.store)
-        self._journal.remember(committee)
+        self._journal.store_committee(committee)
         inner = (committee, index, signer, self.application, self._log, timing)
-        begins = self.begins = epoch_start(parts.archive, committee.epoch)
+        begins = self.start = epoch_start(parts.archive, committee.epoch)
         if parts.record is None:
             self.core = Consensus(*inner, begins)
         else:
@@ -210,7 +210,7 @@ class Session:
             RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
         )
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
-            OWN_OBSERVATIONS
+            MAX_QUEUED_OBSERVATIONS
         )
         self.evidence = 0
         self._own_heads: deque[dict[int, int]] = deque([{}], maxlen=3)
@@ -236,7 +236,7 @@ class Session:
 
         lock = SqliteSignLock(parts.store)
         signer = SealSigner(
-            Setup(share, committee.network, committee.epoch, leaders),
+            SealSignerSetup(share, committee.network, committee.epoch, leaders),
             boot=lock.next_boot(int(time.time())),
             random_bytes=parts.random_bytes,
             locks=lock.load(committee.epoch),
@@ -248,7 +248,7 @@ class Session:
     @property
     def last_error(self) -> str:
         """Why this member cannot take part, and for how long; empty if it can."""
-        view = self.core.forgotten
+        view = self.core.unlogged_vote_view
         if not view:
             return self.state.last_error
         return (
@@ -335,7 +335,7 @@ class Session:
         if not restored.exists():
             return False
         network = self.parts.network
-        began_ms = network.genesis_time_ms + self.begins.tick * network.tick_ms
+        began_ms = network.genesis_time_ms + self.start.tick * network.tick_ms
         return began_ms <= int(restored.read_text()) * 1000
 
     async def _retry_indexed(self, watcher: Watcher) -> None:
@@ -367,7 +367,7 @@ class Session:
                         logged.add(view)
                         self._on_effect(Noted(view, "state missing", detail=reason))
                         log.warning("state_missing", view=view, why=reason)
-                await aligned_sleep(JOURNAL_S)
+                await aligned_sleep(JOURNAL_FLUSH_S)
                 if self._journal.has_pending:
                     await trio.to_thread.run_sync(self._journal.flush)
         finally:
@@ -384,12 +384,12 @@ class Session:
             self._own_heads.append(dict(heads))
             participation = self.consensus.participation
             for chain, watcher in self.parts.watchers.items():
-                watcher.others_reached(participation.reached(chain, self.committee.faults))
+                watcher.others_reached(participation.indexed_height(chain, self.committee.faults))
             await self.consensus.call(partial(self._set_heads, heads))
             await aligned_sleep(HEADS_S)
 
     def _set_heads(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
-        return self.core.show(heads, time.time())
+        return self.core.set_heads(heads, time.time())
 
     # observations
 

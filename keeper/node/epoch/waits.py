@@ -16,7 +16,7 @@ from keeper.chain.index.table import Table
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.bonds import bonds as bond_records
-from keeper.contracts.records.committee import bonded, one_a_peer, pending
+from keeper.contracts.records.committee import bonded, pending, unique_by_peer_id
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.bitcoin import has_unmoved_coins
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -34,7 +34,7 @@ class Wait:
     """One wait. `until` is its end in Unix seconds, or None if it depends on a person."""
 
     code: str
-    what: str
+    description: str
     until: int | None = None
     unlinked: bool = False
     """Whether a ceremony waits for a member to which there is no link."""
@@ -43,8 +43,8 @@ class Wait:
     def text(self) -> str:
         """The wait as a clause, with its end."""
         if self.until is None:
-            return self.what
-        return f"{self.what} until {date_text(self.until)}"
+            return self.description
+        return f"{self.description} until {date_text(self.until)}"
 
 
 def date_text(at: int) -> str:
@@ -82,7 +82,7 @@ def _link_text(peer: bytes, links: Links) -> str:
     return f"{name} (no link: {', '.join(row.addresses)} does not answer, and no member relays)"
 
 
-def founding(
+def first_key_wait(
     network: NetworkSpec,
     phase: str,
     bonds: int,
@@ -189,7 +189,7 @@ class SeatWaits:
             for keeper, bond in bonds.items()
             if keeper not in barred and (bond[0] >= price or keeper in members)
         }
-        return self._obstacle(one_a_peer(eligible, members)) or self._delay(state)
+        return self._obstacle(unique_by_peer_id(eligible, members)) or self._delay(state)
 
     def _successor(self, state: Rotation) -> Wait | None:
         """Return a member's wait for keepers to replace the members without an active bond."""
@@ -250,7 +250,7 @@ class SeatWaits:
             for spec in self._network.chains
             if spec.id in self._tables
         ]
-        waits_for_coins = self._setting.rule_set >= 2 and self._network.has_coins
+        waits_for_coins = self._setting.rule_set >= 2 and self._network.has_bitcoin_chain
         if (
             waits_for_coins
             and self._time(self._tick) < began + COIN_WAIT_S

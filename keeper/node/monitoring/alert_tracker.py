@@ -66,11 +66,13 @@ class AlertTracker:
             if tracked is None:
                 tracked = self._tracked[key] = _TrackedAlert(alert, now, now)
             elif tracked.absent:
-                tracked.resolve_after_s = min(tracked.resolve_after_s * 2, alert.definition.quiet_s)
+                tracked.resolve_after_s = min(
+                    tracked.resolve_after_s * 2, alert.definition.max_resolve_delay_s
+                )
                 if not tracked.announced:
                     tracked.first = now
             tracked.alert, tracked.last, tracked.absent = alert, now, False
-            if not tracked.announced and now - tracked.first >= alert.definition.settle_s:
+            if not tracked.announced and now - tracked.first >= alert.definition.raise_after_s:
                 tracked.announced = True
                 changes.append(AlertRaised(alert))
         for key in self._tracked.keys() - seen.keys():
@@ -79,7 +81,7 @@ class AlertTracker:
             if tracked.announced and now - tracked.last >= tracked.resolve_after_s:
                 tracked.announced = False
                 changes.append(AlertResolved(tracked.alert))
-            elif now - tracked.last >= tracked.alert.definition.quiet_s:
+            elif now - tracked.last >= tracked.alert.definition.max_resolve_delay_s:
                 del self._tracked[key]  # a later occurrence counts as a new alert
         return tuple(changes)
 
@@ -90,12 +92,12 @@ class AlertTracker:
             for entry in self._tracked.values()
             if not entry.absent
             or (
-                entry.alert.definition.state in SERIOUS_URGENCIES
+                entry.alert.definition.urgency in SERIOUS_URGENCIES
                 and now - entry.last < RESOLVE_AFTER_S
             )
         ]
         return sorted(
-            recent, key=lambda alert: (BY_URGENCY.index(alert.definition.state), alert.key)
+            recent, key=lambda alert: (BY_URGENCY.index(alert.definition.urgency), alert.key)
         )
 
 
@@ -119,7 +121,7 @@ def overall_status(
         default_text: the sentence to show if there are none.
         advice: a recommendation to show in that case.
     """
-    serious = [alert for alert in active if alert.definition.state is not Urgency.INFO]
+    serious = [alert for alert in active if alert.definition.urgency is not Urgency.INFO]
     if not serious:
         return AlertVerdict(
             Urgency.FINE,
@@ -128,11 +130,11 @@ def overall_status(
             (advice or Remedy("There is nothing to do."),),
         )
     worst = serious[0]
-    cause = sentence(worst.why)
+    cause = sentence(worst.cause)
     if len(serious) > 1:
         cause += f" {count(len(serious) - 1, 'more thing needs', 'more things need')} a look."
-    steps = dict.fromkeys(step for alert in serious for step in alert.todo)
+    steps = dict.fromkeys(step for alert in serious for step in alert.remedies)
     remedies = tuple(steps)[:MAX_REMEDIES] or (
         Remedy("There is nothing to do: it resolves automatically."),
     )
-    return AlertVerdict(worst.definition.state, worst.definition.title, cause, remedies)
+    return AlertVerdict(worst.definition.urgency, worst.definition.title, cause, remedies)

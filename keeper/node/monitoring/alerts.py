@@ -31,19 +31,20 @@ class AlertKind:
     """One kind of alert.
 
     Args:
-        state: its urgency. INFO alerts appear only in the history.
+        urgency: its urgency. INFO alerts appear only in the history.
         title: the headline while it is the most urgent alert.
         resolved: the message when it is resolved.
-        quiet_s: the longest time that a flapping alert must be absent before it is resolved.
-        settle_s: how long it must last before it is announced, to ignore brief faults. It is
+        max_resolve_delay_s: the longest time that a flapping alert must be absent before it is
+            resolved.
+        raise_after_s: how long it must last before it is announced, to ignore brief faults. It is
             shorter for conditions that have already lasted when they are first detected.
     """
 
-    state: Urgency
+    urgency: Urgency
     title: str
     resolved: str
-    quiet_s: float = 600.0
-    settle_s: float = 6.0
+    max_resolve_delay_s: float = 600.0
+    raise_after_s: float = 6.0
 
 
 ALERT_KINDS = {
@@ -54,15 +55,18 @@ ALERT_KINDS = {
         Urgency.ACT, "Database writes fail.", "The database can be written again"
     ),
     "stolen": AlertKind(
-        Urgency.ACT, "The group key is stolen.", "The group has another key", settle_s=3.0
+        Urgency.ACT, "The group key is stolen.", "The group has another key", raise_after_s=3.0
     ),
     "rule": AlertKind(Urgency.ACT, "A decision rule fails.", "Every decision rule works again"),
     "quorum": AlertKind(Urgency.ACT, "Consensus has no quorum.", "Consensus has a quorum again"),
     "chain": AlertKind(
-        Urgency.ACT, "A chain cannot be read.", "The chain is read again", settle_s=3.0
+        Urgency.ACT, "A chain cannot be read.", "The chain is read again", raise_after_s=3.0
     ),
     "chain_behind": AlertKind(
-        Urgency.ACT, "A chain is read too late.", "The chain is read in time again", settle_s=0.0
+        Urgency.ACT,
+        "A chain is read too late.",
+        "The chain is read in time again",
+        raise_after_s=0.0,
     ),
     "halted": AlertKind(Urgency.ACT, "The network has halted.", "Enough members vote again"),
     "gas": AlertKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),
@@ -71,25 +75,30 @@ ALERT_KINDS = {
     "floor": AlertKind(
         Urgency.ACT, "An account is in danger.", "The account is above its floor again"
     ),
-    "overdue": AlertKind(Urgency.ACT, "A rescue is overdue.", "The rescue has ended", settle_s=0.0),
+    "overdue": AlertKind(
+        Urgency.ACT, "A rescue is overdue.", "The rescue has ended", raise_after_s=0.0
+    ),
     "delta": AlertKind(
-        Urgency.ACT, "A pair has an open delta.", "The pair is matched again", settle_s=10.0
+        Urgency.ACT, "A pair has an open delta.", "The pair is matched again", raise_after_s=10.0
     ),
     "limit": AlertKind(
         Urgency.ACT, "A daily limit is used up.", "The daily limit is available again"
     ),
     "unread": AlertKind(
-        Urgency.ACT, "An account cannot be read.", "The account is read again", settle_s=0.0
+        Urgency.ACT, "An account cannot be read.", "The account is read again", raise_after_s=0.0
     ),
     # Shown on the page and never raised: the owner gets one message, when the rescue has worked.
     "rescuing": AlertKind(
-        Urgency.SOON, "A rescue is under way.", "The rescue has ended", settle_s=math.inf
+        Urgency.SOON, "A rescue is under way.", "The rescue has ended", raise_after_s=math.inf
     ),
     "unprotected": AlertKind(
-        Urgency.SOON, "An account is unprotected.", "The account can be rescued", settle_s=15.0
+        Urgency.SOON, "An account is unprotected.", "The account can be rescued", raise_after_s=15.0
     ),
     "degraded": AlertKind(
-        Urgency.SOON, "Protection is reduced.", "Protection is no longer reduced", settle_s=20.0
+        Urgency.SOON,
+        "Protection is reduced.",
+        "Protection is no longer reduced",
+        raise_after_s=20.0,
     ),
     "stuck": AlertKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
     "unsealed": AlertKind(Urgency.SOON, "No views are sealed.", "Views are sealed again"),
@@ -112,7 +121,7 @@ ALERT_KINDS = {
     "endpoint": AlertKind(Urgency.SOON, "An RPC endpoint fails.", "The endpoint works again"),
     "venue": AlertKind(Urgency.SOON, "A venue has an error.", "The venue works again"),
     "breaker": AlertKind(
-        Urgency.SOON, "A breaker has tripped.", "The breaker has been reset", settle_s=3.0
+        Urgency.SOON, "A breaker has tripped.", "The breaker has been reset", raise_after_s=3.0
     ),
     "policy": AlertKind(Urgency.SOON, "A policy fails.", "The policy works again"),
     "votes": AlertKind(Urgency.INFO, "A keeper does not vote.", "The keeper votes again"),
@@ -135,14 +144,14 @@ class Alert:
     Args:
         kind: a key of `ALERT_KINDS`.
         about: the chain, account or keeper; empty if there is only one.
-        why: a clause with the values: "chain 1 has made no block for 40 s".
-        todo: the operator's remedies; empty if it resolves by itself.
+        cause: a clause with the values: "chain 1 has made no block for 40 s".
+        remedies: the operator's remedies; empty if it resolves by itself.
     """
 
     kind: str
     about: str
-    why: str
-    todo: tuple[Remedy, ...] = ()
+    cause: str
+    remedies: tuple[Remedy, ...] = ()
 
     @property
     def key(self) -> str:

@@ -16,21 +16,21 @@ from keeper.common.units import ChainId
 from keeper.node.dashboard.formatting import chain_name, count, gas, short
 from keeper.node.monitoring.alerts import Alert, Remedy
 
-EVERY_S = 12.0
+MEMBER_POLL_S = 12.0
 """The poll interval of a network member. Each poll is one billed call per chain."""
-LIQUIDATOR_EVERY_S = 15.0
+LIQUIDATOR_POLL_S = 15.0
 """The interval of a live standalone liquidator: 5,760 of its 150,000 calls a day."""
-CLOCK_EVERY_S = 900.0
+CLOCK_POLL_S = 900.0
 """The interval of a standalone keeper that sends nothing, and so only checks its clock."""
 ALERT_POLL_S = 5.0
 """The first interval while there is an alert. It then grows, because an alert can last for days."""
-_FEES_S = 4 * 3600
+_FEE_REFRESH_S = 4 * 3600
 """The tip and the gas schedule are read this rarely. The base fee comes with every read."""
 TIMEOUT_S = 10.0
 MIN_TRANSACTIONS = 20
 """An account should hold gas for this many transactions."""
 GWEI = 10**9
-AHEAD_S = 5
+MAX_CLOCK_SKEW_S = 5
 """A block this far in the future means that the local clock is behind."""
 
 
@@ -67,7 +67,7 @@ class GasBalanceMonitor:
         senders: Mapping[str, bytes],
         clock: Callable[[], float],
         unsigned: Callable[[], Mapping[bytes, str]] = dict,
-        every_s: float = EVERY_S,
+        every_s: float = MEMBER_POLL_S,
         estimates: GasEstimates | None = None,
     ) -> None:
         self._every_s, self._estimates = every_s, estimates or GasEstimates()
@@ -91,7 +91,7 @@ class GasBalanceMonitor:
                 balance.affordable < MIN_TRANSACTIONS
                 for balance in self.balances.get(chain.id, {}).values()
             )
-            if answered and not short_of_gas and self._ahead[chain.id] <= AHEAD_S:
+            if answered and not short_of_gas and self._ahead[chain.id] <= MAX_CLOCK_SKEW_S:
                 await aligned_sleep(self._every_s)
                 healthy_at = trio.current_time()
             else:
@@ -109,7 +109,7 @@ class GasBalanceMonitor:
 
     async def _balances_of(self, chain: Chain, reading: ReadResults) -> dict[str, GasBalance]:
         read_at, fees = self._fees.get(chain.id, (-math.inf, None))
-        if fees is None or trio.current_time() - read_at > _FEES_S:
+        if fees is None or trio.current_time() - read_at > _FEE_REFRESH_S:
             fees = await chain.fees()
             self._fees[chain.id] = trio.current_time(), fees
             self._estimates.observe(chain.id, fees.amsterdam)
@@ -143,7 +143,7 @@ class GasBalanceMonitor:
                 Alert("little_gas" if lowest.affordable else "gas", str(chain), cause, (step,))
             )
         ahead = max(self._ahead.values(), default=0)
-        if ahead > AHEAD_S:
+        if ahead > MAX_CLOCK_SKEW_S:
             step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
             alerts.append(Alert("clock", "", f"a new block is {ahead} s in its future", (step,)))
         return alerts

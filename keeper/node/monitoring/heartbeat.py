@@ -31,7 +31,7 @@ async def report_liveness(settings: Notify, guard: Guard, name: Callable[[], str
     """Request the heartbeat URL until cancelled, and then announce that the guard has stopped."""
     try:
         while settings.heartbeat:
-            requested = await _beat(settings.heartbeat, guard)
+            requested = await _send_heartbeat(settings.heartbeat, guard)
             await trio.sleep(INTERVAL_S if requested else RETRY_S)
         await trio.sleep_forever()
     finally:
@@ -46,7 +46,7 @@ async def report_liveness(settings: Notify, guard: Guard, name: Callable[[], str
                 )
 
 
-async def _beat(url: str, guard: Guard) -> bool:
+async def _send_heartbeat(url: str, guard: Guard) -> bool:
     """Request the URL if all accounts can be read; return whether it was requested."""
     if any(account.protection.state is ProtectionState.UNKNOWN for account in guard.statuses()):
         return False

@@ -40,7 +40,7 @@ class CallableChain(Protocol):
         ...
 
 
-class Conservation:
+class ConservationMonitor:
     """Checks the clearing sum of snapshots."""
 
     def __init__(

@@ -1,8 +1,8 @@
 """Measure how long each task step blocks the event loop, and alert if it is blocked too much.
 
-A step longer than `LIMIT_S` is attributed to the keeper's own work or to waiting for the machine.
-Such steps are counted per task, and the worst is logged. If too much of a minute was blocked, an
-alert names the cause.
+A step longer than `SLOW_STEP_S` is attributed to the keeper's own work or to waiting for the
+machine. Such steps are counted per task, and the worst is logged. If too much of a minute was
+blocked, an alert names the cause.
 
 While one task runs, no vote is read and no timer fires, so peers see a slow keeper.
 """
@@ -19,11 +19,11 @@ from keeper.node.monitoring.alerts import Alert
 
 log = structlog.get_logger(__name__)
 
-LIMIT_S = 0.02
+SLOW_STEP_S = 0.02
 """1/25 of the shortest consensus time step. A timer that fires this late has no effect."""
-EVERY_S = 60.0
+REPORT_INTERVAL_S = 60.0
 """The time between two warnings."""
-READ_S = 1.0
+CPU_SAMPLE_S = 1.0
 """The time between two reads of the thread's CPU time. Each is a system call, and one per loop
 iteration took a third of an idle keeper's CPU.
 """
@@ -45,7 +45,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._worst, self._worst_task, self._times = 0.0, "", 0
         self._blocked_s = {WORK: 0.0, MACHINE: 0.0}
         self._reported_at = time.perf_counter()
-        self.why = ""
+        self.overload_cause = ""
         """The cause if the loop was blocked for too much of the last minute; otherwise empty."""
         self._steps = metrics.histogram(
             "keeper_loop_held_seconds",
@@ -66,14 +66,14 @@ class LoopLagMonitor(trio.abc.Instrument):
         del timeout
         self._busy += self._began - self._batch  # the previous batch, up to its last step
         self._began = self._batch = now = time.perf_counter()
-        if now >= self._read + READ_S:
+        if now >= self._read + CPU_SAMPLE_S:
             self._cpu_s, self._read, self._busy = time.thread_time(), now, 0.0
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         """Count the step if it was slow."""
         began, now = self._began, time.perf_counter()
         self._began = now
-        if now - began > LIMIT_S:
+        if now - began > SLOW_STEP_S:
             # The earlier steps used at most as much CPU time as wall time.
             cpu_s = time.thread_time() - self._cpu_s
             before = self._busy + began - self._batch
@@ -87,7 +87,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._blocked_s[cause] += blocked_s
         if blocked_s > self._worst:
             self._worst, self._worst_task = blocked_s, f"{name} ({cause})"
-        if now >= self._reported_at + EVERY_S:
+        if now >= self._reported_at + REPORT_INTERVAL_S:
             self._report(now)
 
     def _report(self, now: float) -> None:
@@ -104,7 +104,7 @@ class LoopLagMonitor(trio.abc.Instrument):
             MACHINE: "other programs or a slow disk delay it",
         }
         share = sum(self._blocked_s.values()) / elapsed
-        self.why = (
+        self.overload_cause = (
             f"{explanations[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""
         )
         self._worst, self._worst_task, self._times, self._reported_at = 0.0, "", 0, now
@@ -115,14 +115,14 @@ class LoopLagMonitor(trio.abc.Instrument):
     def poll(self, now: float) -> None:
         """Evaluate the last minute even if no step was slow."""
         del now
-        if time.perf_counter() >= self._reported_at + EVERY_S:
+        if time.perf_counter() >= self._reported_at + REPORT_INTERVAL_S:
             self._report(time.perf_counter())
 
     def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield an alert if the event loop is blocked too much."""
         del now
-        if self.why:
-            yield Alert("slow", "", self.why)
+        if self.overload_cause:
+            yield Alert("slow", "", self.overload_cause)
 
     def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return no dashboard section."""

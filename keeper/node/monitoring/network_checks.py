@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from keeper.common.endpoint_url import shown
+from keeper.common.endpoint_url import redact_url
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
 from keeper.margin.breaker import DESCRIPTIONS, Board, scope_text
@@ -21,7 +21,7 @@ from keeper.node.dashboard.formatting import chain_name, count
 from keeper.node.doctor.machine import LOW_FREE, MIN_FREE
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
-from keeper.node.epoch.rule_versions import outdated, upcoming
+from keeper.node.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.node.monitoring.reachability import Reach
 from keeper.snapshot.clearing import breakers
@@ -45,7 +45,7 @@ FAULT_S = 60.0
 """How long a policy counts as failing after its last fault."""
 
 
-class NetworkFaults:
+class NetworkAlerts:
     """Produces the alerts of a network node.
 
     Args:
@@ -82,14 +82,16 @@ class NetworkFaults:
         yield from venue_alerts(self._status.venue_statuses())
         yield from self._bond()
         network = self._parts.network
-        lacking = outdated(network, self._epochs) or upcoming(network, self._epochs)
+        lacking = unsupported_rules_text(network, self._epochs) or unsupported_upgrade_text(
+            network, self._epochs
+        )
         if lacking:
             yield Alert("outdated", "", lacking)
-        yield from self._stolen()
+        yield from self._stolen_key_alerts()
         yield from self._consensus(now)
         yield from self._failed_rules()
         yield from self._seat()
-        yield from self._tripped()
+        yield from self._breaker_alerts()
         yield from self._policy(now)
 
     def _policy(self, now: float) -> Iterator[Alert]:
@@ -167,7 +169,9 @@ class NetworkFaults:
             cause = f"{count(len(linked), 'other keeper')} can be reached, {needed} are needed"
             yield Alert("quorum", "", cause, (check_peers,))
             self._no_quorum_at = now
-        elif now - max(self._no_quorum_at, self._since(committee.epoch, now)) < CATCH_UP_S:
+        elif (
+            now - max(self._no_quorum_at, self._epoch_started_at(committee.epoch, now)) < CATCH_UP_S
+        ):
             if work.state.final_at is None:
                 yield Alert("starting", "", "it waits for the first view of its committee")
         elif work.state.final_at is None or now - work.state.final_at > STALE_VIEWS_S:
@@ -175,7 +179,10 @@ class NetworkFaults:
             kind = "halted" if len(others) - len(missing) < needed else "stuck"
             cause = "; ".join((cause, *missing.values()))[:400]
             yield Alert(kind, "", cause, (Remedy("Why:", "keeper explain"), check_peers))
-        elif now - (work.state.sealed_at or self._since(committee.epoch, now)) > STALE_VIEWS_S:
+        elif (
+            now - (work.state.sealed_at or self._epoch_started_at(committee.epoch, now))
+            > STALE_VIEWS_S
+        ):
             cause = "no view was sealed " + _ago(now, work.state.sealed_at)
             yield Alert(
                 "unsealed", "", f"{cause}, so no decision reaches the chains", (check_peers,)
@@ -194,7 +201,7 @@ class NetworkFaults:
             if (member := committee.members[seat]) in linked:
                 yield Alert("votes", self._member(member.address), cause)
 
-    def _since(self, epoch: int, now: float) -> float:
+    def _epoch_started_at(self, epoch: int, now: float) -> float:
         """Return the time at which this node first saw the epoch active."""
         if self._began[0] != epoch:
             self._began = (epoch, now)
@@ -204,13 +211,13 @@ class NetworkFaults:
         snapshots = self._epochs.snapshots
         return None if snapshots is None or snapshots.newest is None else snapshots.newest.state
 
-    def board(self) -> Board:
+    def tripped_breakers(self) -> Board:
         """Return the tripped breakers in the consensus state."""
         agreed = self._agreed_state()
         state = None if agreed is None else agreed.rules.get("breakers")
         return () if state is None else breakers.decode(state).board
 
-    def _stolen(self) -> Iterator[Alert]:
+    def _stolen_key_alerts(self) -> Iterator[Alert]:
         agreed = self._agreed_state()
         rotation = None if agreed is None else rotation_of(agreed)
         if rotation is not None and rotation.stolen:
@@ -222,8 +229,8 @@ class NetworkFaults:
                 "stolen", "", cause, (Remedy("Follow the key generation:", "keeper status"),)
             )
 
-    def _tripped(self) -> Iterator[Alert]:
-        for trip in self.board():
+    def _breaker_alerts(self) -> Iterator[Alert]:
+        for trip in self.tripped_breakers():
             step = Remedy(
                 "See what it restricts, and for how long:", f"keeper breaker explain {trip.rule}"
             )
@@ -261,6 +268,6 @@ def venue_alerts(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]
 
 def chain_alert(chain: ChainId, last_error: str) -> Alert:
     """Return the alert for an unreadable chain, with API keys removed from its URLs."""
-    last_error = re.sub(r"\w+://\S+", lambda url: shown(url[0]), last_error)
+    last_error = re.sub(r"\w+://\S+", lambda url: redact_url(url[0]), last_error)
     step = Remedy("Check its endpoints:", "keeper doctor")
     return Alert("chain", str(chain), f"{chain_name(chain)}: {last_error}"[:200], (step,))

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-QUEUE = 64
+MAX_QUEUED_MESSAGES = 64
 """Messages queued for an unresponsive service. More would flood the reader when it recovers."""
 MAX_ATTEMPTS = 8
 FIRST_RETRY_S = 5.0
@@ -42,9 +42,9 @@ def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:
     alert = change.alert
     if isinstance(change, AlertResolved):
         return f"{name}: {alert.definition.resolved}", "There is nothing to do."
-    steps = [f"{step.text} {step.command}".rstrip() for step in alert.todo]
+    steps = [f"{step.text} {step.command}".rstrip() for step in alert.remedies]
     todo = "\n".join(steps) or "There is nothing to do: it resolves automatically."
-    return f"{name}: {alert.definition.title.removesuffix('.')}", f"{sentence(alert.why)}\n{todo}"
+    return f"{name}: {alert.definition.title.removesuffix('.')}", f"{sentence(alert.cause)}\n{todo}"
 
 
 _Message = tuple[str, str, str]
@@ -61,7 +61,9 @@ class Notifier:
 
     def __init__(self, settings: Notify, metrics: Metrics) -> None:
         self._min_urgency = Urgency(settings.least)
-        self._queues = {url: trio.open_memory_channel[_Message](QUEUE) for url in settings.urls}
+        self._queues = {
+            url: trio.open_memory_channel[_Message](MAX_QUEUED_MESSAGES) for url in settings.urls
+        }
         self._sent = metrics.counter(
             "keeper_messages_total",
             "Notifications to each receiver, by outcome.",
@@ -70,7 +72,7 @@ class Notifier:
 
     def notify(self, name: str, change: AlertRaised | AlertResolved) -> None:
         """Queue a message about a change that is urgent enough."""
-        state = change.alert.definition.state
+        state = change.alert.definition.urgency
         level = "success" if isinstance(change, AlertResolved) else LEVELS.get(state, "info")
         self.announce(*text_of(name, change), state, level)
 

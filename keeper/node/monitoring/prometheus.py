@@ -64,14 +64,14 @@ def rules() -> dict[str, Any]:
         }
     ]
     for name, kind in ALERT_KINDS.items():
-        if kind.state in SEVERITY:
+        if kind.urgency in SEVERITY:
             camel_name = "".join(part.capitalize() for part in name.split("_"))
             alerts.append(
                 {
                     "alert": f"Keeper{camel_name}",
                     "expr": f'keeper_trouble{{kind="{name}"}} > 0',
                     "for": "0s",
-                    "labels": {"severity": SEVERITY[kind.state]},
+                    "labels": {"severity": SEVERITY[kind.urgency]},
                     "annotations": {
                         "summary": kind.title,
                         "description": "{{ $labels.instance }} {{ $labels.about }}. "

@@ -9,9 +9,9 @@ import trio
 
 from p2p.port import Network, Role
 from p2p.transport import dialback
-from p2p.transport.dialback import DialBack, plain_host
+from p2p.transport.dialback import DialBack, canonical_ip
 from p2p.transport.host import Libp2pNetwork
-from p2p.transport.multiaddrs import endpoint, resolved
+from p2p.transport.multiaddrs import endpoint, resolve
 
 log = structlog.get_logger(__name__)
 
@@ -72,7 +72,7 @@ async def check(network: Network, peers: Sequence[bytes], announced: Sequence[st
         if port not in answers:
             replies = [await dialback.ask(network, peer, port) for peer in peers[:PEERS_ASKED]]
             answers[port] = [reply for reply in replies if reply is not None]
-        hosts = [plain_host(endpoint(place)[0]) for place in await resolved(address)]
+        hosts = [canonical_ip(endpoint(place)[0]) for place in await resolve(address)]
         results.append(evaluate(address, hosts, answers[port]))
     order = (Reach.REACHABLE, Reach.MOVED, Reach.UNREACHABLE, Reach.UNKNOWN)
     return min(results, key=lambda result: order.index(result.state))
@@ -96,9 +96,9 @@ class ReachabilityMonitor:
             unsettled = missing or self.result.state is not Reach.REACHABLE
             if linked and (unsettled or trio.current_time() >= due):
                 due = trio.current_time() + CHECK_S
-                self._take(await check(self._host, linked, self._announced))
+                self._apply(await check(self._host, linked, self._announced))
 
-    def _take(self, result: Reachability) -> None:
+    def _apply(self, result: Reachability) -> None:
         if result.state is not self.result.state:
             log.info("reachability", state=result.state.value, detail=result.text)
         self.result = result

@@ -1,8 +1,8 @@
 """Export the risk of the latest snapshot as metrics, and as a file for `keeper risk`.
 
-latest finalized snapshot ─ every `EVERY_S` ─┬▶ positions, marks ─▶ report (in a thread) ─▶ gauges
-                                             │           └──▶ HOME/tick (replaced atomically)
-                                             └▶ the clearing sum (invariants.py)
+latest finalized snapshot ─ periodically ─┬▶ positions, marks ─▶ report (in a thread) ─▶ gauges
+                                          │           └──▶ HOME/tick (replaced atomically)
+                                          └▶ the clearing sum (invariants.py)
 
 The tick file holds one snapshot's positions, marks (prices, funding indices and state ages) and
 tripped circuit breakers. HOME is the keeper's data directory.
@@ -23,14 +23,14 @@ from keeper.margin.dump import TickFile
 from keeper.margin.marks import Marks, Unpriced
 from keeper.margin.report import Report, export, report
 from keeper.node.components import NodeComponents
-from keeper.node.monitoring.invariants import Conservation
+from keeper.node.monitoring.invariants import ConservationMonitor
 from keeper.snapshot import governance
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.derive import Snapshot
 
 log = structlog.get_logger(__name__)
 
-EVERY_S = 10.0
+REPORT_INTERVAL_S = 10.0
 """The report interval. A million accounts take under a second, which leaves the CPU to consensus.
 """
 AGE_TOLERANCE_S = 10
@@ -46,7 +46,7 @@ class RiskReporter:
     def __init__(self, parts: NodeComponents, newest: Callable[[], Snapshot | None]) -> None:
         self._parts, self._newest = parts, newest
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
-        self._conservation = Conservation(parts.network, chains, parts.metrics)
+        self._conservation = ConservationMonitor(parts.network, chains, parts.metrics)
         self._seen = 0
         self._governance_state = b""
         self.tick: TickFile | None = None
@@ -56,7 +56,7 @@ class RiskReporter:
     async def run(self) -> None:
         """Report until cancelled."""
         while True:
-            await aligned_sleep(EVERY_S)
+            await aligned_sleep(REPORT_INTERVAL_S)
             snapshot = self._newest()
             if snapshot is None or snapshot.header.view == self._seen or not snapshot.legs:
                 continue
@@ -70,7 +70,7 @@ class RiskReporter:
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
         """Log the outcome of a governance proposal once."""
-        state = snapshot.state.rules.get(governance.STATE, b"")
+        state = snapshot.state.rules.get(governance.STATE_KEY, b"")
         if state != self._governance_state:
             self._governance_state, outcome = state, governance.decode(state)
             digest = governance.in_force(self._parts.parameters, state).digest.hex()
@@ -108,7 +108,7 @@ class RiskReporter:
 def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> TickFile:
     """Return a snapshot as a tick file."""
     network = parts.network
-    state = snapshot.state.rules.get(governance.STATE, b"")
+    state = snapshot.state.rules.get(governance.STATE_KEY, b"")
     parameters = governance.in_force(parts.parameters, state)
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
     ages = {

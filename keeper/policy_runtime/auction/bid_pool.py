@@ -25,7 +25,7 @@ from keeper.snapshot.competition.state import AwardState
 COMMIT_TAG, REVEAL_TAG = b"C", b"R"
 ROUNDS_KEPT = 8
 """Views whose bids are kept: two rounds are open at once, and the rest covers late views."""
-AHEAD = 4
+MAX_VIEWS_AHEAD = 4
 """Views ahead of this node's for which bids are accepted, because peers may be slightly ahead."""
 
 
@@ -88,7 +88,7 @@ class BidPool:
         commit = decode_commit(raw)
         if commit is None:
             return Reason.MALFORMED
-        if not self.view - ROUNDS_KEPT <= commit.view <= self.view + AHEAD:
+        if not self.view - ROUNDS_KEPT <= commit.view <= self.view + MAX_VIEWS_AHEAD:
             return Reason.STALE if commit.view <= self.view else Reason.TOO_FAR_AHEAD
         if commit.epoch != self._epoch:
             return Reason.OTHER_EPOCH

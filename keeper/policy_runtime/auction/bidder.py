@@ -69,7 +69,7 @@ class Reservation:
         return Reservation(self.bond + other.bond, self.capital + other.capital)
 
 
-LATE = "the round closed before enough members had received the commitment"
+COMMITMENT_LATE = "the round closed before enough members had received the commitment"
 UNFUNDED_MESSAGE = "it was not sent, because the free bond does not cover its lock"
 ROUND_EXPIRED = "the round expired before enough members had received any commitment"
 
@@ -217,7 +217,7 @@ class Bidder:
             if (self.address, vector.commitment) in round_.frozen:
                 reveals.append(vector.encode())
         won = [award for award in state.awards if award.ranks[0] == self.address]
-        self._hold(won)
+        self._reserve_for_awards(won)
         orders = state.orders
         locks = [(award.task.order, award.keeper, award.lock) for award in orders.awards]
         locks += [
@@ -244,10 +244,10 @@ class Bidder:
                 results.append(Certification(vector, ROUND_EXPIRED))
             else:
                 certified = (self.address, vector.commitment) in closed[view]
-                results.append(Certification(vector, "" if certified else LATE))
+                results.append(Certification(vector, "" if certified else COMMITMENT_LATE))
         return results
 
-    def _hold(self, won: Sequence[OpenAward]) -> None:
+    def _reserve_for_awards(self, won: Sequence[OpenAward]) -> None:
         """Keep the reservations of held awards, and release those of ended ones."""
         by_subject = {}
         for award in won:

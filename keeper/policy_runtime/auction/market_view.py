@@ -89,21 +89,21 @@ class ExecutionCosts:
         self,
         network: NetworkSpec,
         chains: Mapping[ChainId, Chain],
-        coins: Mapping[ChainId, bytes],
+        native_markets: Mapping[ChainId, bytes],
         markets: Collection[bytes],
         estimates: GasEstimates,
     ) -> None:
-        self._network, self._chains, self._native_markets = network, chains, coins
+        self._network, self._chains, self._native_markets = network, chains, native_markets
         self._markets, self._estimates = markets, estimates
         self._fees: dict[ChainId, tuple[int, float]] = {}
         self.bonuses: dict[Place, int] = {}
-        self._wanted_at = self._refreshed_at = -math.inf
+        self._used_at = self._refreshed_at = -math.inf
 
     async def run(self) -> None:
         """Keep the fees fresh while they are in use, until cancelled."""
         async with trio.open_nursery() as nursery:
             for chain in self._chains.values():
-                nursery.start_soon(self._follow, chain)
+                nursery.start_soon(self._poll_fees, chain)
 
     async def refresh(self) -> None:
         """Read fees that went stale while the keeper was idle; give up after `REFRESH_S`."""
@@ -120,10 +120,10 @@ class ExecutionCosts:
                     ):
                         nursery.start_soon(self.read_fees, chain)
 
-    async def _follow(self, chain: Chain) -> None:
+    async def _poll_fees(self, chain: Chain) -> None:
         has_bonuses = False
         while True:
-            if not has_bonuses or trio.current_time() - self._wanted_at <= MAX_FEE_AGE_S:
+            if not has_bonuses or trio.current_time() - self._used_at <= MAX_FEE_AGE_S:
                 await self.read_fees(chain)
             if not has_bonuses:
                 with suppress(RemoteFault):
@@ -147,7 +147,7 @@ class ExecutionCosts:
 
     def gas(self, snapshot: Snapshot) -> tuple[api.Gas, ...]:
         """Return the gas prices of chains with known fees and a known native token price."""
-        now = self._wanted_at = trio.current_time()
+        now = self._used_at = trio.current_time()
         gas_prices = []
         for chain, (price_wei, seen_at) in sorted(self._fees.items()):
             native_price = self.native_price(chain, snapshot)

@@ -97,7 +97,7 @@ class AuctionRunner:
         self._standing: frozenset[bytes] = frozenset()
         self._collecting = 0
         self._newest: Snapshot | None = None
-        self._followed = False
+        self._has_seen_state = False
         self.bids = 0
         self._bids_total = node.metrics.counter(
             "keeper_bids_total", "Sealed bids that this keeper committed to."
@@ -129,7 +129,7 @@ class AuctionRunner:
 
     # gossip
 
-    def take(self, peer: bytes, frame: bytes) -> Verdict:
+    def on_bid_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Validate and store a frame of the bids topic, and return the gossip verdict."""
         reason = self.bid_pool.add(frame)
         if reason is not None:
@@ -162,10 +162,10 @@ class AuctionRunner:
         if self._node.keys.address in self._bonds:
             self.bonded.set()
         state = decode_state(snapshot.state.rules["award"])
-        if not self._followed:
+        if not self._has_seen_state:
             # An earlier run may have committed in the open round and then lost its disk.
             newest = max(self.bidder.last_view, state.collecting)
-            self.bidder.last_view, self._followed = newest, True
+            self.bidder.last_view, self._has_seen_state = newest, True
         self.bid_pool.advance(view, state)
         reveals, _ = self.bidder.follow(view, state)
         for body in reveals:
@@ -304,7 +304,7 @@ class AuctionRunner:
                 self._node.recorder.put(entry)
         if commit is not None and (self._publishes_bids or orders):
             vector = self.bidder.vectors[commit.view]
-            await trio.to_thread.run_sync(self._bid_store.keep, commit.epoch, vector)
+            await trio.to_thread.run_sync(self._bid_store.save, commit.epoch, vector)
             self.bids += 1
             self._bids_total.inc()
             self._publish(COMMIT_TAG, commit.encode())

@@ -25,7 +25,7 @@ class BidStorage:
             "body BLOB NOT NULL, PRIMARY KEY (epoch, view)) WITHOUT ROWID",
         )
 
-    def keep(self, epoch: int, vector: BidVector) -> None:
+    def save(self, epoch: int, vector: BidVector) -> None:
         """Store a vector durably, and delete old ones."""
         with self._store.durable() as rows:
             place = (epoch, vector.view)

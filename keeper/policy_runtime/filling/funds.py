@@ -23,7 +23,7 @@ Place = tuple[ChainId, bytes]
 """(chain, asset)."""
 
 
-async def holdings(
+async def read_filler_funds(
     network: NetworkSpec,
     chains: Mapping[ChainId, Chain],
     account: bytes,
@@ -62,7 +62,7 @@ def rebate_funds(
     )
 
 
-async def refusal(chain: Chain, account: bytes, deliverable: Deliverable) -> str:
+async def transfer_refusal(chain: Chain, account: bytes, deliverable: Deliverable) -> str:
     """Return why the token would reject the order's output, or an empty string.
 
     The fill cannot be simulated before the approval, so this simulates a plain transfer to the

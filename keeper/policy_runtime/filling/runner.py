@@ -32,7 +32,12 @@ from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId
 from keeper.contracts.port import Call
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid
-from keeper.policy_runtime.filling.funds import Place, holdings, rebate_funds, refusal
+from keeper.policy_runtime.filling.funds import (
+    Place,
+    read_filler_funds,
+    rebate_funds,
+    transfer_refusal,
+)
 from keeper.policy_runtime.filling.orders import orders_of
 from keeper.policy_runtime.loop import Decider, PolicyLoop
 from keeper.settings.network import NetworkSpec
@@ -95,7 +100,7 @@ class Filler(PolicyLoop):
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
         self._build_view, self._bidder = build_view, bidder
-        self._account, self._me, self._size = account, me, size
+        self._account, self._member_index, self._committee_size = account, me, size
         self._turns = RoundRobin[bytes](size, TURN_MS)
         self._auctions = NO_ORDERS
         self._open: dict[bytes, Deliverable] = {}
@@ -135,7 +140,7 @@ class Filler(PolicyLoop):
         bids, self._bids = self._bids, []
         tasks, committed = {task.order for task in self._auctions.tasks}, self._committed_orders()
         for deliverable in committed.values():
-            self._count(deliverable)
+            self._deduct_from_free(deliverable)
         open_bids = (bid for bid in bids if bid.subject in tasks and bid.subject not in committed)
         return [bid for bid in open_bids if self._reserve(bid.subject)]
 
@@ -185,7 +190,7 @@ class Filler(PolicyLoop):
         checked: list[DesiredBid] = []
         async with trio.open_nursery() as checks:
             for bid in bids:
-                checks.start_soon(self._check, bid, checked)
+                checks.start_soon(self._accept_if_fillable, bid, checked)
         self._bids = [bid for bid in bids if bid in checked]
 
     def _read_orders(self, snapshot: Snapshot) -> None:
@@ -232,8 +237,8 @@ class Filler(PolicyLoop):
         tasks: Mapping[bytes, OrderTask],
     ) -> api.MarketView:
         base_view = await self._build_view(snapshot)
-        self._turns.keep(candidates.keys() - tasks.keys(), base_view.now_ms)
-        turns = {k: int(self._turns.at(k, self._turn(k))) for k in candidates if k not in tasks}
+        self._turns.set_ready(candidates.keys() - tasks.keys(), base_view.now_ms)
+        turns = {k: int(self._turns.due_at(k, self._turn(k))) for k in candidates if k not in tasks}
         funds = self._rebate_funds()
         rebates = {order: min(task.spread, funds) for order, task in tasks.items()}
         counted, reserved = set(self._committed_orders()), Counter(self.reserved_tokens())
@@ -244,7 +249,7 @@ class Filler(PolicyLoop):
             for chain in (candidate.open.origin, candidate.open.destination)
         }
         chains = {chain: self._watchers[chain].chain for chain in sorted(ends)}
-        rows = await holdings(self._network, chains, self._account, reserved)
+        rows = await read_filler_funds(self._network, chains, self._account, reserved)
         self._free = {(ChainId(r.chain), r.asset): r.available - r.reserved for r in rows}
         self._counted = counted
         orders = orders_of(
@@ -263,14 +268,18 @@ class Filler(PolicyLoop):
 
     def _turn(self, order: bytes) -> int:
         first = int.from_bytes(order[:4], "big")
-        return self._size if self._me is None else turn_of(self._me, self._size, first)
+        return (
+            self._committee_size
+            if self._member_index is None
+            else turn_of(self._member_index, self._committee_size, first)
+        )
 
     def _parameters_at(self, snapshot: Snapshot) -> Parameters:
         return governance.in_force(
-            self._parameters, snapshot.state.rules.get(governance.STATE, b"")
+            self._parameters, snapshot.state.rules.get(governance.STATE_KEY, b"")
         )
 
-    async def _check(self, bid: DesiredBid, accepted: list[DesiredBid]) -> None:
+    async def _accept_if_fillable(self, bid: DesiredBid, accepted: list[DesiredBid]) -> None:
         """Add a bid to `accepted` unless the token would reject the delivery."""
         deliverable = self._open[bid.subject]
         if (
@@ -279,7 +288,7 @@ class Filler(PolicyLoop):
         ):
             return
         try:
-            reason = await refusal(
+            reason = await transfer_refusal(
                 self._watchers[deliverable.open.destination].chain, self._account, deliverable
             )
         except RemoteFault as fault:
@@ -318,7 +327,7 @@ class Filler(PolicyLoop):
             reserved[place] = reserved.get(place, 0) + deliverable.order.output_amount
         return reserved
 
-    def _count(self, deliverable: Deliverable) -> None:
+    def _deduct_from_free(self, deliverable: Deliverable) -> None:
         if deliverable.open.id not in self._counted:
             place = deliverable.open.destination, deliverable.output_asset
             self._free[place] = self._free.get(place, 0) - deliverable.order.output_amount
@@ -337,7 +346,7 @@ class Filler(PolicyLoop):
                 "order_exceeds_funds", order=order.hex(), amount=deliverable.order.output_amount
             )
             return False
-        self._count(deliverable)
+        self._deduct_from_free(deliverable)
         return True
 
     # --- delivering
@@ -350,7 +359,7 @@ class Filler(PolicyLoop):
         """Approve and fill. Deliveries of one token run in sequence, as their approvals must."""
         order, chain = deliverable.open.id, deliverable.open.destination
         lock = self._locks.setdefault((chain, deliverable.output_asset), trio.Lock())
-        deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.life_s
+        deadline = self._watchers[chain].time + ORDER_FILL_PROFILE.lifetime_s
         approve, fill = deliverable.calls(self._account)
         try:
             async with lock:

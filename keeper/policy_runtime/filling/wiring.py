@@ -22,7 +22,7 @@ from policies.records.format import ORDERS
 KIND = "filling"
 
 
-def filler_of(
+def build_filler(
     node: NodeContext, config: Config, setting: EpochSetting, auction: AuctionRunner, me: int | None
 ) -> Filler | None:
     """Add a filler to the auction and return it, or None if the operator named no policy.
@@ -49,7 +49,7 @@ def filler_of(
     auction.filler = Filler(
         node.network,
         node.parameters,
-        node.executor.up_to(Mode(config.mode_of(KIND))),
+        node.executor.limited_to(Mode(config.mode_of(KIND))),
         node.watchers,
         configured_policy(node, config, KIND, ORDERS),
         build_view,
@@ -65,4 +65,7 @@ def filler_of(
 def share_funds(filler: Filler | None, routing: RoutingRunner | None) -> None:
     """Show the filler the routing policy's bridge routes, and the tokens it is about to send."""
     if filler is not None and routing is not None:
-        filler.reserved_elsewhere, filler.lanes = routing.tracker.leaving, lambda: routing.quotes
+        filler.reserved_elsewhere, filler.lanes = (
+            routing.tracker.pending_outflows,
+            lambda: routing.quotes,
+        )

@@ -72,7 +72,7 @@ class AttestedDeliveries:
         call = bridge.delivery_call(transfer)
         deadline = (
             await self._chains[call.chain].head()
-        ).timestamp + BRIDGE_DELIVERY_PROFILE.life_s
+        ).timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
         key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
         intent = BRIDGE_DELIVERY_PROFILE.intent(
             key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge

@@ -14,7 +14,7 @@ import structlog
 
 from keeper.bridges.limits import AssetPrice, QuotedLane
 from keeper.bridges.port import Bridge, Crossing
-from keeper.bridges.shipments import Place, PlaceInventory
+from keeper.bridges.shipments import AssetInventory, ChainAsset
 from keeper.common.units import ChainId, ceil_div, symbol_text
 from keeper.margin.breaker import chain_scope, class_scope
 from keeper.settings.network import NetworkSpec
@@ -46,7 +46,7 @@ def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bri
     return lanes
 
 
-def decimals_of(network: NetworkSpec, places: Collection[Place]) -> dict[bytes, int]:
+def decimals_of(network: NetworkSpec, places: Collection[ChainAsset]) -> dict[bytes, int]:
     """Return the decimals of each asset that has the same decimals on all own chains."""
     decimals: dict[bytes, set[int]] = {}
     for spec in network.chains:
@@ -88,7 +88,7 @@ def native_cost(
     return ceil_div(wei * gas.coin_price * 10**price.decimals, 10**18 * price.price)
 
 
-def holding(place: Place, funds: PlaceInventory, own_change: int | None) -> api.Holding:
+def holding(place: ChainAsset, funds: AssetInventory, own_change: int | None) -> api.Holding:
     """Return a place's inventory row. `own_change` is the change caused by own transfers."""
     return api.Holding(
         place[0],

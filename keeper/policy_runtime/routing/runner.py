@@ -8,8 +8,8 @@ The funds are those of the settlement account on every chain. Each round reads f
 last, so that a decision reflects all earlier ones.
 
 A lane is one bridge for one asset in one direction, and a shipment is one transfer over it. An act
-is a policy's decision, and `permit` checks it against the operator's limits. The settlement account
-is one of the keeper's sending addresses.
+is a policy's decision, and `approve_shipment` checks it against the operator's limits. The
+settlement account is one of the keeper's sending addresses.
 """
 
 import time
@@ -25,14 +25,14 @@ from keeper.bridges.limits import (
     AssetPrice,
     QuotedLane,
     RoutingState,
+    approve_shipment,
     max_sendable,
-    permit,
 )
 from keeper.bridges.port import Bridge, Crossing
 from keeper.bridges.reader import read_terms
 from keeper.bridges.settings import bridges_of
 from keeper.bridges.shipment_store import ShipmentStore
-from keeper.bridges.shipments import Place, Shipment, busy_chains, inventories
+from keeper.bridges.shipments import ChainAsset, Shipment, busy_chains, inventories
 from keeper.bridges.statistics import LaneTraffic, current_lane, lane_history
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
@@ -81,7 +81,7 @@ class RoutingRunner(PolicyLoop):
         account: bytes,
         limits: RoutingLimits,
         store: ShipmentStore,
-        promised: Callable[[], Mapping[Place, int]],
+        promised: Callable[[], Mapping[ChainAsset, int]],
         traffic: LaneTraffic,
         metrics: Metrics,
         *,
@@ -272,7 +272,7 @@ class RoutingRunner(PolicyLoop):
             steps = plan_of(view, act).steps
         except ValueError as error:
             return f"its steps are no plan: {error}"
-        return permit(state, act.task, steps, act.ttl_ms, act.why)
+        return approve_shipment(state, act.task, steps, act.ttl_ms, act.why)
 
     def status(self) -> dict[str, Any]:
         """Return the routing section of the status."""
@@ -307,7 +307,7 @@ class RoutingRunner(PolicyLoop):
         shipment = approved.shipment
         try:
             head = await self._chains[shipment.crossing.origin].head()
-            deadline = head.timestamp + SHIPMENT_PROFILE.life_s
+            deadline = head.timestamp + SHIPMENT_PROFILE.lifetime_s
             for index, send in enumerate(approved.sends):
                 last = index == len(approved.sends) - 1
                 intent = SHIPMENT_PROFILE.intent(
@@ -328,15 +328,15 @@ class RoutingRunner(PolicyLoop):
         except RemoteFault as fault:
             log.warning("shipment_not_sent", shipment=shipment.id.hex(), error=str(fault))
         finally:
-            self.tracker.handed_over(shipment)
+            self.tracker.mark_submitted(shipment)
 
 
-def routing_of(
+def build_routing_runner(
     node: NodeContext,
     config: Config,
     setting: EpochSetting,
     costs: ExecutionCosts,
-    promised: Callable[[], Mapping[Place, int]],
+    promised: Callable[[], Mapping[ChainAsset, int]],
     traffic: LaneTraffic,
 ) -> RoutingRunner | None:
     """Return the routing runner, or None if no routing policy is configured.
@@ -356,7 +356,7 @@ def routing_of(
 
     return RoutingRunner(
         node.network,
-        node.executor.up_to(Mode(config.mode_of(KIND))),
+        node.executor.limited_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in node.watchers.items()},
         bridges,
         configured_policy(node, config, KIND, "funds"),

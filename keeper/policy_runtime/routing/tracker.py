@@ -25,7 +25,7 @@ from keeper.bridges.reader import read_all, read_heads
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import (
     NO_OBSERVATION,
-    Place,
+    ChainAsset,
     Shipment,
     ShipmentObservation,
     ShipmentState,
@@ -71,7 +71,7 @@ class PollResult:
 
     heads: Mapping[ChainId, BlockRef]
     finals: Mapping[ChainId, BlockRef]
-    balances: Mapping[Place, int]
+    balances: Mapping[ChainAsset, int]
     observations: Mapping[bytes, ShipmentObservation]
 
 
@@ -105,7 +105,7 @@ class ShipmentTracker:
         account: bytes,
         limits: RoutingLimits,
         store: ShipmentStore,
-        tokens: Mapping[Place, bytes],
+        tokens: Mapping[ChainAsset, bytes],
         metrics: Metrics,
     ) -> None:
         self._executor, self._chains, self._account = executor, chains, account
@@ -118,7 +118,7 @@ class ShipmentTracker:
         self._shipments = {shipment.id: shipment for shipment in store.all()}
         self._attested = AttestedDeliveries(executor, chains)
         self._sending: set[bytes] = set()
-        self._watched: set[bytes] = set()
+        self._sent_by_this_run: set[bytes] = set()
         self._written_off = False
         self._effects: dict[bytes, tuple[int, int]] | None = None
         self._delivery_blocks: dict[bytes, int] = {}
@@ -143,15 +143,15 @@ class ShipmentTracker:
         await trio.to_thread.run_sync(self._store.put, shipment)
         self._shipments[shipment.id] = shipment
         self._sending.add(shipment.id)
-        self._watched.add(shipment.id)
+        self._sent_by_this_run.add(shipment.id)
 
-    def handed_over(self, shipment: Shipment) -> None:
+    def mark_submitted(self, shipment: Shipment) -> None:
         """Record that sending has finished, so that the executor's task now decides its state."""
         self._sending.discard(shipment.id)
 
-    def leaving(self) -> dict[Place, int]:
+    def pending_outflows(self) -> dict[ChainAsset, int]:
         """Return the amounts that are about to leave but are still in the balances."""
-        amounts: dict[Place, int] = {}
+        amounts: dict[ChainAsset, int] = {}
         for shipment in self._shipments.values():
             if shipment.open and shipment.left_ms == 0:
                 amounts[shipment.origin] = amounts.get(shipment.origin, 0) + shipment.amount
@@ -167,12 +167,12 @@ class ShipmentTracker:
                 return f"shipment {shipment.id.hex()[:16]} over it is late, or not as it should be"
         return ""
 
-    def balance_changes_since(self, poll: PollResult) -> dict[Place, int] | None:
+    def balance_changes_since(self, poll: PollResult) -> dict[ChainAsset, int] | None:
         """Return the net change that shipments caused per place since the last call.
 
         The first call returns None, because changes before this run are unknown.
         """
-        before, changes = self._effects, dict[Place, int]()
+        before, changes = self._effects, dict[ChainAsset, int]()
         now = {
             shipment.id: balance_changes(
                 shipment, poll.observations.get(shipment.id, NO_OBSERVATION)
@@ -291,8 +291,8 @@ class ShipmentTracker:
         heads: Mapping[ChainId, BlockRef],
         open_shipments: Sequence[Shipment],
         transfers: Mapping[bytes, Transfer | None],
-        tokens: Mapping[Place, bytes],
-    ) -> tuple[dict[bytes, Stage], dict[Place, int]]:
+        tokens: Mapping[ChainAsset, bytes],
+    ) -> tuple[dict[bytes, Stage], dict[ChainAsset, int]]:
         """Return stages and balances at the given blocks, with one batch of reads per chain."""
         places = sorted(tokens)
         balance_call = balance_of(self._account)
@@ -386,14 +386,14 @@ class ShipmentTracker:
                 log.warning("shipment_late", trouble=text, **_log_fields(after))
                 after = replace(after, warned=True)
             if not after.open:
-                after = replace(after, latency_measured=shipment.id in self._watched)
+                after = replace(after, latency_measured=shipment.id in self._sent_by_this_run)
                 self._log_end(after)
             if after != shipment:
                 changed.append(after)
         if changed:
             await trio.to_thread.run_sync(lambda: self._store.put(*changed))
             self._shipments |= {shipment.id: shipment for shipment in changed}
-            self._forget(now_ms)
+            self._prune(now_ms)
         self._errors = errors
         self._open.set(sum(shipment.open for shipment in self._shipments.values()))
         self._late.set(len(errors))
@@ -409,7 +409,7 @@ class ShipmentTracker:
 
     def _log_end(self, shipment: Shipment) -> None:
         """Log and count the end of a shipment."""
-        for ids in (self._watched, self._sending):
+        for ids in (self._sent_by_this_run, self._sending):
             ids.discard(shipment.id)
         self._delivery_blocks.pop(shipment.id, None)
         self._searches.pop(shipment.id, None)
@@ -418,9 +418,9 @@ class ShipmentTracker:
         emit = log.info if shipment.state is ShipmentState.ARRIVED else log.warning
         emit("shipment", state=shipment.state.value, **_log_fields(shipment))
 
-    def _forget(self, now_ms: int) -> None:
+    def _prune(self, now_ms: int) -> None:
         """Delete shipments that neither the limit window nor the lane statistics need."""
-        if self._store.forget(now_ms - self._limits.window_s * 1000):
+        if self._store.prune(now_ms - self._limits.window_s * 1000):
             self._shipments = {shipment.id: shipment for shipment in self._store.all()}
 
     def status(self, now_ms: int) -> list[dict[str, Any]]:

@@ -126,7 +126,7 @@ class ActDispatcher:
             self._report("act", "")
         for skip in decisions:
             if isinstance(skip, Skip) and skip.task in tasks:
-                self._decided(tasks[skip.task].account, view.view, 0, skip.why)
+                self._record_decision(tasks[skip.task].account, view.view, 0, skip.why)
         lock = self._services.spending_locks[self._venue.chain.id]
         can_spend = not lock.locked()
         funded = [
@@ -150,7 +150,7 @@ class ActDispatcher:
             uses_loan = task.loan >= act.size or not self._live
             if not self._is_new(act, task.account) or not (uses_loan or can_spend):
                 continue
-            self._decided(task.account, view.view, act.profit)
+            self._record_decision(task.account, view.view, act.profit)
             cap = fee_cap_of(max_profit(view, act), native_price_of(self._venue))
             started = StartedAct(act, view.view, cap, head.timestamp)
             self._running[act.task] = _Running(task.account, trio.current_time())
@@ -160,7 +160,7 @@ class ActDispatcher:
                 funded.append(started)
         missing = self._missing_allowances() if self._live and can_spend else []
         if funded or missing:
-            nursery.start_soon(self._spend, lock, funded, missing, head)
+            nursery.start_soon(self._run_funded_acts, lock, funded, missing, head)
 
     def _is_new(self, act: Act, account: bytes) -> bool:
         busy = act.task in self._unfinished or account in self.pending_accounts
@@ -168,11 +168,13 @@ class ActDispatcher:
             return False
         return act.task not in self._reported
 
-    def _decided(self, account: bytes, block: int, expected: int, refusal: str = "") -> None:
+    def _record_decision(
+        self, account: bytes, block: int, expected: int, refusal: str = ""
+    ) -> None:
         if self._scoreboard is not None and account:
             self._scoreboard.decided(account, block, expected, refusal)
 
-    async def _spend(
+    async def _run_funded_acts(
         self,
         lock: trio.Lock,
         acts: Sequence[StartedAct],
@@ -201,7 +203,7 @@ class ActDispatcher:
                 self._unfinished = {stored.act.task: stored for stored in self._store.open()}
         except ValueError as fault:  # the venue cannot turn a step into a call
             self._unfinished.pop(task, None)
-            self._decided(self._running[task].account, started.view, 0, str(fault))
+            self._record_decision(self._running[task].account, started.view, 0, str(fault))
             self._refuse(started.act, str(fault))
         else:
             self._unfinished.pop(task, None)
@@ -224,7 +226,7 @@ class ActDispatcher:
             self._mined_at[account] = max(result.outcomes[0].block, started.view + 1)
         if not self._live:
             self._remember(result.task)
-        self._decided(account, started.view, result.predicted, result.failure)
+        self._record_decision(account, started.view, result.predicted, result.failure)
         if self._scoreboard is not None:
             self._scoreboard.sent(receipt.transaction for receipt in result.receipts)
         status = result.outcomes[-1].status.value if result.outcomes else "refused"
@@ -272,18 +274,20 @@ class ActDispatcher:
     async def _approve(self, needed: Sequence[tuple[bytes, bytes, int]], head: Header) -> None:
         """Let the venue's contracts take what the next calls spend."""
         short = []
-        for (token, spender, amount), allowed in zip(needed, await self._read(needed), strict=True):
+        for (token, spender, amount), allowed in zip(
+            needed, await self._read_allowances(needed), strict=True
+        ):
             if allowed < amount and (token, spender, allowed) in self._approved:
                 short.append(token.hex())  # approving again would give the same result
             elif allowed < amount:
                 for value in (0, 2**256 - 1) if allowed else (2**256 - 1,):  # USDT needs the 0
                     await self._send_approval(token, spender, value, head)
-                (result,) = await self._read([(token, spender, amount)])
+                (result,) = await self._read_allowances([(token, spender, amount)])
                 self._approved.add((token, spender, result))
         if short:
             self._report("allowance", f"these tokens allow less than is needed: {', '.join(short)}")
 
-    async def _read(self, pairs: Sequence[tuple[bytes, bytes, int]]) -> list[int]:
+    async def _read_allowances(self, pairs: Sequence[tuple[bytes, bytes, int]]) -> list[int]:
         if not pairs:
             return []
         chain, owner = self._venue.chain, self._services.keeper

@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 SINGLE_CALL_STEP = "whole"
 """The step name under which an act's single call is stored."""
-MICRO_PER_WEI = 10**20
+WEI_PRICE_PER_MICRO_USD = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
 CANNOT_SIMULATE = "the endpoints cannot simulate a contract that is not deployed yet"
 ESTIMATED = "the profit is the policy's estimate"
@@ -183,7 +183,7 @@ class ActStore:
 
 def fee_cap_of(value: int, native_price: int) -> Wei:
     """Return a step's fee cap in wei, given the act's µUSD before gas."""
-    return Wei(value * MICRO_PER_WEI // native_price) if native_price > 0 else Wei(0)
+    return Wei(value * WEI_PRICE_PER_MICRO_USD // native_price) if native_price > 0 else Wei(0)
 
 
 async def execute(
@@ -264,7 +264,7 @@ class _ActExecution:
         receipts = [await self._receipt(outcome)] if mined else []
         if self._live:
             self.acts.end(plan.task)
-        return self._with_earnings(result, receipts, kept=False)
+        return self._with_earnings(result, receipts, keeps_collateral=False)
 
     async def _simulate(self, single_call: Whole) -> tuple[Simulation, Fees]:
         chain, call = self.venue.chain, single_call.call
@@ -294,7 +294,8 @@ class _ActExecution:
             single_call.used(simulation.gas) * urgent_price(fees) + fees.data
         ) * native_price_of(self.venue)
         return replace(
-            result, predicted=single_call.gained(simulation.output) - cost // MICRO_PER_WEI
+            result,
+            predicted=single_call.gained(simulation.output) - cost // WEI_PRICE_PER_MICRO_USD,
         )
 
     async def in_steps(self, plan: Plan) -> ActResult:
@@ -312,7 +313,7 @@ class _ActExecution:
                     if not receipts:
                         raise
                     raise UnsoldCollateral(
-                        f"{_name(plan)} holds what it seized: {fault}"
+                        f"{_task_label(plan)} holds what it seized: {fault}"
                     ) from fault
 
             outcomes.append(await self._submit(plan, step.id, call))
@@ -327,7 +328,7 @@ class _ActExecution:
         if isinstance(self.venue, IndexedVenue) and len(receipts) == len(plan.steps):
             self.venue.note_separate_gas(sum(receipt.gas_used for receipt in receipts))
         result = ActResult(plan.task, tuple(outcomes), (), self.started.act.profit, 0)
-        return self._with_earnings(result, receipts, kept=keeps_collateral)
+        return self._with_earnings(result, receipts, keeps_collateral=keeps_collateral)
 
     async def _submit(
         self,
@@ -348,7 +349,7 @@ class _ActExecution:
             assert built is not None, "a call is passed unless one is stored"
             now_s = self.started.now_s if name == SINGLE_CALL_STEP else 0
             now_s = now_s or (await self.venue.chain.head()).timestamp
-            stored = StoredCall(built.to, built.data, now_s + LIQUIDATION_PROFILE.life_s, tries)
+            stored = StoredCall(built.to, built.data, now_s + LIQUIDATION_PROFILE.lifetime_s, tries)
             if self._live:
                 self.acts.store_call(plan.task, name, stored)
         retry_suffix = tries.to_bytes(8, "big") if tries else b""
@@ -372,7 +373,9 @@ class _ActExecution:
             if earlier is None or earlier.intent.digest == intent.digest:
                 raise
             # The ledger never accepts this call. If it stayed stored, every restart would fail.
-            raise ValueError(f"an earlier liquidation used the id of {_name(plan)}") from error
+            raise ValueError(
+                f"an earlier liquidation used the id of {_task_label(plan)}"
+            ) from error
 
     def _schedule_retry(self, plan: Plan, step: Step, outcome: TaskOutcome) -> None:
         """Mark a failed sale to be built again in the next block.
@@ -384,7 +387,7 @@ class _ActExecution:
         tries = 1 if stored is None else stored.tries + 1
         self.acts.store_call(plan.task, step.id, StoredCall(b"", b"", 0, tries))
         raise UnsoldCollateral(
-            f"what {_name(plan)} seized is not sold after {tries} tries:"
+            f"what {_task_label(plan)} seized is not sold after {tries} tries:"
             f" {outcome.detail or outcome.status.value}; the next one asks for less"
         )
 
@@ -396,7 +399,7 @@ class _ActExecution:
         return receipt
 
     def _with_earnings(
-        self, result: ActResult, receipts: Sequence[Receipt], *, kept: bool
+        self, result: ActResult, receipts: Sequence[Receipt], *, keeps_collateral: bool
     ) -> ActResult:
         earned = profit(receipts, self.keeper, self.venue.coins)
         moved = [units for (_, token), units in earned.net if token != NATIVE]
@@ -405,7 +408,7 @@ class _ActExecution:
             receipts=tuple(receipts),
             realised=earned.usd_e6 + self.venue.credited(receipts),
             unpriced=earned.unpriced,
-            kept=kept and min(moved, default=0) < 0 < max(moved, default=0),
+            kept=keeps_collateral and min(moved, default=0) < 0 < max(moved, default=0),
         )
 
 
@@ -423,7 +426,7 @@ async def single_call_of(
     return call_venue(lambda: venue.whole(steps, tip, swaps))
 
 
-def _name(plan: Plan) -> str:
+def _task_label(plan: Plan) -> str:
     return f"task {plan.task.hex()[:8]}"
 
 

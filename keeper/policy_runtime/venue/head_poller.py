@@ -8,9 +8,9 @@ from keeper.chain.port import Chain, Header
 
 MAX_BLOCK_S = 12.0
 """Longer gaps between blocks are pauses of the chain, and are not waited for."""
-EARLY, RETRY = 0.98, 0.1
+FIRST_POLL_FRACTION, RETRY_FRACTION = 0.98, 0.1
 """Shares of the interval. The first poll creeps earlier until it misses, and a miss is retried."""
-MAX_BEHIND = 5
+MAX_POLLS_BEHIND = 5
 """Polls that must return an older head before it is believed. One node of a provider can lag."""
 
 
@@ -38,14 +38,14 @@ class HeadPoller:
         await trio.sleep_until(self._due)
         began, last = trio.current_time(), self._head
         self._misses += 1
-        share = min(1.0, RETRY * 2 ** max(0, min(self._misses, 8) - 3))
+        share = min(1.0, RETRY_FRACTION * 2 ** max(0, min(self._misses, 8) - 3))
         self._due = began + share * self.interval_s
         head = await self._chain.head()
         if last is not None:
             blocks = head.ref.number - last.ref.number
-            if head.ref == last.ref or (blocks < 0 and self._misses <= MAX_BEHIND):
+            if head.ref == last.ref or (blocks < 0 and self._misses <= MAX_POLLS_BEHIND):
                 return last
             if blocks > 0:
                 self._spacings.append(max(0, head.timestamp - last.timestamp) / blocks)
-        self._head, self._misses, self._due = head, 0, began + EARLY * self.interval_s
+        self._head, self._misses, self._due = head, 0, began + FIRST_POLL_FRACTION * self.interval_s
         return head

@@ -30,11 +30,11 @@ from keeper.venues.port import Venue
 
 log = structlog.get_logger(__name__)
 
-RECENT = 20_000
+RECENT_BLOCKS = 20_000
 """Blocks whose borrowers are found first. After a longer downtime, the whole book is read again."""
 POSITIONS_PER_BATCH = 500
 """Positions read at once: a few aggregated calls."""
-AUDIT = 64
+AUDITED_POSITIONS = 64
 """Positions compared with the chain in each `follow`."""
 MIN_DEPTH = 64
 """Blocks below the head that count as reversible, whatever the endpoint calls final."""
@@ -68,7 +68,7 @@ class BorrowerIndexer:
         self.history_done = False
         self._cursor: int | None = None
         """The block up to which events have been read."""
-        self._safe = 0
+        self._safe_block = 0
         """The block to which a reorg rewinds the cursor."""
         self._history_end: BlockRef | None = None
         self._recent = 0
@@ -76,7 +76,7 @@ class BorrowerIndexer:
         """The final block's number, and the chain time at which it is read again."""
         self._stale: dict[bytes, None] = {}
         self._unread: dict[bytes, None] = {}
-        self._reading = 0
+        self._reads_in_flight = 0
         self._anchors: set[BlockRef] = set()
         self._children: dict[bytes, BlockRef] = {}
         self._audit_row = 0
@@ -86,7 +86,7 @@ class BorrowerIndexer:
     @property
     def backlog(self) -> int:
         """The number of positions that are waiting to be read."""
-        return len(self._stale) + len(self._unread) + self._reading
+        return len(self._stale) + len(self._unread) + self._reads_in_flight
 
     @property
     def progress_ppm(self) -> int:
@@ -118,10 +118,10 @@ class BorrowerIndexer:
         final = (await self._venue.chain.head(Level.FINAL)).ref
         assert self.head is not None, "the runner has seen a head"
         synced, newest = self._positions.synced, self.head.ref.number
-        resumes = synced is not None and 0 <= newest - synced <= RECENT
+        resumes = synced is not None and 0 <= newest - synced <= RECENT_BLOCKS
         start = synced if synced is not None and resumes else min(final.number, newest - MIN_DEPTH)
         self._mark_stale(self._positions.changed_after(start if resumes else -1))
-        self._cursor = self._safe = max(start, self._borrowers.first_block - 1, -1)
+        self._cursor = self._safe_block = max(start, self._borrowers.first_block - 1, -1)
         self._history_end, self._final = final, (final.number, self.head.timestamp + FINAL_S)
 
     @property
@@ -141,8 +141,8 @@ class BorrowerIndexer:
         end = self._history_end
         if self.history_done or end is None:
             return
-        recent = max(self._recent, end.number - RECENT)
-        if self._borrowers.scanned < end.number - RECENT:
+        recent = max(self._recent, end.number - RECENT_BLOCKS)
+        if self._borrowers.scanned < end.number - RECENT_BLOCKS:
             await self._scan(recent, end, in_order=False)
         await self._scan(self._borrowers.scanned + 1, end, in_order=True)
         self.history_done = True
@@ -196,11 +196,13 @@ class BorrowerIndexer:
     ) -> None:
         book, reader = venue.book, BlockReader(venue.chain, head)
         first = self._audit_row if self._audit_row < len(book) else 0
-        audited = [key for key in book.keys[first : first + AUDIT] if key not in changed]
+        audited = [
+            key for key in book.keys[first : first + AUDITED_POSITIONS] if key not in changed
+        ]
         before = {key: book.packed(key) for key in audited if key not in self._stale}
-        was_reading = self._reading
+        was_reading = self._reads_in_flight
         self._borrowers.discard(await venue.refresh([*changed, *audited], reader, verify=True))
-        self._audit_row = first + AUDIT
+        self._audit_row = first + AUDITED_POSITIONS
         wrong = [
             k
             for k, old in before.items()
@@ -225,23 +227,25 @@ class BorrowerIndexer:
             reorganised = not unproven <= {header.ref for header in canonical}
         self._anchors -= anchors
         if reorganised:
-            log.info("position_book_rewound", block=self._safe)
+            log.info("position_book_rewound", block=self._safe_block)
             self._save()
-            self.reorgs, self._cursor = self.reorgs + 1, self._safe
-            self._mark_stale(self._positions.changed_after(self._safe))
+            self.reorgs, self._cursor = self.reorgs + 1, self._safe_block
+            self._mark_stale(self._positions.changed_after(self._safe_block))
             if self._indexed is not None:
-                self._indexed.book.forget_blocks()
+                self._indexed.book.reset_read_heights()
 
     async def _advance(self, head: Header) -> None:
         """Store how far the book is complete."""
         if head.timestamp >= self._final[1]:
             final = await self._venue.chain.head(Level.FINAL)
             self._final = final.ref.number, head.timestamp + FINAL_S
-        if not self._stale and not self._reading:
-            self._safe = max(self._safe, min(self._final[0], head.ref.number - MIN_DEPTH))
-            self._save(self._safe)
+        if not self._stale and not self._reads_in_flight:
+            self._safe_block = max(
+                self._safe_block, min(self._final[0], head.ref.number - MIN_DEPTH)
+            )
+            self._save(self._safe_block)
             if self.history_done:
-                self._borrowers.add((), self._safe)
+                self._borrowers.add((), self._safe_block)
         self._save()
 
     def _save(self, synced: int | None = None) -> None:
@@ -259,7 +263,7 @@ class BorrowerIndexer:
             for key in keys:
                 self._stale.pop(key, None)
                 self._unread.pop(key, None)
-            self._reading = len(keys)
+            self._reads_in_flight = len(keys)
             try:
                 with priority(Priority.HISTORY):
                     invalid = await venue.refresh(keys, BlockReader(venue.chain, self.head))
@@ -267,6 +271,6 @@ class BorrowerIndexer:
                 self._mark_stale(keys)
                 raise
             finally:
-                self._reading = 0
+                self._reads_in_flight = 0
             self._borrowers.discard(invalid)
             self._save()

@@ -13,7 +13,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.policy_runtime.instance import PolicyInstance
-from keeper.policy_runtime.venue.oracle_auction import OracleAuctionBidder, bidder_of
+from keeper.policy_runtime.venue.oracle_auction import OracleAuctionBidder, bidding_signer
 from keeper.policy_runtime.venue.runner import KIND, RunnerServices, VenueRunner
 from keeper.settings.config import Config
 from keeper.settings.keys import read_secret
@@ -87,7 +87,7 @@ class VenueManager:
         self._services = RunnerServices(
             config.home,
             store,
-            executor.up_to(mode),
+            executor.limited_to(mode),
             keeper,
             record,
             metrics,
@@ -112,7 +112,7 @@ class VenueManager:
             )
         path = config.home / Path(auction.key).expanduser()
         account = spec.chain, SenderRole.URGENT
-        return bidder_of(executor, account, lambda: read_secret(path, config.password))
+        return bidding_signer(executor, account, lambda: read_secret(path, config.password))
 
     async def run(self) -> None:
         """Work on every venue until cancelled."""

@@ -26,7 +26,7 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.units import PPM, ceil_div
 from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.venue.execution import (
-    MICRO_PER_WEI,
+    WEI_PRICE_PER_MICRO_USD,
     StartedAct,
     fee_cap_of,
     native_price_of,
@@ -42,7 +42,7 @@ from keeper.transactions.request import SenderRole
 from keeper.transactions.signer import Signer, UnsignedTransaction
 from keeper.venues.aave_v3.venue import AaveVenue
 from keeper.venues.port import Whole
-from keeper.venues.price_auction import Auction, PriceUpdate, update_of
+from keeper.venues.price_auction import Auction, PriceUpdate, decode_price_update
 
 log = structlog.get_logger(__name__)
 
@@ -52,11 +52,11 @@ RECONNECT_S = 5.0
 NO_BIDDER = (1).to_bytes(20)
 """Stands in for the bidding account in modes that open no key."""
 SETTLE_S = 1.0
-RELAY_S = 4.0
+RELAY_TIMEOUT_S = 4.0
 """A third of a slot: an answer that comes later is of no use."""
 MIN_GAS_MULTIPLE = 2
 """A bid's lowest gas limit as a multiple of the usual gas, because it cannot be estimated."""
-BLOCK_SHARE = 4
+BLOCK_GAS_DIVISOR = 4
 """A gas limit is raised to at most this fraction of a block, so that a builder can fit the bid."""
 RECEIPT_GRACE_BLOCKS = 2
 """Blocks after a bid's last block in which its receipt is still sought, since endpoints may lag."""
@@ -78,12 +78,15 @@ def bid_gas_limit(
     """
     price = max(max_fee, 1)
     affordable = min(
-        usual_gas + profit_wei // price, balance // price, block_limit // BLOCK_SHARE, fees.MAX_GAS
+        usual_gas + profit_wei // price,
+        balance // price,
+        block_limit // BLOCK_GAS_DIVISOR,
+        fees.MAX_GAS,
     )
     return max(MIN_GAS_MULTIPLE * usual_gas, affordable)
 
 
-def bidder_of(executor: Executor, account: Account, key: KeySource) -> Signer | None:
+def bidding_signer(executor: Executor, account: Account, key: KeySource) -> Signer | None:
     """Return the bidding account, or None outside live mode.
 
     Raises:
@@ -137,7 +140,7 @@ class OracleAuctionBidder:
             nursery.start_soon(self._listen)
             nursery.start_soon(self._follow_feeds)
             if self._signer is not None:
-                nursery.start_soon(self._settle, self._signer.address)
+                nursery.start_soon(self._poll_receipts, self._signer.address)
             try:
                 async for update in self._updates:
                     await self._catch_errors("bid", partial(self._bid_on, update))
@@ -167,14 +170,14 @@ class OracleAuctionBidder:
 
     async def _follow_feeds(self) -> None:
         while True:
-            await self._catch_errors("feeds", self._venue.read_bases)
+            await self._catch_errors("feeds", self._venue.read_base_feeds)
             await trio.sleep(SETTLE_S)
 
     def _on_connected(self) -> None:
         self.last_error.pop("stream", None)
 
     def _on_event(self, event: bytes) -> None:
-        update = update_of(event, self._feeds)
+        update = decode_price_update(event, self._feeds)
         if update is None:
             return
         self.updates += 1
@@ -248,12 +251,12 @@ class OracleAuctionBidder:
         bid = BundleBid(*signer.sign(envelope), head.ref.number + BID_VALID_BLOCKS, tip)
         self._bids.add(bid)
         self.ended["sent"] += 1
-        with trio.fail_after(RELAY_S):
+        with trio.fail_after(RELAY_TIMEOUT_S):
             await self._relay.call("mev_sendBundle", [bundle(update.tx_hash, bid)])
 
     # outcomes
 
-    async def _settle(self, sender: bytes) -> None:
+    async def _poll_receipts(self, sender: bytes) -> None:
         while True:
             await self._catch_errors("outcome", partial(self._check_receipts, sender))
             await trio.sleep(SETTLE_S)
@@ -273,14 +276,14 @@ class OracleAuctionBidder:
                 self._count(bid, receipt, sender)
             else:
                 self.ended["lost"] += 1
-            self._bids.end(bid)
+            self._bids.remove(bid)
 
     def _count(self, bid: BundleBid, receipt: Receipt, sender: bytes) -> None:
         """Count the profit of a mined bid. A reverted one paid only for gas."""
         earned = profit([receipt], sender, self._venue.coins).usd_e6
         if receipt.succeeded:
             self._venue.note_gas(receipt.gas_used)  # a bid cannot be simulated before its price
-            earned -= ceil_div(bid.tip * native_price_of(self._venue), MICRO_PER_WEI)
+            earned -= ceil_div(bid.tip * native_price_of(self._venue), WEI_PRICE_PER_MICRO_USD)
         status = "won" if receipt.succeeded else "reverted"
         self.ended[status] += 1
         self.realised += earned

@@ -20,19 +20,19 @@ MIN_STEP_PPM = 1_000
 """A rate may always move by a tenth of a percent, so that it can leave zero."""
 MIN_STEP = 1
 """Any other number may always move by one."""
-FIRST_VALUE = 100 * PPM
+MAX_INITIAL_VALUE = 100 * PPM
 """An optional parameter, an amount in µUSD, may be set for the first time to at most this."""
-NAMES = frozenset({"decimals", "group", "chain", "bridge_class"})
+IDENTIFIER_FIELDS = frozenset({"decimals", "group", "chain", "bridge_class"})
 """Numeric fields that are identifiers and not quantities, so they must not change."""
 
-FIXED = frozenset({"committee_ppm", "consistency_ppm", "protocol_ppm"})
+FIXED_FIELDS = frozenset({"committee_ppm", "consistency_ppm", "protocol_ppm"})
 """The split of a task's price is fixed in each venue, so the parameters must keep matching it."""
-FALLING = frozenset({"initial_ppm"})
+DECREASE_ONLY_FIELDS = frozenset({"initial_ppm"})
 """Fields that may only decrease.
 
 A venue's own ratio is fixed, and a credit is safe only while the venue requires at least this much.
 """
-GROWING = frozenset({"underlyings", "assets", "markets", "chains", "settlement_assets"})
+APPENDABLE_TABLES = frozenset({"underlyings", "assets", "markets", "chains", "settlement_assets"})
 """Tables to which rows may be appended, because no account has a position in a new row yet."""
 
 
@@ -63,23 +63,23 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
             if parameter.init:
                 inner = f"{name}.{parameter.name}".lstrip(".")
                 before, after = getattr(old, parameter.name), getattr(new, parameter.name)
-                if not (is_optional(parameter) and before == 0 and after <= FIRST_VALUE):
+                if not (is_optional(parameter) and before == 0 and after <= MAX_INITIAL_VALUE):
                     yield from _refusals(inner, before, after, limits)
     elif isinstance(old, tuple) and isinstance(new, tuple):
-        grows = name.rpartition(".")[2] in GROWING
+        grows = name.rpartition(".")[2] in APPENDABLE_TABLES
         if len(new) != len(old) and not (grows and len(new) > len(old)):
             yield f"{name} has {len(new)} rows, not {len(old)}"
         for at, (before, after) in enumerate(zip(old, new, strict=False)):
             yield from _refusals(f"{name}[{at}]", before, after, limits)
     elif isinstance(old, int) and isinstance(new, int):
         field = name.rpartition(".")[2].partition("[")[0]
-        if field in NAMES and old != new:
+        if field in IDENTIFIER_FIELDS and old != new:
             yield f"{name} names something and cannot change from {old} to {new}"
-        elif field in FIXED and old != new:
+        elif field in FIXED_FIELDS and old != new:
             yield f"{name} cannot change from {old} to {new}: it is fixed with the venues"
-        elif field in FALLING and new > old:
+        elif field in DECREASE_ONLY_FIELDS and new > old:
             yield f"{name} cannot rise from {old} to {new}: venues would accept more than it covers"
-        elif field not in NAMES:
+        elif field not in IDENTIFIER_FIELDS:
             min_step = MIN_STEP_PPM if field.endswith("_ppm") or field == "scenarios" else MIN_STEP
             refused = refused_step(old, new, limits, min_step)
             if refused is not None:

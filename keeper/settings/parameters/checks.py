@@ -14,7 +14,7 @@ from keeper.settings.parameters.liquidation import LiquidationParameters
 from keeper.settings.parameters.margin import BridgeClass, MarginParameters, RiskGroup
 from keeper.settings.parameters.rotation import RotationParameters
 
-LARGEST = 2**62
+MAX_VALUE = 2**62
 """The maximum of any number, so that sums of a few values and wire integers fit in 64 bits."""
 MAX_ROWS = 256
 """The row limit of each table, which keeps a set far below the block gas limit."""
@@ -43,7 +43,7 @@ def faults(
         f"{name} is {value}"
         for section in (margin, liquidation, breakers, clearing, competition, rotation)
         for name, value in _numbers(section)
-        if not (-PPM if name.startswith("scenarios") else 0) <= value <= LARGEST
+        if not (-PPM if name.startswith("scenarios") else 0) <= value <= MAX_VALUE
     ]
     checks = (
         *_margin(margin),

@@ -47,14 +47,14 @@ def differences(old: Any, new: Any, name: str = "") -> Iterator[tuple[str, Any, 
         for at in range(max(len(old), len(new))):
             before, after = (row[at] if at < len(row) else None for row in (old, new))
             if before is None or after is None:
-                yield f"{name}[{at}]", _shown(before), _shown(after)
+                yield f"{name}[{at}]", _to_json_or_none(before), _to_json_or_none(after)
             else:
                 yield from differences(before, after, f"{name}[{at}]")
     elif old != new:
         yield name, to_json(old), to_json(new)
 
 
-def _shown(row: Any) -> Any:
+def _to_json_or_none(row: Any) -> Any:
     return None if row is None else to_json(row)
 
 

@@ -61,13 +61,13 @@ class VaultBalances:
         self._balances: dict[bytes, list[VaultBalance]] = {}
         self._find = find
 
-    def _of(self, account: bytes) -> list[VaultBalance]:
+    def _load(self, account: bytes) -> list[VaultBalance]:
         if account not in self._balances:
             balances = self._balances[account] = list(self._find(account))
             self._remaining |= {(p.chain, p.vault, p.account, p.token): p.amount for p in balances}
         return self._balances[account]
 
-    def of(
+    def spendable(
         self, account: bytes, venue_chain: ChainId, receiver: bytes | None = None
     ) -> list[VaultBalance]:
         """Return the balances that an account can still pay with, best first.
@@ -77,9 +77,11 @@ class VaultBalances:
             venue_chain: chain of the venue, preferred.
             receiver: the payee; chains where it already has a balance are preferred.
         """
-        preferred = {source.chain for source in self._of(receiver)} if receiver else set[ChainId]()
+        preferred = (
+            {source.chain for source in self._load(receiver)} if receiver else set[ChainId]()
+        )
         balances = []
-        for source in self._of(account):
+        for source in self._load(account):
             remaining = self._remaining[source.chain, source.vault, source.account, source.token]
             if remaining:
                 balances.append(replace(source, amount=remaining))
@@ -95,7 +97,7 @@ class VaultBalances:
         )
         return balances
 
-    def take(self, source: VaultBalance, amount: int) -> None:
+    def deduct(self, source: VaultBalance, amount: int) -> None:
         """Deduct an amount and its fee from a balance."""
         key = (source.chain, source.vault, source.account, source.token)
         assert amount <= self._remaining[key], "a balance paid more than it holds"
@@ -113,7 +115,7 @@ def min_transfer(context: Context, chain: ChainId) -> int:
     )
 
 
-def available(context: Context, reserved: Mapping[Holding, int]) -> VaultBalances:
+def available_balances(context: Context, reserved: Mapping[Holding, int]) -> VaultBalances:
     """Return every account's balances; assets without a fresh price cannot pay."""
     clearing, assets = context.parameters.clearing, context.parameters.margin.asset_of
     order = {asset: rank for rank, asset in enumerate(clearing.settlement_assets)}

@@ -38,7 +38,7 @@ from keeper.margin.breaker import (
     RestrictedAction,
     TripRule,
     chain_scope,
-    grades_on,
+    levels_on_chain,
     next_board,
 )
 from keeper.settings.network import ChainSpec
@@ -173,7 +173,7 @@ def _changes(
     trips = [
         t for t in _without_own_pauses(context, board, spec.id) if t.scope not in foreign_tokens
     ]
-    target_levels = grades_on(tuple(trips), spec.id, parameters.bridge_class)
+    target_levels = levels_on_chain(tuple(trips), spec.id, parameters.bridge_class)
     in_flight = _in_flight(context, spec.id)
     decisions = []
     day = (

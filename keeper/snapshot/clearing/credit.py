@@ -27,7 +27,7 @@ from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.perps import CreditRequest
 from keeper.contracts.records.positions import system_accounts
-from keeper.contracts.records.request_index import among
+from keeper.contracts.records.request_index import indexed_accounts
 from keeper.contracts.records.vault import exiting
 from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import GENERATION_2, ChainSpec
@@ -51,7 +51,7 @@ MAX_PER_VIEW = 48
 
 Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
-_FORGED = Codec[Forged](Forged, blank={})
+_FORGED_CODEC = Codec[Forged](Forged, blank={})
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class CreditRule(DecisionRule):
         limits = active_limits(context, context.outstanding)
         capacity = free_slots(context, "Credit", MAX_PER_VIEW)
         increase_stopped = cache(partial(stopped, context, RestrictedAction.INCREASE))
-        forged = _forged(context, state)
+        forged = _forged_credits(context, state)
         decisions = _revocations(context, forged)[:capacity]
         requests = [
             request
@@ -109,7 +109,9 @@ class CreditRule(DecisionRule):
                 continue
             limits[request.account] = account_limits
             decisions.append(_decision(context, request))
-        return _FORGED.encode(forged), tuple(sorted(decisions, key=lambda decision: decision.order))
+        return _FORGED_CODEC.encode(forged), tuple(
+            sorted(decisions, key=lambda decision: decision.order)
+        )
 
 
 def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
@@ -123,14 +125,14 @@ def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
     return leg.size > 0 and not is_stopped and is_fresh(context, (leg,))
 
 
-def _forged(context: Context, state: bytes) -> Forged:
+def _forged_credits(context: Context, state: bytes) -> Forged:
     """Return the forged credits that are in force at the cut."""
     if context.rule_set < 2:
         return {}
-    previous, forged = _FORGED.decode(state), {}
+    previous, forged = _FORGED_CODEC.decode(state), {}
     new = {
         (effect.chain, effect.account)
-        for effect in context.forgery.found
+        for effect in context.forgery.new_effects
         if effect.contract == context.network.chain(effect.chain).contract("Perps")
     }
     for chain, account in sorted(new | previous.keys()):
@@ -213,7 +215,9 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
     if context.rule_set >= 2:  # an account without legs can only give a credit back
         with_credit = {account for account, credit in granted.items() if credit.limit}
         groups = (context.legs, with_credit, in_flight_count)
-        accounts = sorted({account for group in groups for account in among(index, group)})
+        accounts = sorted(
+            {account for group in groups for account in indexed_accounts(index, group)}
+        )
     for request in map(index.__getitem__, accounts):
         credit = granted.get(request.account)
         new = credit is None or request.nonce > credit.nonce

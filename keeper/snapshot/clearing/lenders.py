@@ -142,7 +142,7 @@ class Lenders:
         owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))
         balance = sum(
             paying_value(source)
-            for source in self.balances.of(account, self.context.network.hub)
+            for source in self.balances.spendable(account, self.context.network.hub)
             if source.rank < len(clearing.settlement_assets)
         )
         if self.context.rule_set >= 2 and (request.lend < DUST_UUSD or not legs):

@@ -70,7 +70,7 @@ def reserved_fee(context: Context, chain: ChainId) -> int:
     return fee_reserve(context.network.chain(chain)) if context.rule_set >= 2 else 0
 
 
-def taken_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holding, int]:
+def reserved_tokens(context: Context, decisions: Iterable[Decision]) -> dict[Holding, int]:
     """Return what releases and transfers in flight take from each holding."""
     reserved: dict[Holding, int] = {}
     for decision in decisions:
@@ -150,7 +150,7 @@ def _limits_in_force(context: Context) -> Mapping[bytes, Limits]:
         for account, credit in perps.credit_limits(spec, records).items():
             if credit.limit and now <= credit.expiry:
                 count(account, (spec.id, credit.venue), credit.limit)
-        for account, amount in perps.promised(spec, records).items():
+        for account, amount in perps.reserved_credit(spec, records).items():
             count(account, (spec.id, spec.contract("Perps") or b""), amount)
     return by_account
 

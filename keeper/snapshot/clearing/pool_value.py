@@ -133,7 +133,7 @@ def pool_value(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolV
     own = (
         holdings.assets
         - holdings.unrealised_gain
-        - ledger.pool_shares.get(holdings.chain, PoolShares()).joining()
+        - ledger.pool_shares.get(holdings.chain, PoolShares()).unpriced_deposits()
     )
     for transfer in () if ledger.credits_queued else ledger.queued:  # else its legs include them
         own += sum(

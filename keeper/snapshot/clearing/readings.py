@@ -46,7 +46,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
 from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.decisions import AgreedPrice, Context
-from keeper.snapshot.prices import fresh_answers, longest_ages_ms
+from keeper.snapshot.prices import fresh_answers, max_ages_by_market
 
 MEAN_S = 300
 MAX_SAMPLES = 64
@@ -143,7 +143,7 @@ def sample(context: Context, samples: Samples, now: int) -> Samples:
     return after
 
 
-def _oracle(
+def _oracle_reading(
     price: AgreedPrice,
     history: Sequence[tuple[int, int]],
     answers: Sequence[int],
@@ -178,12 +178,14 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
         age, chain_time = age_s(context, chain), clock.at_cut(context, chain)
         readings += [AgeReading(chain, age), ClockReading(chain, chain_time)]
     now = context.now_ms // 1000
-    ages_ms = longest_ages_ms(context.network, context.parameters.breakers.oracle_age_s)
+    ages_ms = max_ages_by_market(context.network, context.parameters.breakers.oracle_age_s)
     answers = fresh_answers(ages_ms, context.observed, now_ms=context.now_ms)
     for market, price in sorted(context.prices.items()):
         market_answers = answers.get(market, [])
-        readings.append(_oracle(price, samples[market], market_answers, context.faults, now))
-    system, fund = system_accounts(context.network), _insurance(context)
+        readings.append(
+            _oracle_reading(price, samples[market], market_answers, context.faults, now)
+        )
+    system, fund = system_accounts(context.network), _insurance_equity(context)
     minimum = MIN_DEFICIT if context.rule_set >= 2 else 0
     deficits = (
         -margin.equity
@@ -197,7 +199,7 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
     ]
     live, cache_key = context.incremental, (context.parameters,)
     readings += [
-        ExposureReading(_exposure(context)),
+        ExposureReading(_collateral_by_bridge_class(context)),
         live.cached("cascade", cache_key, lambda: cascade_of(context)),
     ]
     return readings
@@ -207,7 +209,7 @@ def cascade_of(context: Context) -> CascadeReading:
     """Return whether liquidations would cascade, and whether insurance covers the shortfall."""
     engine, system = context.engine, system_accounts(context.network)
     traders = [account for account in context.exposed_margins if account not in system]
-    exposed = _exposures(context)
+    exposed = _price_exposures(context)
     margins = cascade.margins_of(
         [(context.margins[trader], *exposed[trader]) for trader in traders]
     )
@@ -216,11 +218,11 @@ def cascade_of(context: Context) -> CascadeReading:
         cascade.curves(margins),
         cascade.market_depth(sizes, engine.marks),
         context.parameters.breakers,
-        _insurance(context),
+        _insurance_equity(context),
     )
 
 
-def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
+def _price_exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
     """Return the accounts' price exposures. Only accounts that changed are evaluated again."""
 
     def renew(
@@ -236,13 +238,13 @@ def _exposures(context: Context) -> Mapping[bytes, tuple[int, int]]:
     return context.incremental.cached("exposures", (), lambda: renew({}, frozenset()), renew)
 
 
-def _insurance(context: Context) -> int:
+def _insurance_equity(context: Context) -> int:
     """Return what the insurance account is worth, µUSD."""
     fund = context.margins.get(system_account(context.network, SystemAccount.INSURANCE))
     return 0 if fund is None else max(0, fund.equity)
 
 
-def _exposure(context: Context) -> tuple[int, ...]:
+def _collateral_by_bridge_class(context: Context) -> tuple[int, ...]:
     """Return collateral before haircuts by bridge class."""
     marks, table = context.engine.marks, context.parameters.margin
     width = len(context.parameters.breakers.class_cap_ppm)

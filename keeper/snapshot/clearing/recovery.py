@@ -30,7 +30,9 @@ from keeper.snapshot.forgery import Forgery
 def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
     """Return the ledger entries for the forgeries that this view sees first; they sum to zero."""
     moved = [
-        effect for effect in context.forgery.found if effect.amount and effect.source.strip(b"\0")
+        effect
+        for effect in context.forgery.new_effects
+        if effect.amount and effect.source.strip(b"\0")
     ]
     venue = next((s for s in context.network.chains if s.contract("Perps") is not None), None)
     if not moved or venue is None:
@@ -81,7 +83,7 @@ def collateral_corrections(
             queued = queued_leaves(records, spec.vault)
             legitimate = legitimate_leaves(rules) if queued else frozenset()
             moves = [row for leaf, row in queued.items() if leaf not in legitimate]
-            for effect in forgery.found:
+            for effect in forgery.new_effects:
                 in_this_vault = (effect.chain, effect.contract) == (chain, spec.vault)
                 is_queued = (
                     records.get(spec.vault, QUEUED_TOPIC, effect.leaf, effect.source) is not None

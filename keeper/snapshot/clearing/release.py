@@ -45,7 +45,7 @@ from keeper.snapshot.clearing.outstanding import (
     is_fresh,
     legs_after_releases,
     payments_of,
-    taken_tokens,
+    reserved_tokens,
 )
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -151,7 +151,7 @@ def _allowed(
     spec, records = context.network.chain(request.chain), context.tables[request.chain]
     place = (request.chain, request.vault, request.account, request.token)
     vault_balance = balance(spec.with_vault(request.vault), records, request.account, request.token)
-    reserved = taken_tokens(context, in_flight).get(place, 0)
+    reserved = reserved_tokens(context, in_flight).get(place, 0)
     if vault_balance - reserved < request.amount:
         return False
     legs = context.legs.get(request.account, ())

@@ -43,11 +43,11 @@ from keeper.snapshot.clearing import pool_credit, write_off
 from keeper.snapshot.clearing.balances import (
     VaultBalance,
     VaultBalances,
-    available,
+    available_balances,
     paying_amount,
     paying_value,
 )
-from keeper.snapshot.clearing.outstanding import active_limits, taken_tokens
+from keeper.snapshot.clearing.outstanding import active_limits, reserved_tokens
 from keeper.snapshot.clearing.recovery import recovery_entries
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
@@ -78,13 +78,13 @@ class TransferRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next ledger, the transfers of this view, and the pools' credits."""
-        ledger, decisions = self._clear(context, _advanced(context, state))
+        ledger, decisions = self._clear(context, _advanced_ledger(context, state))
         ledger = replace(ledger, credits_queued=context.rule_set >= 2)
         return ledger.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
     def after_failure(self, context: Context, state: bytes) -> bytes:
         """Return the ledger with the transfers that arrived, so that none is collected twice."""
-        return _advanced(context, state).encode()
+        return _advanced_ledger(context, state).encode()
 
     def _clear(self, context: Context, ledger: LossLedger) -> tuple[LossLedger, list[Decision]]:
         window = context.tick // context.parameters.clearing.netting_ticks
@@ -93,7 +93,7 @@ class TransferRule(DecisionRule):
         if any(stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut):
             return ledger, pool_credit.zero_credits(context)  # balances there are unreliable
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
-        balances = available(context, taken_tokens(context, context.outstanding))
+        balances = available_balances(context, reserved_tokens(context, context.outstanding))
         issued, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
         venues = [spec for spec, _ in context.chains_at_cut() if spec.contract("Perps") is not None]
         for spec in shuffled(context, venues, lambda spec: spec.id.to_bytes(8, "big")):
@@ -106,7 +106,7 @@ class TransferRule(DecisionRule):
         return replace(ledger, window=window), issued
 
 
-def _advanced(context: Context, state: bytes) -> LossLedger:
+def _advanced_ledger(context: Context, state: bytes) -> LossLedger:
     return decode(state).advance(context.tables, context.clocks).book(recovery_entries(context))
 
 
@@ -184,7 +184,7 @@ class VenueClearing:
         """Return how much of a debt insurance may still pay with tokens in flight or unpriced."""
         if self.context.rule_set < 2:
             return write_off.still_payable(self.context, self.insurance, debt)
-        spendable = sum(map(paying_value, self.balances.of(self.insurance, self.spec.id)))
+        spendable = sum(map(paying_value, self.balances.spendable(self.insurance, self.spec.id)))
         return min(
             debt, max(0, write_off.collateral_value(self.context, self.insurance) - spendable)
         )
@@ -216,7 +216,7 @@ class VenueClearing:
         self, venue: bytes, payer: bytes, account: bytes, owed: int
     ) -> Iterator[Movement]:
         """Yield movements from a payer's balances to the pool that settle a loss of `account`."""
-        for source in self.balances.of(payer, self.spec.id):
+        for source in self.balances.spendable(payer, self.spec.id):
             if owed == 0:
                 return
             amount, value = paying_amount(source, owed)
@@ -287,7 +287,7 @@ class VenueClearing:
     def _payouts(self, due: Mapping[bytes, int]) -> dict[bytes, int]:
         """Return the winners' payouts, pro rata if the pool holds too little for all."""
         pool_balance = sum(
-            paying_value(source) for source in self.balances.of(self.pool, self.spec.id)
+            paying_value(source) for source in self.balances.spendable(self.pool, self.spec.id)
         )
         profits = {account: amount for account, amount in due.items() if amount > 0}
         if self.context.rule_set >= 2:  # anyone can name address 0 for a fee; the vault rejects it
@@ -296,7 +296,7 @@ class VenueClearing:
 
     def _pay(self, venue: bytes, account: bytes, remaining: int) -> Iterator[Movement]:
         """Yield payments of a profit."""
-        for source in self.balances.of(self.pool, self.spec.id, account):
+        for source in self.balances.spendable(self.pool, self.spec.id, account):
             if remaining == 0:
                 break
             amount, value = paying_amount(source, remaining, to_owner=True)
@@ -313,7 +313,7 @@ class VenueClearing:
             if self.capacity <= 0:
                 break
             self.capacity -= 1
-            self.balances.take(movement.source, movement.amount)
+            self.balances.deduct(movement.source, movement.amount)
             decision = self._decision(movement)
             pending = PendingTransfer(
                 decision.leaf,

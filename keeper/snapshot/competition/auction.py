@@ -24,7 +24,7 @@ from keeper.snapshot.decisions import AttachedObservation
 
 MAX_BIDDERS = 32
 """Maximum bidders per round. The largest free bonds are kept, so small bonds cannot flood it."""
-MAX_OPENED = 32
+MAX_REVEALS_PER_VIEW = 32
 """Maximum reveals attached per view: 70 kB, a quarter of a proposal. The rest follow later."""
 
 

@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from keeper.common.abi import word
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.awards import EXECUTED_TOPIC, NO_SHOW_TOPIC, VOIDED_TOPIC
-from keeper.contracts.records.bonds import is_punished
+from keeper.contracts.records.bonds import is_slashed
 from keeper.contracts.records.events import leaf_used, unsigned
 from keeper.contracts.records.positions import system_accounts
 from keeper.margin.breaker import RestrictedAction
@@ -36,7 +36,7 @@ from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import slowed, stopped
 from keeper.snapshot.competition import orders
 from keeper.snapshot.competition.auction import (
-    MAX_OPENED,
+    MAX_REVEALS_PER_VIEW,
     EligibleBid,
     freeze,
     reported_reveals,
@@ -47,7 +47,11 @@ from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
 from keeper.snapshot.competition.decisions import award_decision, healed_decision, penalty_decision
 from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.handover import carried_over
-from keeper.snapshot.competition.missed_turns import MissedTurns, keepers_in_cooldown, unexpired
+from keeper.snapshot.competition.missed_turns import (
+    MissedTurns,
+    keepers_in_cooldown,
+    unexpired_records,
+)
 from keeper.snapshot.competition.state import (
     MAX_CHARGES,
     AwardState,
@@ -57,7 +61,7 @@ from keeper.snapshot.competition.state import (
     SealedCharge,
     decode,
 )
-from keeper.snapshot.competition.task import LiquidationTask, bond_lock, make_task, open_targets
+from keeper.snapshot.competition.task import LiquidationTask, bond_lock, make_task, required_closes
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 COMMIT_VIEWS = 3
@@ -93,7 +97,7 @@ class AwardRule(DecisionRule):
         needed: list[bytes] = []
         for round_ in carried_over(context, decode(state)).revealing:
             needed += sorted(_reveals_to_attach(context, round_))
-        return frozenset(needed[:MAX_OPENED])
+        return frozenset(needed[:MAX_REVEALS_PER_VIEW])
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next state and the awards, penalties and attestations of this view."""
@@ -133,7 +137,7 @@ class CompetitionStep:
         accused, self.excused = accusations(context, charged, before.excused)
         self.penalties += accused
         self.now_s = context.now_ms // 1000
-        self.missed = unexpired(before.missed, self.now_s)
+        self.missed = unexpired_records(before.missed, self.now_s)
         self.recent = list(before.recent)
         self.window_usage = {
             (chain, market): (window, amount) for chain, market, window, amount in before.windows
@@ -145,7 +149,7 @@ class CompetitionStep:
         order_step = orders.OrderStep(
             self.context, self.before.orders, self._charge_turn, self._charge_default
         )
-        order_step.follow()
+        order_step.update_awards()
         self.decisions += order_step.payer.transfers
         revealing, vectors = self._reveal()
         free_bonds = free_bonds_of(self.context, awards, self.penalties, order_step.state.locks())
@@ -221,7 +225,7 @@ class CompetitionStep:
             return  # a void was in flight, a breaker blocked it, or the venue refused it
         hub = self.context.network.chain(self.context.network.hub)
         if target.chain == hub.id and (
-            self.context.rule_set < 2 or is_punished(hub, records, winner, award.task.id)
+            self.context.rule_set < 2 or is_slashed(hub, records, winner, award.task.id)
         ):
             self._count_missed_turn(
                 winner, award.lock
@@ -243,10 +247,14 @@ class CompetitionStep:
 
     def _on_expired(self, award: OpenAward) -> None:
         """Charge a winner whose award expired although it was executable throughout."""
-        if award.liable and not self._healthy(award) and self._bonus_now(award) >= award.price:
+        if (
+            award.liable
+            and not self._healthy(award)
+            and self._remaining_bonus(award) >= award.price
+        ):
             self._charge_no_show(award, bytes(20))
 
-    def _bonus_now(self, award: OpenAward) -> int:
+    def _remaining_bonus(self, award: OpenAward) -> int:
         """Return the largest bonus for closing the rest of an awarded position, µUSD."""
         target, rules = award.task.target, self.context.parameters
         price, market = self.context.prices[target.market], rules.margin.market_of[target.market]
@@ -375,7 +383,7 @@ class CompetitionStep:
         awarded = {award.task.target: award.task.size for award in awards}
         previous = {task.target: task for task in self.before.tasks}
         tasks = []
-        for part in open_targets(
+        for part in required_closes(
             self.context,
             engine,
             self._window_capacity(),
@@ -397,7 +405,7 @@ class CompetitionStep:
             return None  # no keeper can win, or locks do not depend on the value
         return units * PPM // self.rules.lock_value_ppm
 
-    def _window(self, chain: ChainId) -> int:
+    def _window_number(self, chain: ChainId) -> int:
         blocks = self.context.parameters.liquidation.window_blocks
         return clock.at_cut(self.context, chain) // blocks
 
@@ -408,7 +416,7 @@ class CompetitionStep:
         for chain in self.context.cut:
             for market in self.context.parameters.margin.markets:
                 window, amount = self.window_usage.get((chain, market.symbol), (0, 0))
-                used = amount if window == self._window(chain) else 0
+                used = amount if window == self._window_number(chain) else 0
                 slow = slowed(self.context, RestrictedAction.LIQUIDATE, chain, market.symbol)
                 slowed_limit = limit * self.context.parameters.breakers.slow_window_ppm // PPM
                 capacity[chain, market.symbol] = max(0, (slowed_limit if slow else limit) - used)
@@ -427,7 +435,7 @@ class CompetitionStep:
                 remaining.append(task)
                 continue
             won.append(award)
-            free_bonds.take(award.ranks[0], award.lock)
+            free_bonds.lock(award.ranks[0], award.lock)
             self.recent.append(award.ranks[0])
             self._add_to_window(task)
         return remaining, won
@@ -484,7 +492,7 @@ class CompetitionStep:
     def _add_to_window(self, task: LiquidationTask) -> None:
         """Add an awarded task to its market's window."""
         chain = task.target.chain
-        key, now = (chain, task.target.market), self._window(chain)
+        key, now = (chain, task.target.market), self._window_number(chain)
         window, amount = self.window_usage.get(key, (now, 0))
         self.window_usage[key] = (now, task.value + (amount if window == now else 0))
 
@@ -509,7 +517,7 @@ class CompetitionStep:
         spec, remaining, expired = self.context.network.chain(hub), [], []
         outstanding = {decision.leaf for decision in self.context.outstanding}
         for penalty in self.before.in_flight:
-            if is_punished(spec, records, penalty.charge.keeper, penalty.charge.task):
+            if is_slashed(spec, records, penalty.charge.keeper, penalty.charge.task):
                 continue
             if penalty.leaf in outstanding:
                 remaining.append(penalty)

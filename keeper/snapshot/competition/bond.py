@@ -40,7 +40,7 @@ class FreeBonds:
         """Return the free bond of the keepers that may bid at all."""
         return {keeper: amount for keeper, amount in self.free.items() if amount > 0}
 
-    def take(self, keeper: bytes, amount: int) -> None:
+    def lock(self, keeper: bytes, amount: int) -> None:
         """Lock an amount for one more award."""
         self.free[keeper] -= amount
         self.award_counts[keeper] = self.award_counts.get(keeper, 0) + 1
@@ -68,7 +68,9 @@ def free_bonds_of(
     charged = penalties_in_flight(context.outstanding)
     for charge in charges:
         charged[charge.keeper] = charged.get(charge.keeper, 0) + charge.amount
-    active = {keeper: bond.amount for keeper, bond in bond_records.items() if bond.status.stays}
+    active = {
+        keeper: bond.amount for keeper, bond in bond_records.items() if bond.status.can_compete
+    }
     free = {
         keeper: max(0, amount - locked.get(keeper, 0) - charged.get(keeper, 0))
         for keeper, amount in active.items()

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import governance
-from keeper.snapshot.competition.missed_turns import unexpired
+from keeper.snapshot.competition.missed_turns import unexpired_records
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.state import SnapshotState
 
@@ -20,13 +20,13 @@ class Cooldown:
     """A cooldown, in which a keeper ranks last: its end in unix seconds, and its cause."""
 
     until: int
-    why: str
+    reason: str
 
     @property
     def text(self) -> str:
         """The cooldown as a clause for status messages."""
         until = datetime.fromtimestamp(self.until, UTC)
-        return f"it comes behind the others until {until:%Y-%m-%d %H:%M} UTC: it {self.why}"
+        return f"it comes behind the others until {until:%Y-%m-%d %H:%M} UTC: it {self.reason}"
 
 
 def cooldown_of(
@@ -41,11 +41,11 @@ def cooldown_of(
         now: unix seconds.
     """
     state = agreed.rules.get("award", b"")
-    record = unexpired(decode(state).missed, now).get(keeper) if state else None
+    record = unexpired_records(decode(state).missed, now).get(keeper) if state else None
     if record is None:
         return None
     initial = Parameters.decode(network.parameters)
-    rules = governance.in_force(initial, agreed.rules.get(governance.STATE, b"")).competition
+    rules = governance.in_force(initial, agreed.rules.get(governance.STATE_KEY, b"")).competition
     until = record.cooldown_end(rules.jail_after)
     if now >= until:
         return None

@@ -24,7 +24,7 @@ from keeper.chain.index.observation import HEAD_TYPE, SeenHead, decode
 from keeper.common.hashing import leaf_hash
 from keeper.common.merkle import merkle_proof
 from keeper.common.units import ChainId
-from keeper.contracts.records.bonds import bonds, is_punished
+from keeper.contracts.records.bonds import bonds, is_slashed
 from keeper.contracts.records.committee import FALSE_HEAD
 from keeper.contracts.records.events import address, rows, unsigned
 from keeper.margin.breaker import RestrictedAction
@@ -35,7 +35,7 @@ from p2p.types import SignedObservation
 
 FORK_BLOCKS = 1_024
 """How far past the cut a member may have seen final blocks on the abandoned fork."""
-_ALL = b""
+_ALL_MEMBERS = b""
 _Proven = tuple[bytes, bytes, ChainId, int]
 """(member, block hash, chain, block number)."""
 HashLookup = Callable[[ChainId, int], bytes | None]
@@ -94,7 +94,7 @@ def accusations(
         charges: those that are due or on their way.
         already_excused: the heads excused so far.
     """
-    proven = sorted(set(_proven(context)))
+    proven = sorted(set(_proven_false_heads(context)))
     excused = _excused(context, already_excused, proven)
     hub = context.network.hub
     records = context.tables.get(hub)
@@ -106,10 +106,10 @@ def accusations(
     charged = {keeper for keeper, head, _, _ in proven if (keeper, head) in pending}
     new_charges = []
     for keeper, head, chain, number in proven:
-        if number <= max(excused.get((chain, member), -1) for member in (_ALL, keeper)):
+        if number <= max(excused.get((chain, member), -1) for member in (_ALL_MEMBERS, keeper)):
             continue
         amount = at_stake.get(keeper, 0)
-        if amount and keeper not in charged and not is_punished(spec, records, keeper, head):
+        if amount and keeper not in charged and not is_slashed(spec, records, keeper, head):
             charged.add(keeper)
             new_charges.append(Charge(head, keeper, amount, bytes(20)))
             if context.rule_set >= 2:
@@ -126,11 +126,11 @@ def _excused(
         signers = Counter(head for _, head, signed_chain, _ in proven if signed_chain == chain)
         is_fork = max(signers.values(), default=0) > context.faults
         if is_fork or stopped(context, RestrictedAction.SIGN, chain):
-            excused[chain, _ALL] = block.number + FORK_BLOCKS
+            excused[chain, _ALL_MEMBERS] = block.number + FORK_BLOCKS
     return excused
 
 
-def _proven(context: Context) -> Iterator[_Proven]:
+def _proven_false_heads(context: Context) -> Iterator[_Proven]:
     """Yield every false head that a chain has confirmed."""
     for spec, records in context.chains_at_cut():
         for (member, head), data in rows(records, spec.contract("Committee"), FALSE_HEAD, 2, 1):

@@ -67,7 +67,7 @@ class MissedTurns:
         return self.began + (COOLDOWN_S << min(self.count - 1, doublings, MAX_DOUBLINGS))
 
 
-def unexpired(records: Iterable[MissedTurns], now: int) -> dict[bytes, MissedTurns]:
+def unexpired_records(records: Iterable[MissedTurns], now: int) -> dict[bytes, MissedTurns]:
     """Return keeper → record of those that are not forgotten yet."""
     return {
         record.keeper: record

@@ -52,7 +52,7 @@ MAX_OPEN = 256
 """Maximum awards and owed rebates together, which keeps the agreed state below 100 kB."""
 MAX_RESULTS = 16
 """Ended awards that the state keeps for display."""
-CALLS = 2
+CALLS_PER_FILL = 2
 """Transactions of a delivery: the approval and the fill."""
 
 
@@ -72,7 +72,7 @@ def after_failure(context: Context, before: OrderAuctions) -> OrderAuctions:
 
 
 class OrderStep:
-    """The order auctions of one view: call `follow`, then `auction`.
+    """The order auctions of one view: call `update_awards`, then `auction`.
 
     Args:
         context: the view's inputs.
@@ -106,18 +106,18 @@ class OrderStep:
 
     # --- awards and rebates
 
-    def follow(self) -> None:
+    def update_awards(self) -> None:
         """End the awards that the cut decides, pass on missed turns, and pay rebates."""
         for award in self.state.awards:
-            after = self._follow(award)
+            after = self._update_award(award)
             updated = (after if other is award else other for other in self.state.awards)
             self.state = replace(
                 self.state, awards=tuple(other for other in updated if other is not None)
             )
         if self.state.rebates:
-            self._pay()
+            self._pay_rebates()
 
-    def _follow(self, award: OrderAward) -> OrderAward | None:
+    def _update_award(self, award: OrderAward) -> OrderAward | None:
         order, chain = self._orders.get(award.task.order), award.destination
         result = OrderResult(
             award.task.order,
@@ -156,7 +156,11 @@ class OrderStep:
 
     def _was_stalled(self, award: OrderAward) -> bool:
         """Return whether consensus or the destination chain stalled during the window."""
-        context, chain, window = self.context, award.destination, self._window(award.destination)
+        context, chain, window = (
+            self.context,
+            award.destination,
+            self._window_length(award.destination),
+        )
         if award.last_view_s < award.until and 2 * (self._now - award.last_view_s) >= window:
             return True
         if age_s(context, chain) > context.parameters.breakers.state_soft_age_s:
@@ -184,7 +188,7 @@ class OrderStep:
         owed = Rebate(award.id, result, order.user, order.origin, lock, self._now + GRACE_S)
         self.state = replace(self.state, rebates=(*self.state.rebates, owed))
 
-    def _pay(self) -> None:
+    def _pay_rebates(self) -> None:
         paid = {decision.leaf for decision in self.context.executed}
         in_flight = {decision.leaf for decision in self.context.outstanding}
         remaining = []
@@ -205,18 +209,20 @@ class OrderStep:
 
     # --- windows
 
-    def _window(self, chain: ChainId) -> int:
-        return CALLS * max(self._rules.exclusive_blocks, clock.min_turn(self.context, chain))
+    def _window_length(self, chain: ChainId) -> int:
+        return CALLS_PER_FILL * max(
+            self._rules.exclusive_blocks, clock.min_turn(self.context, chain)
+        )
 
     def _window_end(self, keeper: bytes, chain: ChainId) -> int:
         """Return the end of a new window. A keeper delivers its orders one after the other."""
         start = clock.now_on(self.context, chain) + self._rules.start_blocks
         queued = [
-            award.until + CALLS * clock.min_turn(self.context, chain)
+            award.until + CALLS_PER_FILL * clock.min_turn(self.context, chain)
             for award in self.state.awards
             if (award.keeper, award.destination) == (keeper, chain)
         ]
-        return max([start + self._window(chain), *queued])
+        return max([start + self._window_length(chain), *queued])
 
     # --- tasks and new awards
 

@@ -103,7 +103,7 @@ class PayoutRule(DecisionRule):
         counts = before.counts if same_committee else (0,) * size
         participated = participation((bitmap,), size)
         total_counts = tuple(a + b for a, b in zip(counts, participated, strict=True))
-        track_records = _add_executions(context, before.track_records, folds=True)
+        track_records = _add_executions(context, before.track_records, pruning_chains=True)
         if context.rule_set >= 2:
             _add_relaying(context, track_records)
         period = context.tick // context.parameters.competition.reward_ticks
@@ -113,7 +113,7 @@ class PayoutRule(DecisionRule):
             )
             return after.encode(), ()
         refunded = dict(before.refunded)
-        records = sorted(_add_executions(context, track_records, folds=False).items())
+        records = sorted(_add_executions(context, track_records, pruning_chains=False).items())
         owed = {keeper: max(0, record.gas - refunded.get(keeper, 0)) for keeper, record in records}
         reliability = {
             keeper: consistency(record.executed, record.missed) for keeper, record in records
@@ -144,12 +144,12 @@ class PayoutRule(DecisionRule):
 
 
 def _add_executions(
-    context: Context, track_records: Mapping[bytes, TrackRecord], *, folds: bool
+    context: Context, track_records: Mapping[bytes, TrackRecord], *, pruning_chains: bool
 ) -> dict[bytes, TrackRecord]:
-    """Add executions and no-shows: of chains that drop old events if `folds`, else of the rest."""
+    """Add executions and no-shows of the chains that prune old events, or of the others."""
     rules, after = context.parameters.competition, dict(track_records)
     for spec, records in context.chains_at_cut():
-        if spec.folds != folds:
+        if spec.folds != pruning_chains:
             continue
         for execution in executions(spec, records):
             if execution.rank == 0:

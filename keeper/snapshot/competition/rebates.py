@@ -18,7 +18,12 @@ from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import reliable_legs, stopped
-from keeper.snapshot.clearing.balances import VaultBalance, VaultBalances, available, paying_value
+from keeper.snapshot.clearing.balances import (
+    VaultBalance,
+    VaultBalances,
+    available_balances,
+    paying_value,
+)
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
     Limits,
@@ -26,7 +31,7 @@ from keeper.snapshot.clearing.outstanding import (
     free_collateral,
     is_fresh,
     legs_after_releases,
-    taken_tokens,
+    reserved_tokens,
 )
 from keeper.snapshot.competition.order_state import Rebate
 from keeper.snapshot.decisions import Context, Decision
@@ -54,7 +59,9 @@ class RebatePayer:
 
     @cached_property
     def _balances(self) -> VaultBalances:
-        return available(self.context, taken_tokens(self.context, self.context.outstanding))
+        return available_balances(
+            self.context, reserved_tokens(self.context, self.context.outstanding)
+        )
 
     @cached_property
     def _limits(self) -> dict[bytes, Limits]:
@@ -65,12 +72,12 @@ class RebatePayer:
         settlement = len(self.context.parameters.clearing.settlement_assets)
         return [
             balance
-            for balance in self._balances.of(account, self.context.network.hub)
+            for balance in self._balances.spendable(account, self.context.network.hub)
             if balance.rank < settlement
             and not stopped(self.context, RestrictedAction.SIGN, balance.chain)
         ]
 
-    def _free(self, account: bytes) -> int | None:
+    def _free_collateral(self, account: bytes) -> int | None:
         """Return an account's free collateral in µUSD, or None while a price is missing."""
         context, in_flight = self.context, (*self.context.outstanding, *self.transfers)
         if account in context.forgery.recipients:
@@ -89,7 +96,7 @@ class RebatePayer:
         source = max(self._sources(account), key=paying_value, default=None)
         if source is None:
             return RebateFunds()
-        maximum = min(paying_value(source), self._free(account) or 0)
+        maximum = min(paying_value(source), self._free_collateral(account) or 0)
         return RebateFunds(max(0, maximum), paying_value(replace(source, amount=source.minimum)))
 
     def send(self, rebate: Rebate) -> Rebate | None:
@@ -98,7 +105,7 @@ class RebatePayer:
         account, now = context.network.account(rebate.result.keeper), context.now_ms // 1000
         if len(self.transfers) >= free_slots(context, "Transfer", MAX_PER_VIEW):
             return rebate
-        free = self._free(account)
+        free = self._free_collateral(account)
         if free is None or any(
             stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut
         ):
@@ -114,7 +121,7 @@ class RebatePayer:
             ),
         )
         amount = _tokens(source, value)
-        self._balances.take(source, amount)
+        self._balances.deduct(source, amount)
         expiry = clock.expiry_after(
             context, source.chain, context.parameters.clearing.transfer_blocks
         )

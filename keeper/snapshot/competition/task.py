@@ -119,7 +119,7 @@ def bond_lock(value: int, price: int, parameters: Parameters) -> int:
     return units * rules.bond_per_unit
 
 
-def open_targets(
+def required_closes(
     context: Context,
     engine: Engine,
     windows: Mapping[tuple[ChainId, bytes], int],
@@ -147,7 +147,7 @@ def open_targets(
     }
     if not liquidatable:  # the usual case, which needs no breaker lookups
         return []
-    markets = _markets(context)
+    markets = _liquidatable_markets(context)
     with_capacity = {place for place in markets if windows.get((place[0], place[2]), 1) > 0}
     closable = [
         (-margin.mmr, account)
@@ -162,7 +162,7 @@ def open_targets(
     capacity_left = dict(windows)
     closes: list[RequiredClose] = []
     for account in largest:
-        closes += _account_targets(
+        closes += _account_closes(
             context, engine, account, markets, capacity_left, awarded, max_value
         )
         if len(closes) >= MAX_TASKS:
@@ -170,7 +170,7 @@ def open_targets(
     return closes[:MAX_TASKS]
 
 
-def _markets(context: Context) -> frozenset[Market]:
+def _liquidatable_markets(context: Context) -> frozenset[Market]:
     """Return the markets with a fresh price, an Awards contract and no breaker stop."""
     markets = set[Market]()
     for spec in context.network.chains:
@@ -195,7 +195,7 @@ def _target(account: bytes, leg: Leg) -> Target:
     return Target(leg.chain, account, leg.venue, leg.market)
 
 
-def _account_targets(
+def _account_closes(
     context: Context,
     engine: Engine,
     account: bytes,

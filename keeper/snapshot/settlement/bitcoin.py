@@ -21,16 +21,16 @@ from keeper.chain.bitcoin.ledger import (
     EXIT_KEY_TOPIC,
     FEE_RATE_TOPIC,
     VAULT_KEY_TOPIC,
-    Coin,
+    VaultUtxo,
     decode_coins,
 )
 from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork
 from keeper.chain.bitcoin.payments import (
-    MAX_COINS,
-    MAX_RAISES,
+    MAX_FEE_BUMPS,
+    MAX_INPUTS,
     BitcoinPayment,
-    decided,
-    name_of_move,
+    encode_remark,
+    move_id,
     select_inputs,
     spends,
 )
@@ -69,12 +69,12 @@ class BitcoinRule(DecisionRule):
         by_chain = dict(payments_of(state))
         for spec, table in context.chains_at_cut():
             if spec.ledger:
-                ledger = _Ledger(context, spec, table, NETWORKS[spec.ledger])
+                ledger = _LedgerPayments(context, spec, table, NETWORKS[spec.ledger])
                 by_chain[spec.id] = ledger.advance(by_chain.get(spec.id, ()))
         return _CODEC.encode({chain: rows for chain, rows in by_chain.items() if rows}), ()
 
 
-class _Ledger:
+class _LedgerPayments:
     """The payments of one ledger at one view."""
 
     def __init__(
@@ -113,7 +113,7 @@ class _Ledger:
     def _with_fee_bump(self, payment: BitcoinPayment) -> BitcoinPayment:
         """Return the payment, with a higher fee if it should have been mined by now."""
         max_blocks = 2 * self.spec.finality_depth + _SPARE_BLOCKS
-        if self.height < payment.since + max_blocks or payment.raised >= MAX_RAISES:
+        if self.height < payment.since + max_blocks or payment.raised >= MAX_FEE_BUMPS:
             return payment
         return replace(payment, raised=payment.raised + 1, since=self.height)
 
@@ -126,21 +126,21 @@ class _Ledger:
         for account, coins in sorted(self.coins.items()):
             for group in _by_key(coins):
                 old = now - min(coin.time for coin in group) >= MOVE_AFTER_S
-                if old or group[0].committee != self.key or len(group) > MAX_COINS:
+                if old or group[0].committee != self.key or len(group) > MAX_INPUTS:
                     chosen = select_inputs(group, self.rate)
                     if chosen:
-                        yield self._payment(name_of_move(chosen), account, chosen, None, b"")
+                        yield self._payment(move_id(chosen), account, chosen, None, b"")
 
     def _payments_for(self, decision: Decision) -> Iterator[BitcoinPayment]:
         """Yield a payment for each committee's coins: the first that suffices is taken."""
         account = field_bytes(decision, 0)
         if decision.kind == "Release":
             amount, to = field_int(decision, 2), pay_to_key_hash(field_bytes(decision, 3))
-            memo = decided(decision.leaf, nonce=field_int(decision, 4))
+            memo = encode_remark(decision.leaf, nonce=field_int(decision, 4))
         elif decision.kind == "Transfer":
             receiver, amount = field_bytes(decision, 1), field_int(decision, 3)
             to = vault_address(self.network, self.key, receiver, self._owner(receiver)).locking
-            memo = decided(decision.leaf, receiver)
+            memo = encode_remark(decision.leaf, receiver)
         else:
             return
         for group in _by_key(self.coins.get(account, ())):
@@ -152,7 +152,7 @@ class _Ledger:
         self,
         leaf: bytes,
         account: bytes,
-        coins: tuple[Coin, ...],
+        coins: tuple[VaultUtxo, ...],
         payout: BitcoinOutput | None,
         memo: bytes,
     ) -> BitcoinPayment:
@@ -170,9 +170,9 @@ def _is_minable(payment: BitcoinPayment, unspent: set[Outpoint]) -> bool:
     return all(coin.outpoint in unspent for coin in payment.coins)
 
 
-def _by_key(coins: tuple[Coin, ...]) -> list[tuple[Coin, ...]]:
+def _by_key(coins: tuple[VaultUtxo, ...]) -> list[tuple[VaultUtxo, ...]]:
     """Return coins by the committee that can spend them, the oldest coin's first."""
-    groups: dict[bytes, list[Coin]] = {}
+    groups: dict[bytes, list[VaultUtxo]] = {}
     for coin in sorted(coins, key=lambda coin: (coin.time, coin.outpoint)):
         groups.setdefault(coin.committee, []).append(coin)
     return [tuple(group) for group in groups.values()]

@@ -39,8 +39,8 @@ from keeper.contracts.records.escrow import (
     EscrowedLeg,
     FlowLeg,
     FlowTerms,
+    escrowed_legs,
     outcomes,
-    prepared,
 )
 from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
@@ -61,7 +61,7 @@ unknown which payer was late, so none is penalized.
 """
 MAX_FLOWS = 512
 """Maximum outcomes stored. Half the slots are reserved for commits, so aborts cannot fill all."""
-MAX_NEW = 128
+MAX_EVALUATED_FLOWS = 128
 """Undecided flows evaluated per view, in shuffled order, so spam can delay but not block others."""
 MAX_PER_VIEW = 32
 """Maximum outcome decisions per view: a small part of a proposal's capacity."""
@@ -113,7 +113,7 @@ class FlowRecords:
     @property
     def waiting_chains(self) -> tuple[ChainId, ...]:
         """The chains that hold a part of the flow and have no outcome yet, sorted."""
-        chains = {leg.leg.chain for leg in self.legs.values() if not leg.left}
+        chains = {leg.leg.chain for leg in self.legs.values() if not leg.paid_out}
         return tuple(sorted(chains - self.settled.keys()))
 
     @property
@@ -133,7 +133,7 @@ class FlowRecords:
         hashes = [self.legs[at].leg.hash for at in range(len(self.legs))]
         return self.terms.flow_id(network, hashes) == flow
 
-    def late(self) -> int:
+    def late_bitmap(self) -> int:
         """Return a bit per leg that is not locked while one of another payer is."""
         locked_payers = {leg.leg.payer for leg in self.legs.values() if leg.stage == STAGE_LOCKED}
         return sum(1 << lock.index for lock in self.unlocked if locked_payers - {lock.leg.payer})
@@ -144,7 +144,7 @@ def pending_flows(context: Context) -> dict[bytes, FlowRecords]:
     settled = {spec.id: outcomes(spec, table) for spec, table in context.chains_at_cut()}
     flows: dict[bytes, FlowRecords] = {}
     for spec, table in context.chains_at_cut():
-        for lock in prepared(spec, table, settled[spec.id]):
+        for lock in escrowed_legs(spec, table, settled[spec.id]):
             flows.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
     for chain, recorded in settled.items():
         for flow in recorded.keys() & flows.keys():
@@ -160,7 +160,7 @@ def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowR
     has_all_legs = records.has_all_legs(context.network.id, flow)
     if has_all_legs and not missing:
         fresh = terms.epoch in (context.epoch, context.epoch - 1)
-        intact = fresh and not any(leg.left for leg in records.legs.values())
+        intact = fresh and not any(leg.paid_out for leg in records.legs.values())
         can_commit = intact and is_tradable(context, records.known_legs)
         return FlowRow(flow, COMMIT if can_commit else ABORT)
     chains = {leg.leg.chain for leg in missing}
@@ -168,7 +168,7 @@ def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowR
         chains = {spec.id for spec in context.network.chains if spec.contract("Escrow")}
     until = terms.lock_by if has_all_legs or not terms.arm_by else terms.arm_by
     if _deadline_passed(context, chains, until):
-        return FlowRow(flow, ABORT, records.late() if has_all_legs and terms.arm_by else 0)
+        return FlowRow(flow, ABORT, records.late_bitmap() if has_all_legs and terms.arm_by else 0)
     if context.now_ms > (until + STALL_S) * 1000:
         return FlowRow(flow, ABORT)
     return None
@@ -221,7 +221,9 @@ class FlowRule(DecisionRule):
         )
         decided = {row.flow for row in rows}
         fresh = shuffled(context, waiting.keys() - decided, bytes)
-        outcomes_now = (decide_outcome(context, flow, waiting[flow]) for flow in fresh[:MAX_NEW])
+        outcomes_now = (
+            decide_outcome(context, flow, waiting[flow]) for flow in fresh[:MAX_EVALUATED_FLOWS]
+        )
         for row in sorted(filter(None, outcomes_now), key=lambda row: row.outcome):
             if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):
                 allowed = apply_limits(context, row, waiting[row.flow], windows)

@@ -18,7 +18,7 @@ from keeper.contracts.port import Call
 from keeper.venues.aave_v3.rules import NEWEST_RULES, Rules
 from keeper.venues.tokens import balance_read, price_read
 
-BPS = 100
+PPM_PER_BP = 100
 """ppm of one basis point."""
 LIQUIDATION_CALL = type_hash(
     "LiquidationCall(address,address,address,uint256,uint256,address,bool)"
@@ -154,9 +154,9 @@ def _with_configuration(reserve: AaveReserve, bits: int) -> AaveReserve:
     return replace(
         reserve,
         decimals=field(48, 8),
-        threshold_ppm=field(16) * BPS,
-        bonus_ppm=max(0, field(32) * BPS - PPM),
-        fee_ppm=field(152) * BPS,
+        threshold_ppm=field(16) * PPM_PER_BP,
+        bonus_ppm=max(0, field(32) * PPM_PER_BP - PPM),
+        fee_ppm=field(152) * PPM_PER_BP,
         blocked_reason="is paused" if bits & PAUSED else blocked_reason,
         flash_loans_enabled=bool(bits & FLASH_LOANS),
         category=field(168, 8),
@@ -234,7 +234,7 @@ def premium_read(market: AaveDeployment) -> Read:
 
 def decode_flash_loan_premium(data: bytes) -> int:
     """Return ppm from the answer to `premium_read`."""
-    return first_word(data) * BPS
+    return first_word(data) * PPM_PER_BP
 
 
 # accounts
@@ -324,7 +324,7 @@ def decode_emode_category(
     else:
         reserve_ids = first_word(outputs[1])
     _, threshold, bonus = (first_word(terms[at : at + 32]) for at in (0, 32, 64))
-    return EModeCategory(threshold * BPS, max(0, bonus * BPS - PPM), reserve_ids)
+    return EModeCategory(threshold * PPM_PER_BP, max(0, bonus * PPM_PER_BP - PPM), reserve_ids)
 
 
 def zero_ltv_read(market: AaveDeployment, category: int) -> Read:
@@ -458,7 +458,7 @@ class AaveLiquidation:
     as_a_token: bool = False
 
 
-def liquidation_in(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidation | None:
+def decode_liquidation(market: AaveDeployment, logs: Iterable[Log]) -> AaveLiquidation | None:
     """Return what a receipt's liquidation did, or None when there was none."""
     for log in logs:
         if log.address == market.pool and log.topics[:1] == (LIQUIDATION_CALL,):

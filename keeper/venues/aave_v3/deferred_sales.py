@@ -110,6 +110,8 @@ class DeferredSales:
         assert self._sales is not None, "a sale needs routes"
         sold, bought, market = state.asset(asset), state.asset(debt), state.market
         min_out = self._sales.min_proceeds(amount, sold, bought, ASSUMED_FAILURES)
-        job = close_contract.ClosingJob(market.pool, bytes(20), bought.token, sold.token, amount)
+        job = close_contract.LiquidationJob(
+            market.pool, bytes(20), bought.token, sold.token, amount
+        )
         a_token = market.reserve(asset).a_token
         return close_contract.redeem(job, a_token, self._sales.dex, path, min_out, market.chain)

@@ -36,7 +36,7 @@ _CONFIGURATION, _EMODE, _SCALED_BALANCE = (
 )
 _DEBT_BITS = int("01" * 128, 2)
 """The bits of a user's configuration that mark debts; the bit above each marks collateral."""
-_DERIVED = ("BASE_TO_USD_AGGREGATOR()", "ASSET_TO_USD_AGGREGATOR()")
+_BASE_FEED_GETTERS = ("BASE_TO_USD_AGGREGATOR()", "ASSET_TO_USD_AGGREGATOR()")
 """Getters by which Aave's price cap adapters name the feed that they build on."""
 
 
@@ -49,7 +49,7 @@ class _Indexes:
     indexes: tuple[int, int]
 
 
-def _indexes_of(data: bytes, now_s: int) -> _Indexes:
+def _decode_indexes(data: bytes, now_s: int) -> _Indexes:
     """Return the indexes from `getReserveData`, with the interest since their last update."""
     bits, supply, supply_rate, debt, debt_rate, _, updated = (
         first_word(data[at : at + 32]) for at in range(0, 7 * 32, 32)
@@ -103,7 +103,7 @@ class PoolReader:
         if not any(outputs[count : 2 * count]):
             raise ValueError(f"0x{market.pool.hex()} does not answer as an Aave v3 pool")
         indexes = {
-            reserve.reserve_id: _indexes_of(data, head.timestamp)
+            reserve.reserve_id: _decode_indexes(data, head.timestamp)
             for reserve, data in zip(market.reserves, outputs[count:], strict=False)
         }
         if any(
@@ -286,13 +286,16 @@ class PoolReader:
             values[column] = UnitValue(dollars, terms.threshold_ppm / PPM, bonus)
         return values
 
-    async def read_bases(self, reader: BlockReader) -> Mapping[bytes, frozenset[bytes]]:
+    async def read_base_feeds(self, reader: BlockReader) -> Mapping[bytes, frozenset[bytes]]:
         """Return asset → the feeds that its price is proportional to: its own, and its base."""
         market = self.state.market
         reads = [aave_v3.source_read(market.oracle, reserve.token) for reserve in market.reserves]
         sources = [data[12:32] or bytes(20) for data in await reader(reads)]
         bases = await gather(
-            [partial(reader, [Read(s, calldata(getter)) for getter in _DERIVED]) for s in sources]
+            [
+                partial(reader, [Read(s, calldata(getter)) for getter in _BASE_FEED_GETTERS])
+                for s in sources
+            ]
         )
         return {
             reserve.asset: frozenset(

@@ -41,7 +41,7 @@ async def read_reserves(
     used_symbols = set(names.values())
     for token, data in zip(addresses, answers[count : 2 * count], strict=True):
         if token not in names:
-            names[token] = _name(decode_symbol(data), token, used_symbols)
+            names[token] = _unique_symbol(decode_symbol(data), token, used_symbols)
             used_symbols.add(names[token])
     reserves = [
         aave_v3.decode_reserve(names[token], token, data)
@@ -54,7 +54,7 @@ async def read_reserves(
     )
 
 
-def _name(text: str, token: bytes, used_symbols: set[bytes]) -> bytes:
+def _unique_symbol(text: str, token: bytes, used_symbols: set[bytes]) -> bytes:
     """Return a unique symbol. Two tokens can both have the symbol USDC."""
     bare_symbol = symbol(text or "?")
     return (

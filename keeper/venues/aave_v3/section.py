@@ -18,7 +18,7 @@ from keeper.venues.kind import Kind, Row, address_of
 from keeper.venues.routes.sources import sources_of
 
 ALL = "all"
-DOLLARS = ("USDC", "USDT", "DAI", "USDS")
+STABLECOINS = ("USDC", "USDT", "DAI", "USDS")
 """The first of these that the pool lists is an intermediate token of Uniswap paths."""
 
 
@@ -95,7 +95,9 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
             f'sales = {configured_sales!r} is neither "all" nor a list of "SOLD BOUGHT FEE"'
         )
     sales = (
-        () if configured_sales == ALL else tuple(_sale(text, tokens) for text in configured_sales)
+        ()
+        if configured_sales == ALL
+        else tuple(_parse_sale(text, tokens) for text in configured_sales)
     )
     coin = symbol(section.coin)
     if tokens and coin not in tokens:
@@ -129,7 +131,7 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
     )
 
 
-def _sale(text: str, tokens: Mapping[bytes, bytes]) -> tuple[bytes, bytes, int]:
+def _parse_sale(text: str, tokens: Mapping[bytes, bytes]) -> tuple[bytes, bytes, int]:
     parts = text.split()
     if len(parts) != 3 or not parts[2].isdigit():
         raise ValueError(f'sale {text!r} is not "SOLD BOUGHT FEE", as in "WETH USDC 500"')
@@ -152,9 +154,9 @@ async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
         raise ValueError(f"coin {spec.coin.rstrip(bytes(1)).decode()!r} is no reserve of this pool")
     sales = None
     if spec.dex is not None:
-        dollars = [tokens[name] for text in DOLLARS if (name := symbol(text)) in tokens]
+        dollars = [tokens[name] for text in STABLECOINS if (name := symbol(text)) in tokens]
         chosen: dict[Pair, bytes] = {
-            (sold, bought): uniswap_v3.path_of((tokens[sold], tokens[bought]), (fee,))
+            (sold, bought): uniswap_v3.encode_path((tokens[sold], tokens[bought]), (fee,))
             for sold, bought, fee in spec.sales
         }
         dex = await with_router_version(chain, spec.dex)

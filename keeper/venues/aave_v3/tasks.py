@@ -40,13 +40,13 @@ class TaskBuilder:
         """Return whether the borrower is liquidated for aTokens, which are sold later."""
         return self.atomic and self.deferred.takes_a_tokens(self.state, borrower)
 
-    def uses_loan(self, borrower: Borrower) -> bool:
+    def uses_flash_loan(self, borrower: Borrower) -> bool:
         """Return whether a flash loan repays the debt, so that own funds are not spent."""
         return self.atomic and not self.deferred.takes_a_tokens(self.state, borrower)
 
-    def loan(self, borrower: Borrower, debt: AaveReserve, amount: int) -> tuple[int, int]:
+    def flash_loan(self, borrower: Borrower, debt: AaveReserve, amount: int) -> tuple[int, int]:
         """Return the largest flash loan and its fee in ppm. Morpho's free loans come first."""
-        if not self.uses_loan(borrower):
+        if not self.uses_flash_loan(borrower):
             return 0, 0
         free = self.state.morpho_liquidity.get(debt.asset, 0)
         if free > amount * (PPM + MARGIN_PPM) // PPM:
@@ -63,8 +63,10 @@ class TaskBuilder:
         for leg in borrower.legs:
             reserve = state.market.reserve(leg.market)
             if leg.kind is LegKind.DEBT and not reserve.blocked_reason:
-                flash_loan, _ = self.loan(borrower, reserve, leg.size)
-                funds = flash_loan if self.uses_loan(borrower) else state.funds.get(leg.market, 0)
+                flash_loan, _ = self.flash_loan(borrower, reserve, leg.size)
+                funds = (
+                    flash_loan if self.uses_flash_loan(borrower) else state.funds.get(leg.market, 0)
+                )
                 value = state.value(leg.market, min(leg.size, funds))
                 if value > best:
                     best, chosen = value, reserve
@@ -74,7 +76,7 @@ class TaskBuilder:
         """Return why none of the borrower's debts can be repaid."""
         market = self.state.market
         debts = [market.reserve(leg.market) for leg in borrower.legs if leg.kind is LegKind.DEBT]
-        missing = "cannot be lent" if self.uses_loan(borrower) else "is not among own funds"
+        missing = "cannot be lent" if self.uses_flash_loan(borrower) else "is not among own funds"
         return ", ".join(
             f"{symbol_text(debt.asset)} {debt.blocked_reason or missing}" for debt in debts
         )
@@ -82,8 +84,8 @@ class TaskBuilder:
     def task(self, task_id: bytes, borrower: Borrower, debt: AaveReserve) -> Task:
         """Return the task of repaying one debt."""
         market, owed = self.state.market, borrower.size(LegKind.DEBT, debt.asset)
-        flash_loan, premium = self.loan(borrower, debt, owed)
-        uses_loan = self.uses_loan(borrower)
+        flash_loan, premium = self.flash_loan(borrower, debt, owed)
+        uses_loan = self.uses_flash_loan(borrower)
         terms = [self._term(borrower, debt, asset, owed) for asset in borrower.terms]
         if [term.asset for term in terms] == [debt.asset]:
             other = next(r.asset for r in market.reserves if r.asset != debt.asset)
@@ -99,7 +101,7 @@ class TaskBuilder:
             0,
             0,
             self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
-            Wide(self._min_left(debt)),
+            Wide(self._min_leftover(debt)),
             loan=Wide(flash_loan),
             loan_ppm=premium,
         )
@@ -119,12 +121,12 @@ class TaskBuilder:
             available = UNLIMITED if self.deferred.is_bonus_enough(bonus, reserve.fee_ppm) else 0
         if reserve.blocked_reason:
             available = 0
-        min_leftover = Wide(self._min_left(reserve))
+        min_leftover = Wide(self._min_leftover(reserve))
         return Term(
             asset, bonus, threshold, reserve.fee_ppm, min_leftover, Wide(available), Wide(cover)
         )
 
-    def _min_left(self, reserve: AaveReserve) -> int:
+    def _min_leftover(self, reserve: AaveReserve) -> int:
         """Return the amount that a partial liquidation must leave."""
         price = self.state.prices.get(reserve.asset)
         if not (self.state.market.rules.forbids_dust and price):

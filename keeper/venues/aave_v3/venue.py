@@ -30,7 +30,7 @@ from keeper.venues.aave_v3.pool_reader import PoolReader
 from keeper.venues.aave_v3.pool_state import Borrower, PoolState
 from keeper.venues.aave_v3.tasks import TWO_STEP_GAS, UNLIMITED, TaskBuilder
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.candidates import MAX_CANDIDATES, top
+from keeper.venues.candidates import MAX_CANDIDATES, top_rows
 from keeper.venues.close_contract import FlashLoanSource
 from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
@@ -54,7 +54,7 @@ from policies.api import Account, MarketView, Wide
 ASSUMED_GAS = round(CallKind.LIQUIDATION.measured(amsterdam=False) + 5_000, -4)
 """The measured gas of a liquidation before the Amsterdam fork, rounded up to ten thousand."""
 SWAP_SECONDS = 600
-BASES_S = 3600
+BASE_FEEDS_REFRESH_S = 3600
 """How often the feeds behind derived prices are read again; governance changes them rarely."""
 
 
@@ -92,8 +92,8 @@ class AaveVenue(IndexedVenue):
         self._head: Header | None = None
         self._borrowers: dict[bytes, Borrower] = {}
         self._refusals: dict[bytes, str] = {}
-        self._bases: Mapping[bytes, frozenset[bytes]] = {}
-        self._bases_due = 0
+        self._base_feeds: Mapping[bytes, frozenset[bytes]] = {}
+        self._base_feeds_due_s = 0
 
     @property
     def _state(self) -> PoolState:
@@ -106,7 +106,7 @@ class AaveVenue(IndexedVenue):
             state.morpho_liquidity.values()
         )
         atomic = self._sales is not None and (bool(self.helper) or (self.shadow and lends))
-        separate = self.separate_gas_units or self.scaled(TWO_STEP_GAS)
+        separate = self.separate_gas_units or self.gas_for_fork(TWO_STEP_GAS)
         return TaskBuilder(state, self._deferred, atomic, self.gas_units, separate)
 
     @property
@@ -138,7 +138,7 @@ class AaveVenue(IndexedVenue):
         state, observed = self._state, []
         names = {reserve.token: reserve.asset for reserve in state.market.reserves}
         for log in logs:
-            liquidation = aave_v3.liquidation_in(state.market, [log])
+            liquidation = aave_v3.decode_liquidation(state.market, [log])
             if (
                 liquidation is not None
                 and liquidation.debt in names
@@ -197,7 +197,9 @@ class AaveVenue(IndexedVenue):
         await self._deferred.prepare(self._state, BlockReader(self.chain, head))
         return view
 
-    def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
+    def _build_view(
+        self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]
+    ) -> MarketView:
         state, builder, tasks = self._state, self._builder, []
         near = [b for b in self._borrowers_of(keys) if b.account_data.health_ppm < WATCH_PPM]
         self._head, self._borrowers = head, {borrower.user: borrower for borrower in near}
@@ -224,7 +226,7 @@ class AaveVenue(IndexedVenue):
             head.ref.number,
             head.timestamp * 1000,
             seed_of(head.ref),
-            tuple(_row(borrower) for borrower in near),
+            tuple(_account_row(borrower) for borrower in near),
             tuple(
                 api.Price(reserve.asset, state.prices.get(reserve.asset, 0), reserve.decimals, 0)
                 for reserve in state.market.reserves
@@ -253,12 +255,12 @@ class AaveVenue(IndexedVenue):
         """Add the reason why a borrower's debts could not be repaid."""
         return super().why_skipped(key) or self._refusals.get(key, "")
 
-    async def read_bases(self) -> None:
+    async def read_base_feeds(self) -> None:
         """Read which prices are derived from which feeds, if that is due; `forecast` uses it."""
         head = self._head
-        if head is not None and head.timestamp >= self._bases_due:
-            self._bases = await self._pool.read_bases(BlockReader(self.chain, head))
-            self._bases_due = head.timestamp + BASES_S
+        if head is not None and head.timestamp >= self._base_feeds_due_s:
+            self._base_feeds = await self._pool.read_base_feeds(BlockReader(self.chain, head))
+            self._base_feeds_due_s = head.timestamp + BASE_FEEDS_REFRESH_S
 
     async def forecast(self, prices: Mapping[bytes, int]) -> "tuple[AaveVenue, MarketView] | None":
         """Return a copy of this venue and its view at new prices, or None if it is empty.
@@ -280,12 +282,12 @@ class AaveVenue(IndexedVenue):
                 raise ValueError(
                     f"{symbol_text(asset)} costs {current_price}, but its feed reports {price}"
                 )
-            for other, feeds in self._bases.items():
-                if feeds & self._bases.get(asset, frozenset()):
+            for other, feeds in self._base_feeds.items():
+                if feeds & self._base_feeds.get(asset, frozenset()):
                     changed[other] = state.prices[other] * price // current_price
         changed |= prices
         future = copy(self)
-        future._tasks, future._open = OpenTasks(state.market.pool + b"ahead"), set()
+        future._tasks, future._open_task_keys = OpenTasks(state.market.pool + b"ahead"), set()
         future._forecast = replace(
             state,
             prices={**state.prices, **changed},
@@ -295,12 +297,12 @@ class AaveVenue(IndexedVenue):
         before = self._score(self._unit_values()).health
         future._scores = scores = future._score(future._unit_values())
         rows = np.flatnonzero((before >= 1) & (scores.health < 1))
-        keys = [self.book.keys[row] for row in top(rows, scores.profit, MAX_CANDIDATES)]
+        keys = [self.book.keys[row] for row in top_rows(rows, scores.profit, MAX_CANDIDATES)]
         if not keys or self._sales is None:
             return None
         reader = BlockReader(self.chain, head)
         depth = await self._sales.depth(*future._needed_sales(keys), reader, keep=False)
-        return future, future._build(keys, head, depth)
+        return future, future._build_view(keys, head, depth)
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
@@ -362,7 +364,7 @@ class AaveVenue(IndexedVenue):
             return None
         paid, size = state.market.reserve(debt), counted(first, "size")
         cover = builder.debt_to_cover(borrower, debt, collateral, size)
-        _, premium = builder.loan(borrower, paid, cover)
+        _, premium = builder.flash_loan(borrower, paid, cover)
         lender = FlashLoanSource.POOL, state.market.pool
         if not premium and state.morpho_liquidity.get(debt, 0) >= cover:
             lender = FlashLoanSource.MORPHO, self._morpho
@@ -373,11 +375,11 @@ class AaveVenue(IndexedVenue):
             owed = size + cover * premium // PPM + 1
             min_out = max(min_out, counted(sales[0], "least_out") - owed)
         token = state.market.reserve(collateral).token
-        job = close_contract.ClosingJob(state.market.pool, user, paid.token, token, cover)
+        job = close_contract.LiquidationJob(state.market.pool, user, paid.token, token, cover)
         path = self._sales.path((collateral, debt))
         call = close_contract.close(job, self._sales.dex, path, lender, min_out, state.market.chain)
-        price, refund = Price(state.prices[debt], paid.decimals), close_contract.RETURNED_PPM
-        return Whole(self.helper.send(call, swaps), price, refund, self.helper.override)
+        price, refund = Price(state.prices[debt], paid.decimals), close_contract.GAS_REFUND_PPM
+        return Whole(self.helper.addressed_call(call, swaps), price, refund, self.helper.override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Return the call of one step. A sale sells what the liquidation before it seized.
@@ -399,11 +401,11 @@ class AaveVenue(IndexedVenue):
             raise ValueError(f"step {step.id!r} sells through no pool of this venue")
         pair = named(step, "asset_in"), named(step, "asset_out")
         amount, min_out = counted(step, "amount"), counted(step, "least_out")
-        liquidation = aave_v3.liquidation_in(state.market, before[-1].logs) if before else None
+        liquidation = aave_v3.decode_liquidation(state.market, before[-1].logs) if before else None
         if liquidation is not None:
             amount, min_out = liquidation.seized, min_out * liquidation.seized // max(1, amount)
             if liquidation.as_a_token:
-                return self.helper.send(self._deferred.redeem(state, pair, amount))
+                return self.helper.addressed_call(self._deferred.redeem(state, pair, amount))
         self._deferred.path(pair, amount)
         if tries:
             min_out = self._sales.min_proceeds(
@@ -419,7 +421,7 @@ def _rounded_up(size: int) -> int:
     return ((size >> shift) + 1) << shift
 
 
-def _row(borrower: Borrower) -> Account:
+def _account_row(borrower: Borrower) -> Account:
     health = borrower.account_data.health_ppm
     packed = b"".join(leg.pack() for leg in borrower.legs)
     return Account(account_of(borrower.user), health - PPM, 0, 0, 0, health, packed)

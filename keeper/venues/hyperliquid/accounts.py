@@ -232,6 +232,6 @@ async def read_all(client: HyperliquidClient, venue: str, owner: str) -> list[Ma
     return all_accounts
 
 
-def pool_of(name: str, mode: str, markets: PerpMarkets) -> str:
+def cross_account_of(name: str, mode: str, markets: PerpMarkets) -> str:
     """Return the name of the cross account that holds the free margin for an account's dex."""
     return cross_name(dexes_sharing(dex_of(name), mode, markets)[0])

@@ -98,11 +98,11 @@ class MarketTable:
         self.markets: dict[bytes, TrackedMarket] = {}
         self.offsets: dict[bytes, int] = {}
         """Market → its first column in the position book."""
-        self.dollars: dict[bytes, int] = {}
+        self.token_prices: dict[bytes, int] = {}
         self.invalid: set[bytes] = set()
         """Ids that name no market, and addresses that are not pre-liquidation contracts."""
         self.problems: dict[str, str] = {}
-        self._contracts, self._names = contracts, names
+        self._contracts, self._tokens = contracts, names
         self._allowed = set(contracts.markets)
         self._quote_due: dict[bytes, int] = {}
 
@@ -160,10 +160,10 @@ class MarketTable:
         coin = price_read(self._contracts.oracle, self._contracts.coin)
         outputs = await _read_untrusted(reader, [*extra, *reads, coin])
         *prices, dollars = outputs[len(extra) :]
-        self.dollars[self._contracts.coin] = bounded_price(dollars)
+        self.token_prices[self._contracts.coin] = bounded_price(dollars)
         for market, data in zip(watched, prices, strict=True):
             market.price = data
-            self._check(market, reader.head.timestamp)
+            self._update_state(market, reader.head.timestamp)
         return outputs[: len(extra)]
 
     def _is_unread(self, market_id: bytes) -> bool:
@@ -177,7 +177,7 @@ class MarketTable:
         for market, data in zip(markets, await reader(reads), strict=True):
             if market.totals and data:
                 market.totals = data
-                self._check(market, reader.head.timestamp)
+                self._update_state(market, reader.head.timestamp)
 
     async def read_all(self, reader: BlockReader, ids: Collection[bytes] | None = None) -> None:
         """Read tokens, totals, rates and prices of some markets; with None, of all and the vaults.
@@ -197,7 +197,7 @@ class MarketTable:
                 market.problem = "it is not on the allowlist"
         loans = sorted({market.params.loan for market in markets})
         tokens = {self._contracts.coin, *loans, *(m.params.collateral for m in markets)}
-        await self._names.load(tokens, reader.head.ref)
+        await self._tokens.load(tokens, reader.head.ref)
         reads = [calls.state_reads(self._contracts.blue, m.params)[0] for m in markets]
         listed = [price_read(self._contracts.oracle, token) for token in loans]
         outputs = await reader([*reads, *listed])
@@ -214,7 +214,7 @@ class MarketTable:
             market.rate = outputs[index] if any(market.params.rates) else bytes(32)
             if not market.watched:  # a watched market may already have the price of a later block
                 market.price = outputs[len(markets) + index]
-            self._check(market, reader.head.timestamp)
+            self._update_state(market, reader.head.timestamp)
             debt = self.debt_usd(market, market.pool.borrowed)
             market.watched = not market.problem and debt >= DORMANT_USD
 
@@ -236,26 +236,26 @@ class MarketTable:
 
     async def _price_loans(self, listed: dict[bytes, bytes], reader: BlockReader) -> None:
         prices = {token: bounded_price(data) for token, data in listed.items()}
-        self.dollars |= {token: price for token, price in prices.items() if price}
+        self.token_prices |= {token: price for token, price in prices.items() if price}
         now, contracts = reader.head.timestamp, self._contracts
         due = [t for t, price in prices.items() if not price and self._quote_due.get(t, 0) <= now]
         due = sorted(due, key=lambda token: self._quote_due.get(token, 0))[:QUOTED_TOKENS]
         if due:
             hubs, at = (contracts.dollar, contracts.coin), reader.head.ref
-            self.dollars |= await usd_prices(
+            self.token_prices |= await usd_prices(
                 reader.chain, contracts.oracle, contracts.dex, hubs, due, at
             )
             self._quote_due |= dict.fromkeys(due, now + QUOTE_S)
 
-    def _check(self, market: TrackedMarket, now_s: int) -> None:
+    def _update_state(self, market: TrackedMarket, now_s: int) -> None:
         """Compute the market's state from its responses, or quarantine it."""
         loan = market.params.loan
         if len(market.price) < 32 or not any(market.price[:32]):
             market.problem = "its oracle fails or returns 0"
         elif len(market.rate) < 32 or int.from_bytes(market.rate[:32]) > MAX_RATE:
             market.problem = "its interest rate model fails or returns more than 10,000 % a year"
-        elif not self.dollars.get(loan):
-            market.problem = f"neither the oracle nor Uniswap prices {self._names.symbol(loan)}"
+        elif not self.token_prices.get(loan):
+            market.problem = f"neither the oracle nor Uniswap prices {self._tokens.symbol(loan)}"
         else:
             market.pool = calls.decode_market_state(
                 (market.totals, market.price, market.rate), now_s
@@ -269,13 +269,13 @@ class MarketTable:
     def debt_usd(self, market: TrackedMarket, amount: int) -> float:
         """Return the dollars of an amount of the loan token."""
         loan = market.params.loan
-        unit: int = 10 ** (self._names.decimals(loan) + 8)
-        return amount * self.dollars.get(loan, 0) / unit
+        unit: int = 10 ** (self._tokens.decimals(loan) + 8)
+        return amount * self.token_prices.get(loan, 0) / unit
 
     def assets(self, market: TrackedMarket) -> tuple[Asset, Asset]:
         """Return the loan token, and the collateral at the price of the market's oracle."""
-        params, names = market.params, self._names
-        dollars, decimals = self.dollars[params.loan], names.decimals(params.loan)
+        params, names = market.params, self._tokens
+        dollars, decimals = self.token_prices[params.loan], names.decimals(params.loan)
         collateral_decimals = names.decimals(params.collateral)
         price = (
             market.pool.price * 10**collateral_decimals * dollars // (PRICE_SCALE * 10**decimals)
@@ -302,7 +302,7 @@ class MarketTable:
 
     def name(self, market_id: bytes) -> str:
         """Return a market's tokens and its id, for the status."""
-        params, names = self.markets[market_id].params, self._names
+        params, names = self.markets[market_id].params, self._tokens
         pair = [names.symbol(t) for t in (params.collateral, params.loan) if t in names]
         return f"{'/'.join(pair) or 'market'} 0x{market_id.hex()}"
 

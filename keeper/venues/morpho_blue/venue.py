@@ -86,8 +86,8 @@ class MorphoVenue(IndexedVenue):
     allowances: tuple[tuple[bytes, bytes, int], ...] = ()
 
     def __init__(self, chain: Chain, contracts: MorphoContracts, sales: Sales) -> None:
-        self._names = TokenMetadata(chain)
-        self._table = MarketTable(contracts, self._names)
+        self._tokens = TokenMetadata(chain)
+        self._table = MarketTable(contracts, self._tokens)
         super().__init__(
             chain, PositionBook(self._table.offset), sales, contracts.blue, ASSUMED_GAS
         )
@@ -101,7 +101,7 @@ class MorphoVenue(IndexedVenue):
 
     @property
     def _native_price(self) -> int:
-        return self._table.dollars.get(self._contracts.coin, 0)
+        return self._table.token_prices.get(self._contracts.coin, 0)
 
     @property
     def coins(self) -> Mapping[Coin, Price]:
@@ -111,9 +111,9 @@ class MorphoVenue(IndexedVenue):
         prices: dict[Coin, Price] = {
             (chain, a.token): Price(a.price, a.decimals) for a in collaterals
         }
-        for token, price in self._table.dollars.items():
-            if price and token in self._names:
-                prices[chain, token] = Price(price, self._names.decimals(token))
+        for token, price in self._table.token_prices.items():
+            if price and token in self._tokens:
+                prices[chain, token] = Price(price, self._tokens.decimals(token))
         prices[chain, NATIVE] = Price(self._native_price, 18)
         return prices
 
@@ -233,7 +233,7 @@ class MorphoVenue(IndexedVenue):
             market, legs = self._table.markets.get(key[:-20]), self.book.legs(key)
             if market is None or market.problem or not legs or legs[_COLLATERAL] >= MAX_AMOUNT:
                 continue
-            params, text = market.params, self._names.symbol
+            params, text = market.params, self._tokens.symbol
             names = symbol(f"{text(params.collateral)}@{key[:4].hex()}"), symbol(text(params.loan))
             position, assets = (
                 MorphoPosition(legs[_DEBT], legs[_COLLATERAL]),
@@ -252,7 +252,9 @@ class MorphoVenue(IndexedVenue):
 
     # Views.
 
-    def _build(self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]) -> MarketView:
+    def _build_view(
+        self, keys: Sequence[bytes], head: Header, depth: Sequence[api.Depth]
+    ) -> MarketView:
         near = [
             borrower for borrower in self._borrowers_of(keys) if borrower.health_ppm < WATCH_PPM
         ]
@@ -276,16 +278,17 @@ class MorphoVenue(IndexedVenue):
         self.lacks, self.refused = self._helper_note(), ""
         if not self.helper and not self.shadow:
             tasks = []
-            if self._open:
+            if self._open_task_keys:
                 self.lacks = ""
                 self.refused = (
-                    f"{len(self._open)} positions could be liquidated; {close_contract.MISSING}"
+                    f"{len(self._open_task_keys)} positions could be liquidated;"
+                    f" {close_contract.MISSING}"
                 )
         return MarketView(
             head.ref.number,
             head.timestamp * 1000,
             seed_of(head.ref),
-            tuple(self._row(borrower) for borrower in near),
+            tuple(self._account_row(borrower) for borrower in near),
             tuple(api.Price(name, a.price, a.decimals, 0) for name, a in _assets(near).items()),
             tuple(depth),
             (self.gas_at(head),),
@@ -294,7 +297,7 @@ class MorphoVenue(IndexedVenue):
             heads=((self.chain.id, head.ref.number),),
         )
 
-    def _row(self, borrower: _Borrower) -> Account:
+    def _account_row(self, borrower: _Borrower) -> Account:
         place, (collateral, loan) = (self.chain.id, self._contracts.blue), borrower.names
         legs = [
             Leg(*place, collateral, LegKind.COLLATERAL, borrower.position.collateral),
@@ -345,7 +348,9 @@ class MorphoVenue(IndexedVenue):
         route = self._routes.dex, self._routes.path(borrower.names)
         if borrower.market.pre:
             contract = borrower.key[:20]
-            job = close_contract.ClosingJob(contract, user, params.loan, params.collateral, shares)
+            job = close_contract.LiquidationJob(
+                contract, user, params.loan, params.collateral, shares
+            )
             call = close_contract.pre_liquidate(job, *route, min_out)
         else:
             factor, value = PPM + terms[1], borrower.value
@@ -355,8 +360,8 @@ class MorphoVenue(IndexedVenue):
             amounts = (position.collateral, 0) if takes_all else (0, shares)
             blue = self._contracts.blue
             call = close_contract.close_morpho(blue, params.params, user, amounts, route, min_out)
-        price, refund = Price(loan.price, loan.decimals), close_contract.RETURNED_PPM
-        return Whole(self.helper.send(call, swaps), price, refund, self.helper.override)
+        price, refund = Price(loan.price, loan.decimals), close_contract.GAS_REFUND_PPM
+        return Whole(self.helper.addressed_call(call, swaps), price, refund, self.helper.override)
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Refuse a separate step.

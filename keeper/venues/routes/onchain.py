@@ -51,7 +51,7 @@ class UniswapSource:
         self, sold: bytes, bought: bytes, size: int, reader: BlockReader
     ) -> Sequence[UniswapRoute]:
         """Return the path with the highest proceeds, if any has a quote."""
-        paths = uniswap_v3.candidates(sold, bought, self.hubs)
+        paths = uniswap_v3.candidate_paths(sold, bought, self.hubs)
         reads = [uniswap_v3.quote_reads(self.dex, path, (size,))[0] for path in paths]
         path = uniswap_v3.best_path(paths, await reader(reads))
         return [UniswapRoute(self.dex, path)] if path else []

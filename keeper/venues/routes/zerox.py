@@ -26,7 +26,7 @@ TIMEOUT_S = 2.0
 MAX_BYTES = 1 << 18
 SOLD_PPM = 998_000
 """The API's call data sells a fixed amount, so it is kept a little below the expected one."""
-SMALL_SHARE = 16
+SMALL_SIZE_DIVISOR = 16
 """A depth curve takes two requests: its largest size, and this fraction of it."""
 
 
@@ -61,7 +61,7 @@ class ZeroExRoute:
 
     async def quote(self, sizes: Sequence[int], reader: BlockReader) -> Sequence[int]:
         """Price each size at the rate of the next larger size that was requested."""
-        requested_sizes = [max(1, sizes[-1] // SMALL_SHARE), sizes[-1]]
+        requested_sizes = [max(1, sizes[-1] // SMALL_SIZE_DIVISOR), sizes[-1]]
         responses = await gather([partial(self._get, "price", size) for size in requested_sizes])
         proceeds = [
             int(response.buy_amount) if response.liquidity_available else 0

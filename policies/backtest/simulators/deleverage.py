@@ -23,7 +23,7 @@ COST_PPM = 1_000
 """The fee and price impact of a reduction, as a share of the value closed."""
 
 
-MAX_OWN = 1_000
+MAX_OWN_ACCOUNTS = 1_000
 """Limit of the managed accounts, whose ids must fit into a policy's settings."""
 
 
@@ -34,7 +34,7 @@ def own_accounts(start: MarketView) -> list[bytes]:
         for account in start.accounts
         if any(leg.kind == PERP for leg in legs_of(account))
     )
-    return list(islice(perps, MAX_OWN))
+    return list(islice(perps, MAX_OWN_ACCOUNTS))
 
 
 class DeleverageSimulator:
@@ -46,12 +46,12 @@ class DeleverageSimulator:
         own_ids = set(own_accounts(start))
         self._own = {
             simulated_account.id: simulated_account
-            for simulated_account in self.simulator.holders
+            for simulated_account in self.simulator.accounts
             if simulated_account.id in own_ids
         }
         self._due: dict[bytes, tuple[int, Task]] = {}
-        self._place = MarketScore()
-        self.score = Score(name, places={"own accounts": self._place})
+        self._market_score = MarketScore()
+        self.score = Score(name, places={"own accounts": self._market_score})
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
         """Liquidate accounts that were unhealthy for `delay` ticks, and return the view."""
@@ -60,26 +60,26 @@ class DeleverageSimulator:
         due = [task for at, task in self._due.values() if at <= self.score.ticks]
         for task in due:
             del self._due[task.task]
-            self._liquidated(task)
+            self._liquidate(task)
         if due:
             view = self.simulator.current_view()
         for task in view.tasks:
             if task.account in self._own and task.task not in self._due:
                 self._due[task.task] = (self.score.ticks + self._delay, task)
                 self.score.tasks += 1
-                self._place.tasks += 1
+                self._market_score.tasks += 1
         self.score.worst_bad_debt = max(self.score.worst_bad_debt, self.simulator.bad_debt)
         return view
 
-    def _liquidated(self, task: Task) -> None:
+    def _liquidate(self, task: Task) -> None:
         settled = self.simulator.settle(task, int(task.max_size))
         if settled is not None:
             self.score.lost += 1
-            self._place.lost += 1
+            self._market_score.lost += 1
             bonus = settled.volume * task.terms[0].bonus_ppm // PPM
-            self._book("lost", task.account, task.market, settled.volume, bonus, None)
+            self._record_close("lost", task.account, task.market, settled.volume, bonus, None)
 
-    def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
+    def apply_decisions(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
         """Apply the policy's reductions at the prices of its view."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
@@ -91,19 +91,19 @@ class DeleverageSimulator:
                 if closed:
                     assert isinstance(act, Act)
                     self.score.executed += 1
-                    self._place.executed += 1
+                    self._market_score.executed += 1
                     cost = ceil_div(closed * COST_PPM, PPM)
-                    self._book("executed", account, market, closed, cost, act)
+                    self._record_close("executed", account, market, closed, cost, act)
 
-    def _book(
+    def _record_close(
         self, result: str, account: bytes, market: bytes, volume: int, cost: int, act: Act | None
     ) -> None:
         score = self.score
         score.volume += volume
         score.paid += cost
         score.earn(-cost)
-        self._place.volume += volume
-        self._place.net -= cost
+        self._market_score.volume += volume
+        self._market_score.net -= cost
         score.closes.append(
             AwardResult(
                 self.simulator.now_ms, result, "perp", symbol_text(market), name_of(account),

@@ -41,21 +41,21 @@ from policies.lib import sizing
 from policies.lib.view_index import INCREASE, REDUCE, STOPPED, WEI_PRICE
 
 USD = 10**6
-OWN = b"own".ljust(32, b"\0")
+OWN_ACCOUNT = b"own".ljust(32, b"\0")
 """The margin account that holds the hedges."""
 BAND = 10_000 * USD
 """The band that the score uses, which equals the built-in policy's default."""
 VENUE_CAPACITY = 200_000 * USD
 """Positions that the credit at each venue allows."""
-WAVE_MS, PIECE_MS = 2 * HOUR_MS, 20_000
+WAVE_MS, TRANSFER_INTERVAL_MS = 2 * HOUR_MS, 20_000
 """The typical duration of a wave of inflow or outflow, and the interval of its transfers."""
 MAX_FLOW = 60_000 * USD
 """The maximum value that a wave moves in an hour: six times the band."""
 GAS_UNITS, GAS_WEI, START_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
 ORDER_FEE = 20_000
-BUSY = 20
+CONGESTION_FACTOR = 20
 """The factor by which congestion multiplies a chain's latency and gas price."""
-STOP_MS, BUSY_MS = HOUR_MS, 2 * HOUR_MS
+STOP_MS, CONGESTION_MS = HOUR_MS, 2 * HOUR_MS
 
 
 @dataclass(slots=True)
@@ -78,7 +78,7 @@ class _SimulatedVenue:
         return self.stopped_ms <= now_ms < self.stopped_ms + STOP_MS
 
     def congestion_factor(self, now_ms: int) -> int:
-        return BUSY if self.busy_ms <= now_ms < self.busy_ms + BUSY_MS else 1
+        return CONGESTION_FACTOR if self.busy_ms <= now_ms < self.busy_ms + CONGESTION_MS else 1
 
 
 class HedgingSimulator:
@@ -90,31 +90,32 @@ class HedgingSimulator:
     def __init__(self, name: str, start: MarketView, seed: int) -> None:
         self._start, self._rng = start, random.Random(seed)
         self._prices = {price.market: price for price in start.prices}
-        self._coins = tuple(sorted(price for price in self._prices if price != USDC))
-        self._held = dict.fromkeys(self._coins, 0)
-        self._flow_rates = dict.fromkeys(self._coins, MAX_FLOW // 2)
-        self._now, self._number = start.now_ms, start.view
+        self._assets = tuple(sorted(price for price in self._prices if price != USDC))
+        self._balances = dict.fromkeys(self._assets, 0)
+        self._flow_rates = dict.fromkeys(self._assets, MAX_FLOW // 2)
+        self._now, self._view_number = start.now_ms, start.view
         event_times = [start.now_ms + HOUR_MS * self._rng.randrange(2, 20) for _ in range(6)]
-        self.places = [
+        self.venues = [
             _SimulatedVenue(CHAIN, b"\x11" * 20, 500, 20_000, event_times[0], event_times[1]),
             _SimulatedVenue(10, b"\x12" * 20, 400, 45_000, event_times[2], event_times[3]),
             _SimulatedVenue(42161, b"\x13" * 20, 450, 30_000, event_times[4], event_times[5]),
         ]
-        self._markets = {asset: MarketScore() for asset in self._coins}
-        self._inside = self._counted = self._exposure = self._squares = 0
+        self._markets = {asset: MarketScore() for asset in self._assets}
+        self._in_band_samples = self._band_samples = self._exposure = self._squares = 0
         places = {symbol_text(asset): market_score for asset, market_score in self._markets.items()}
         self.score = Score(name, places=places)
 
     def net(self) -> dict[bytes, int]:
         """Return the net exposure to each asset in µUSD."""
         return {
-            asset: self._worth(
-                asset, self._held[asset] + sum(venue.sizes.get(asset, 0) for venue in self.places)
+            asset: self._value(
+                asset,
+                self._balances[asset] + sum(venue.sizes.get(asset, 0) for venue in self.venues),
             )
-            for asset in self._coins
+            for asset in self._assets
         }
 
-    def _worth(self, asset: bytes, size: int) -> int:
+    def _value(self, asset: bytes, size: int) -> int:
         price = self._prices[asset]
         return sizing.value_floor(size, price.price, price.decimals)
 
@@ -122,40 +123,40 @@ class HedgingSimulator:
         """Advance the time and return the policy's next view."""
         score = self.score
         score.ticks += 1
-        self._number += 1
+        self._view_number += 1
         before, span, self._now = self.net(), max(0, at_ms - self._now), at_ms
         for name, price in prices:
             previous = self._prices[name]
             change = before.get(name, 0) * (price - previous.price) // previous.price
             self._squares += change * change
             self._prices[name] = msgspec.structs.replace(previous, price=price)
-        for asset in self._coins:
-            self._trade(asset, span)
-        for venue in self.places:
+        for asset in self._assets:
+            self._apply_flow(asset, span)
+        for venue in self.venues:
             self._advance_venue(venue, span)
-        is_any_stopped = any(venue.is_stopped(at_ms) for venue in self.places)
+        is_any_stopped = any(venue.is_stopped(at_ms) for venue in self.venues)
         for value in self.net().values():
             self._exposure += abs(value)
             if not is_any_stopped:
-                self._counted += 1
-                self._inside += abs(value) <= BAND
+                self._band_samples += 1
+                self._in_band_samples += abs(value) <= BAND
         return self._build_view()
 
-    def _trade(self, asset: bytes, span_ms: int) -> None:
+    def _apply_flow(self, asset: bytes, span_ms: int) -> None:
         """Apply the next inflow or outflow of a wave. Holdings never become negative."""
         if self._rng.randrange(WAVE_MS) < span_ms:
             self._flow_rates[asset] = self._rng.randrange(-MAX_FLOW, MAX_FLOW)
-        if self._rng.randrange(PIECE_MS) < span_ms:
-            value = self._flow_rates[asset] * max(span_ms, PIECE_MS) // HOUR_MS
+        if self._rng.randrange(TRANSFER_INTERVAL_MS) < span_ms:
+            value = self._flow_rates[asset] * max(span_ms, TRANSFER_INTERVAL_MS) // HOUR_MS
             value = value * self._rng.randrange(200) // 100
             price = self._prices[asset]
             size = sizing.size_within(abs(value), price.price, price.decimals)
-            self._held[asset] += size if value > 0 else -min(size, self._held[asset])
+            self._balances[asset] += size if value > 0 else -min(size, self._balances[asset])
 
     def _advance_venue(self, venue: _SimulatedVenue, span_ms: int) -> None:
         """Fill a venue's due orders, charge funding, and update its rate."""
         for asset, size in venue.sizes.items():
-            owed = self._worth(asset, size) * venue.funding_ppm * span_ms // (DAY_MS * PPM)
+            owed = self._value(asset, size) * venue.funding_ppm * span_ms // (DAY_MS * PPM)
             self.score.funding -= owed
             self._earn(asset, -owed)
         for order in [order for order in venue.orders if order[0] <= self._now]:
@@ -167,52 +168,54 @@ class HedgingSimulator:
     def _build_view(self) -> MarketView:
         legs = [
             Leg(venue.chain, venue.venue, asset, PERP, size, 0, 0)
-            for venue in self.places
+            for venue in self.venues
             for asset, size in venue.sizes.items()
             if size
         ]
-        stopped = [venue for venue in self.places if venue.is_stopped(self._now)]
+        stopped = [venue for venue in self.venues if venue.is_stopped(self._now)]
         return msgspec.structs.replace(
             self._start,
-            view=self._number,
+            view=self._view_number,
             now_ms=self._now,
-            seed=self._number,
-            accounts=(Account(OWN, 0, 0, 0, 0, 0, pack_legs(legs)),),
+            seed=self._view_number,
+            accounts=(Account(OWN_ACCOUNT, 0, 0, 0, 0, 0, pack_legs(legs)),),
             tasks=(),
             depth=(),
             prices=tuple(self._prices[price.market] for price in self._start.prices),
             gas=tuple(
                 Gas(venue.chain, GAS_WEI * venue.congestion_factor(self._now), START_PRICE)
-                for venue in self.places
+                for venue in self.venues
             ),
             inventory=tuple(
-                Holding(CHAIN, asset, Wide(self._held[asset])) for asset in self._coins
+                Holding(CHAIN, asset, Wide(self._balances[asset])) for asset in self._assets
             ),
             breakers=tuple(
                 Breaker(f"chain:{venue.chain}".encode().ljust(32, b"\0"), action, STOPPED)
                 for venue in stopped
                 for action in (INCREASE, REDUCE)
             ),
-            venues=tuple(self._row(venue, asset) for venue in self.places for asset in self._coins),
+            venues=tuple(
+                self._venue_entry(venue, asset) for venue in self.venues for asset in self._assets
+            ),
         )
 
-    def _row(self, venue: _SimulatedVenue, asset: bytes) -> Venue:
+    def _venue_entry(self, venue: _SimulatedVenue, asset: bytes) -> Venue:
         waiting = sum(size for _, market, size in venue.orders if market == asset)
         return Venue(
-            OWN, venue.chain, venue.venue, asset, self._capacity(venue), self._now + DAY_MS,
+            OWN_ACCOUNT, venue.chain, venue.venue, asset, self._capacity(venue), self._now + DAY_MS,
             venue.fee_ppm, ORDER_FEE, venue.funding_ppm,
             venue.latency_ms * venue.congestion_factor(self._now), Wide(waiting),
         )  # fmt: skip
 
     def _capacity(self, venue: _SimulatedVenue) -> int:
-        used = sum(abs(self._worth(asset, size)) for asset, size in venue.sizes.items())
+        used = sum(abs(self._value(asset, size)) for asset, size in venue.sizes.items())
         return (
             VENUE_CAPACITY
             - used
-            - sum(abs(self._worth(asset, size)) for _, asset, size in venue.orders)
+            - sum(abs(self._value(asset, size)) for _, asset, size in venue.orders)
         )
 
-    def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
+    def apply_decisions(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
         """Place the policy's orders. Those that a venue would reject count as void."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
@@ -222,14 +225,14 @@ class HedgingSimulator:
     def _order(self, act: Act, step: PlanStep) -> None:
         blobs, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
         asset = blobs.get("market", b"")
-        venue = next((venue for venue in self.places if venue.venue == step.venue), None)
-        if venue is None or asset not in self._held or blobs.get("account") != OWN:
+        venue = next((venue for venue in self.venues if venue.venue == step.venue), None)
+        if venue is None or asset not in self._balances or blobs.get("account") != OWN_ACCOUNT:
             self.score.void += 1
             return
         position = venue.sizes.get(asset, 0)
         if step.kind == "reduce":
             size = min(size, abs(position)) * (-1 if position > 0 else 1)
-        value = abs(self._worth(asset, size))
+        value = abs(self._value(asset, size))
         exceeds_capacity = step.kind == "open" and value > self._capacity(venue)
         if (
             not size
@@ -266,15 +269,15 @@ class HedgingSimulator:
 
     def sample(self) -> None:
         """Add a point to the curves; `equity` is the net of all coins."""
-        score, price = self.score, self._prices[self._coins[0]].price if self._coins else 0
+        score, price = self.score, self._prices[self._assets[0]].price if self._assets else 0
         now = (self._now, price, score.net, 0, 0, sum(self.net().values()))
         for curve, value in zip(score.curves.values(), now, strict=True):
             curve.append(value)
 
     def finish(self) -> Score:
         """Return the score."""
-        self.score.inside_ppm = self._inside * PPM // max(1, self._counted)
-        self.score.exposure = self._exposure // max(1, self.score.ticks * len(self._coins))
+        self.score.inside_ppm = self._in_band_samples * PPM // max(1, self._band_samples)
+        self.score.exposure = self._exposure // max(1, self.score.ticks * len(self._assets))
         self.score.tracking = isqrt(self._squares)
         self.score.conclude()
         return self.score

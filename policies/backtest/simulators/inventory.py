@@ -20,11 +20,11 @@ import msgspec
 
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, BridgeQuote, Decision, Holding, Kind, MarketView, Order, Wide
-from policies.backtest.costs import ChainCosts, Conditions
+from policies.backtest.costs import ChainCosts, MarketConditions
 from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
 
-OTHER = 10
+OTHER_CHAIN = 10
 """The chain on which seized collateral is sold and orders pay."""
 USD = 10**6
 SPENT_PER_PPM = 5 * USD
@@ -32,11 +32,15 @@ SPENT_PER_PPM = 5 * USD
 BONUS_PPM = 10_000
 SALE_MS, PAYMENT_MS = 600_000, 600_000
 """The delays from a liquidation to its proceeds, and from a fill to its payment."""
-BACK_PPM = 500
+REBALANCE_FEE_PPM = 500
 ORDER_EVERY_MS = 120_000
 LANES = (
-    BridgeQuote(b"\x0a" * 20, OTHER, CHAIN, USDC, 400, 0, 450_000, 900_000, 1, Wide(500_000 * USD)),
-    BridgeQuote(b"\x0b" * 20, OTHER, CHAIN, USDC, 900, USD, 45_000, 90_000, 0, Wide(500_000 * USD)),
+    BridgeQuote(
+        b"\x0a" * 20, OTHER_CHAIN, CHAIN, USDC, 400, 0, 450_000, 900_000, 1, Wide(500_000 * USD)
+    ),
+    BridgeQuote(
+        b"\x0b" * 20, OTHER_CHAIN, CHAIN, USDC, 900, USD, 45_000, 90_000, 0, Wide(500_000 * USD)
+    ),
 )
 
 
@@ -58,32 +62,32 @@ class InventorySimulator:
         self, name: str, start: MarketView, kind: Kind, seed: int, costs: ChainCosts | None = None
     ) -> None:
         self._start, self._kind = start, kind
-        self._conditions = None if costs is None else Conditions(start, costs)
+        self._conditions = None if costs is None else MarketConditions(start, costs)
         self._gas = start.gas
         self._rng = random.Random(seed)
         own = sum(int(holding.available) for holding in start.inventory if holding.asset == USDC)
-        self._held = {CHAIN: own // 4, OTHER: own - own // 4}
-        self._coming: list[tuple[int, int, int, bool]] = []
+        self._balances = {CHAIN: own // 4, OTHER_CHAIN: own - own // 4}
+        self._arrivals: list[tuple[int, int, int, bool]] = []
         """Pending arrivals: (time, chain, amount, whether it is this keeper's own transfer)."""
-        self._own = {CHAIN: 0, OTHER: 0}
+        self._own_inflows = {CHAIN: 0, OTHER_CHAIN: 0}
         self._orders: dict[bytes, _OfferedOrder] = {}
         self._prices = {price.market: price.price for price in start.prices}
-        self._now, self._number = start.now_ms, start.view
-        self._place = MarketScore()
-        places = {"liquidations" if kind is Kind.ROUTING else "orders": self._place}
+        self._now, self._view_number = start.now_ms, start.view
+        self._market_score = MarketScore()
+        places = {"liquidations" if kind is Kind.ROUTING else "orders": self._market_score}
         self.score = Score(name, capital=own, places=places)
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
         """Advance the time and return the policy's next view."""
         self.score.ticks += 1
-        self._number += 1
+        self._view_number += 1
         span, self._now = max(0, at_ms - self._now), at_ms
-        for arrival in [pending for pending in self._coming if pending[0] <= at_ms]:
-            self._coming.remove(arrival)
-            self._held[arrival[1]] += arrival[2]
-            self._own[arrival[1]] += arrival[2] if arrival[3] else 0
+        for arrival in [pending for pending in self._arrivals if pending[0] <= at_ms]:
+            self._arrivals.remove(arrival)
+            self._balances[arrival[1]] += arrival[2]
+            self._own_inflows[arrival[1]] += arrival[2] if arrival[3] else 0
         if self._kind is Kind.FILLING:
-            self._offer(span)
+            self._update_orders(span)
         else:
             self._spend(prices)
         self._prices.update(prices)
@@ -97,19 +101,21 @@ class InventorySimulator:
                 Wide(balance),
                 Wide(
                     sum(
-                        arrival[2] for arrival in self._coming if arrival[1] == chain and arrival[3]
+                        arrival[2]
+                        for arrival in self._arrivals
+                        if arrival[1] == chain and arrival[3]
                     )
                 ),
-                own=Wide(self._own[chain]),
+                own=Wide(self._own_inflows[chain]),
             )
-            for chain, balance in sorted(self._held.items())
+            for chain, balance in sorted(self._balances.items())
         )
-        self._own = {CHAIN: 0, OTHER: 0}
+        self._own_inflows = {CHAIN: 0, OTHER_CHAIN: 0}
         return msgspec.structs.replace(
             self._start,
-            view=self._number,
+            view=self._view_number,
             now_ms=at_ms,
-            seed=self._number,
+            seed=self._view_number,
             accounts=(),
             tasks=(),
             prices=tuple(
@@ -130,39 +136,39 @@ class InventorySimulator:
         if not fall:
             return
         needed = fall * SPENT_PER_PPM
-        served = min(needed, self._held[CHAIN])
-        self._held[CHAIN] -= served
-        self._coming.append((self._now + SALE_MS, OTHER, served, False))
+        served = min(needed, self._balances[CHAIN])
+        self._balances[CHAIN] -= served
+        self._arrivals.append((self._now + SALE_MS, OTHER_CHAIN, served, False))
         self.score.tasks += 1
-        self._place.tasks += 1
-        self._place.possible += needed * BONUS_PPM // PPM
+        self._market_score.tasks += 1
+        self._market_score.possible += needed * BONUS_PPM // PPM
         if served < needed:
             self.score.lost += 1
-            self._place.lost += 1
+            self._market_score.lost += 1
         self._earn(served * BONUS_PPM // PPM)
 
-    def _offer(self, span_ms: int) -> None:
+    def _update_orders(self, span_ms: int) -> None:
         """Remove finished orders and add new ones."""
         for name, offered in list(self._orders.items()):
             if min(offered.taken_ms, offered.order.deadline_ms) <= self._now:
                 self.score.lost += offered.taken_ms <= self._now
-                self._place.lost += offered.taken_ms <= self._now
+                self._market_score.lost += offered.taken_ms <= self._now
                 del self._orders[name]
         if self._rng.randrange(ORDER_EVERY_MS) >= span_ms:
             return
         asked_amount = self._rng.randrange(1_000, 20_000) * USD
         spread = asked_amount * self._rng.randrange(6_000) // PPM
-        name = hashlib.blake2b(self._number.to_bytes(8, "big"), digest_size=32).digest()
+        name = hashlib.blake2b(self._view_number.to_bytes(8, "big"), digest_size=32).digest()
         order = Order(
-            name, OTHER, CHAIN, b"\x0c" * 20, USDC, Wide(asked_amount + spread), USDC,
+            name, OTHER_CHAIN, CHAIN, b"\x0c" * 20, USDC, Wide(asked_amount + spread), USDC,
             Wide(asked_amount), self._now + 600_000,
         )  # fmt: skip
         self._orders[name] = _OfferedOrder(order, self._now + self._rng.randrange(5_000, 300_000))
         self.score.tasks += 1
-        self._place.tasks += 1
-        self._place.possible += spread
+        self._market_score.tasks += 1
+        self._market_score.possible += spread
 
-    def award(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
+    def apply_decisions(self, view: MarketView, decisions: tuple[Decision, ...]) -> None:
         """Execute the policy's decisions, as far as funds and lanes allow."""
         for act in decisions:
             if not isinstance(act, Act):
@@ -176,40 +182,40 @@ class InventorySimulator:
                         (bridge for bridge in view.bridges if bridge.bridge == step.venue), None
                     )
                     if lane is not None and step.chain == lane.origin:
-                        self._move(lane, int(numbers.get("amount", 0)), act)
+                        self._bridge(lane, int(numbers.get("amount", 0)), act)
 
-    def _move(self, lane: BridgeQuote, amount: int, act: Act) -> None:
+    def _bridge(self, lane: BridgeQuote, amount: int, act: Act) -> None:
         fee = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
-        if not fee < amount <= min(self._held[lane.origin], int(lane.capacity)):
+        if not fee < amount <= min(self._balances[lane.origin], int(lane.capacity)):
             self.score.void += 1
             return
         latency_ms = self._rng.randrange(lane.p50_ms, lane.p95_ms)
-        self._held[lane.origin] -= amount
-        self._own[lane.origin] -= amount
-        self._coming.append((self._now + latency_ms, lane.destination, amount - fee, True))
-        self._done(amount, fee, -fee, act)
+        self._balances[lane.origin] -= amount
+        self._own_inflows[lane.origin] -= amount
+        self._arrivals.append((self._now + latency_ms, lane.destination, amount - fee, True))
+        self._record_execution(amount, fee, -fee, act)
 
     def _deliver(self, order: Order, act: Act) -> None:
         asked_amount, given_amount = int(order.asked_amount), int(order.given_amount)
-        if asked_amount > self._held[order.destination]:
+        if asked_amount > self._balances[order.destination]:
             self.score.void += 1
             return
         gas = self._gas[0]
         fee = ceil_div(250_000 * gas.price_wei * gas.coin_price, 10**12 * PRICE_UNIT)
-        fee += ceil_div(given_amount * BACK_PPM, PPM)
-        self._held[order.destination] -= asked_amount
+        fee += ceil_div(given_amount * REBALANCE_FEE_PPM, PPM)
+        self._balances[order.destination] -= asked_amount
         paid_at_ms = self._now + PAYMENT_MS + LANES[0].p95_ms
-        self._coming.append((paid_at_ms, order.destination, given_amount - fee, False))
-        self._done(asked_amount, fee, given_amount - asked_amount - fee, act)
+        self._arrivals.append((paid_at_ms, order.destination, given_amount - fee, False))
+        self._record_execution(asked_amount, fee, given_amount - asked_amount - fee, act)
 
-    def _done(self, volume: int, fee: int, profit: int, act: Act) -> None:
+    def _record_execution(self, volume: int, fee: int, profit: int, act: Act) -> None:
         score = self.score
         score.executed += 1
         score.volume += volume
         score.paid += fee
         score.predicted += act.profit
-        self._place.executed += 1
-        self._place.volume += volume
+        self._market_score.executed += 1
+        self._market_score.volume += volume
         score.closes.append(
             AwardResult(
                 self._now, "executed", self._kind.value, "USDC", "", act.task.hex(), score.policy,
@@ -221,19 +227,19 @@ class InventorySimulator:
     def _earn(self, amount: int) -> None:
         self.score.gross += max(0, amount)
         self.score.earn(amount)
-        self._place.net += amount
+        self._market_score.net += amount
 
     def sample(self) -> None:
         """Add a point to the curves; `equity` is this keeper's net worth."""
         score = self.score
         price = next((price for name, price in self._prices.items() if name != USDC), 0)
-        own = sum(self._held.values()) + sum(arrival[2] for arrival in self._coming)
-        now = (self._now, price, score.net, 0, self._place.possible - score.net, own)
+        own = sum(self._balances.values()) + sum(arrival[2] for arrival in self._arrivals)
+        now = (self._now, price, score.net, 0, self._market_score.possible - score.net, own)
         for curve, value in zip(score.curves.values(), now, strict=True):
             curve.append(value)
 
     def finish(self) -> Score:
         """Return the score."""
-        self.score.regret = max(0, self._place.possible - self.score.net)
+        self.score.regret = max(0, self._market_score.possible - self.score.net)
         self.score.conclude()
         return self.score

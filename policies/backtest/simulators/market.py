@@ -26,7 +26,7 @@ from keeper.common.units import PPM, ceil_div
 from policies import api
 from policies.api import COLLATERAL, DEBT, PERP, Account, Leg, MarketView, Price, Task, Wide
 from policies.backtest.columns import MAX_INT64_UUSD, Columns, Ints, is_near
-from policies.backtest.costs import ChainCosts, Conditions
+from policies.backtest.costs import ChainCosts, MarketConditions
 from policies.lib import sizing
 
 TARGET_PPM = 1_020_000
@@ -42,8 +42,8 @@ class SimulatedAccount:
     id: bytes
     legs: dict[tuple[bytes, bytes, int], Leg]
     packed: bytes = b""
-    opened: int = 0
-    broken_ticks: int = 0
+    tasks_opened: int = 0
+    insolvent_ticks: int = 0
     """Consecutive ticks with a negative net worth."""
     tasks: dict[bytes, Task] = field(default_factory=dict)
     """venue + market → the open task."""
@@ -95,7 +95,7 @@ class MarketSimulator:
 
     def __init__(self, start: MarketView, costs: ChainCosts | None = None) -> None:
         self.start = start
-        self.conditions = None if costs is None else Conditions(start, costs)
+        self.conditions = None if costs is None else MarketConditions(start, costs)
         """Changes gas and depth over time. Without it, both stay as the record starts."""
         self.gas, self.depth = start.gas, start.depth
         self.decimals = {price.market: price.decimals for price in start.prices}
@@ -113,27 +113,27 @@ class MarketSimulator:
             for task in start.tasks
             if task.terms[0].asset == task.market
         }
-        self.holders = [
+        self.accounts = [
             SimulatedAccount(
                 account.account,
                 {(leg.venue, leg.market, leg.kind): leg for leg in api.legs_of(account)},
             )
             for account in start.accounts
         ]
-        self._index = {holder.id: index for index, holder in enumerate(self.holders)}
-        self._columns = Columns([len(holder.legs) for holder in self.holders])
-        self._busy = np.zeros(len(self.holders), dtype=bool)
+        self._index = {holder.id: index for index, holder in enumerate(self.accounts)}
+        self._columns = Columns([len(holder.legs) for holder in self.accounts])
+        self._busy = np.zeros(len(self.accounts), dtype=bool)
         """Accounts with an open task or a negative net worth."""
-        for index in range(len(self.holders)):
+        for index in range(len(self.accounts)):
             self._sync_account(index)
         self.bad_debt = 0
         self.insured = 0
         self.now_ms = start.now_ms
-        self.number = start.view
+        self.view_number = start.view
 
     def _sync_account(self, index: int) -> None:
         """Write an account's legs into the columns."""
-        holder = self.holders[index]
+        holder = self.accounts[index]
         rows = [
             (
                 leg,
@@ -174,7 +174,7 @@ class MarketSimulator:
     def tick(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
         """Move to the next prices and return the policy's view."""
         self.now_ms = at_ms
-        self.number += 1
+        self.view_number += 1
         self.prices.update(prices)
         if self.conditions is not None:
             self.conditions.advance(at_ms, self.prices)
@@ -194,7 +194,7 @@ class MarketSimulator:
         tasks, taken_over = self._update_tasks(
             indices, sums, (equity < requirement) | (worth < 0), ticks_passed
         )
-        watched = [self.holders[index] for index in indices.tolist()]
+        watched = [self.accounts[index] for index in indices.tolist()]
         accounts: Iterable[Account] = map(
             Account,
             [holder.id for holder in watched],
@@ -209,9 +209,9 @@ class MarketSimulator:
             accounts = (account for at, account in enumerate(accounts) if at not in taken_over)
         return msgspec.structs.replace(
             self.start,
-            view=self.number,
+            view=self.view_number,
             now_ms=self.now_ms,
-            seed=self.number,
+            seed=self.view_number,
             accounts=tuple(accounts),
             prices=tuple(
                 [
@@ -237,10 +237,10 @@ class MarketSimulator:
         deficit = 0
         for at in np.flatnonzero(unhealthy | self._busy[indices]).tolist():
             index = int(indices[at])
-            holder, margin = self.holders[index], Margin(*sums[:, at].tolist())
-            if margin.worth < 0 or holder.broken_ticks:
+            holder, margin = self.accounts[index], Margin(*sums[:, at].tolist())
+            if margin.worth < 0 or holder.insolvent_ticks:
                 deficit -= min(0, margin.worth)
-                if self._insured(index, margin.worth, ticks_passed):
+                if self._take_over_if_insolvent(index, margin.worth, ticks_passed):
                     deficit += margin.worth
                     taken_over.add(at)
                     self._busy[index] = False
@@ -250,7 +250,7 @@ class MarketSimulator:
                 tasks.extend(holder.tasks.values())
             elif holder.tasks:
                 holder.tasks.clear()
-            self._busy[index] = bool(holder.tasks or holder.broken_ticks)
+            self._busy[index] = bool(holder.tasks or holder.insolvent_ticks)
         self.bad_debt = self.insured + deficit
         return tasks, taken_over
 
@@ -258,17 +258,17 @@ class MarketSimulator:
         """Return the total equity of all accounts in µUSD."""
         return int(self._columns.all_sums(self._price_row())[3].sum())
 
-    def _insured(self, index: int, worth: int, ticks_passed: int) -> bool:
+    def _take_over_if_insolvent(self, index: int, worth: int, ticks_passed: int) -> bool:
         """Let the insurance fund take over an account that stayed insolvent for `GRACE_TICKS`."""
-        holder = self.holders[index]
-        holder.broken_ticks = holder.broken_ticks + ticks_passed if worth < 0 else 0
-        if holder.broken_ticks <= GRACE_TICKS:
+        holder = self.accounts[index]
+        holder.insolvent_ticks = holder.insolvent_ticks + ticks_passed if worth < 0 else 0
+        if holder.insolvent_ticks <= GRACE_TICKS:
             return False
         self.insured -= worth
         for key, leg in holder.legs.items():
             holder.legs[key] = msgspec.structs.replace(leg, size=0, quote=0)
         holder.tasks.clear()
-        holder.broken_ticks = 0
+        holder.insolvent_ticks = 0
         self._sync_account(index)
         return True
 
@@ -283,8 +283,8 @@ class MarketSimulator:
                 holder.tasks.pop(key, None)
                 continue
             if key not in holder.tasks:
-                holder.opened += 1
-                name = holder.id + key + holder.opened.to_bytes(8, "big")
+                holder.tasks_opened += 1
+                name = holder.id + key + holder.tasks_opened.to_bytes(8, "big")
                 digest = hashlib.blake2b(name, digest_size=32).digest()
                 holder.tasks[key] = change(template, task=digest, account=holder.id)
             if leg.kind == PERP:
@@ -326,7 +326,7 @@ class MarketSimulator:
     def settle(self, task: Task, size: int) -> ExecutionResult | None:
         """Execute a close at the current prices; None when the account has healed."""
         index = self._index[task.account]
-        holder = self.holders[index]
+        holder = self.accounts[index]
         margin = self.margin(holder)
         if margin.equity >= margin.requirement or not holder.tasks:
             return None
@@ -352,7 +352,7 @@ class MarketSimulator:
     def reduce(self, account: bytes, venue: bytes, market: bytes, size: int, cost_ppm: int) -> int:
         """Close part of a perp for its owner, at a cost; return its µUSD, 0 where there is none."""
         index = self._index[account]
-        holder = self.holders[index]
+        holder = self.accounts[index]
         leg = holder.legs.get((venue, market, PERP))
         if leg is None or not leg.size:
             return 0
@@ -409,7 +409,7 @@ class MarketSimulator:
 
     def best_profit(self, task: Task) -> int:
         """Return the maximum profit of one execution of a task, before the auction price."""
-        holder = self.holders[self._index[task.account]]
+        holder = self.accounts[self._index[task.account]]
         lending = (task.venue, task.market) not in self.margins
         leg = holder.legs.get((task.venue, task.market, DEBT if lending else PERP))
         if leg is None:

@@ -8,7 +8,7 @@ import trio
 
 from keeper.common.reasons import Reason
 from p2p.port import Role
-from p2p.transport.hardening import HANDSHAKES_AT_ONCE, HANDSHAKES_BURST
+from p2p.transport.hardening import HANDSHAKES_BURST, MAX_CONCURRENT_HANDSHAKES
 from tests.support.p2p_attacker import Attacker
 from tests.support.p2p_testbed import AttackTarget
 
@@ -39,7 +39,7 @@ def test_idle_sockets(arena: AttackTarget) -> None:
     connected = []
 
     async def attack(attacker: Attacker) -> None:
-        async with sockets(attacker, HANDSHAKES_AT_ONCE + 5, b"", "127.0.0.2"):
+        async with sockets(attacker, MAX_CONCURRENT_HANDSHAKES + 5, b"", "127.0.0.2"):
             connected.append(await attacker.connect())
             await trio.sleep_forever()
 

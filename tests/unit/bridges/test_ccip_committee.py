@@ -11,7 +11,7 @@ from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.committee import CCIP_FRAME, MAX_ARRIVED, MessageSigner
 from keeper.bridges.ccip.config_checks import VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING
+from keeper.bridges.hyperlane.multisig import MAX_EARLY_FRAMES, MAX_WAITING
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import BridgeCall, Crossing
 from keeper.bridges.relayer import BridgeRelayer
@@ -53,7 +53,7 @@ def frame_of(key: bytes, name: bytes, selector: int = HERE.selector, tag: bytes 
 def test_the_threshold_makes_it_ready_with_signatures_by_rising_address() -> None:
     one = signer(ORDERED[3])
     raw = message(5)
-    (signed,) = one.read([sent_log(raw)], [])
+    (signed,) = one.process_logs([sent_log(raw)], [])
     name = signed.id
     assert (name, len(signed.frame)) == (keccak(raw), CCIP_FRAME)
     assert one.receive(frame_of(ORDERED[1], name)) is None
@@ -77,7 +77,7 @@ def test_the_threshold_makes_it_ready_with_signatures_by_rising_address() -> Non
 
 def _turn(key: bytes, raw: bytes) -> int:
     one = signer(key)
-    one.read([sent_log(raw)], [])
+    one.process_logs([sent_log(raw)], [])
     for other in KEYS:
         one.receive(frame_of(other, keccak(raw)))
     return one.ready()[0].turn
@@ -90,7 +90,7 @@ def test_frames_that_come_before_the_block_is_final_count_later() -> None:
         assert one.receive(frame_of(key, name)) is None
         assert one.receive(frame_of(key, name)) is Reason.DUPLICATE
     assert one.ready() == ()
-    one.read([sent_log(raw)], [])
+    one.process_logs([sent_log(raw)], [])
     assert [ready.id for ready in one.ready()] == [name]
     assert one.receive(frame_of(KEYS[1], name)) is Reason.DUPLICATE
 
@@ -98,7 +98,7 @@ def test_frames_that_come_before_the_block_is_final_count_later() -> None:
 def test_frames_that_are_not_believed() -> None:
     raw = message(1)
     name, one = keccak(raw), signer(KEYS[0])
-    one.read([sent_log(raw)], [])
+    one.process_logs([sent_log(raw)], [])
     good = frame_of(KEYS[1], name)
     high = CURVE_ORDER - int.from_bytes(good[72:104], "big")
     for frame, why in (
@@ -115,7 +115,7 @@ def test_frames_that_are_not_believed() -> None:
         assert one.receive(frame) is why
     assert one.ready() == ()
     assert one.receive(good) is None
-    one.arrived(name)
+    one.mark_arrived(name)
     assert one.receive(frame_of(KEYS[2], name)) is Reason.STALE
 
 
@@ -129,25 +129,25 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
         message(1, token_transfer=b""),
         message(1, destination=9),
     ):
-        assert one.read([sent_log(raw)], []) == ()
-    assert one.read([sent_log(message(1), address=HERE.router)], []) == ()
-    assert one.waiting() == one.frames() == ()
+        assert one.process_logs([sent_log(raw)], []) == ()
+    assert one.process_logs([sent_log(message(1), address=HERE.router)], []) == ()
+    assert one.undelivered() == one.frames() == ()
     with pytest.raises(ValueError, match="no signer"):
         signer(keccak(b"outsider"))
 
 
 def test_what_is_kept_is_bounded() -> None:
     one = signer(KEYS[0])
-    for number in range(MAX_EARLY + 5):
+    for number in range(MAX_EARLY_FRAMES + 5):
         assert one.receive(frame_of(KEYS[1], keccak(message(number)))) is None
-    assert sum(map(len, one._early.values())) == MAX_EARLY
+    assert sum(map(len, one._early.values())) == MAX_EARLY_FRAMES
     for number in range(MAX_WAITING + 3):
-        one.read([sent_log(message(number))], [])
-    held = [transfer.id for _, transfer in one.waiting()]
+        one.process_logs([sent_log(message(number))], [])
+    held = [transfer.id for _, transfer in one.undelivered()]
     assert held == [keccak(message(number)) for number in range(3, MAX_WAITING + 3)]
     assert one._early[address_of(KEYS[1])] == []
     for number in range(MAX_ARRIVED + 9):
-        one.arrived(number.to_bytes(32, "big"))
+        one.mark_arrived(number.to_bytes(32, "big"))
     assert len(one._arrived) == MAX_ARRIVED
 
 
@@ -204,13 +204,13 @@ async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn(
     away.down, home.number, home.now = False, 4, 100
     await relayer._follow(followed)
     assert (home.asked, {frame[8:40] for frame in said}) == ([1, 4], {name})
-    assert relayer.take(frame_of(KEYS[1], name)) is None
-    assert relayer.take(frame_of(KEYS[1], name)) is Reason.DUPLICATE
-    assert relayer.take(frame_of(KEYS[1], name, selector=9)) is None, "another operator's"
-    assert relayer.take(b"") is Reason.MALFORMED
+    assert relayer.receive_frame(frame_of(KEYS[1], name)) is None
+    assert relayer.receive_frame(frame_of(KEYS[1], name)) is Reason.DUPLICATE
+    assert relayer.receive_frame(frame_of(KEYS[1], name, selector=9)) is None, "another operator's"
+    assert relayer.receive_frame(b"") is Reason.MALFORMED
     await relayer._deliver(followed)
     assert brought == []
-    assert relayer.take(frame_of(KEYS[2], name)) is None
+    assert relayer.receive_frame(frame_of(KEYS[2], name)) is None
     await relayer._deliver(followed)
     await relayer._deliver(followed)
     assert [one.to for one in brought] == [THERE.off_ramp] * 2, "a failed one is brought again"
@@ -219,6 +219,6 @@ async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn(
     await relayer._deliver(followed)
     await relayer._deliver(followed)
     assert len(brought) == 2
-    assert followed.origin.waiting() == ()
+    assert followed.origin.undelivered() == ()
     assert observed == [("ccip", Crossing(HERE.chain, THERE.chain, LANE.asset), 70_000)], "once"
     await trio.lowlevel.checkpoint()

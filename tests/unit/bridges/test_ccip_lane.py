@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keeper.bridges.ccip.calls import STATE_CHANGED_TOPIC
-from keeper.bridges.ccip.config_checks import LOCKING_POOL, CcipEnd, VerifierCommittee
+from keeper.bridges.ccip.config_checks import LOCKING_POOL, CcipDeployment, VerifierCommittee
 from keeper.bridges.ccip.lane import RELEASED_OR_MINTED_TOPIC, Ccip
 from keeper.bridges.port import UNBOUNDED, Crossing, LaneTerms, Stage, build_lane
 from keeper.chain.port import Log
@@ -42,7 +42,7 @@ def bucket(tokens: int, size: int, counts: bool = True) -> tuple[int, int, bool,
 OPEN = bucket(0, 0, counts=False)
 
 
-def pool_replies(at: CcipEnd, far: CcipEnd) -> list[bytes]:
+def pool_replies(at: CcipDeployment, far: CcipDeployment) -> list[bytes]:
     kind = LOCKING_POOL if at.lock_box else "BurnMintTokenPool 2.0.0"
     nobody = "0x" + "00" * 20
     found = [
@@ -57,7 +57,8 @@ def pool_replies(at: CcipEnd, far: CcipEnd) -> list[bytes]:
     return [*found, told("address", *hexed(at.lock_box))] if at.lock_box else found
 
 
-def sound(here: CcipEnd, there: CcipEnd, *, bps: int = 0, out: Any = OPEN, into: Any = OPEN,
+def sound(here: CcipDeployment, there: CcipDeployment, *, bps: int = 0,
+          out: Any = OPEN, into: Any = OPEN,
           held: int = 0, value: int = 9) -> list[bytes]:  # fmt: skip
     """Return what the contracts of a sound lane answer, in the order of the reads."""
     router, on, registry, rmn, resolver, verifier = hexed(
@@ -130,7 +131,7 @@ def test_noise_is_a_fault_and_never_an_exception(place: int, noise: bytes) -> No
     terms = LANE.quoted(OUT, [*good[:place], noise, *good[place + 1 :]])
     assert terms.fault or noise == good[place]
     assert LANE.quoted(OUT, [noise] * len(good)).fault
-    assert LANE.read(noise) is None
+    assert LANE.decode_transfer(noise) is None
     assert LANE.sent(OUT, [sent_log(raw_of(), data=noise)]) == ()
 
 
@@ -197,7 +198,7 @@ def test_a_pool_that_would_not_pay_out_is_at_fault_unless_nothing_is_left_to_pay
     assert fault_of(build_lane(LANE, BACK, terms)) == "no capacity left"
 
 
-LANE_TRANSFER = LANE.read(raw_of())
+LANE_TRANSFER = LANE.decode_transfer(raw_of())
 assert LANE_TRANSFER is not None
 
 
@@ -250,7 +251,7 @@ def test_a_transfer_is_read_from_the_message_itself() -> None:
     ],
 )
 def test_what_is_no_plain_transfer_of_this_token_is_none(raw: bytes) -> None:
-    assert LANE.read(raw) is None
+    assert LANE.decode_transfer(raw) is None
     assert LANE.sent(OUT, [sent_log(raw)]) == ()
 
 
@@ -300,7 +301,7 @@ def test_what_is_not_understood_is_no_progress() -> None:
 
 
 def test_a_public_lane_asks_who_moves_the_token_and_not_who_signs() -> None:
-    ends = [LANE.end(one) for one in (OUT.origin, OUT.destination)]
+    ends = [LANE.deployment(one) for one in (OUT.origin, OUT.destination)]
     public = Ccip(
         LANE.asset, LANE.decimals, ends, VerifierCommittee(b"", (), 0), verifier=bytes(32),
         timing=LANE.timing, security=BridgeClass.MULTISIG,

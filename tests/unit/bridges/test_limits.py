@@ -14,8 +14,8 @@ from keeper.bridges.limits import (
     AssetPrice,
     QuotedLane,
     RoutingState,
+    approve_shipment,
     max_sendable,
-    permit,
 )
 from keeper.bridges.port import Crossing, LaneTerms
 from keeper.bridges.shipments import BACKOFF_MS, Shipment, ShipmentState
@@ -65,7 +65,7 @@ def step(**changes: Any) -> Step:
 
 
 def ask(given: RoutingState, *steps: Step, ttl_ms: int = 60_000) -> ApprovedShipment | str:
-    return permit(given, b"task", steps or (step(),), ttl_ms, "because")
+    return approve_shipment(given, b"task", steps or (step(),), ttl_ms, "because")
 
 
 def test_what_is_within_all_limits_is_sent() -> None:
@@ -184,7 +184,7 @@ def test_limits_end_where_they_should() -> None:
     dropped = shipment(value=10**12, state=ShipmentState.DROPPED, ended_ms=NOW - BACKOFF_MS)
     assert isinstance(ask(board(shipments=[dropped])), ApprovedShipment), "it never left"
     assert isinstance(ask(board(), ttl_ms=59_999), str), "the policy's own deadline"
-    assert isinstance(permit(board(), b"x" * 65, (step(),), 60_000, ""), str)
+    assert isinstance(approve_shipment(board(), b"x" * 65, (step(),), 60_000, ""), str)
     twice = [replace(dropped, id=bytes([at]) * 32) for at in range(2)]
     assert "next in 15000 ms" in str(ask(board(shipments=twice))), "ever longer"
     back = [*twice, shipment(3, 0, state=ShipmentState.ARRIVED)]

@@ -9,8 +9,13 @@ import trio
 from coincurve import PrivateKey
 from eth_abi.abi import encode
 
-from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC, INSERTED_TOPIC, Hyperlane, HyperlaneEnd
-from keeper.bridges.hyperlane.multisig import MAX_EARLY, MAX_WAITING, MessageTree, Validator
+from keeper.bridges.hyperlane.lane import (
+    DISPATCH_TOPIC,
+    INSERTED_TOPIC,
+    Hyperlane,
+    HyperlaneDeployment,
+)
+from keeper.bridges.hyperlane.multisig import MAX_EARLY_FRAMES, MAX_WAITING, MessageTree, Validator
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import (
@@ -39,8 +44,8 @@ KEYS = tuple(keccak(bytes([place])) for place in range(4))
 VALIDATORS = tuple(map(address_of, KEYS))
 HOOK, BOX, ME = b"\x0a" * 20, b"\x0b" * 20, b"\x0c" * 20
 ENDS = (
-    HyperlaneEnd(HOME, 1, b"\x01" * 20, BOX, HOOK, b"\x0d" * 20, b"\x0e" * 20),
-    HyperlaneEnd(AWAY, 2, b"\x02" * 20, b"\x1b" * 20, b"\x1a" * 20, b"\x1d" * 20),
+    HyperlaneDeployment(HOME, 1, b"\x01" * 20, BOX, HOOK, b"\x0d" * 20, b"\x0e" * 20),
+    HyperlaneDeployment(AWAY, 2, b"\x02" * 20, b"\x1b" * 20, b"\x1a" * 20, b"\x1d" * 20),
 )
 
 
@@ -56,15 +61,17 @@ def message(nonce: int, amount: int = 7, recipient: bytes = ME) -> HyperlaneMess
 
 
 def validator(place: int) -> Validator:
-    return Validator(1, HOOK, VALIDATORS, 3, KEYS[place], lambda raw: route().read(raw) is not None)
+    return Validator(
+        1, HOOK, VALIDATORS, 3, KEYS[place], lambda raw: route().decode_transfer(raw) is not None
+    )
 
 
 def fed(place: int, count: int = 1) -> tuple[Validator, list[bytes]]:
     """Return a validator after so many messages, and its frames."""
     one, frames = validator(place), []
     for nonce in range(count):
-        one.dispatched(message(nonce).encode())
-        frame = one.inserted(message(nonce).id, nonce)
+        one.on_dispatch(message(nonce).encode())
+        frame = one.on_insert(message(nonce).id, nonce)
         assert frame is not None
         frames.append(frame)
     return one, frames
@@ -82,7 +89,7 @@ def test_the_threshold_makes_it_ready_in_the_order_of_the_multisig() -> None:
     assert len(bring.metadata) == 68 + 3 * 65
     held = [fed(place)[1][0][-65:] for place in (0, 1, 3)]
     assert signatures == held
-    mine.delivered(bring.id)
+    mine.mark_delivered(bring.id)
     assert mine.ready() == mine.frames() == ()
 
 
@@ -91,9 +98,9 @@ def test_frames_that_come_before_the_block_is_final_count_later() -> None:
     for place in (1, 2):
         assert mine.receive(fed(place)[1][0]) is None
     assert mine.receive(fed(2)[1][0]) is Reason.DUPLICATE
-    mine.dispatched(message(0).encode())
+    mine.on_dispatch(message(0).encode())
     assert mine.ready() == ()
-    assert mine.inserted(message(0).id, 0) is not None
+    assert mine.on_insert(message(0).id, 0) is not None
     assert len(mine.ready()) == 1
 
 
@@ -109,26 +116,26 @@ def test_frames_that_are_not_believed() -> None:
     # a validator that signs another root for the same leaf has signed a false checkpoint
     byzantine = validator(1)
     byzantine.tree.insert(keccak(b"made up"))
-    byzantine.dispatched(message(0).encode())
-    other = byzantine.inserted(message(0).id, 1)
+    byzantine.on_dispatch(message(0).encode())
+    other = byzantine.on_insert(message(0).id, 1)
     assert other is not None
     assert mine.receive(other) is Reason.OTHER_ROOT
     assert mine.receive(good) is None
     assert mine.ready() == ()
-    mine.delivered(message(0).id)
+    mine.mark_delivered(message(0).id)
     assert mine.receive(fed(2)[1][0]) is Reason.STALE
 
 
 def test_an_early_frame_over_another_root_never_counts() -> None:
     mine, byzantine = validator(0), validator(1)
     byzantine.tree.insert(keccak(b"made up"))
-    byzantine.dispatched(message(0).encode())
-    frame = byzantine.inserted(message(0).id, 1)
+    byzantine.on_dispatch(message(0).encode())
+    frame = byzantine.on_insert(message(0).id, 1)
     assert frame is not None
     assert mine.receive(frame) is None  # not known to be false yet
     assert mine.receive(fed(2)[1][0]) is None
-    mine.dispatched(message(0).encode())
-    assert mine.inserted(message(0).id, 0) is not None
+    mine.on_dispatch(message(0).encode())
+    assert mine.on_insert(message(0).id, 0) is not None
     assert mine.ready() == ()
     assert mine.receive(fed(3)[1][0]) is None
     assert len(mine.ready()) == 1
@@ -152,14 +159,14 @@ def test_only_served_messages_are_signed_each_once_and_every_leaf_counts() -> No
     foreign = replace(message(0), recipient=word(ME))
     odd = replace(message(0), body=b"short")
     for raw in (foreign.encode(), odd.encode(), b"\x03", b""):
-        mine.dispatched(raw)
-    assert mine.inserted(foreign.id, 0) is None
-    assert mine.inserted(odd.id, 1) is None
+        mine.on_dispatch(raw)
+    assert mine.on_insert(foreign.id, 0) is None
+    assert mine.on_insert(odd.id, 1) is None
     with pytest.raises(ValueError, match="leaf 3 comes when 2"):
-        mine.inserted(message(1).id, 3)
-    mine.dispatched(message(1).encode())
-    assert mine.inserted(message(1).id, 2) is not None
-    assert mine.inserted(message(1).id, 3) is None, "a leaf put in again is not signed again"
+        mine.on_insert(message(1).id, 3)
+    mine.on_dispatch(message(1).encode())
+    assert mine.on_insert(message(1).id, 2) is not None
+    assert mine.on_insert(message(1).id, 3) is None, "a leaf put in again is not signed again"
     tree = MessageTree()
     for leaf in (foreign.id, odd.id, message(1).id, message(1).id):
         tree.insert(leaf)
@@ -172,12 +179,12 @@ def test_what_is_kept_is_bounded() -> None:
     assert message(0).encode() not in mine.messages()
     hoarder = validator(1)
     chatty = validator(2)
-    for nonce in range(MAX_EARLY + 20):
-        chatty.dispatched(message(nonce).encode())
-        frame = chatty.inserted(message(nonce).id, nonce)
+    for nonce in range(MAX_EARLY_FRAMES + 20):
+        chatty.on_dispatch(message(nonce).encode())
+        frame = chatty.on_insert(message(nonce).id, nonce)
         assert frame is not None
         assert hoarder.receive(frame) is None
-    assert len(hoarder._early[VALIDATORS[2]]) == MAX_EARLY
+    assert len(hoarder._early[VALIDATORS[2]]) == MAX_EARLY_FRAMES
 
 
 # --- the port
@@ -290,9 +297,9 @@ async def test_nothing_is_said_on_leaves_that_do_not_give_the_hooks_root() -> No
     assert [frame[8:40] for frame in said] == [message(nonce).id for nonce in range(3)]
     await relayer._follow(followed)
     assert byzantine.reads == 5, "what was read is not read again"
-    assert relayer.take(b"") is Reason.MALFORMED
-    assert relayer.take(b"\0\0\0\x09" + said[0][4:]) is None
-    assert relayer.take(said[0]) is Reason.DUPLICATE
+    assert relayer.receive_frame(b"") is Reason.MALFORMED
+    assert relayer.receive_frame(b"\0\0\0\x09" + said[0][4:]) is None
+    assert relayer.receive_frame(said[0]) is Reason.DUPLICATE
     await trio.lowlevel.checkpoint()
 
 
@@ -327,7 +334,7 @@ async def test_how_long_others_messages_take_is_heard() -> None:
 
 async def test_one_dead_destination_does_not_stop_the_others() -> None:
     third = ChainId(3)
-    end = HyperlaneEnd(third, 3, b"\x03" * 20, b"\x2b" * 20, b"\x2a" * 20, b"\x2d" * 20)
+    end = HyperlaneDeployment(third, 3, b"\x03" * 20, b"\x2b" * 20, b"\x2a" * 20, b"\x2d" * 20)
     bridge = Hyperlane(
         USDC, (*ENDS, end), VALIDATORS, 1, verifier=keccak(b"us"), timing=LaneTiming(1000, 9000)
     )
@@ -373,13 +380,13 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
 def test_stages_and_answers_that_are_none() -> None:
     bridge = route()
     crossing = Crossing(HOME, AWAY, USDC)
-    transfer = bridge.read(message(1).encode())
+    transfer = bridge.decode_transfer(message(1).encode())
     assert transfer is not None
     assert bridge.stage(transfer, [b""]) is bridge.stage(transfer, []) is Stage.SENT
     assert bridge.stage(transfer, [(1).to_bytes(32, "big")]) is Stage.ARRIVED
     assert transfer.crossing == crossing
-    assert bridge.read(replace(message(1), origin=2, destination=1).encode()) is None
-    assert bridge.read(replace(message(1), destination=1).encode()) is None
-    assert bridge.read(replace(message(1), destination=9).encode()) is None
+    assert bridge.decode_transfer(replace(message(1), origin=2, destination=1).encode()) is None
+    assert bridge.decode_transfer(replace(message(1), destination=1).encode()) is None
+    assert bridge.decode_transfer(replace(message(1), destination=9).encode()) is None
     long = replace(message(1), body=b"\x01" + message(1).body[1:])
-    assert bridge.read(long.encode()) is None
+    assert bridge.decode_transfer(long.encode()) is None

@@ -84,7 +84,9 @@ class Messages:
         self.said: Reason | None = None
         self.lies = False
 
-    def read(self, logs: Sequence[Log], answers: Sequence[bytes]) -> tuple[SignedMessage, ...]:
+    def process_logs(
+        self, logs: Sequence[Log], answers: Sequence[bytes]
+    ) -> tuple[SignedMessage, ...]:
         if self.lies:
             self.held = {}
             raise ValueError("no such root")
@@ -102,14 +104,14 @@ class Messages:
             for name, one in self.held.items()
         )
 
-    def waiting(self) -> tuple[tuple[Bridge, Transfer], ...]:
+    def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
         bridge: Any = Far()
         return tuple((bridge, one) for one in self.held.values())
 
     def frames(self) -> tuple[bytes, ...]:
         return tuple(b"say" + name for name in self.held)
 
-    def arrived(self, name: bytes) -> None:
+    def mark_arrived(self, name: bytes) -> None:
         self.held.pop(name, None)
 
 
@@ -188,7 +190,7 @@ async def test_what_is_ready_is_brought_while_its_origin_is_down(
 ) -> None:
     origin = Messages()
     env = Env(origin)
-    origin.read([Log(BlockRef(HOME, BlockNumber(2), b""), 0, b"", BOX, (), b"\2")], [])
+    origin.process_logs([Log(BlockRef(HOME, BlockNumber(2), b""), 0, b"", BOX, (), b"\2")], [])
     env.ports[HOME].down = True
     await env.run(0.5)
     assert [send for _, send in env.brought] == [BridgeCall(AWAY, BOX, b"\2")]
@@ -239,13 +241,15 @@ def test_frames_go_to_the_origins_they_are_about() -> None:
     one, same, other = Messages(), Messages(), Messages(frame=CCIP_FRAME)
     relayer = Env(one, same, other).relayer
     one.said, same.said, other.said = Reason.BAD_SIGNATURE, Reason.BAD_SIGNATURE, Reason.DUPLICATE
-    assert relayer.take(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
-    assert relayer.take(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
-    assert relayer.take(b"else".ljust(HYPERLANE_FRAME)) is None, "another operator's"
-    assert relayer.take(b"home".ljust(HYPERLANE_FRAME + 1)) is Reason.MALFORMED
+    assert relayer.receive_frame(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
+    assert relayer.receive_frame(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
+    assert relayer.receive_frame(b"else".ljust(HYPERLANE_FRAME)) is None, "another operator's"
+    assert relayer.receive_frame(b"home".ljust(HYPERLANE_FRAME + 1)) is Reason.MALFORMED
     same.said = None
-    assert relayer.take(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
+    assert relayer.receive_frame(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
     for kind in (one, other):
         alone = Env(kind).relayer
-        assert {alone.take(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)} == {None}
-        assert alone.take(b"") is Reason.MALFORMED
+        assert {
+            alone.receive_frame(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)
+        } == {None}
+        assert alone.receive_frame(b"") is Reason.MALFORMED

@@ -70,11 +70,11 @@ def test_a_section_is_a_route() -> None:
     usdc = symbol("USDC")
     assert route.crossings() == (Crossing(ChainId(1), ChainId(10), usdc),
                                  Crossing(ChainId(10), ChainId(1), usdc))  # fmt: skip
-    assert route.end(ChainId(1)).token == b"\x15" * 20
-    assert route.end(ChainId(10)).token == b""
+    assert route.deployment(ChainId(1)).token == b"\x15" * 20
+    assert route.deployment(ChainId(10)).token == b""
     assert (route.timing.p50_ms, route.timing.p95_ms) == (30_000, 60_000)
     assert (route.verifier, route.threshold) == (VERIFIER, 3)
-    assert [(end.chain, end.first_block) for end in route.ends] == [(1, 7), (10, 0)]
+    assert [(end.chain, end.first_block) for end in route.deployments] == [(1, 7), (10, 0)]
     assert read() == ()
 
 
@@ -190,7 +190,7 @@ def token() -> dict[str, Any]:
 def test_a_section_of_ccip_is_a_token_on_its_chains() -> None:
     (found,) = bridges_of({"usdc": token()}, VERIFIER, "keeper.toml")
     assert isinstance(found, Ccip)
-    here, there = found.ends
+    here, there = found.deployments
     names = ("router", "on_ramp", "off_ramp", "registry", "rmn", "resolver", "verifier")
     for end, first in ((here, 0x41), (there, 0x51)):
         held = [getattr(end, name) for name in (*names, "token", "pool")]

@@ -8,10 +8,10 @@ import pytest
 from keeper.bridges.hyperlane.lane import DISPATCH_TOPIC
 from keeper.bridges.message import HyperlaneMessage
 from keeper.bridges.port import REFUND_S, Crossing, LaneTerms, Stage, Transfer
-from keeper.bridges.shipment_store import KEPT, ShipmentStore
+from keeper.bridges.shipment_store import RETAINED_SHIPMENTS, ShipmentStore
 from keeper.bridges.shipments import (
     MAX_PAYLOAD,
-    PlaceInventory,
+    AssetInventory,
     Shipment,
     ShipmentObservation,
     ShipmentState,
@@ -106,7 +106,7 @@ def test_every_arrow(
 
 def _places(
     one: Shipment, facts: ShipmentObservation, home: int, away: int
-) -> tuple[PlaceInventory, PlaceInventory]:
+) -> tuple[AssetInventory, AssetInventory]:
     found = inventories({one.origin: home, one.destination: away}, [one], {one.id: facts}, {})
     return found[one.origin], found[one.destination]
 
@@ -122,7 +122,7 @@ def _places(
 def test_nothing_is_in_two_places_while_it_travels(
     one: Shipment, facts: ShipmentObservation, home: int, away: int
 ) -> None:
-    assert _places(one, facts, home, away) == (PlaceInventory(900), PlaceInventory(0, 99))
+    assert _places(one, facts, home, away) == (AssetInventory(900), AssetInventory(0, 99))
 
 
 def test_what_is_written_off_took_what_had_left() -> None:
@@ -164,20 +164,20 @@ def test_stocks_and_effects_agree(reorg: bool) -> None:
 
 def test_what_arrived_or_came_back_is_counted_once() -> None:
     assert _places(FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), 900, 99) == (
-        PlaceInventory(900),
-        PlaceInventory(99),
+        AssetInventory(900),
+        AssetInventory(99),
     )
     back = ShipmentObservation(head_stage=Stage.RETURNED)
-    assert _places(FLYING, back, 1_000, 0) == (PlaceInventory(900), PlaceInventory(0, 99)), (
+    assert _places(FLYING, back, 1_000, 0) == (AssetInventory(900), AssetInventory(0, 99)), (
         "until that is final"
     )
     done = replace(FLYING, state=ShipmentState.RETURNED)
     assert _places(done, ShipmentObservation(), 1_000, 0) == (
-        PlaceInventory(1_000),
-        PlaceInventory(0),
+        AssetInventory(1_000),
+        AssetInventory(0),
     )
     only = inventories({FLYING.destination: 5}, [FLYING], {}, {FLYING.destination: 3})
-    assert only == {FLYING.destination: PlaceInventory(5, 99, 3)}, (
+    assert only == {FLYING.destination: AssetInventory(5, 99, 3)}, (
         "a chain that is away hides no other"
     )
 
@@ -255,13 +255,16 @@ def test_a_shipment_on_disk_is_what_was_written() -> None:
 
 def test_what_is_kept_on_disk_is_bounded() -> None:
     book = ShipmentStore(Store(":memory:"))
-    ended = [shipment(at, state=ShipmentState.ARRIVED, decided_ms=at) for at in range(KEPT + 50)]
+    ended = [
+        shipment(at, state=ShipmentState.ARRIVED, decided_ms=at)
+        for at in range(RETAINED_SHIPMENTS + 50)
+    ]
     open_ = shipment(10**6, decided_ms=0)
     book.put(open_, *ended)
-    assert book.forget(20) == 20, "the others may count in a window"
-    assert book.forget(NOW) == 30
+    assert book.prune(20) == 20, "the others may count in a window"
+    assert book.prune(NOW) == 30
     kept = book.all()
-    assert (kept[0], len(kept)) == (open_, KEPT + 1)
+    assert (kept[0], len(kept)) == (open_, RETAINED_SHIPMENTS + 1)
     assert kept[1].decided_ms == 50
 
 

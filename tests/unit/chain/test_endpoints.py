@@ -139,7 +139,7 @@ async def test_a_limited_endpoint_rests_and_has_no_vote(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """Two free plans at their limit do not outvote the paid one, and are left alone as they ask."""
-    limit = RpcError("free", -32005, "too many requests", status=429, rest_s=30)
+    limit = RpcError("free", -32005, "too many requests", status=429, retry_after_s=30)
     free, paid = [Fake("a", limit), Fake("b", limit)], Fake("paid", 7)
     endpoints = Endpoints([*free, paid])
     for _ in range(5):

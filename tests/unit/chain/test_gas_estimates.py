@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from keeper.chain.evm.fees import SCHEDULE_S
+from keeper.chain.evm.fees import SCHEDULE_CHECK_S
 from keeper.chain.gas_estimates import MAX_AGE_S, MEASURED, CallKind, GasEstimates
 from keeper.common.abi import calldata
 from tests.unit.chain.test_hostile import Scripted, chain_of, told
@@ -26,7 +26,7 @@ async def test_a_fork_is_noticed_with_one_more_call_an_hour(autojump_clock):
     assert not (await chain.fees()).amsterdam
     node.answers[BLOCK] = AMSTERDAM
     assert not (await chain.fees()).amsterdam
-    await trio.sleep(SCHEDULE_S)
+    await trio.sleep(SCHEDULE_CHECK_S)
     assert [(await chain.fees()).amsterdam for _ in range(2)] == [True, True]
     assert node.asked.count(BLOCK) == 2
 

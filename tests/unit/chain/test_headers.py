@@ -67,6 +67,6 @@ async def test_a_node_that_lags_is_not_broken() -> None:
     endpoints = Endpoints([Lagging()], quorum=1)
     for _ in range(3):
         with pytest.raises(TooFewAnswers) as caught:
-            await HeaderCache(CHAIN, endpoints).numbered([1])
+            await HeaderCache(CHAIN, endpoints).at_heights([1])
         assert caught.value.refusals == {EndpointRefusal.NO_BLOCK}
     assert endpoints.health[0].failed == 0

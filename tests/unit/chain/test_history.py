@@ -44,7 +44,7 @@ class Provider:
         await trio.sleep(0.05)
         self.asked += 1
         if self.asked % REFUSED_EVERY == 0:
-            raise RpcError(self.name, -32005, "too many requests", status=429, rest_s=2)
+            raise RpcError(self.name, -32005, "too many requests", status=429, retry_after_s=2)
         return [self._one(*request) for request in requests]
 
     def _one(self, method: str, params: Sequence[Any]) -> Any:
@@ -76,12 +76,12 @@ async def test_half_a_million_blocks_over_a_restart(
     ref = codec.header(CHAIN, LAST).ref
     for stops_at in (BLOCKS // 2, BLOCKS):
         watcher = Watcher(
-            spec, EvmChain(CHAIN, [provider], attempt_s=5), kept=IndexStore(store, spec)
+            spec, EvmChain(CHAIN, [provider], attempt_s=5), store=IndexStore(store, spec)
         )
         with trio.CancelScope() as life:
 
             async def work(watcher: Watcher = watcher) -> None:
-                while not await watcher._indexed(ref):
+                while not await watcher._index_up_to(ref):
                     assert "too many requests" in watcher.last_error
                     await trio.sleep(0.5)
 

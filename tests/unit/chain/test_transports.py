@@ -156,8 +156,8 @@ ODD = (b"soon", b"9" * 400, b"Fri, 31 Dec 2100 23:59:59 +" + b"9" * 30)
 
 
 def test_no_key_is_shown_in_part() -> None:
-    about = frames.ResponseContext(hide=lambda text: text.replace("SECRETKEY", "…"))
-    said = frames.refused("x", 1, "." * 495 + "SECRETKEY", None, about)
+    about = frames.ResponseContext(redact=lambda text: text.replace("SECRETKEY", "…"))
+    said = frames.redacted_error("x", 1, "." * 495 + "SECRETKEY", None, about)
     assert "SECR" not in str(said)
 
 
@@ -172,7 +172,7 @@ async def test_a_server_says_how_long_it_wants_to_be_left_alone(after: bytes) ->
         with pytest.raises(RpcError) as caught:
             await rpc.call("eth_x")
     assert caught.value.refusal is EndpointRefusal.RATE
-    rest = caught.value.rest_s
+    rest = caught.value.retry_after_s
     assert rest is None if after in ODD else rest is not None and rest >= 7
 
 
@@ -367,7 +367,7 @@ async def test_a_websocket_that_is_refused_is_tried_again(
         nursery.start_soon(rpc.run)
         while visits < 2:
             await trio.testing.wait_all_tasks_blocked(0.01)
-        assert rpc._why != "not connected"
+        assert rpc._last_error != "not connected"
         nursery.cancel_scope.cancel()
 
 

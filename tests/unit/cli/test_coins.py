@@ -84,7 +84,7 @@ def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> Non
 
 def test_a_network_without_coins_says_so(sent: list[tuple[object, ...]]) -> None:
     with pytest.raises(ConfigError, match="no such Bitcoin chain"):
-        coins._ledger(NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,)), 0)
+        coins._utxo_chain(NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,)), 0)
 
 
 def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:

@@ -29,12 +29,12 @@ def test_a_share_is_restored_with_its_public_files(
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     folder, given = tmp_path / "home", tmp_path / "given.bin"
     urls = {ChainId(1): ("http://127.0.0.1:1",)}
-    made = home.make(
+    made = home.create(
         folder, None, urls, "word", mode="off", p2p_port=None, http_port=1, work=TEST_KDF_COST
     )
     net = Ceremonies(2, 3).run()
     member = replace(made, identity=net.seeds[0].reveal())
-    monkeypatch.setattr(committee, "_opened", lambda _: (config.load(folder), member))
+    monkeypatch.setattr(committee, "_open_home", lambda _: (config.load(folder), member))
     given.write_bytes(net.recovery().encode())
     words = ("recover", given, "--home", folder)
     for lost in (NAMES, NAMES[1:], NAMES[:1]):  # all, all but the share, the share alone

@@ -63,7 +63,7 @@ def home(tmp_path: Path) -> Path:
     (tmp_path / "keeper.toml").write_text(text)
     store = Store(config.load(tmp_path).store_file)
     journal, log = Journal(store), StoreLog(store)
-    journal.remember(COMMITTEE)
+    journal.store_committee(COMMITTEE)
     skipped = Certificate(1, Kind.NULLIFY, 8, NO_DIGEST, 0b1011, (bytes(64),) * 3)
     log.write((GOOD, FORGED, skipped))
     for at, note in (
@@ -222,7 +222,7 @@ def test_a_record_is_replayed(tmp_path: Path) -> None:
 def test_a_mismatched_record_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "flight"
     fly(path)
-    monkeypatch.setattr("p2p.consensus.core._DONE", dict.fromkeys(Kind, "other"))
+    monkeypatch.setattr("p2p.consensus.core._CERTIFIED_EVENTS", dict.fromkeys(Kind, "other"))
     code, _ = run(replay.app, path, "--json")
     assert code == 1
     with pytest.raises(ConfigError, match="cannot read"):

@@ -3,7 +3,7 @@
 import pytest
 from typer.testing import CliRunner
 
-from keeper.cli.guard.app import place_of
+from keeper.cli.guard.app import parse_source
 from keeper.cli.guard.context import GuardContext
 from keeper.cli.guard.options import settings_of
 from keeper.cli.main import app
@@ -21,9 +21,9 @@ def test_venues_and_assets_are_read_in_any_letter_case(tmp_path):
     assert CliRunner().invoke(app, words, env={"KEEPER_PASSWORD": "secret"}).exit_code == 0
     guard = GuardContext(tmp_path / "home")
     assert guard.propose_venue("Aave_V3@Base") == guard.section("BASE") == "base"
-    assert guard.bridged_sources([place_of("Arbitrum:usdc")]) == (place_of("42161:USDC"),)
+    assert guard.bridged_sources([parse_source("Arbitrum:usdc")]) == (parse_source("42161:USDC"),)
     with pytest.raises(ConfigError, match="no bridge takes"):
-        guard.bridged_sources([place_of("arbitrum:USDC.e")])
+        guard.bridged_sources([parse_source("arbitrum:USDC.e")])
 
 
 def test_a_limit_with_a_thousands_point_is_not_read_as_five_dollars():

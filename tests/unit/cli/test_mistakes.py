@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 
 from keeper.cli import join, main
 from keeper.cli.guard.context import GuardContext
-from keeper.cli.mcp import moment
+from keeper.cli.mcp import parse_time
 from keeper.cli.run import FlightRecordFiles, start_logging
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
@@ -40,7 +40,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "network.json").write_text(json.dumps(NETWORK.to_json()))
     endpoints = {chain.id: (URL,) for chain in NETWORK.chains}
     file, home = tmp_path / "network.json", tmp_path / "home"
-    home_folder.make(
+    home_folder.create(
         home,
         file,
         endpoints,
@@ -84,7 +84,7 @@ def test_files_that_may_hold_a_provider_key_are_private(home: Path, tmp_path: Pa
     assert URL in plan.read_text()
     assert mode(plan) == 0o600
     alone = tmp_path / "alone"
-    home_folder.make(
+    home_folder.create(
         alone,
         None,
         {ChainId(1): (URL,)},
@@ -96,7 +96,9 @@ def test_files_that_may_hold_a_provider_key_are_private(home: Path, tmp_path: Pa
     )
     (alone / "keeper.toml").chmod(0o640)
     endpoints = {chain.id: (URL,) for chain in NETWORK.chains}
-    home_folder.enrol(alone, tmp_path / "network.json", endpoints, p2p_port=4001, bootstrap=())
+    home_folder.join_network(
+        alone, tmp_path / "network.json", endpoints, p2p_port=4001, bootstrap=()
+    )
     assert mode(alone / "keeper.toml") == 0o640
 
 
@@ -253,7 +255,7 @@ def test_a_winter_date_uses_the_winter_utc_offset(monkeypatch: pytest.MonkeyPatc
     time.tzset()
     try:
         july = datetime(2026, 7, 1, 12).astimezone()
-        assert moment("2026-01-05T14:02", july).isoformat() == "2026-01-05T14:02:00+01:00"
+        assert parse_time("2026-01-05T14:02", july).isoformat() == "2026-01-05T14:02:00+01:00"
     finally:
         monkeypatch.undo()
         time.tzset()
@@ -273,7 +275,9 @@ def test_a_join_interrupted_before_bonding_still_bonds(
 
     monkeypatch.setattr(join.control, "read", lambda at: join.control.Control(at, 0, {}, []))
     monkeypatch.setattr(
-        join, "_make", lambda _, home, port: (home.mkdir(), (home / "keeper.toml").touch())
+        join,
+        "_create_devnet_home",
+        lambda _, home, port: (home.mkdir(), (home / "keeper.toml").touch()),
     )
     monkeypatch.setattr(join, "has_bond", lambda _: bonded.pop(0))
     monkeypatch.setattr(join, "load", lambda *_: keys)

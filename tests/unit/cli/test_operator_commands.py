@@ -8,8 +8,8 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli import main, peers
-from keeper.cli.bond import address_of
-from keeper.cli.guard.options import number_of
+from keeper.cli.bond import parse_address_option
+from keeper.cli.guard.options import parse_millionths
 from keeper.cli.main import app
 from keeper.cli.policy.promote import promote_home
 from keeper.common.errors import ConfigError
@@ -31,10 +31,10 @@ RIGHT = "0x5aAeb6053F3E94C9b9A09f33669435E7Ef1BeAed"
 
 def test_a_typo_in_a_checksummed_address_is_detected() -> None:
     for fine in (RIGHT, RIGHT.lower(), RIGHT.removeprefix("0x").lower()):
-        assert address_of(fine, "--admin").hex() == RIGHT.lower()[2:]
+        assert parse_address_option(fine, "--admin").hex() == RIGHT.lower()[2:]
     typo = RIGHT.replace("5aAeb6", "5aAe6b")
     with pytest.raises(ConfigError, match="has a typo"):
-        address_of(typo, "--admin")
+        parse_address_option(typo, "--admin")
     assert account_id(NETWORK, RIGHT, 1) == NETWORK.account(bytes.fromhex(RIGHT[2:]), 1)
     with pytest.raises(ConfigError, match="has a typo"):  # coins would go to another's account
         account_id(NETWORK, typo, 1)
@@ -42,10 +42,10 @@ def test_a_typo_in_a_checksummed_address_is_detected() -> None:
 
 def test_a_decimal_comma_is_never_accepted_or_dropped() -> None:
     for text in ("1,250.5", "1_250.5", "$1250.5"):
-        assert number_of(text, "--max", "1", "10000") == 1_250_500_000
+        assert parse_millionths(text, "--max", "1", "10000") == 1_250_500_000
     for text in ("1,5", "1,50", "0,500", "1,2,3", "12,34.5"):
         with pytest.raises(ConfigError, match="is not possible"):
-            number_of(text, "--target", "0", "10000")
+            parse_millionths(text, "--target", "0", "10000")
 
 
 @pytest.mark.parametrize("policies", ["", "[policies]  # mine\nliquidation = 'x'\n", "[policies]"])
@@ -116,12 +116,12 @@ def test_a_password_is_the_same_however_it_is_given(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "notepad").write_bytes(b"\xef\xbb\xbfopen sesame\r\n")
-    assert config.password_given(tmp_path / "notepad") == "open sesame"
+    assert config.configured_password(tmp_path / "notepad") == "open sesame"
     monkeypatch.setenv("KEEPER_PASSWORD", "open sesame\r\n")
-    assert config.password_given(None) == "open sesame"
+    assert config.configured_password(None) == "open sesame"
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path))
     (tmp_path / config.SYSTEMD_CREDENTIAL).write_text("from systemd\n")
-    assert config.password_given(None) == "from systemd"
+    assert config.configured_password(None) == "from systemd"
 
 
 def test_a_terminal_user_is_asked_for_the_password_once(

@@ -172,7 +172,7 @@ def test_without_a_group_key_the_hub_provides_it(
     )
     client = SimpleNamespace(connection=hub)
     monkeypatch.setattr("keeper.cli.common.trader.open_client", lambda *_, **__: client)
-    monkeypatch.setattr(standing, "_dated", lambda *_: ("today", None))
+    monkeypatch.setattr(standing, "_check_date", lambda *_: ("today", None))
     file = proven(tmp_path)
     found = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)
     assert found["valid"] if fault is None else fault in found["fault"]

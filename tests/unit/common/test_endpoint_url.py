@@ -6,7 +6,7 @@ import pytest
 
 from keeper.chain import rpc
 from keeper.chain.evm.client import connect
-from keeper.common.endpoint_url import parse, shown
+from keeper.common.endpoint_url import parse, redact_url
 from keeper.common.errors import ConfigError
 
 
@@ -31,7 +31,7 @@ from keeper.common.errors import ConfigError
     ],
 )
 def test_no_message_shows_the_secret(url):
-    texts = [shown(url)]
+    texts = [redact_url(url)]
     for make in (parse, connect):
         try:
             made = make(url)
@@ -42,13 +42,13 @@ def test_no_message_shows_the_secret(url):
 
 
 def test_the_host_and_a_socket_path_are_shown():
-    assert shown("https://a:b@rpc.example:8545/v2/key") == "https://rpc.example:8545"
-    assert shown("/run/geth.ipc") == "/run/geth.ipc"
+    assert redact_url("https://a:b@rpc.example:8545/v2/key") == "https://rpc.example:8545"
+    assert redact_url("/run/geth.ipc") == "/run/geth.ipc"
 
 
 def test_an_error_that_repeats_the_request_is_masked_and_escaped():
     at = parse("https://user:pass%2Fword@rpc.example/?key=ab%2Bcd")
     token = base64.b64encode(b"user:pass/word").decode()
     text = f"\x1b[2J\nBasic {token} pass/word pass%2Fword ab+cd ab%2Bcd"
-    error = rpc.refused(at.name, 1, text, None, rpc.ResponseContext(hide=at.hide))
+    error = rpc.redacted_error(at.name, 1, text, None, rpc.ResponseContext(redact=at.redact))
     assert error.message == "\\x1b[2J\\nBasic … … … … …"

@@ -13,11 +13,11 @@ from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.files import (
     MAX_BYTES,
     MAX_DEPTH,
-    json_of,
+    parse_json,
+    parse_toml,
     read_json,
     read_password,
     read_text,
-    toml_of,
 )
 from keeper.common.text import printable
 from keeper.common.units import symbol
@@ -195,7 +195,7 @@ def test_config_errors_are_reported_in_any_encoding(tmp_path: Path, raw: bytes, 
 def test_an_unterminated_string_is_scanned_once():
     # A scan that restarts at every quote would need hours for this input.
     with pytest.raises(ValueError, match="Unterminated string"):
-        json_of("[" + "[]," * 20 + '"' + '\\"' * 1_000_000)
+        parse_json("[" + "[]," * 20 + '"' + '\\"' * 1_000_000)
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,7 @@ def test_an_unterminated_string_is_scanned_once():
 )
 def test_deeply_nested_toml_is_refused(text, why):
     with pytest.raises(ValueError, match=why):
-        toml_of(text)
+        parse_toml(text)
 
 
 def test_brackets_and_dots_in_toml_strings_and_comments_do_not_count():
@@ -218,7 +218,7 @@ def test_brackets_and_dots_in_toml_strings_and_comments_do_not_count():
     text = (
         f"a = \"{noise}\\\"\" # {noise}\nb = '{noise}'\nc = '''\n{noise}''''\nd = [{'1.5,' * 40}]"
     )
-    assert toml_of(text) == {"a": noise + '"', "b": noise, "c": noise + "'", "d": [1.5] * 40}
+    assert parse_toml(text) == {"a": noise + '"', "b": noise, "c": noise + "'", "d": [1.5] * 40}
 
 
 def test_control_characters_are_escaped_and_other_text_is_kept():

@@ -27,7 +27,7 @@ def old_file(folder: Path) -> Path:
 
 def test_old_tables_are_migrated_step_by_step_with_their_rows(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
-        store.table("tallies", 3, THIRD, steps=STEPS)
+        store.table("tallies", 3, THIRD, migrations=STEPS)
         assert store.read("SELECT * FROM tallies") == [("a", 1, None, None)]
     with closing(Store(tmp_path / "keeper.db")) as store:
         store.table("tallies", 3, THIRD)  # nothing is left to do
@@ -37,23 +37,23 @@ def test_a_failed_migration_leaves_the_old_tables(tmp_path: Path) -> None:
     steps = STEPS | {(2, 3): lambda rows: rows.execute("ALTER TABLE missing ADD COLUMN x")}
     with closing(Store(old_file(tmp_path))) as store:
         with pytest.raises(sqlite3.OperationalError, match="no such table"):
-            store.table("tallies", 3, THIRD, steps=steps)
+            store.table("tallies", 3, THIRD, migrations=steps)
         store.table("tallies", 1, FIRST)
         assert store.read("SELECT * FROM tallies") == [("a", 1)]
 
 
 def test_tables_of_a_newer_release_are_refused(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
-        store.table("tallies", 3, THIRD, steps=STEPS)
+        store.table("tallies", 3, THIRD, migrations=STEPS)
         with pytest.raises(StoreError, match="a newer release wrote them"):
-            store.table("tallies", 2, FIRST, steps=STEPS)
+            store.table("tallies", 2, FIRST, migrations=STEPS)
 
 
 def test_a_read_only_store_migrates_a_copy_and_leaves_the_file_unchanged(tmp_path: Path) -> None:
     file = old_file(tmp_path)
     before = file.read_bytes()
     with closing(Store(file, read_only=True)) as reader:
-        reader.table("tallies", 3, THIRD, steps=STEPS)
+        reader.table("tallies", 3, THIRD, migrations=STEPS)
         assert reader.read("SELECT * FROM tallies") == [("a", 1, None, None)]
         with pytest.raises(StoreError, match="no tables of 'others'"):
             Store(file, read_only=True).table("others", 1)
@@ -62,7 +62,7 @@ def test_a_read_only_store_migrates_a_copy_and_leaves_the_file_unchanged(tmp_pat
 
 def test_other_programs_can_read_but_not_write_a_held_database(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
-        store.hold()
+        store.hold_write_lock()
         editor = sqlite3.connect(store.path, timeout=0)
         for level in (store.durable, store.cached, store.durable):
             with level() as rows:
@@ -77,7 +77,7 @@ def test_other_programs_can_read_but_not_write_a_held_database(tmp_path: Path) -
 
 def test_the_wal_of_a_held_database_is_checkpointed(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
-        store.hold()
+        store.hold_write_lock()
         for number in range(3_000):
             with store.cached() as rows:
                 rows.execute("INSERT INTO tallies VALUES (?, 1)", (f"{number:04000}",))
@@ -90,13 +90,13 @@ def test_a_locked_database_raises_a_one_line_error_with_a_remedy(tmp_path: Path)
         with closing(sqlite3.connect(store.path, isolation_level=None)) as editor:
             editor.execute("BEGIN IMMEDIATE")
             with pytest.raises(StoreBlockedError, match=r"^database is locked; at .*; stop the"):
-                store.hold()
-        store.hold()
+                store.hold_write_lock()
+        store.hold_write_lock()
 
 
 def test_a_full_disk_raises_and_the_store_recovers_when_space_is_freed(tmp_path: Path) -> None:
     with closing(Store(old_file(tmp_path))) as store:
-        store.hold()
+        store.hold_write_lock()
         pages = store.read("PRAGMA page_count")[0][0]
         store.read(f"PRAGMA max_page_count={pages}")
         with (

@@ -184,7 +184,7 @@ def test_plan_steps_become_calls() -> None:
     expected = type_hash("order(uint256,bytes32,int256,bool,uint256)")[:4]
     assert (call.chain, call.to, call.data[:4]) == (B, VENUE, expected)
     assert call.data[4:] == encode_call("Perps", "order", 0, ETH, 5, True, 0)[4:]
-    first = step_call(reduce, at_once=True)  # at a venue of the first release
+    first = step_call(reduce, immediate=True)  # at a venue of the first release
     assert first.data[:4] == type_hash("reduce(uint256,bytes32,uint256,uint256)")[:4]
     with pytest.raises(KeyError):
         step_call(Step("b", B, StepKind.BRIDGE, VENUE, ()))

@@ -22,7 +22,7 @@ from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.startup import until_reached
 from keeper.settings.sections import ChainSection
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import CliSender, Notes
+from keeper.transactions.cli_sender import CliSender, PendingTransactions
 from keeper.transactions.signer import sender_of
 
 GWEI = 10**9
@@ -150,7 +150,9 @@ class Picky:
 
 async def test_the_priority_fee_follows_the_chains_usual_fee(tmp_path: Path) -> None:
     chain: Any = Picky()
-    owner = CliSender(chain, sender_of(mnemonic_key(0)), Notes(tmp_path / "notes"), lambda _: None)
+    owner = CliSender(
+        chain, sender_of(mnemonic_key(0)), PendingTransactions(tmp_path / "notes"), lambda _: None
+    )
     assert len(await owner.send([BatchCall(b"\1" * 20)])) == 1
     chain.usual = Wei(GWEI)
     with pytest.raises(LocalError, match="underpriced"):

@@ -9,9 +9,9 @@ import requests
 import trio
 
 from keeper.chain import rate_limit
-from keeper.chain.evm.connect import over
+from keeper.chain.evm.connect import with_chain
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.table import IndexedLog, first_table
+from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.store import Store
@@ -32,12 +32,12 @@ class RefusingNode(ClockedNode):
     async def call(self, method, params=()):
         self.refusals -= 1
         if self.refusals >= 0:
-            raise RpcError("node", 429, "HTTP status", status=429, rest_s=self.retry_after_s)
+            raise RpcError("node", 429, "HTTP status", status=429, retry_after_s=self.retry_after_s)
         return await super().call(method, params)
 
 
 async def gas_price(*nodes):
-    return await over(nodes, 1, lambda port: port.endpoints.call("eth_gasPrice"))
+    return await with_chain(nodes, 1, lambda port: port.endpoints.call("eth_gasPrice"))
 
 
 async def test_a_command_waits_for_its_last_usable_endpoint(autojump_clock):
@@ -140,7 +140,7 @@ async def test_only_logs_that_the_index_lacks_are_read(
 
     monkeypatch.setattr(certified_state, "_read_logs", read_logs)
     logs = [IndexedLog(VAULT, one.topics, one.data) for one in events]
-    root = first_table(folds=SPEC.folds).apply(logs).root
+    root = initial_table(folds=SPEC.folds).apply(logs).root
     settings = SimpleNamespace(store_file=tmp_path / "keeper.db", endpoints={1: [ClockedNode()]})
     network, cut = SimpleNamespace(chain=lambda _: SPEC), CutBlock(1, 100, bytes(32), root, 0)
     tables = await certified_state._rebuild_tables(settings, network, (cut,))

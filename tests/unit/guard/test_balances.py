@@ -36,7 +36,7 @@ async def test_balances_are_read_rarely_unless_a_rescue_is_near(autojump_clock, 
     balances = tracking(monkeypatch, read)
     for second in range(320):
         if second == 153:
-            balances.hurry()
+            balances.poll_faster()
         await balances.refresh(CHAIN)
         await trio.sleep(1)
     assert times == [0, 150, 156, 162, 312]

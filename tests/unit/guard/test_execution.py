@@ -142,7 +142,7 @@ def test_a_transfer_stays_in_transit_without_a_reading_of_it(configured, transfe
     tracker = tracker_of(Executor())
     bridge = SimpleNamespace(stage=lambda *_: pytest.fail("there is no reading to interpret"))
     tracker._bridge = lambda _: bridge if configured else None
-    tracker._flights[REPAY.id] = _TransferState(transfer=transfer, queried=asked)
+    tracker._transfer_states[REPAY.id] = _TransferState(transfer=transfer, queried=asked)
     rescue = REPAY.changed(crossing=SimpleNamespace())
     progress = tracker._transfer_progress(rescue, ChainFunds(), arrival, debited=True)
     assert (progress.phase, progress.debited) == (Phase.IN_TRANSIT, True)

@@ -5,7 +5,7 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.guard import journal
-from keeper.guard.history import DAY_S, Usage, backoff, route_record, usage_of
+from keeper.guard.history import DAY_S, Usage, paused_sources, route_record, usage_of
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
@@ -62,9 +62,9 @@ def test_a_route_takes_as_long_as_its_transfers_took():
 def test_the_pause_after_failures_doubles_and_is_bounded():
     failed, _ = rescue(REPAY, Phase.FAILED, 0)
     for count, pause in ((1, 2), (3, 8), (20, 64)):
-        assert "cause" in backoff([failed] * count, {}, NOW + pause - 1)["source"]
-        assert not backoff([failed] * count, {}, NOW + pause)
-    assert not backoff([failed, rescue(REPAY, Phase.DONE)[0]], {}, NOW)
+        assert "cause" in paused_sources([failed] * count, {}, NOW + pause - 1)["source"]
+        assert not paused_sources([failed] * count, {}, NOW + pause)
+    assert not paused_sources([failed, rescue(REPAY, Phase.DONE)[0]], {}, NOW)
 
 
 async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatch):

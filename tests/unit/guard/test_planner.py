@@ -100,9 +100,18 @@ def test_the_slowest_needed_source_sets_the_trigger(sources, here, levels):
 
 
 def test_a_floor_or_a_target_never_lowers_the_automatic_levels():
-    assert VOLATILE_RULE.bounds(GuardSettings(1_050_000, 1_100_000, 0), 0) == (1_120_000, 1_220_000)
-    assert VOLATILE_RULE.bounds(GuardSettings(1_300_000, AUTO, 0), 0) == (1_300_000, 1_400_000)
-    assert VOLATILE_RULE.bounds(GuardSettings(PPM, 1_500_000, 0), 0) == (1_120_000, 1_500_000)
+    assert VOLATILE_RULE.trigger_and_target(GuardSettings(1_050_000, 1_100_000, 0), 0) == (
+        1_120_000,
+        1_220_000,
+    )
+    assert VOLATILE_RULE.trigger_and_target(GuardSettings(1_300_000, AUTO, 0), 0) == (
+        1_300_000,
+        1_400_000,
+    )
+    assert VOLATILE_RULE.trigger_and_target(GuardSettings(PPM, 1_500_000, 0), 0) == (
+        1_120_000,
+        1_500_000,
+    )
 
 
 def test_a_correlated_pair_is_left_alone_at_its_usual_health_factor():

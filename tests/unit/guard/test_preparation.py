@@ -84,5 +84,5 @@ def test_a_liquidation_is_suspected_only_if_debt_and_collateral_both_fell(debt, 
 
     chain = lending()
     chain._positions = reading(debt, held)
-    chain._note_suspects(reading(10, 10), 7)
-    assert len(chain._suspects) == suspects
+    chain._note_possible_liquidations(reading(10, 10), 7)
+    assert len(chain._possibly_liquidated) == suspects

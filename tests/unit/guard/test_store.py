@@ -1,4 +1,4 @@
-"""`guard.db` returns the accounts and orders that were stored."""
+"""`save_account.db` returns the accounts and orders that were stored."""
 
 from contextlib import closing
 from dataclasses import replace
@@ -15,12 +15,12 @@ SIGNED = SignedOrder(ORDER, b"signature", b"h" * 20, b"s" * 20)
 
 def test_an_order_belongs_to_one_account_and_leaves_with_it():
     with closing(GuardStore(Store(":memory:"))) as store:
-        store.guard(FIRST)
-        store.take_order(FIRST, replace(SIGNED, signature=b"older"))
-        store.take_order(FIRST, SIGNED)
+        store.save_account(FIRST)
+        store.save_order(FIRST, replace(SIGNED, signature=b"older"))
+        store.save_order(FIRST, SIGNED)
         assert (store.order(FIRST), store.order(SECOND)) == (SIGNED, None)
         assert store.orders() == {FIRST.key: SIGNED}
         version = store.version()
-        store.leave(FIRST)
+        store.remove_account(FIRST)
         assert (store.order(FIRST), store.orders()) == (None, {})
         assert store.version() != version

@@ -10,7 +10,7 @@ from eth_account import Account
 from keeper.common.abi import decode_output
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.unwind_order import UNLIMITED, SignedOrder, UnwindOrder, helper_of, permit_call
-from keeper.guard.unwind_signing import signing_of
+from keeper.guard.unwind_signing import read_signing_inputs
 from keeper.transactions.signer import Signer
 from tests.support.stub_lenders import (
     CHAIN,
@@ -45,7 +45,7 @@ async def facts(versions=(1, 2), code="0x", allowance=0, collateral=" weth"):
     chain.on(SHARE, "name()", encode(["string"], ["Aave WETH"]))
     chain.on(SHARE, "nonces(address)", 3)
     chain.on(SHARE, "allowance(address,address)", allowance)
-    return await signing_of(chain, POOL, POSITION, collateral, "USDC")
+    return await read_signing_inputs(chain, POOL, POSITION, collateral, "USDC")
 
 
 def sign(typed, key=KEY):

@@ -1,4 +1,4 @@
-"""A command's withdrawal reaches the running guard through `guard.db`."""
+"""A command's withdrawal reaches the running guard through `save_account.db`."""
 
 from contextlib import closing
 from types import SimpleNamespace
@@ -14,7 +14,7 @@ def test_moved_funds_change_the_version_of_another_connection_and_no_account(tmp
     assert not list(tmp_path.iterdir()), "a home without a guard gets no database"
     account = GuardedAccount(bytes(20), "market", SETTINGS)
     with closing(open_store(config)) as running:
-        running.guard(account)
+        running.save_account(account)
         before = running.version()
         report_moved_funds(config)
         assert running.version() != before

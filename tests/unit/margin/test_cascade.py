@@ -9,7 +9,7 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, ChainId, symbol
 from keeper.margin import cascade, positions, stress
-from keeper.margin.batch import available, exposures
+from keeper.margin.batch import available_engines, exposures
 from keeper.margin.columns import Margins
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, RateKey
@@ -69,7 +69,7 @@ def test_a_market_without_depth_cannot_be_set() -> None:
         Parameters.decode(wrong.encode())
 
 
-@pytest.mark.parametrize("engine", available())
+@pytest.mark.parametrize("engine", available_engines())
 @pytest.mark.parametrize("extreme", [0.0, 0.2])
 def test_legs_and_books_give_the_same_reading(engine: str, extreme: float) -> None:
     rows = support.accounts(300, 17, extreme)

@@ -8,16 +8,20 @@ import pytest
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import symbol
 from keeper.margin import positions
-from keeper.margin.batch import available, evaluate_book
-from keeper.margin.columns import excluded, table
+from keeper.margin.batch import available_engines, evaluate_book
+from keeper.margin.columns import book_columns, excluded
 from keeper.margin.engine import evaluate
 from tests.support import margin_books as support
 
-FAST = [name for name in available() if name != "python"]
+FAST = [name for name in available_engines() if name != "python"]
 
 
 def test_all_three_engines_are_installed() -> None:
-    assert available() == ["numba", "numpy", "python"]  # the locked environment has all three
+    assert available_engines() == [
+        "numba",
+        "numpy",
+        "python",
+    ]  # the locked environment has all three
 
 
 @pytest.mark.parametrize("engine", FAST)
@@ -35,7 +39,7 @@ def test_every_engine_equals_the_reference(
         assert slow.gross[index] == fast.gross[index]
         assert slow.direction[index] == fast.direction[index]
     assert slow.totals() == fast.totals()
-    left = int(excluded(book, table(book, marks).usable).sum())
+    left = int(excluded(book, book_columns(book, marks).usable).sum())
     assert left < len(book) // 2  # the fast path is what was compared
 
 

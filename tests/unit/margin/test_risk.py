@@ -240,7 +240,7 @@ def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
         parts[6] = book if turn % 2 else parts[6]
         raw = msgpack.packb(parts)
         try:
-            risk_cli.reported(dump.load(raw), None, draw.choice(["python", "numpy"]))
+            risk_cli.report_of_tick(dump.load(raw), None, draw.choice(["python", "numpy"]))
         except LocalError:
             refused += 1
     assert 100 < refused < 600

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.legs import LegKind
 from keeper.margin import positions
-from keeper.margin.batch import available, evaluate_book
+from keeper.margin.batch import available_engines, evaluate_book
 from keeper.margin.engine import compare_risk
 from keeper.margin.tick import assess, by_risk, exposure
 from tests.support import margin_books as support
@@ -18,7 +18,7 @@ from tests.support import margin_books as support
 def test_every_engine_gives_the_same_tick(seed: int, extreme: float, local: bool) -> None:
     book = positions.build(support.accounts(1_200, seed, extreme))
     marks = support.marks(seed, local)
-    ticks = [assess(book, marks, engine) for engine in available()]
+    ticks = [assess(book, marks, engine) for engine in available_engines()]
     assert all(tick == ticks[0] for tick in ticks)
     margins = evaluate_book(book, marks, "python")
     line = marks.parameters.near_ppm

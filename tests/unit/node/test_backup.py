@@ -54,7 +54,7 @@ def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_p
     StoreLog(store).write((OpenedLog(b"\1" * 32), LoggedFinal(1, 9, b"\2" * 32)))
     SqliteSignLock(store).next_boot()
     Archive(store)
-    store.hold()  # as a running node does
+    store.hold_write_lock()  # as a running node does
     other = Store(home / "guard.db")
     EventLog(other)
     file = tmp_path / "keeper.tar.gz"
@@ -95,7 +95,7 @@ def test_a_restored_member_never_treats_a_possibly_known_epoch_as_new(
         session.parts = SimpleNamespace(home=new, network=NETWORK)  # type: ignore[assignment]
         session.committee = SimpleNamespace(epoch=epoch)  # type: ignore[assignment]
         tick = (began_ms - NETWORK.genesis_time_ms) // NETWORK.tick_ms
-        session.begins = SimpleNamespace(tick=tick)  # type: ignore[assignment]
+        session.start = SimpleNamespace(tick=tick)  # type: ignore[assignment]
         return session._never_voted()
 
     assert not never_voted(1, at_ms + 60_000), "its marker came with the keys"

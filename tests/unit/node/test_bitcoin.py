@@ -12,7 +12,7 @@ import trio.testing
 
 from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.contracts.records.committee import committee_of
-from keeper.devnet.litecoind import CHAIN, ledger_spec, with_coins
+from keeper.devnet.litecoind import CHAIN, ledger_spec, with_litecoin
 from keeper.node.epoch.member import MemberWork
 from keeper.node.node import Node
 from keeper.settings import config, home, network
@@ -28,7 +28,7 @@ PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 COINS = replace(
     PLAIN,
     chains=(*PLAIN.chains, ledger_spec()),
-    parameters=with_coins(Parameters.devnet([A, B])).encode(),
+    parameters=with_litecoin(Parameters.devnet([A, B])).encode(),
 )
 
 
@@ -39,7 +39,7 @@ async def test_a_member_pays_coins_where_there_are_some(
     file = tmp_path / "network.json"
     file.write_text(json.dumps(spec.to_json()))
     urls = {one.id: ("http://user:word@127.0.0.1:9",) for one in spec.chains}
-    keys = home.make(
+    keys = home.create(
         tmp_path / "home",
         file,
         urls,

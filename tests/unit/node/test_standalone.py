@@ -20,7 +20,7 @@ from p2p.frost.keyfile import TEST_KDF_COST
 def home(tmp_path, monkeypatch):
     """Return the settings of a home with a venue whose plug-in is missing, and its keys."""
     monkeypatch.setattr("keeper.policy_runtime.recorder.RecordFolder", Mock())
-    keys = home_folder.make(
+    keys = home_folder.create(
         tmp_path / "home", None, {1: ("http://127.0.0.1:1",)}, "secret", mode="shadow",
         p2p_port=None, http_port=9640, work=TEST_KDF_COST,
     )  # fmt: skip
@@ -32,7 +32,7 @@ async def test_a_broken_venue_stops_only_a_keeper_without_guarded_accounts(home)
     with pytest.raises(ConfigError):
         StandaloneNode(*home)
     with closing(open_store(home[0])) as store:
-        store.guard(GuardedAccount(bytes(20), "aave", GuardSettings(1, 2, 3)))
+        store.save_account(GuardedAccount(bytes(20), "aave", GuardSettings(1, 2, 3)))
     node = StandaloneNode(*home)
     with closing(node.store), closing(node.guard):
         assert any("missing_plug_in" in text for _, text in node.health().reasons)

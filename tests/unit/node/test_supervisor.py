@@ -17,7 +17,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node import node, standalone, startup, supervisor
-from keeper.node.log_writer import QUEUE, LogWriter
+from keeper.node.log_writer import MAX_QUEUED_LINES, LogWriter
 from keeper.settings import config
 from keeper.settings.keys import Keys
 from keeper.settings.sections import Http, NodeSection, Notify
@@ -73,7 +73,7 @@ async def test_a_node_waits_while_another_program_writes(
             lives += 1
             with closing(Store(settings.store_file)) as store:
                 store.read("PRAGMA busy_timeout=0")
-                store.hold()
+                store.hold_write_lock()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(supervisor.supervise, settings, Node, "Keeper 0")
@@ -117,7 +117,7 @@ async def test_a_node_that_fails_to_build_closes_its_database(
         )
     with closing(Store(settings.store_file)) as store:
         store.read("PRAGMA busy_timeout=0")
-        store.hold()
+        store.hold_write_lock()
     assert kept.value.what == "database or disk is full"
 
 
@@ -135,7 +135,7 @@ def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
     reader, writer = os.pipe()
     metrics = Metrics()
     with LogWriter(writer) as lines:
-        lines.count_in(metrics)
+        lines.export_metric(metrics)
         lines.write("heard\n")
         assert os.read(reader, 100) == b"heard\n"
         os.close(reader)
@@ -156,13 +156,13 @@ def test_an_unencodable_line_does_not_stop_logging(tmp_path: Path) -> None:
 def test_the_log_reports_lost_lines_once_it_can(tmp_path: Path) -> None:
     with (tmp_path / "log").open("wb") as file:
         lines = LogWriter(file.fileno())
-        for number in range(QUEUE + 2):  # its thread has not begun
+        for number in range(MAX_QUEUED_LINES + 2):  # its thread has not begun
             lines.write(f"{number}\n")
         with lines:
             pass
     said = (tmp_path / "log").read_text().splitlines()
     assert said[:2] == ["2 log lines were lost here", "0"]
-    assert said[-1] == str(QUEUE - 1)
+    assert said[-1] == str(MAX_QUEUED_LINES - 1)
 
 
 class Endpoint:

@@ -7,7 +7,7 @@ from keeper.common.errors import LocalError
 from p2p.addresses import AddressBook, AddressRecord, make_record, pack_records, unpack_records
 from p2p.identity import peer_id_of, peer_id_text
 from p2p.transport.host import Libp2pNetwork
-from p2p.transport.multiaddrs import read_address, resolved
+from p2p.transport.multiaddrs import read_address, resolve
 
 SEED = bytes([1]) * 32
 PEER, OTHER = peer_id_of(SEED), peer_id_of(bytes([2]) * 32)
@@ -45,7 +45,7 @@ def test_a_record_signed_by_another_peer_is_rejected() -> None:
 def test_records_of_other_peers_are_dropped() -> None:
     book = AddressBook()
     book.learn(make_record(SEED, PEER, 5, HOME))
-    book.keep_only(frozenset())
+    book.retain(frozenset())
     assert book.records() == ()
 
 
@@ -84,12 +84,12 @@ def test_our_record_supersedes_that_of_an_earlier_run() -> None:
     now, before = ("/ip4/127.0.0.1/tcp/1",), ("/ip4/127.0.0.1/tcp/2",)
     network = Libp2pNetwork(SEED, now[0])
     network.addresses = now
-    network._learn_own()
+    network._sign_own_record()
     network._learn(OTHER, pack_records([make_record(SEED, PEER, 1 << 63, before)]))
-    (held,) = network.book.records()
+    (held,) = network.address_book.records()
     assert (held.addresses, held.counter) == (now, (1 << 63) + 1)
     network._learn(OTHER, pack_records([make_record(SEED, PEER, 1, before)]))
-    assert network.book.records() == (held,)
+    assert network.address_book.records() == (held,)
 
 
 async def test_a_name_is_looked_up_when_it_is_dialled() -> None:
@@ -97,8 +97,8 @@ async def test_a_name_is_looked_up_when_it_is_dialled() -> None:
         PEER,
         "/dns4/localhost/tcp/4001",
     )
-    assert "/ip4/127.0.0.1/tcp/4001" in await resolved("/dns4/localhost/tcp/4001")
-    assert await resolved(HOME[0]) == HOME
+    assert "/ip4/127.0.0.1/tcp/4001" in await resolve("/dns4/localhost/tcp/4001")
+    assert await resolve(HOME[0]) == HOME
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ async def test_a_name_is_looked_up_when_it_is_dialled() -> None:
     ],
 )
 async def test_an_invalid_peer_address_resolves_to_nothing(place: str) -> None:
-    assert await resolved(place) == ()
+    assert await resolve(place) == ()
 
 
 @pytest.mark.parametrize("place", ["example.org:4001", "/ip4/example.org/tcp/4001"])
@@ -128,9 +128,9 @@ def test_an_announced_address_must_be_valid(place: str) -> None:
 
 def test_allowing_the_same_peers_again_has_no_effect() -> None:
     network = Libp2pNetwork(SEED, "/ip4/127.0.0.1/tcp/0")
-    network.allow(frozenset({OTHER}), frozenset())
+    network.set_roles(frozenset({OTHER}), frozenset())
     waited = network._changed
-    network.allow(frozenset({OTHER}), frozenset())
+    network.set_roles(frozenset({OTHER}), frozenset())
     assert network._changed is waited, "links would ask for addresses at every look"
-    network.allow(frozenset({OTHER}), frozenset({OTHER}))
+    network.set_roles(frozenset({OTHER}), frozenset({OTHER}))
     assert waited.is_set()

@@ -14,7 +14,7 @@ from p2p.gater import (
     BURST_FRAME_COST,
     CATCH_UP_S,
     FOLLOWER_FRAME_BYTES,
-    MEMBER_REFUSAL_S,
+    MAX_MEMBER_BAN_S,
     Gate,
     ScoreStore,
 )
@@ -36,10 +36,10 @@ class Bench:
         self.gate = Gate(
             ME, LIMITS, self.metrics, lambda: self.now, lambda p, r: self.cut.append((p, r)), book
         )
-        self.gate.allow(frozenset({ME, MEMBER}), frozenset({BONDED}))
+        self.gate.set_roles(frozenset({ME, MEMBER}), frozenset({BONDED}))
 
     def take(self, peer: bytes, frame: bytes = b"x", limit: int = 100) -> bool:
-        return self.gate.take(peer, "road", frame, Instant(self.now), limit)
+        return self.gate.admit_frame(peer, "road", frame, Instant(self.now), limit)
 
     def drops(self, peer: bytes) -> dict[Reason, int]:
         return dict(self.gate.scores.drops(peer))
@@ -50,29 +50,29 @@ def test_roles_and_the_quota_of_followers() -> None:
     gate = bench.gate
     assert gate.role(MEMBER) is Role.COMMITTEE
     assert gate.role(BONDED) is Role.BONDED
-    assert gate.admits(FOLLOWER) is None
-    gate.connected(FOLLOWER, True)
+    assert gate.refusal_reason(FOLLOWER) is None
+    gate.set_connected(FOLLOWER, True)
     another = peer_id_of(bytes([9]) * 32)
-    assert gate.admits(another) is Reason.NOT_ADMITTED
-    assert gate.admits(FOLLOWER) is None, "a connected follower may connect again"
-    assert gate.admits(BONDED) is None
-    gate.connected(FOLLOWER, False)
-    assert gate.admits(another) is None
-    assert gate.admits(ME) is Reason.DUPLICATE
+    assert gate.refusal_reason(another) is Reason.NOT_ADMITTED
+    assert gate.refusal_reason(FOLLOWER) is None, "a connected follower may connect again"
+    assert gate.refusal_reason(BONDED) is None
+    gate.set_connected(FOLLOWER, False)
+    assert gate.refusal_reason(another) is None
+    assert gate.refusal_reason(ME) is Reason.DUPLICATE
 
 
 def test_metrics_drop_the_labels_of_former_keepers() -> None:
     bench = Bench()
     for peer in OTHERS:
-        bench.gate.allow(frozenset({ME, MEMBER}), frozenset({peer}))
+        bench.gate.set_roles(frozenset({ME, MEMBER}), frozenset({peer}))
         for one in (peer, MEMBER):
             assert bench.take(one)
-            bench.gate.round_trip(one, 0.1)
-            bench.gate.late(one, 0.1)
-            bench.gate.sent(one, 1)
+            bench.gate.record_round_trip(one, 0.1)
+            bench.gate.record_lateness(one, 0.1)
+            bench.gate.count_sent(one, 1)
         assert not bench.take(peer, bytes(200))
         bench.now += 10
-    bench.gate.allow(frozenset({ME, MEMBER}), frozenset())
+    bench.gate.set_roles(frozenset({ME, MEMBER}), frozenset())
     told = bench.metrics.exposition().decode()
     assert all(peer_id_text(peer) not in told for peer in OTHERS)
     label = f'peer="{peer_id_text(MEMBER)}",road="road"'
@@ -95,7 +95,7 @@ def test_oversize_is_rejected_and_rate_is_limited() -> None:
 def test_bytes_are_limited_beside_frames() -> None:
     limits = Limits(bytes_per_s=100, bytes_burst=150)
     gate = Gate(ME, limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
-    gate.allow(frozenset({MEMBER}), frozenset())
+    gate.set_roles(frozenset({MEMBER}), frozenset())
     assert gate.admit_message(MEMBER, 100, 1000)
     assert not gate.admit_message(MEMBER, 100, 1000)
 
@@ -124,9 +124,9 @@ def test_an_offender_is_disconnected_once_and_banned() -> None:
     assert bench.cut == [(MEMBER, Reason.BAD_SIGNATURE)]
     assert bench.gate.inbox.receive_nowait() is None, "what it left is forgotten"
     assert not bench.take(MEMBER)
-    assert bench.gate.admits(MEMBER) is Reason.REFUSED
+    assert bench.gate.refusal_reason(MEMBER) is Reason.REFUSED
     bench.now = 1000.0
-    assert bench.gate.admits(MEMBER) is None
+    assert bench.gate.refusal_reason(MEMBER) is None
     text = bench.metrics.exposition().decode()
     assert 'keeper_p2p_cut_total{reason="bad_signature"} 1.0' in text
 
@@ -152,11 +152,11 @@ def test_a_member_over_its_rate_is_throttled_without_loss() -> None:
     bench = Bench()
     taken = 0
     for _ in range(100):
-        bench.now += bench.gate.wait(MEMBER, 1) + 1e-9
+        bench.now += bench.gate.throttle_delay(MEMBER, 1) + 1e-9
         taken += bench.take(MEMBER)
     assert taken == 100
     assert bench.now == pytest.approx(97 * BURST_FRAME_COST / LIMITS.frames_per_s, rel=0.01)
-    assert bench.gate.wait(BONDED, 1) == 0
+    assert bench.gate.throttle_delay(BONDED, 1) == 0
 
 
 class BackloggedStream:
@@ -172,7 +172,7 @@ class BackloggedStream:
 
 async def test_two_streams_of_a_member_lose_nothing_either(autojump_clock: object) -> None:
     gate = Gate(ME, Limits(), Metrics(), trio.current_time, lambda _peer, _reason: None)
-    gate.allow(frozenset({MEMBER}), frozenset())
+    gate.set_roles(frozenset({MEMBER}), frozenset())
     kept = 0
 
     def take(peer: bytes, body: bytes) -> bool:
@@ -190,14 +190,14 @@ async def test_two_streams_of_a_member_lose_nothing_either(autojump_clock: objec
 
 def test_a_backlog_after_a_local_stall_is_not_penalized() -> None:
     bench = Bench()
-    bench.gate.beat()
+    bench.gate.record_alive()
     bench.now = 30.0
-    bench.gate.flooded(BONDED, 10_000)
+    bench.gate.count_flood_drops(BONDED, 10_000)
     assert bench.cut == []
     while bench.now < 30.0 + CATCH_UP_S:
         bench.now += 0.5
-        bench.gate.beat()
-    bench.gate.flooded(BONDED, 10_000)
+        bench.gate.record_alive()
+    bench.gate.count_flood_drops(BONDED, 10_000)
     assert bench.cut == [(BONDED, Reason.RATE_LIMITED)]
 
 
@@ -205,22 +205,22 @@ def test_at_most_f_members_are_banned() -> None:
     store = Store(":memory:")
     bench = Bench(StoredScores(store))
     members = frozenset({MEMBER, BONDED, *OTHERS})  # eight including us, so f = 2
-    bench.gate.allow(frozenset(), members)  # scored before they became members
+    bench.gate.set_roles(frozenset(), members)  # scored before they became members
     for peer in sorted(members):
         for _ in range(30):
             bench.gate.report(peer, Reject(Reason.MALFORMED))
-    assert all(bench.gate.admits(peer) is Reason.REFUSED for peer in members)
+    assert all(bench.gate.refusal_reason(peer) is Reason.REFUSED for peer in members)
     again = Bench(StoredScores(store))
     again.now = bench.now
-    again.gate.allow(members, frozenset())
-    refused = [peer for peer in sorted(members) if again.gate.admits(peer)]
+    again.gate.set_roles(members, frozenset())
+    refused = [peer for peer in sorted(members) if again.gate.refusal_reason(peer)]
     assert len(refused) == 2
-    again.now += MEMBER_REFUSAL_S
-    assert not any(again.gate.admits(peer) for peer in members)
+    again.now += MAX_MEMBER_BAN_S
+    assert not any(again.gate.refusal_reason(peer) for peer in members)
     for peer in sorted(members):
         for _ in range(3):
             again.gate.report(peer, Reject(Reason.MALFORMED))
-    assert sum(again.gate.admits(peer) is not None for peer in members) == 2
+    assert sum(again.gate.refusal_reason(peer) is not None for peer in members) == 2
     store.close()
 
 
@@ -229,14 +229,14 @@ def test_only_current_and_former_keepers_may_send_large_frames() -> None:
     long = LIMITS.frame_bytes
     assert [bench.gate.frame_limit(peer) for peer in (MEMBER, BONDED)] == [long, long]
     assert bench.gate.frame_limit(FOLLOWER) == FOLLOWER_FRAME_BYTES
-    bench.gate.allow(frozenset({FOLLOWER}), frozenset())
+    bench.gate.set_roles(frozenset({FOLLOWER}), frozenset())
     assert bench.gate.frame_limit(MEMBER) == long, "it may not have heard"
     assert bench.gate.frame_limit(FOLLOWER) == long
 
 
 def test_allow_returns_the_removed_peers() -> None:
     bench = Bench()
-    assert bench.gate.allow(frozenset({BONDED}), frozenset()) == (MEMBER,)
+    assert bench.gate.set_roles(frozenset({BONDED}), frozenset()) == (MEMBER,)
     assert bench.gate.role(MEMBER) is Role.FOLLOWER
 
 
@@ -247,17 +247,17 @@ def test_scores_survive_a_restart() -> None:
         bench.gate.report(FOLLOWER, Reject(Reason.MALFORMED))
     again = Bench(StoredScores(store))
     again.now = 1.0
-    assert again.gate.admits(FOLLOWER) is Reason.REFUSED
+    assert again.gate.refusal_reason(FOLLOWER) is Reason.REFUSED
     assert again.gate.scores.standing(FOLLOWER, 1.0) is PeerStanding.REFUSED
     store.close()
 
 
 def test_peer_rows_show_latency_and_traffic() -> None:
     bench = Bench()
-    bench.gate.round_trip(MEMBER, 0.1)
-    bench.gate.round_trip(MEMBER, 0.2)
-    bench.gate.late(MEMBER, 0.05)
-    bench.gate.sent(MEMBER, 10)
+    bench.gate.record_round_trip(MEMBER, 0.1)
+    bench.gate.record_round_trip(MEMBER, 0.2)
+    bench.gate.record_lateness(MEMBER, 0.05)
+    bench.gate.count_sent(MEMBER, 10)
     bench.take(MEMBER, b"12345")
     row = next(row for row in bench.gate.peers() if row.peer == MEMBER)
     assert row.round_trip_s == pytest.approx(0.12)
@@ -271,7 +271,7 @@ def test_followers_share_one_metric_label() -> None:
         follower = peer_id_of(number.to_bytes(32, "big"))
         bench.gate.admit_message(follower, 1, 10)
         bench.gate.report(follower, Reject(Reason.MALFORMED))
-        bench.gate.round_trip(follower, 0.1)
+        bench.gate.record_round_trip(follower, 0.1)
     bench.gate.report(MEMBER, Reject(Reason.MALFORMED))
     text = bench.metrics.exposition().decode()
     assert 'keeper_p2p_dropped_total{peer="follower",reason="malformed"} 50.0' in text

@@ -26,7 +26,7 @@ def test_one_member_cannot_make_this_keeper_look_behind():
     participation = Participation(4, 0)
     for member, height, reached in ((1, 10**9, -1), (2, 50, 50), (3, 40, 50)):
         participation.on_message(member, Heartbeat(1, b"", 0, 0, b"", ((7, height),), 1, 0), 0)
-        assert participation.reached(7, faults=1) == reached
+        assert participation.indexed_height(7, faults=1) == reached
 
 
 def test_no_member_is_missing_after_a_pause_of_all():

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from keeper.common.hashing import keccak
 from p2p.consensus.effects import Broadcast, Effect, Noted, Send
-from p2p.rebroadcast import HOLD_S, Rebroadcaster
+from p2p.rebroadcast import REBROADCAST_DELAY_S, Rebroadcaster
 from p2p.types import NO_DIGEST, Certificate, Kind, Proposal, Vote
 from p2p.wire import digest_of
 from tests.support.consensus_cluster import make_committee
@@ -40,9 +40,9 @@ def test_own_messages_and_other_effects_are_never_delayed() -> None:
 def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None:
     one, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
     assert recipients(one.delay([effect], 1.0)) == [3]
-    assert one.deadline == 1.0 + HOLD_S
+    assert one.deadline == 1.0 + REBROADCAST_DELAY_S
     assert one.due(1.0) == []
-    assert recipients(one.due(1.0 + HOLD_S)) == [1, 2]
+    assert recipients(one.due(1.0 + REBROADCAST_DELAY_S)) == [1, 2]
     assert one.due(9.0) == []
 
 

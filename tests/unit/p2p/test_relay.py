@@ -29,13 +29,13 @@ def test_every_changed_or_missing_byte_is_detected():
 
 def test_f_plus_one_members_that_report_the_target_are_the_relays():
     origin = Relay(SEEDS[0], A)
-    origin.reported(OTHERS[0], pack_connections([A]))
+    origin.on_report(OTHERS[0], pack_connections([A]))
     for peer in OTHERS[1:]:
-        origin.reported(peer, pack_connections([A, B]))
+        origin.on_report(peer, pack_connections([A, B]))
     assert origin.routes(B, OTHERS, members=6) == OTHERS[1:3]
-    assert origin.lacks(OTHERS[0], B)
+    assert origin.lacks_connection(OTHERS[0], B)
     origin.disconnected(OTHERS[0])
-    assert not origin.lacks(OTHERS[0], B)
+    assert not origin.lacks_connection(OTHERS[0], B)
 
 
 def test_forwarding_is_rate_limited():

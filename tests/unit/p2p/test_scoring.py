@@ -7,10 +7,10 @@ from p2p import scoring
 from p2p.scoring import (
     ACCEPT,
     BAN_HISTORY_S,
+    BAN_MAX_S,
+    BAN_S,
     HALF_LIFE_S,
-    PEERS_HELD,
-    REFUSAL_MAX_S,
-    REFUSAL_S,
+    MAX_SCORED_PEERS,
     Ignore,
     PeerRateLimiter,
     PeerStanding,
@@ -35,16 +35,16 @@ def test_three_strikes() -> None:
 
 
 def test_a_ban_expires_and_doubles_up_to_a_limit() -> None:
-    scores, now, length = Scores(), 0.0, REFUSAL_S
+    scores, now, length = Scores(), 0.0, BAN_S
     for _ in range(9):
         offend(scores, Reason.OVERSIZE, 3, now)
         assert scores.standing(PEER, now + length - 0.1) is PeerStanding.REFUSED
         assert scores.standing(PEER, now + length) is not PeerStanding.REFUSED
         now += length
-        length = min(2 * length, REFUSAL_MAX_S)
-    now += BAN_HISTORY_S + REFUSAL_MAX_S
+        length = min(2 * length, BAN_MAX_S)
+    now += BAN_HISTORY_S + BAN_MAX_S
     offend(scores, Reason.OVERSIZE, 3, now)
-    assert scores.standing(PEER, now + REFUSAL_S) is not PeerStanding.REFUSED
+    assert scores.standing(PEER, now + BAN_S) is not PeerStanding.REFUSED
 
 
 def test_scores_halve() -> None:
@@ -89,7 +89,7 @@ def test_a_ban_survives_a_restart() -> None:
     offend(scores, Reason.BAD_SIGNATURE, 3)
     again = Scores(scores.records())
     assert again.standing(PEER, 1.0) is PeerStanding.REFUSED
-    assert again.standing(PEER, REFUSAL_S) is not PeerStanding.REFUSED
+    assert again.standing(PEER, BAN_S) is not PeerStanding.REFUSED
 
 
 def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,9 +114,9 @@ def test_drops_are_sorted_by_frequency() -> None:
 
 def test_the_score_table_is_bounded() -> None:
     scores = Scores()
-    for number in range(PEERS_HELD + 100):
+    for number in range(MAX_SCORED_PEERS + 100):
         scores.apply(number.to_bytes(4, "big"), Reject(Reason.MALFORMED), 0.0)
-    assert len(scores.records()) == PEERS_HELD
+    assert len(scores.records()) == MAX_SCORED_PEERS
 
 
 def test_bucket_bursts_then_flows() -> None:

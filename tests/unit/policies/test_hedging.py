@@ -187,7 +187,7 @@ def played(hedged: bool) -> HedgingSimulator:
     env, policy = HedgingSimulator("hedging", start, 1), Hedging()
     for step in range(1, 6 * 360):
         seen = env.view(NOW + 10_000 * step, ((MARKET, 2_000 * PRICE_UNIT),))
-        env.award(seen, tuple(policy.decide(seen, b"")[0]) if hedged else ())
+        env.apply_decisions(seen, tuple(policy.decide(seen, b"")[0]) if hedged else ())
     env.finish()
     return env
 

@@ -10,7 +10,7 @@ from keeper.common.units import ChainId
 from keeper.transactions.modes import capabilities_for
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome
 from policies.api import Act, Holding, MarketView, Skip, Task, Term, Wide
-from policies.authoring.sample_views import crash
+from policies.authoring.sample_views import crash_views
 from policies.deleverage import task_of
 from policies.liquidation import Liquidation, LiquidationConfig
 from policies.routing import Routing, RoutingConfig
@@ -105,7 +105,7 @@ async def test_a_transient_error_does_not_use_up_a_cooldown() -> None:
         failed = await host.outcome(market_view(2, accounts=2))
         assert failed.source == "fallback"
         assert failed.state == first.state, "the volume window is as before the failure"
-        await trio.sleep_until(host.quiet_until)
+        await trio.sleep_until(host.backoff_until)
         after = await host.outcome(market_view(2, accounts=2))
         assert after.source == "liquidation"
         nursery.cancel_scope.cancel()
@@ -152,7 +152,7 @@ def test_unreadable_pending_state_blocks_spending() -> None:
 def test_a_rebalance_waits_while_pending_state_is_unreadable() -> None:
     """A place that cannot be read is left out of a view: nothing moves to it, nor from it."""
     config = RoutingConfig(floor=1_000_000 * 10**6)
-    short = crash(30)[-1]
+    short = crash_views(30)[-1]
 
     def moves(view: MarketView) -> int:
         decisions, _ = Routing(config).decide(view, b"")

@@ -3,7 +3,7 @@
 import policies
 from keeper.common.units import symbol
 from policies.api import Holding, MarketView, Wide
-from policies.backtest.simulators.inventory import LANES, OTHER, USD
+from policies.backtest.simulators.inventory import LANES, OTHER_CHAIN, USD
 from policies.data.initial_state import CHAIN
 from policies.data.sources import Opening
 from policies.routing import IN_USE_MS, Routing
@@ -18,7 +18,7 @@ def moves(*history):
     for seconds, here, there in history:
         funds = tuple(
             Holding(chain, symbol("USDC"), Wide(amount * USD))
-            for chain, amount in ((CHAIN, here), (OTHER, there))
+            for chain, amount in ((CHAIN, here), (OTHER_CHAIN, there))
         )
         view = MarketView(0, seconds * 1000, 0, inventory=funds, bridges=LANES)
         acts, state = Routing().decide(view, state)

@@ -66,7 +66,7 @@ def test_a_mixture_of_trades_is_better_than_each() -> None:
     found = evaluate(market, tight.prices, tight.loads, mixed, "conic")
     assert found.shortfall <= 1e-9
     assert found.value > max(one.value for one in rough)
-    nothing = tuple(np.zeros(bank.tokens.shape) for bank in market.banks)
+    nothing = tuple(np.zeros(bank.tokens.shape) for bank in market.batches)
     assert blend(market, [nothing]) is not None
     alone = blend(market, [nothing, mixed])
     assert alone is not None
@@ -125,7 +125,7 @@ def test_a_true_bound_passes_and_wrong_ones_do_not() -> None:
         for pool in raw.pools
         if isinstance(pool, ConstantProduct)
     )
-    problem = replace(raw, pools=pools, held=tuple(amount * 1e6 for amount in raw.held))
+    problem = replace(raw, pools=pools, holdings=tuple(amount * 1e6 for amount in raw.holdings))
     found = solve(problem)
     sealed = certify(problem, found, int(found.value))
     assert check_bound(problem, sealed, 1000) is None
@@ -141,7 +141,7 @@ def test_a_true_bound_passes_and_wrong_ones_do_not() -> None:
     ]
     for forged in wrong:
         assert check_bound(problem, forged, 1000) is not None
-    deeper = replace(problem, held=tuple(amount * 2 for amount in problem.held))
+    deeper = replace(problem, holdings=tuple(amount * 2 for amount in problem.holdings))
     assert check_bound(deeper, sealed, 1000) is not None
 
 

@@ -72,7 +72,7 @@ def test_a_quote_over_tick_pools_is_exact_and_bounded(seed: int, other: int, amo
 
 def test_states_no_pool_can_be_in_are_refused() -> None:
     book = tick_book(1)
-    (first, net), *rest = book.crossings
+    (first, net), *rest = book.initialized_ticks
     for change in (
         {"tick": book.tick + 1},
         {"spacing": 0},
@@ -96,8 +96,8 @@ def test_a_pool_with_ticks_in_a_graph_file() -> None:
     row = {
         "chain": 1, "venue": "0x" + "11" * 20, "assets": ["USDC", "WETH"], "fee_ppm": 500,
         "spacing": 10, "sqrt_price": str(book.sqrt_price), "tick": book.tick,
-        "liquidity": str(book.liquidity), "ticks": [[t, str(n)] for t, n in book.crossings],
-        "words": [book.first, book.last],
+        "liquidity": str(book.liquidity), "ticks": [[t, str(n)] for t, n in book.initialized_ticks],
+        "words": [book.first_word, book.last_word],
     }  # fmt: skip
     (read,) = parse_graph(json.dumps({"swaps": [row]}), "here").swaps
     assert read == replace(tick_swap(0x11, 2))

@@ -15,7 +15,12 @@ from keeper.settings.parameters import (
     UnderlyingParameters,
     VenueParameters,
 )
-from keeper.settings.parameters.change_limits import FIXED, refused_change, refused_step, wait_s
+from keeper.settings.parameters.change_limits import (
+    FIXED_FIELDS,
+    refused_change,
+    refused_step,
+    wait_s,
+)
 
 BASE = Parameters.devnet()
 LIMITS = BASE.breakers
@@ -93,7 +98,7 @@ def grown(value: Any, factor: int) -> Any:
     """Return a value whose every number is multiplied; names stay."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         names = [one.name for one in dataclasses.fields(value) if one.init]
-        kept = {"decimals", "group", "chain", "bridge_class"} | FIXED
+        kept = {"decimals", "group", "chain", "bridge_class"} | FIXED_FIELDS
         kept |= {"initial_ppm"} if factor > 100 else set()
         return replace(
             value,

@@ -11,7 +11,7 @@ from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.contracts.leaves import seal_message
 from keeper.margin.proof import dumps, fault, loads
-from keeper.snapshot.archive import HISTORY, Archive
+from keeper.snapshot.archive import HISTORY_VIEWS, Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import is_sealed
 from keeper.snapshot.summary import account_of, prove_account, summary
@@ -78,7 +78,7 @@ def test_history_is_bounded() -> None:
     archive, made = filled(2)
     archive.add_seal(1, (1, 2, 3), 1)
     assert archive.counts() == (2, 1)
-    late = replace(made[-1][1], header=replace(made[-1][1].header, view=HISTORY + 2))
+    late = replace(made[-1][1], header=replace(made[-1][1].header, view=HISTORY_VIEWS + 2))
     archive.add(keccak(b"late"), late, 1)
     assert archive.get(1) is None
     assert archive.get(2) is not None

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from keeper.chain.bitcoin.ledger import HELD_TOPIC
-from keeper.chain.index.table import IndexedLog, first_table
+from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.bonds import BOND_TOPIC
@@ -32,8 +32,8 @@ def context(held: int, bonded: int):
     return SimpleNamespace(
         network=SimpleNamespace(hub=HUB, chain=specs.__getitem__),
         tables={
-            HUB: first_table(folds=True).apply(bonds),
-            CHAIN: first_table(folds=True).apply(
+            HUB: initial_table(folds=True).apply(bonds),
+            CHAIN: initial_table(folds=True).apply(
                 [IndexedLog(VAULT, (HELD_TOPIC,), held.to_bytes(32, "big"))]
             ),
         },

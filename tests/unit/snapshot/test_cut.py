@@ -5,7 +5,7 @@ from keeper.common.units import ChainId
 from keeper.settings.network import ChainSpec, Feed, NetworkSpec
 from keeper.snapshot.cut import choose_cut
 from keeper.snapshot.decisions import AgreedPrice, AttachedObservation, CutBlock
-from keeper.snapshot.prices import agree_prices, longest_ages_ms
+from keeper.snapshot.prices import agree_prices, max_ages_by_market
 
 CHAIN = ChainId(1)
 MARKET = b"ETH-USD".ljust(32, b"\0")
@@ -69,7 +69,7 @@ def prices(
     feeds = (Feed(MARKET, bytes(20), heartbeat_s),)
     chains = (ChainSpec(CHAIN, (), feeds=feeds), ChainSpec(ChainId(2), (), feeds=(QUICK,)))
     network = NetworkSpec(bytes(32), 0, 1_000, CHAIN, chains)
-    ages_ms = longest_ages_ms(network, oracle_age_s=60)
+    ages_ms = max_ages_by_market(network, oracle_age_s=60)
     agreed = agree_prices(ages_ms, before, observed, quorum=3, now_ms=1_000_000)
     return agreed.get(MARKET)
 

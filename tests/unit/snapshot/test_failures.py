@@ -117,7 +117,7 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     (change,) = env.view().decisions
     env.chains[B].elapse(change.expiry - env.chains[B].now + 1)
     assert change not in env.view().state.outstanding
-    assert forgery.unspent_leaves(env.snapshot.state.rules[forgery.UNSPENT]) == (change.leaf,)
+    assert forgery.unspent_leaves(env.snapshot.state.rules[forgery.UNSPENT_KEY]) == (change.leaf,)
     given(env, "Breaker", change.leaf if honest else b"\1" * 32)
     assert rotation.rotation_of(env.view().state).stolen == (() if honest else (1,))
 

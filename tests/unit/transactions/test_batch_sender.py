@@ -109,7 +109,9 @@ class Estimator:
 
 async def test_a_batch_has_gas_margins_and_ends_before_the_first_call_that_reverts():
     call, reverting = BatchCall(b"\x02" * 20), BatchCall(b"\x02" * 20, value=1)
-    ready = await BatchSender(Estimator(), 1, b"\x01" * 32)._ready([call, call, reverting, call])
+    ready = await BatchSender(Estimator(), 1, b"\x01" * 32)._estimate_independent(
+        [call, call, reverting, call]
+    )
     assert [one.gas for one in ready] == [125_000, 200_000]
 
 
@@ -157,7 +159,7 @@ async def test_a_signed_call_offers_twice_the_gas_price_plus_the_tip(suggested, 
 async def test_a_gas_limit_keeps_its_minimum_and_fits_a_block_if_the_estimate_does(
     least, block, gas
 ):
-    (raw,) = await BatchSender(Node(gas_limit=block), 1, KEY).sign([BatchCall(TO, least=least)])
+    (raw,) = await BatchSender(Node(gas_limit=block), 1, KEY).sign([BatchCall(TO, min_gas=least)])
     assert fields_of(raw)["gas"] == gas
 
 

@@ -14,7 +14,7 @@ from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import REPORT_S, CliSender, Notes
+from keeper.transactions.cli_sender import REPORT_S, CliSender, PendingTransactions
 from keeper.transactions.signer import Signer, call_of, nonce_of
 
 CHAIN, MINED_S = ChainId(7), 1_000_000_016
@@ -90,7 +90,7 @@ def ledger() -> Ledger:
 
 @pytest.fixture
 def owner(ledger: Ledger, tmp_path: Path) -> CliSender:
-    notes = Notes(tmp_path / "under-way.json")
+    notes = PendingTransactions(tmp_path / "under-way.json")
     return CliSender(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None)
 
 

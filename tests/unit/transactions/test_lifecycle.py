@@ -29,7 +29,7 @@ from keeper.transactions.ledger import (
     StateChange,
     TransactionLedger,
 )
-from keeper.transactions.profit import COIN_LOGS, NATIVE, TRANSFER, Price, profit
+from keeper.transactions.profit import NATIVE, NATIVE_TRANSFER_LOG_ADDRESS, TRANSFER, Price, profit
 from keeper.transactions.request import Intent, Mode, SenderRole, Status, TaskOutcome, TaskState
 from keeper.transactions.signer import Signer, UnsignedTransaction
 
@@ -433,7 +433,7 @@ def test_only_live_reads_keys(mode: Mode) -> None:
     equipment = modes.capabilities_for(mode, {(CHAIN, SenderRole.URGENT): never})
     assert not equipment.sends
     assert equipment.accepts == (mode is not Mode.OFF)
-    assert equipment.rehearses == (mode is Mode.DRY)
+    assert equipment.simulates == (mode is Mode.DRY)
 
 
 def test_live_needs_a_key_per_lane() -> None:
@@ -479,7 +479,9 @@ def test_profit_comes_from_receipts() -> None:
     assert earned.usd_e6 == 4_000_000 - 120_000
     assert earned.unpriced == ()
     coin = replace(
-        receipt(), logs=(transfer(COIN_LOGS, b"\x09" * 20, us, 10**17),), data_fee=Wei(7)
+        receipt(),
+        logs=(transfer(NATIVE_TRANSFER_LOG_ADDRESS, b"\x09" * 20, us, 10**17),),
+        data_fee=Wei(7),
     )
     assert profit([coin], us, prices).net == (((CHAIN, NATIVE), 10**17 - 30_000 * GWEI - 7),)
     assert profit([good], us, {}).unpriced == ((CHAIN, NATIVE), (CHAIN, usdc))
@@ -522,9 +524,9 @@ async def test_whoever_may_go_less_far_sends_nothing() -> None:
     place = (CHAIN, SenderRole.URGENT)
     keys = {place: lambda: b"\x07" * 32}
     own = Executor(TransactionLedger(Store(":memory:")), {CHAIN: cast(Any, None)}, Mode.LIVE, keys)
-    lower = own.up_to(Mode.SHADOW)
+    lower = own.limited_to(Mode.SHADOW)
     assert own.address(*place) is not None
     assert (own.mode, lower.mode, lower.address(*place)) == (Mode.LIVE, Mode.SHADOW, None)
     assert (await lower.submit(INTENT)).status is Status.RECORDED
-    assert own.up_to(Mode.LIVE) is own
-    assert lower.up_to(Mode.LIVE) is lower, "nobody goes further than his node"
+    assert own.limited_to(Mode.LIVE) is own
+    assert lower.limited_to(Mode.LIVE) is lower, "nobody goes further than his node"

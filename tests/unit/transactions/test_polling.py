@@ -61,4 +61,4 @@ async def test_polling_slows_to_a_minute_only_while_mined_tasks_wait_for_slow_fi
     worker._settling = all_mined
     for seconds, pause in zip((0, 8, 392, 600), pauses, strict=True):
         mock_clock.jump(seconds)
-        assert worker._pause() == pause
+        assert worker._poll_delay() == pause

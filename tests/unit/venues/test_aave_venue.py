@@ -46,7 +46,7 @@ from tests.support.stub_lenders import (
 )
 
 WETH, USDC = symbol("WETH"), symbol("USDC")
-PATH = uniswap_v3.path_of((WETH_TOKEN, USDC_TOKEN), (500,))
+PATH = uniswap_v3.encode_path((WETH_TOKEN, USDC_TOKEN), (500,))
 JOB, EXIT = "(address,address,address,address,uint256)", "(address,bool,bytes)"
 
 
@@ -356,7 +356,7 @@ def test_a_step_must_name_a_padded_address(account):
 async def test_an_outdated_helper_is_not_named_as_the_cause_of_a_refusal(aave):
     aave.usdc.grace_until = START_S
     venue = await venue_of(aave, helper=False)
-    aave.chain.on(close_contract.FIRST_ADDRESS, "version()", 1)
+    aave.chain.on(close_contract.V1_ADDRESS, "version()", 1)
     await venue.view([ALICE], aave.chain.header)
     assert (venue.refused.endswith(calls.GRACE), venue.lacks) == (True, close_contract.OUTDATED)
     assert venue.skipped() == {f"0x{ALICE.hex()}": f"USDC {calls.GRACE}"}
@@ -411,7 +411,7 @@ async def test_a_price_that_derives_from_a_feed_moves_with_it_within_an_hour(aav
 
     async def is_liquidatable_after(seconds):
         await venue.view([BOB], aave.chain.mine(seconds))
-        await venue.read_bases()
+        await venue.read_base_feeds()
         return await venue.forecast({USDC: 11 * DOLLAR // 10}) is not None
 
     assert await is_liquidatable_after(0)

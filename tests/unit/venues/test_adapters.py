@@ -38,7 +38,7 @@ AAVE = aave_v3.AaveDeployment(
 )
 PERP = perp_v2.PerpMarket(CHAIN, POOL, DATA, ORACLE, TOKEN, ETH)
 DEX = uniswap_v3.Dex(CHAIN, ROUTER, QUOTER)
-WAY = uniswap_v3.path_of((TOKEN, DOLLAR), (500,))
+WAY = uniswap_v3.encode_path((TOKEN, DOLLAR), (500,))
 AT = BlockRef(CHAIN, BlockNumber(1), b"\0" * 32)
 
 
@@ -169,10 +169,10 @@ def test_aave_reads_what_was_closed() -> None:
         USER.rjust(32, b"\0"),
     )
     data = encode(["uint256", "uint256", "address", "bool"], [5, 6, USER, False])
-    assert aave_v3.liquidation_in(AAVE, [log(POOL, topics, data)]) == aave_v3.AaveLiquidation(
+    assert aave_v3.decode_liquidation(AAVE, [log(POOL, topics, data)]) == aave_v3.AaveLiquidation(
         TOKEN, DOLLAR, USER, 5, 6
     )
-    assert aave_v3.liquidation_in(AAVE, [log(DATA, topics, data)]) is None
+    assert aave_v3.decode_liquidation(AAVE, [log(DATA, topics, data)]) is None
 
 
 def test_depth_counts_the_whole_cost_and_never_falls() -> None:
@@ -181,12 +181,12 @@ def test_depth_counts_the_whole_cost_and_never_falls() -> None:
     sizes = [10**18, 2 * 10**18, 4 * 10**18, 8 * 10**18, 16 * 10**18]
     data = [encode(shape, [amount, [0], [0], 0]) for amount in brings]
     weth, usdc = uniswap_v3.Asset(TOKEN, 18, 2_000 * 10**8), uniswap_v3.Asset(DOLLAR, 6, 10**8)
-    points = uniswap_v3.depth_of(weth, usdc, sizes, [*map(uniswap_v3.quoted_amount, data), 0, 1])
+    points = uniswap_v3.depth_curve(weth, usdc, sizes, [*map(uniswap_v3.quoted_amount, data), 0, 1])
     assert points == ((10**18, 5_000), (2 * 10**18, 5_000), (4 * 10**18, 20_000))
 
 
 def test_the_best_way_is_one_pool_or_two() -> None:
-    ways = uniswap_v3.candidates(TOKEN, DOLLAR, (TOKEN, USER))
+    ways = uniswap_v3.candidate_paths(TOKEN, DOLLAR, (TOKEN, USER))
     assert len(ways) == 4 + 9
     assert WAY in ways
     assert {len(way) for way in ways} == {43, 66}
@@ -195,8 +195,8 @@ def test_the_best_way_is_one_pool_or_two() -> None:
 
 
 def test_a_path_of_three_pools_goes_through_both_hubs() -> None:
-    path = uniswap_v3.path_of((TOKEN, USER, POOL, DOLLAR), (100, 500, 3_000))
-    assert path in uniswap_v3.candidates(TOKEN, DOLLAR, (POOL, USER))
+    path = uniswap_v3.encode_path((TOKEN, USER, POOL, DOLLAR), (100, 500, 3_000))
+    assert path in uniswap_v3.candidate_paths(TOKEN, DOLLAR, (POOL, USER))
 
 
 def test_swap_calldata_of_both_routers() -> None:
@@ -246,7 +246,7 @@ def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
     bad = [log(POOL, topics, b"") for topics in shapes]
     assert aave_v3.borrowers(bad) == ()
     assert perp_v2.traders(PERP, bad) == frozenset()
-    assert aave_v3.liquidation_in(AAVE, bad) is None
+    assert aave_v3.decode_liquidation(AAVE, bad) is None
     assert perp_v2.find_liquidation(PERP, bad) is None
     user = b"\0" * 12 + USER
     good = log(POOL, (aave_v3.BORROW_TOPIC, b"\0" * 32, user), b"")

@@ -11,7 +11,7 @@ from keeper.common.abi import decode_output
 from keeper.common.units import symbol
 from keeper.venues import close_contract
 from keeper.venues.block_reader import BlockReader
-from keeper.venues.close_contract import ClosingJob, FlashLoanSource, Helper
+from keeper.venues.close_contract import FlashLoanSource, Helper, LiquidationJob
 from keeper.venues.collateral_sales import Sales
 from keeper.venues.routes import sources
 from keeper.venues.routes.port import ENTRY_POINT_GROUP, Swap
@@ -21,7 +21,7 @@ DEX = Dex(1, b"\x01" * 20, b"\x02" * 20)
 SOLD, BOUGHT = Asset(b"\x03" * 20, 18, 2_000 * 10**8), Asset(b"\x04" * 20, 6, 10**8)
 PAIR = symbol("WETH"), symbol("USDC")
 ASSETS = dict(zip(PAIR, (SOLD, BOUGHT), strict=True))
-JOB = ClosingJob(*(bytes([n]) * 20 for n in range(5, 9)), 1_000)
+JOB = LiquidationJob(*(bytes([n]) * 20 for n in range(5, 9)), 1_000)
 
 
 @pytest.mark.parametrize(("tries", "dollars"), [(0, 1_990), (1, 1_980), (4, 1_900), (99, 1_900)])
@@ -48,13 +48,15 @@ def test_every_call_carries_its_minimum_profit():
 
 def test_the_first_helper_is_used_until_the_current_one_is_deployed():
     call = close_contract.pre_liquidate(JOB, DEX, b"", 0)
-    first, both = Helper.of([b"", b"\x01"]), Helper.of([b"\x02", b"\x01"])
-    assert (first.send(call).to, first.override) == (close_contract.FIRST_ADDRESS, b"")
-    assert both.send(call).to == close_contract.helper_address() != close_contract.FIRST_ADDRESS
+    first, both = Helper.decode([b"", b"\x01"]), Helper.decode([b"\x02", b"\x01"])
+    assert (first.addressed_call(call).to, first.override) == (close_contract.V1_ADDRESS, b"")
+    assert (
+        both.addressed_call(call).to == close_contract.helper_address() != close_contract.V1_ADDRESS
+    )
     with pytest.raises(ValueError, match="deploy-helper"):
-        first.send(call, [Swap(SOLD.token, DEX.router, b"")])
+        first.addressed_call(call, [Swap(SOLD.token, DEX.router, b"")])
     with pytest.raises(ValueError, match="the limits are"):
-        both.send(call, [Swap(SOLD.token, DEX.router, bytes(20_000))])
+        both.addressed_call(call, [Swap(SOLD.token, DEX.router, bytes(20_000))])
 
 
 @dataclass

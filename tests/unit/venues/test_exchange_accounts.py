@@ -7,7 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.common.errors import RemoteFault
-from keeper.venues.exchanges import ExchangeClient, ExchangeRefusal, accounts_of, settlement_of
+from keeper.venues.exchanges import (
+    ExchangeClient,
+    ExchangeRefusal,
+    accounts_of,
+    settlement_currency,
+)
 from keeper.venues.margin_account import net_delta
 from tests.support.stub_exchange import BALANCE, ETH, MARKETS, PEPE, position
 
@@ -20,7 +25,7 @@ def accounts(*positions, markets=MARKETS):
 def test_a_cross_account_has_the_exchanges_equity_and_margin():
     (cross,) = accounts(position(), position(symbol=PEPE, contracts=0)).values()
     assert (cross.equity, cross.maintenance, cross.withdrawable) == (2_000, 200, 900)
-    assert (cross.size_of("ETH"), settlement_of(cross)) == (-10, "USDT")
+    assert (cross.size_of("ETH"), settlement_currency(cross)) == (-10, "USDT")
     assert round(cross.liquidation_price(cross.holdings[0]), 2) == Decimal("2178.22")
 
 
@@ -30,7 +35,7 @@ def test_an_isolated_position_is_an_account_in_units_of_its_underlying():
     (holding,) = found["P"].holdings
     assert (holding.size, holding.price, holding.lot) == (10_000, Decimal("0.00002"), 1_000)
     assert (found["P"].equity, found["P"].isolated, found["cross"].holdings) == (700, True, ())
-    assert [settlement_of(account) for account in found.values()] == ["USDC", "USDT"]
+    assert [settlement_currency(account) for account in found.values()] == ["USDC", "USDT"]
 
 
 def test_only_linear_swaps_and_futures_are_read():

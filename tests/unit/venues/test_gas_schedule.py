@@ -18,5 +18,5 @@ async def test_the_assumed_gas_is_scaled_once(aave, monkeypatch, amsterdam):
     monkeypatch.setattr(aave.chain, "fees", fees)
     venue = await venue_of(aave)
     for _ in range(2):
-        await venue._read_slow(BlockReader(aave.chain, aave.chain.mine()))
+        await venue._read_fees_and_terms(BlockReader(aave.chain, aave.chain.mine()))
         assert venue.gas_units == pytest.approx(CallKind.LIQUIDATION.measured(amsterdam), rel=0.025)

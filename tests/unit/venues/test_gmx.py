@@ -36,9 +36,11 @@ def reader(monkeypatch):
     """A long of 10 ETH with 1 ETH of collateral, $20 of fees and a requirement of $200."""
     numbers = (20_000 * 10**30, 10 * 10**18, 10**18, *[0] * 7)
     outputs = {
-        gmx.LIST: encode([gmx.POSITIONS], [[((OWNER, MARKET, WETH), numbers, (True,))]]),
+        gmx.GET_POSITIONS: encode([gmx.POSITIONS], [[((OWNER, MARKET, WETH), numbers, (True,))]]),
         gmx.GET_MARKET: encode([gmx.MARKET], [(MARKET, WETH, WETH, USDC)]),
-        gmx.CHECK: encode(gmx.CHECKED, [False, "", (1_980 * 10**30, 10**30, 200 * 10**30)]),
+        gmx.IS_LIQUIDATABLE: encode(
+            gmx.IS_LIQUIDATABLE_OUTPUT, [False, "", (1_980 * 10**30, 10**30, 200 * 10**30)]
+        ),
     }
 
     async def read(chain, calls, gas):
@@ -60,13 +62,15 @@ async def test_collateral_in_ether_adds_to_the_delta_and_raises_the_liquidation_
 
 
 async def test_a_reader_that_does_not_answer_is_an_error_and_not_an_empty_account(reader):
-    reader[0][gmx.LIST] = b""
+    reader[0][gmx.GET_POSITIONS] = b""
     with pytest.raises(ValueError, match="getAccountPositions of GMX's Reader"):
         await gmx.read_positions(None, reader[1], "gmx", bytes.fromhex(OWNER[2:]))
 
 
 async def test_the_guard_raises_an_alert_for_a_position_near_liquidation(reader):
-    reader[0][gmx.CHECK] = encode(gmx.CHECKED, [False, "", (900 * 10**30, 10**30, 200 * 10**30)])
+    reader[0][gmx.IS_LIQUIDATABLE] = encode(
+        gmx.IS_LIQUIDATABLE_OUTPUT, [False, "", (900 * 10**30, 10**30, 200 * 10**30)]
+    )
     env = PairEnv()
     env.section = {"url": reader[1].url}
     context = env.context(name="gmx@arbitrum")

@@ -48,7 +48,7 @@ def test_an_older_read_does_not_replace_a_newer_one_until_a_reorg():
     book.update({b"a": [(1, 5)]}, block(9))
     book.update({b"a": [(1, 4)]}, block(8))
     assert book.legs(b"a") == {1: 5}
-    book.forget_blocks()
+    book.reset_read_heights()
     book.update({b"a": [(1, 4)]}, block(8))
     assert book.legs(b"a") == {1: 4}
 

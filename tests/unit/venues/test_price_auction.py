@@ -13,13 +13,13 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.sections import section_of
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
-from keeper.policy_runtime.venue.oracle_auction import bidder_of
+from keeper.policy_runtime.venue.oracle_auction import bidding_signer
 from keeper.transactions.bundles import BidStore, BundleBid, bundle, relay_of
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.transactions.signer import Signer
-from keeper.venues.price_auction import MAX_CALL, AuctionSection, parse, update_of
+from keeper.venues.price_auction import MAX_CALL, AuctionSection, decode_price_update, parse
 from tests.support.mev_share import MevShare, mev_share, update
 
 FEED = "0x" + "5a" * 20
@@ -33,7 +33,7 @@ def raw(event: object) -> bytes:
 
 
 def test_an_update_is_the_median_of_its_report() -> None:
-    found = update_of(raw(update(FEED, [7, 1, 9, 5])), FEEDS)
+    found = decode_price_update(raw(update(FEED, [7, 1, 9, 5])), FEEDS)
     assert found is not None
     assert (found.tx_hash, dict(found.answers)) == (b"\x11" * 32, {next(iter(FEEDS)): 7})
 
@@ -68,7 +68,7 @@ CALL = update(FEED, [5])["txs"][0]["callData"]
     ],
 )
 def test_whatever_else_a_stream_tells_is_passed_over(event: bytes) -> None:
-    assert update_of(event, FEEDS) is None
+    assert decode_price_update(event, FEEDS) is None
 
 
 def test_events_are_whole_however_they_are_torn() -> None:
@@ -101,7 +101,7 @@ async def test_a_stream_that_is_none_is_a_fault_that_says_why(said: bytes, why: 
     async with mev_share() as node:
         node.serve = Odd().serve  # type: ignore[method-assign]
         with trio.fail_after(10), pytest.raises(RemoteFault, match=why):
-            await EventStream(node.url, silent_s=0.2).follow(lambda: None, lambda _: None)
+            await EventStream(node.url, idle_timeout_s=0.2).follow(lambda: None, lambda _: None)
 
 
 async def test_a_relay_request_is_authenticated_and_a_refusal_is_reported() -> None:
@@ -129,7 +129,7 @@ def test_bids_are_kept_until_it_is_known_how_they_ended() -> None:
     BidStore(store, "one").add(BID)
     assert BidStore(store, "two").open() == []
     assert BidStore(store, "one").open() == [BID]
-    BidStore(store, "one").end(BID)
+    BidStore(store, "one").remove(BID)
     assert BidStore(store, "one").open() == []
 
 
@@ -159,10 +159,10 @@ def test_who_bids_sends_nothing_else_and_has_a_key_in_live_mode_only() -> None:
             TransactionLedger(Store(":memory:")), {ChainId(1): Any}, mode, {place: lambda: key}
         )
 
-    assert bidder_of(executor(Mode.SHADOW), place, lambda: b"no key") is None
-    assert bidder_of(executor(Mode.DRY), place, lambda: b"no key") is None
-    found = bidder_of(executor(Mode.LIVE), place, lambda: b"\x08" * 32)
+    assert bidding_signer(executor(Mode.SHADOW), place, lambda: b"no key") is None
+    assert bidding_signer(executor(Mode.DRY), place, lambda: b"no key") is None
+    found = bidding_signer(executor(Mode.LIVE), place, lambda: b"\x08" * 32)
     assert found is not None
     assert found.address == Signer(b"\x08" * 32).address
     with pytest.raises(ConfigError, match="sends from"):
-        bidder_of(executor(Mode.LIVE), place, lambda: key)
+        bidding_signer(executor(Mode.LIVE), place, lambda: key)

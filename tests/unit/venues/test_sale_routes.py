@@ -30,7 +30,7 @@ from tests.support.stub_lenders import (
 )
 
 SHARE, SANDBOX = b"\x71" * 20, b"\x72" * 20
-PATH = uniswap_v3.path_of((WETH_TOKEN, USDC_TOKEN), (500,))
+PATH = uniswap_v3.encode_path((WETH_TOKEN, USDC_TOKEN), (500,))
 PAIR = symbol("SHARE"), symbol("USDC")
 
 

@@ -78,7 +78,7 @@ async def test_an_aave_venue_sells_along_the_pool_that_the_operator_chose(chain)
     spec = aave_spec(tokens=TOKENS, sales=["WETH USDC 3000"], shares_ppm=0, **hexed(morpho=BLUE))
     assert (spec.morpho, spec.shares_ppm, aave_spec().morpho) == (BLUE, 0, b"")
     sales = (await aave.open_aave(spec, chain, KEEPER))._sales
-    path = uniswap_v3.path_of((WETH_TOKEN, USDC_TOKEN), (3_000,))
+    path = uniswap_v3.encode_path((WETH_TOKEN, USDC_TOKEN), (3_000,))
     assert sales.path((symbol("WETH"), symbol("USDC"))) == path
     assert (sales.hubs, sales.dex.is_router02) == ((WETH_TOKEN, USDC_TOKEN), True)
     assert (await aave.open_aave(aave_spec(sales=[]), chain, KEEPER))._sales is None

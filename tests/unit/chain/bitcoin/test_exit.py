@@ -3,7 +3,7 @@
 import pytest
 from coincurve import PrivateKey, PublicKeyXOnly
 
-from keeper.chain.bitcoin.exit import MAX_COINS, exit_transaction, parse_descriptor
+from keeper.chain.bitcoin.exit import MAX_INPUTS, exit_transaction, parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
 from keeper.chain.bitcoin.transactions import BitcoinOutput, Outpoint
 from keeper.chain.bitcoin.vault import leaf_hash, vault_address
@@ -59,4 +59,4 @@ def test_a_wrong_key_or_unusable_inputs_are_rejected() -> None:
     with pytest.raises(ValueError, match="the fee would be"):
         exit_transaction(way, [(coin[0], 2_000)], SECRET, TO, 10)
     with pytest.raises(ValueError, match="one transaction takes out"):
-        exit_transaction(way, [coin] * (MAX_COINS + 1), SECRET, TO, 10)
+        exit_transaction(way, [coin] * (MAX_INPUTS + 1), SECRET, TO, 10)

@@ -8,7 +8,7 @@ import pytest
 
 from keeper.chain.bitcoin.encoding import pay_to_key_hash
 from keeper.chain.bitcoin.ledger import NewKey
-from keeper.chain.bitcoin.payments import MAX_COINS, MAX_RAISES
+from keeper.chain.bitcoin.payments import MAX_FEE_BUMPS, MAX_INPUTS
 from keeper.chain.bitcoin.transactions import Transaction
 from keeper.common.store import Store
 from keeper.snapshot.settlement.bitcoin import MOVE_AFTER_S
@@ -74,7 +74,7 @@ def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
         fees.append(sum(one.fee for one in made))
         env.block()
     assert fees == sorted(fees)
-    assert payment.raised == MAX_RAISES
+    assert payment.raised == MAX_FEE_BUMPS
     # Bitcoin nodes accept replace-by-fee. Litecoin nodes do not, so a child pays the fee.
     assert len(versions) == (11 if name == "bitcoin" else 1)
     assert fees[-1] > 10 * fees[0]
@@ -92,11 +92,11 @@ def test_utxos_move_before_the_exit_timelock_expires() -> None:
 
 def test_many_utxos_are_consolidated_until_they_cover_the_payout() -> None:
     env = CoinEnv()
-    env.block(*[env.pay((0, COIN)) for _ in range(3 * MAX_COINS)])
-    env.decide(LEAF, "Release", 0, 2 * MAX_COINS * COIN, PAYEE)
+    env.block(*[env.pay((0, COIN)) for _ in range(3 * MAX_INPUTS)])
+    env.decide(LEAF, "Release", 0, 2 * MAX_INPUTS * COIN, PAYEE)
     for _ in range(6):
         for payment in env.view():
-            assert len(payment.coins) <= MAX_COINS
+            assert len(payment.coins) <= MAX_INPUTS
             env.block(*[one.transaction for one in env.spends(payment)])
             if payment.leaf == LEAF:
                 return
@@ -130,7 +130,7 @@ def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
         mined = []
         for transaction in draw.sample(sorted(known.values(), key=lambda t: t.txid), len(known)):
             coins = {one.outpoint for one in transaction.inputs}
-            there = all(one in env.ledger._coins for one in coins)
+            there = all(one in env.ledger._utxos for one in coins)
             if there and not coins & spent and draw.random() < 0.2:
                 mined.append(transaction)
                 spent |= coins
@@ -182,7 +182,7 @@ def test_a_payment_may_use_other_inputs_once_a_locked_input_is_spent(tmp_path: P
     left = COINS[1:]
     assert may(lock, LEAF, COINS[1:3], b"payout", left)
     assert not may(lock, LEAF, COINS[3:], b"payout", left)
-    lock.forget(COINS[3:])
+    lock.release_spent(COINS[3:])
     assert may(lock, OTHER, COINS[3:], b"payout", COINS[3:])
 
 
@@ -190,7 +190,7 @@ def test_a_decision_is_free_once_its_payment_can_never_be_mined(tmp_path: Path) 
     """The owner spent one of two inputs unilaterally while the decision was not due."""
     lock = lock_of(tmp_path)
     assert may(lock, LEAF, COINS[:2], b"payout", COINS)
-    lock.forget(COINS[1:])
+    lock.release_spent(COINS[1:])
     assert may(lock, LEAF, COINS[1:3], b"payout", COINS[1:])
 
 

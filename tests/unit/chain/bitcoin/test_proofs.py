@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.chain.bitcoin.blocks import read_block, root_of
+from keeper.chain.bitcoin.blocks import merkle_root_of, read_block
 from keeper.chain.bitcoin.daemons import Daemons
-from keeper.chain.bitcoin.encoding import compact
+from keeper.chain.bitcoin.encoding import compact_size
 from keeper.chain.bitcoin.headers import (
     RETARGET_BLOCKS,
     BitcoinHeader,
@@ -84,7 +84,7 @@ def test_pruned_headers_are_removed_from_the_height_index() -> None:
     ]
     daemons = Daemons(EASY, ["http://127.0.0.1:9"], (0, headers))
     for height in range(0, 4 * RETARGET_BLOCKS, 100):
-        daemons.forget(height)
+        daemons.prune(height)
     assert daemons.branch.first > 0
     assert [daemons.height_of(header.id) for header in headers] == [
         at if at >= daemons.branch.first else None for at in range(4 * RETARGET_BLOCKS)
@@ -134,10 +134,10 @@ COINBASE = Transaction(
 
 
 def block_of(transactions: list[Transaction]) -> tuple[BitcoinHeader, bytes]:
-    root = root_of([one.txid for one in transactions])
+    root = merkle_root_of([one.txid for one in transactions])
     header = BitcoinHeader.of(bytes(36) + root + bytes(12))
     raws = b"".join(one.encode() for one in transactions)
-    return header, header.raw + compact(len(transactions)) + raws
+    return header, header.raw + compact_size(len(transactions)) + raws
 
 
 def test_an_incomplete_or_reordered_block_is_rejected() -> None:
@@ -145,13 +145,16 @@ def test_an_incomplete_or_reordered_block_is_rejected() -> None:
     header, raw = block_of(transactions)
     block = read_block(EASY, 1, header, raw)
     assert [one for _, one in block.transactions] == transactions
-    fewer = header.raw + compact(6) + b"".join(one.encode() for one in transactions[:-1])
+    fewer = header.raw + compact_size(6) + b"".join(one.encode() for one in transactions[:-1])
     with pytest.raises(ValueError, match="Merkle root"):
         read_block(EASY, 1, header, fewer)
     swapped = [transactions[1], COINBASE, *transactions[2:]]
     with pytest.raises(ValueError, match="not a coinbase"):
         read_block(
-            EASY, 1, header, header.raw + compact(7) + b"".join(one.encode() for one in swapped)
+            EASY,
+            1,
+            header,
+            header.raw + compact_size(7) + b"".join(one.encode() for one in swapped),
         )
     with pytest.raises(ValueError, match="too early"):
         read_block(EASY, 1, header, raw[:-1])
@@ -164,7 +167,7 @@ def test_a_duplicated_last_transaction_is_rejected() -> None:
     row = [sha256d(ids[0] + ids[1]), sha256d(ids[2] + ids[2])]
     assert sha256d(row[0] + row[1]) == header.root  # the control: the same root with it twice
     twice = [*transactions, transactions[2]]
-    raw = header.raw + compact(4) + b"".join(one.encode() for one in twice)
+    raw = header.raw + compact_size(4) + b"".join(one.encode() for one in twice)
     with pytest.raises(ValueError, match="repeated"):
         read_block(EASY, 1, header, raw)
 

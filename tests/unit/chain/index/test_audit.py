@@ -12,7 +12,7 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.index import audit
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table
-from keeper.chain.index.watcher import AGAIN_S, AUDIT_S, Watcher
+from keeper.chain.index.watcher import AUDIT_S, REAUDIT_S, Watcher
 from keeper.chain.port import Log as ChainLog
 from keeper.chain.simulated import CallFrame, SimulatedChain
 from keeper.chain.storage import MAX_SLOTS, vyper_slot
@@ -42,7 +42,7 @@ LOGS = [
 ]
 STATE = {
     (VAULT, vyper_slot(audit.VAULT_BALANCES, ALICE, TOKEN)): 500,
-    (PERPS, vyper_slot(audit.PERPS_PLACE, MARKET)): 1,
+    (PERPS, vyper_slot(audit.PERPS_MARKET_INDEX, MARKET)): 1,
     (PERPS, vyper_slot(audit.PERPS_REALISED, ALICE)): 2**256 - 7,
     (PERPS, vyper_slot(audit.PERPS_HOLDINGS, ALICE, 0)): (
         (2**88 + SIZE) << 168 | QUOTE << 80 | (2**80 + FUNDING)
@@ -108,7 +108,7 @@ def test_storage_slots_match_the_compiler_layout() -> None:
         return int(out["layout"]["storage_layout"][name]["slot"])
 
     assert slot("Vault", "balances") == audit.VAULT_BALANCES
-    assert slot("Perps", "place") == audit.PERPS_PLACE
+    assert slot("Perps", "place") == audit.PERPS_MARKET_INDEX
     assert slot("Perps", "holdings") == audit.PERPS_HOLDINGS
     assert slot("Perps", "realised") == audit.PERPS_REALISED
 
@@ -145,7 +145,7 @@ async def test_a_disproven_index_is_no_longer_served(
         await trio.sleep(3 * AUDIT_S)
         assert watcher.index.recent(), "a proof that cannot be had disproves nothing"
         chain.broken = None
-        await trio.sleep(AGAIN_S + 2 * AUDIT_S)
+        await trio.sleep(REAUDIT_S + 2 * AUDIT_S)
         assert watcher.index.recent() == ()
         assert watcher.index.at(newest.number, newest.hash, newest.table.root) is None
         chain.mine()

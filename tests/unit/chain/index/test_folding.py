@@ -9,7 +9,7 @@ import trio.testing
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index.accounts import AccountIndex
 from keeper.chain.index.observation import SeenHead
-from keeper.chain.index.store import EVERY_BLOCKS, IndexStore
+from keeper.chain.index.store import FOLD_INTERVAL_BLOCKS, IndexStore
 from keeper.chain.index.table import FOLDING, IndexedLog, Table
 from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import Log as ChainLog
@@ -49,7 +49,7 @@ class FoldingEnv(ClearingEnv):
     def view(self, mine: bool = True, skip: int = 0) -> Snapshot:
         snapshot = super().view(mine, skip)
         for chain in self.chains.values():
-            chain.table = chain.table.forget(snapshot.cut[chain.id].number)
+            chain.table = chain.table.prune(snapshot.cut[chain.id].number)
         return snapshot
 
 
@@ -86,7 +86,7 @@ def test_the_root_commits_to_folded_events_and_is_unaffected_by_pruning() -> Non
     assert table.root != FOLDING.apply([balance(1, 5), used(1)]).root
     assert table.root != FOLDING.apply([balance(1, 5), used(2), used(1)]).root
     assert table.get(VAULT, *used(1).topics) is not None
-    forgetful = table.forget(1)
+    forgetful = table.prune(1)
     assert forgetful.get(VAULT, *used(1).topics) is None
     assert forgetful.root == table.root
     assert forgetful.apply([used(3)]).root == table.apply([used(3)]).root
@@ -98,10 +98,10 @@ def test_an_index_does_not_grow_with_finished_records() -> None:
     for number in range(3_000):
         posted = IndexedLog(VAULT, (heads[number % 2], number.to_bytes(32, "big")), bytes(64))
         index.append(number, keccak(bytes([number % 256])), 0, [posted, used(number, number)])
-        index.agree(number - 2)
+        index.mark_agreed(number - 2)
     assert index.newest is not None
     assert len(index.newest.table) == 0
-    assert sum(map(len, index.newest.table.over.values())) <= 3
+    assert sum(map(len, index.newest.table.finished.values())) <= 3
 
 
 class Chain(SimulatedChain):
@@ -123,13 +123,13 @@ class Chain(SimulatedChain):
 
 async def started(chain: Chain, kept: IndexStore) -> Table:
     """Start a watcher, let a state agree on its newest block, and return that table."""
-    watcher = Watcher(SPEC, chain, kept=kept)
+    watcher = Watcher(SPEC, chain, store=kept)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         while watcher.index.newest is None:
             await watcher.moved.wait()
         newest = watcher.index.newest
-        watcher.agree(newest.number)
+        watcher.mark_agreed(newest.number)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()  # a running write still completes
     return newest.table
@@ -137,9 +137,9 @@ async def started(chain: Chain, kept: IndexStore) -> Table:
 
 async def test_a_restart_reads_only_new_blocks() -> None:
     store, chain = Store(":memory:"), Chain()
-    chain.mine(2 * EVERY_BLOCKS)
+    chain.mine(2 * FOLD_INTERVAL_BLOCKS)
     first = await started(chain, IndexStore(store, SPEC))
-    assert chain.asked > 2 * EVERY_BLOCKS
+    assert chain.asked > 2 * FOLD_INTERVAL_BLOCKS
     chain.mine(10)
     chain.asked = 0
     again = await started(chain, IndexStore(store, SPEC))
@@ -152,11 +152,11 @@ async def test_a_restart_reads_only_new_blocks() -> None:
 
 async def test_stored_events_of_an_orphaned_block_are_not_used() -> None:
     store, chain, other = Store(":memory:"), Chain(), Chain()
-    chain.mine(2 * EVERY_BLOCKS)
+    chain.mine(2 * FOLD_INTERVAL_BLOCKS)
     await started(chain, IndexStore(store, SPEC))
-    other.mine(EVERY_BLOCKS)
+    other.mine(FOLD_INTERVAL_BLOCKS)
     other.reorg(5)
-    other.mine(EVERY_BLOCKS + 20)
+    other.mine(FOLD_INTERVAL_BLOCKS + 20)
     assert (await started(other, IndexStore(store, SPEC))).complete_after == -1
     assert IndexStore(store, replace(SPEC, start_block=3)).until == 2
 

@@ -94,7 +94,7 @@ async def test_roots_do_not_depend_on_the_read_batch_size(step: int, tmp_path: P
     one_by_one = await roots(live, live.chain, 11, 1)  # type: ignore[arg-type]
     assert set(range(2, 12)) <= one_by_one.keys()
     store = Store(tmp_path / "index.db")
-    late = Watcher(SPEC, Chain(), kept=IndexStore(store, SPEC))
+    late = Watcher(SPEC, Chain(), store=IndexStore(store, SPEC))
     seen = await roots(late, late.chain, 11, step)  # type: ignore[arg-type]
     assert seen.items() <= one_by_one.items()
     assert seen[11] == one_by_one[11]

@@ -218,7 +218,7 @@ async def test_a_restart_needs_no_endpoint_for_stored_events(tmp_path: Path) -> 
     store, chain = Store(tmp_path / "keeper.db"), Chain()
     chain.loud = True
     chain.mine(6)
-    first = Watcher(SPEC, chain, kept=IndexStore(store, SPEC))
+    first = Watcher(SPEC, chain, store=IndexStore(store, SPEC))
     await indexed(first, 8)
     newest = first.index.newest
     assert newest is not None

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from keeper.chain.light_client.service import configured
+from keeper.chain.light_client.service import light_client_of
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.common.units import ChainId
@@ -43,7 +43,7 @@ def test_a_rendered_section_is_read_back(tmp_path: Path) -> None:
     assert config.load(_home(tmp_path, "")).light_client == {}
     read = config.load(_home(tmp_path, SECTION))
     assert read.light_client == {CHAIN: SETTINGS}
-    service = configured(CHAIN, SETTINGS, Store(":memory:"), lambda: 1_700_000_042.9)
+    service = light_client_of(CHAIN, SETTINGS, Store(":memory:"), lambda: 1_700_000_042.9)
     assert service.spec.forks == tuple(SETTINGS.forks.items())
     assert service.spec.committee_size == 512
     assert service.spec.trusting_slots == 14 * 86_400
@@ -74,4 +74,4 @@ def test_an_address_that_is_none(tmp_path: Path) -> None:
         "ftp://x", Root(b"\1" * 32), 0, Root(b"\2" * 32), {0: Version(b"\5\0\0\0")}
     )
     with pytest.raises(ConfigError, match="http"):
-        configured(CHAIN, wrong, Store(":memory:"))
+        light_client_of(CHAIN, wrong, Store(":memory:"))

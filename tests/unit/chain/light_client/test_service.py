@@ -225,10 +225,10 @@ async def test_trusted_state_is_not_saved_on_every_slot(env: BeaconEnv) -> None:
     writes = 0
 
     class Counting(TrustStore):
-        def keep(self, state: TrustedState) -> None:
+        def save(self, state: TrustedState) -> None:
             nonlocal writes
             writes += 1
-            super().keep(state)
+            super().save(state)
 
     service = _service(env)
     service._store = Counting(Store(":memory:"), CHAIN, env.beacon.spec, env.final().root)

@@ -11,7 +11,7 @@ from keeper.contracts.records.committee import committee_of
 from keeper.node.api.status import Health, StatusRoutes, readiness
 from keeper.node.epoch.final_state import ViewGauges
 from keeper.node.epoch.follower import FollowerWork
-from keeper.node.epoch.rule_versions import outdated, upcoming
+from keeper.node.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.settings.network import RULE_SETS
 from keeper.snapshot import governance
 from keeper.snapshot.state import EMPTY_STATE
@@ -56,19 +56,19 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
     news = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
-    agreed = replace(EMPTY_STATE, rules={governance.STATE: news.encode()})
+    agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: news.encode()})
     snapshot = type("Snapshot", (), {"state": agreed})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
-    assert "from 2027-01-15 08:00 UTC on" in upcoming(SPEC, at_work)
-    assert f"rules {next_}" in upcoming(SPEC, at_work)
-    assert outdated(SPEC, at_work) == ""
+    assert "from 2027-01-15 08:00 UTC on" in unsupported_upgrade_text(SPEC, at_work)
+    assert f"rules {next_}" in unsupported_upgrade_text(SPEC, at_work)
+    assert unsupported_rules_text(SPEC, at_work) == ""
 
     known = replace(news, rule_set=last)
-    snapshot.state = replace(agreed, rules={governance.STATE: known.encode()})
-    assert upcoming(SPEC, at_work) == "", "this release has them"
+    snapshot.state = replace(agreed, rules={governance.STATE_KEY: known.encode()})
+    assert unsupported_upgrade_text(SPEC, at_work) == "", "this release has them"
 
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))
-    why = outdated(SPEC, left)
+    why = unsupported_rules_text(SPEC, left)
     assert f"rules {next_}, which this release does not have" in why
     assert readiness("outdated", {}, 0.0, None, None, 0, 0, why).reasons == (("outdated", why),)
 

@@ -7,7 +7,7 @@ import pytest
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.node.doctor.bitcoin import daemons
+from keeper.node.doctor.bitcoin import check_daemons
 from keeper.node.doctor.finding import Grade
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.coins import COINS
@@ -36,7 +36,7 @@ async def test_a_daemon_is_checked(first: str | None, state: Any, grade: Grade, 
             raise RemoteFault("daemon", Reason.ENDPOINT_DOWN, "no answer")
         return first if method == "getblockhash" else state
 
-    (found,) = await daemons(SPEC, ["http://user:secret@127.0.0.1:9332"], ask)
+    (found,) = await check_daemons(SPEC, ["http://user:secret@127.0.0.1:9332"], ask)
     assert found.grade is grade
     assert said in found.message
     assert "secret" not in found.message
@@ -57,6 +57,8 @@ async def test_the_start_block_and_its_pin_are_checked(start, pin, grade, said) 
             return {0: FIRST, 2_016: "ab" * 32}[params[0]]
         return {"headers": 5_000, "blocks": 5_000}
 
-    (found,) = await daemons(replace(SPEC, start_block=start, pin=pin), ["http://127.0.0.1:1"], ask)
+    (found,) = await check_daemons(
+        replace(SPEC, start_block=start, pin=pin), ["http://127.0.0.1:1"], ask
+    )
     assert found.grade is grade
     assert said in found.message

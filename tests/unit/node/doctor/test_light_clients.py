@@ -100,6 +100,6 @@ async def test_the_chain_and_the_trusted_root_are_graded(
     settings = LightClientConfig(url, root, began, situation.get("validators", validators), forks)
     if situation.get("stored"):
         with closing(Store(tmp_path / "db")) as store:
-            TrustStore(store, 1, spec_of(settings), root).keep(chain.client().trusted)
+            TrustStore(store, 1, spec_of(settings), root).save(chain.client().trusted)
     found = await check_trust(1, settings, tmp_path / "db")
     assert (found.grade, text in found.message) == (grade, True), found

@@ -20,7 +20,7 @@ from keeper.contracts.records.bonds import BondStatus
 from keeper.margin.breaker import RestrictedAction
 from keeper.node.doctor import chains, machine
 from keeper.node.doctor import home as homes
-from keeper.node.doctor.chains import Sample
+from keeper.node.doctor.chains import EndpointSample
 from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -35,8 +35,8 @@ runner = CliRunner()
 FINE, ODD, BAD = Grade.OK, Grade.WARNING, Grade.FAILURE
 
 
-def sample(**changes: Any) -> Sample:
-    return Sample(**({"url": "http://a", "took_s": 0.1, "chain": A, "number": 9} | changes))
+def sample(**changes: Any) -> EndpointSample:
+    return EndpointSample(**({"url": "http://a", "took_s": 0.1, "chain": A, "number": 9} | changes))
 
 
 def together(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding:
@@ -103,8 +103,8 @@ def test_a_check_grades_what_it_measured(
 
 
 def test_an_address_is_shown_without_its_secrets() -> None:
-    assert chains.shown("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
-    assert chains.shown("/run/geth.ipc") == "/run/geth.ipc"
+    assert chains.redact_url("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
+    assert chains.redact_url("/run/geth.ipc") == "/run/geth.ipc"
     (found,) = chains.endpoints(A, [sample(url="https://user:pass@rpc.example/v3/key", why="no")])
     assert "pass" not in found.message
     assert "key" not in found.message
@@ -140,7 +140,7 @@ def folder(tmp_path: Path, spec: NetworkSpec) -> Path:
             probe.bind(("127.0.0.1", 0))
             ports.append(probe.getsockname()[1])
     made = tmp_path / "home"
-    home.make(
+    home.create(
         made,
         file,
         {A: ("http://127.0.0.1:1",)},
@@ -294,25 +294,30 @@ def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
 
 def test_a_running_nodes_status_is_checked() -> None:
     good: dict[str, Any] = {"health": {"reasons": []}, "peers": [], "policy_faults": {}}
-    assert [one.grade for one in cli.running(good)] == [FINE]
+    assert [one.grade for one in cli.check_status(good)] == [FINE]
     sick = good | {"health": {"reasons": [["peers", "1 member linked"]]}}
-    assert [one.grade for one in cli.running(sick | {"policy_faults": {"slow": 2}})] == [ODD, ODD]
+    assert [one.grade for one in cli.check_status(sick | {"policy_faults": {"slow": 2}})] == [
+        ODD,
+        ODD,
+    ]
     for code in ("no_final_view", "no_sealed_view", "chain_behind"):
         halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
-        found = [(one.grade, one.message) for one in cli.running(good | {"health": halted})]
+        found = [(one.grade, one.message) for one in cli.check_status(good | {"health": halted})]
         assert found == [(BAD, "why"), (ODD, "member 2")]
     starting = {"reasons": [["no_final_view", "no view became final here ever"]]}
-    assert [one.grade for one in cli.running(good | {"health": starting})] == [ODD]
+    assert [one.grade for one in cli.check_status(good | {"health": starting})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
-        assert [one.grade for one in cli.running(other)] == [BAD]
+        assert [one.grade for one in cli.check_status(other)] == [BAD]
 
 
 def test_a_pending_restart_is_reported(folder: Path) -> None:
     settings = config.load(folder)
     (kind, now), *_ = settings.policy_modes.items()
-    assert not list(cli.waiting({"policies": settings.policy_modes}, settings))
-    assert not list(cli.waiting({"health": {}}, settings)), "a node of 0.1.0 names none"
-    (found,) = cli.waiting({"policies": {kind: now | {"policy": "mine"}}}, settings)
+    assert not list(cli.check_running_policies({"policies": settings.policy_modes}, settings))
+    assert not list(cli.check_running_policies({"health": {}}, settings)), (
+        "a node of 0.1.0 names none"
+    )
+    (found,) = cli.check_running_policies({"policies": {kind: now | {"policy": "mine"}}}, settings)
     assert (found.grade, found.remedy) == (ODD, "restart the node")
     assert "still runs mine in" in found.message
 
@@ -377,7 +382,7 @@ async def examined(
 
     seen = await chains.examine(settings, spec, mine, False, ask)
     worst: dict[str, Finding] = {}
-    for one in seen.found:
+    for one in seen.findings:
         known = worst.get(one.check)
         if known is None or list(Grade).index(one.grade) > list(Grade).index(known.grade):
             worst[one.check] = one
@@ -437,7 +442,7 @@ async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec
         return endpoint.answer(method, params)
 
     seen = await chains.examine(settings, spec, None, False, ask)
-    (failed,) = [one for one in seen.found if one.grade is BAD]
+    (failed,) = [one for one in seen.findings if one.grade is BAD]
     assert "checks were skipped" in failed.message
     assert "too many requests" in failed.message
 

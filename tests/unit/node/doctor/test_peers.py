@@ -25,7 +25,7 @@ LOCAL = "/ip4/127.0.0.1/tcp/4001"
     ],
 )
 def test_loopback_is_bad_unless_the_whole_network_is_local(p2p, rpc, grades):
-    settings = SimpleNamespace(alone=False, p2p=p2p, endpoints={1: (rpc,)})
+    settings = SimpleNamespace(standalone=False, p2p=p2p, endpoints={1: (rpc,)})
     assert [finding.grade for finding in peers.loopback(settings)] == grades
 
 

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.node.doctor import chains
-from keeper.node.doctor.chains import Sample, endpoints, gas
+from keeper.node.doctor.chains import EndpointSample, endpoints, gas
 from keeper.transactions.request import SenderRole
 
 
 def test_an_endpoint_of_another_chain_is_to_be_replaced():
-    (finding,) = endpoints(8453, [Sample("http://127.0.0.1:1", 0.1, 42161)])
+    (finding,) = endpoints(8453, [EndpointSample("http://127.0.0.1:1", 0.1, 42161)])
     assert finding.remedy == "replace it in [chains.8453] with an endpoint of base (8453)"
 
 

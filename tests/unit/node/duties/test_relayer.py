@@ -110,7 +110,7 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
     sealed = [one for view in (1, 2, 4) for one in made(view, 60)]
     first = archive.get(1)
     assert first is not None
-    expected = SealedView(SPEC.id, first).certify(sealed[0].leaf)
+    expected = SealedView(SPEC.id, first).prove(sealed[0].leaf)
     assert decision_call(sealed[0], expected.seal, expected.proof).data in {
         one.data for one in chain.begun
     }
@@ -203,7 +203,7 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
         await relayer.run()
     assert [one.to for one in intents] == [VAULT, b"\x44" * 20, VAULT][:sent]
     (decision,) = snapshot.decisions
-    stored = voted.certify(decision.leaf)
+    stored = voted.prove(decision.leaf)
     assert stored.seal[5] == 0
     assert (intents[-1].data == decision_call(decision, stored.seal, stored.proof).data) == (
         sent == 3

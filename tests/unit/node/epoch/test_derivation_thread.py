@@ -117,7 +117,7 @@ async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> No
         return MissingInputs(bodies=frozenset({bytes(32)}))
 
     for number in range(MAX_ENTRIES + 2):
-        assert apart.ask(bytes([number]), partial(work, number)) is None
+        assert apart.submit(bytes([number]), partial(work, number)) is None
     made, done = trio.open_memory_channel[None](0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(apart.run, lambda: made.send(None))

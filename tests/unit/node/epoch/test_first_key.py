@@ -47,10 +47,12 @@ def test_a_key_made_from_cards_is_kept_while_all_its_members_are_bonded(tmp_path
 )
 def test_a_ceremony_names_the_missing_link(tmp_path, link, text, unlinked):
     peer = Ceremonies(1, 1).terms.hosts[0]
-    wait = waits.founding(SPEC, "ceremony", 4, [peer], {peer: link}, tmp_path)
+    wait = waits.first_key_wait(SPEC, "ceremony", 4, [peer], {peer: link}, tmp_path)
     assert f"{peer_id_text(peer)} {text}" in wait.text
     assert wait.unlinked is unlinked
 
 
 def test_missing_bonds_are_counted(tmp_path):
-    assert "3 of the first 4 bonds" in waits.founding(SPEC, "waiting", 3, [], {}, tmp_path).text
+    assert (
+        "3 of the first 4 bonds" in waits.first_key_wait(SPEC, "waiting", 3, [], {}, tmp_path).text
+    )

@@ -5,7 +5,7 @@ from typing import Any
 
 from keeper.common.store import Store
 from keeper.contracts.records.committee import Epoch, committee_of
-from keeper.node.epoch.registry import Registry
+from keeper.node.epoch.registry import CommitteeRegistry
 from p2p.types import Member
 from tests.properties.test_rotation_laws import SPEC, context, peer_of
 
@@ -21,4 +21,4 @@ def test_a_committee_is_known_after_a_restart_though_a_member_names_another_peer
             chain: SimpleNamespace(index=SimpleNamespace(newest=SimpleNamespace(table=table)))
             for chain, table in tables.items()
         }
-        assert Registry(SPEC, watchers, store).committee(epoch) == committee
+        assert CommitteeRegistry(SPEC, watchers, store).committee(epoch) == committee

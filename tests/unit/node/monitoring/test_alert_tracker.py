@@ -26,7 +26,7 @@ def test_a_fault_and_its_end_are_each_reported_once() -> None:
 
 def test_a_fault_is_reported_well_within_half_a_minute() -> None:
     assert all(
-        kind.settle_s + 2 * 3 < 30 for name, kind in ALERT_KINDS.items() if name != "rescuing"
+        kind.raise_after_s + 2 * 3 < 30 for name, kind in ALERT_KINDS.items() if name != "rescuing"
     )
     assert RESOLVE_AFTER_S + 2 * 3 < 30
 

@@ -10,7 +10,7 @@ import trio
 from keeper.chain.gas_estimates import GasEstimates
 from keeper.chain.port import Fees
 from keeper.common.units import ChainId, Wei
-from keeper.node.monitoring.gas_balance import LIQUIDATOR_EVERY_S, GasBalanceMonitor
+from keeper.node.monitoring.gas_balance import LIQUIDATOR_POLL_S, GasBalanceMonitor
 
 BASE = ChainId(8453)
 
@@ -36,7 +36,7 @@ class Chain:
 async def looked(purse: GasBalanceMonitor) -> list[tuple[str, str]]:
     with trio.move_on_after(1):
         await purse.run()
-    return [(one.kind, one.why) for one in purse.active_alerts()]
+    return [(one.kind, one.cause) for one in purse.active_alerts()]
 
 
 async def test_a_slow_clock_is_reported_in_every_mode(autojump_clock: object) -> None:
@@ -66,7 +66,7 @@ async def test_gas_is_reported_in_the_chains_native_token(
 async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_clock):
     chain = Chain(10**18)
     senders = {"urgent": b"\1" * 20}
-    monitor = GasBalanceMonitor({BASE: chain}, senders, lambda: 100.0, every_s=LIQUIDATOR_EVERY_S)
+    monitor = GasBalanceMonitor({BASE: chain}, senders, lambda: 100.0, every_s=LIQUIDATOR_POLL_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(monitor.run)
         for wei, alerts in ((0, ["gas"]), (10**18, [])):

@@ -44,12 +44,12 @@ async def test_long_steps_are_counted_by_cause_and_reported(
         assert not logs
         assert not list(loop.active_alerts(0.0))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(takes, loop_lag.EVERY_S, 1.0)
+            nursery.start_soon(takes, loop_lag.REPORT_INTERVAL_S, 1.0)
     assert [(one["event"], one["task"]) for one in logs] == [("loop_held", "takes (machine)")]
     (alert,) = loop.active_alerts(0.0)
     assert alert.kind == "slow"
-    assert "other programs" in alert.why
-    clock.now += loop_lag.EVERY_S
+    assert "other programs" in alert.cause
+    clock.now += loop_lag.REPORT_INTERVAL_S
     loop.poll(0.0)
     assert not list(loop.active_alerts(0.0)), "a quiet minute ends it"
     assert len(logs) == 1

@@ -71,7 +71,7 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) ->
     shop.work.auction.recent = [False, True] * 5
     shop.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     shop.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
-    found = {one.kind: one.why for one in shop.dashboard.active_alerts(shop.now)}
+    found = {one.kind: one.cause for one in shop.dashboard.active_alerts(shop.now)}
     assert found.keys() == {"uncertified", "barred", "address"}
     assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")
 
@@ -82,7 +82,11 @@ async def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
     chain, watcher = next(iter(shop.parts.watchers.items()))
     watcher.behind = lag = "60 blocks (40 s) behind the agreed cut"
     (alert,) = shop.dashboard.active_alerts(shop.now)
-    assert (alert.kind, alert.about, alert.why.endswith(lag)) == ("chain_behind", str(chain), True)
+    assert (alert.kind, alert.about, alert.cause.endswith(lag)) == (
+        "chain_behind",
+        str(chain),
+        True,
+    )
     assert shop.status.health().reasons[0] == ("chain_behind", f"chain {chain}: {lag}")
     assert shop.dashboard.sections(shop.now)["network"]["chains"][0]["standing"] == "behind"
 
@@ -96,4 +100,4 @@ async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) 
     missing[3] = "member 3 does not vote"
     halted = next(iter(shop.dashboard.active_alerts(shop.now)))
     assert halted.kind == "halted"
-    assert halted.why.endswith(f"; {missing[2]}; {missing[3]}")
+    assert halted.cause.endswith(f"; {missing[2]}; {missing[3]}")

@@ -36,10 +36,10 @@ def test_a_new_address_needs_two_peers_that_reached_it(answers, state, confirmed
 def test_a_confirmed_address_is_announced_first_until_the_configured_one_works_again():
     host = Mock(addresses=(ANNOUNCED,))
     monitor = ReachabilityMonitor(host, (ANNOUNCED,))
-    monitor._take(judged((NEW, True), (NEW, True)))
+    monitor._apply(judged((NEW, True), (NEW, True)))
     host.announce.assert_called_once_with((MOVED, ANNOUNCED))
     host.addresses = (MOVED, ANNOUNCED)
-    monitor._take(judged((OLD, True)))
+    monitor._apply(judged((OLD, True)))
     host.announce.assert_called_with((ANNOUNCED,))
 
 

@@ -11,9 +11,9 @@ from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict, Wrong
 from p2p.consensus.core import (
+    MAX_RELAYING_COMMITTEE,
     OWN_VOTE,
-    RECALL_BOUNDS,
-    RELAYED_SIZE,
+    OWN_VOTE_WAIT_BOUNDS,
     VIEWS_AHEAD,
     VIEWS_KEPT,
     Consensus,
@@ -245,7 +245,7 @@ def test_a_relayed_conflicting_vote_exposes_its_signer(bench: Bench) -> None:
 
 
 def test_in_a_larger_committee_a_vote_comes_from_its_signer() -> None:
-    committee = make_committee(RELAYED_SIZE + 1)
+    committee = make_committee(MAX_RELAYING_COMMITTEE + 1)
     signers = [CheapSigner(member.address) for member in committee.members]
     log = MemoryLog()
     log.write((OpenedLog(committee.config),))
@@ -411,7 +411,7 @@ def test_an_empty_log_votes_at_once_only_at_the_start_of_an_epoch() -> None:
         for member in (1, 2):
             core.receive(member, Heartbeat(1, COMMITTEE.config, 9, 8, final, (), 1, 500), 0.6)
         assert core.may_vote is not waits
-        core.tick(0.6 + RECALL_BOUNDS * TIMING.bound_s)
+        core.tick(0.6 + OWN_VOTE_WAIT_BOUNDS * TIMING.bound_s)
         assert core.may_vote
 
 

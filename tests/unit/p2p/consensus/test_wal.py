@@ -16,7 +16,7 @@ from p2p.consensus.history import answer_need, answer_sync, finalized_since, ver
 from p2p.consensus.journal import Journal
 from p2p.consensus.voting import Evidence
 from p2p.consensus.wal import (
-    PAIRS_KEPT,
+    MAX_EVIDENCE_PER_MEMBER,
     Final,
     MemoryLog,
     OpenedLog,
@@ -167,7 +167,7 @@ def test_evidence_per_member_is_bounded(log: Callable[[], VoteLog]) -> None:
         log().write((pair(view, 1),))
     log().write((pair(40, 2),))
     kept = [(one.culprit, one.view) for one in log().evidence()]
-    assert kept == [*((1, view) for view in range(1, PAIRS_KEPT + 1)), (2, 40)]
+    assert kept == [*((1, view) for view in range(1, MAX_EVIDENCE_PER_MEMBER + 1)), (2, 40)]
 
 
 def test_the_final_chain_is_served_from_the_log(log: Callable[[], VoteLog]) -> None:
@@ -223,27 +223,27 @@ def test_the_journal_keeps_notes_and_committees(tmp_path: Path) -> None:
     store = Store(tmp_path / "keeper.db")
     journal = Journal(store)
     committee = make_committee(4)
-    journal.remember(committee)
-    journal.remember(committee)
+    journal.store_committee(committee)
+    journal.store_committee(committee)
     assert journal.committees() == (committee,)
     assert journal.committee(committee.config) == committee
     assert journal.committee(CONFIG) is None
     assert journal.last() is None
     journal.note(1, Noted(7, "entered", (2,)), 100.5)
     journal.note(1, Noted(7, "deadline", (2,), "why"), 101.25)
-    assert journal.of(1, 7) == ()
+    assert journal.entries(1, 7) == ()
     journal.flush()
     journal.flush()
-    first, second = journal.of(1, 7)
+    first, second = journal.entries(1, 7)
     assert (first.at_ms, first.event, first.members) == (100_500, "entered", (2,))
     assert (second.at_ms, second.detail) == (101_250, "why")
     assert journal.last() == (1, 7)
     journal.note(1, Noted(30_000, "entered"), 1.0)
     journal.flush()
-    assert journal.of(1, 7) == (), "old views make room"
+    assert journal.entries(1, 7) == (), "old views make room"
     for view in range(64):
         journal.note(2, Noted(view, "entered"), 1.0)
-    assert journal.of(2, 0) != (), "many notes are written without being asked"
+    assert journal.entries(2, 0) != (), "many notes are written without being asked"
     store.close()
 
 
@@ -264,7 +264,7 @@ def test_notes_added_during_a_flush_are_kept(
     journal.flush()
     monkeypatch.undo()
     journal.flush()
-    assert [entry.event for view in (7, 8) for entry in journal.of(1, view)] == [
+    assert [entry.event for view in (7, 8) for entry in journal.entries(1, view)] == [
         "entered",
         "meanwhile",
     ]

@@ -22,7 +22,7 @@ from p2p.frost.messages import Nonces, Share, SignRequest
 from p2p.frost.nonces import CommitmentStore, NoncePool, PublishedNonce
 from p2p.frost.round1 import sorted_commitments
 from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession
-from p2p.frost.signer import SealSigner, Setup, SigningTiming, seal_digest
+from p2p.frost.signer import SealSigner, SealSignerSetup, SigningTiming, seal_digest
 from p2p.frost.signlock import SqliteSignLock
 from p2p.frost.suite import TAPROOT_SUITE, Identifier
 from tests.support.frost import deal, seeded
@@ -62,7 +62,7 @@ def live(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out
     lock = SqliteSignLock(store)
     store._rows.set_trace_callback(killer.step)
     locks = lock.load(1)
-    setup = Setup(
+    setup = SealSignerSetup(
         SHARES[Identifier(ME + 1)], NETWORK, 1, lambda view: [COORDINATOR], SigningTiming()
     )
     member = SealSigner(setup, boot=lock.next_boot(), random_bytes=os.urandom, locks=locks)

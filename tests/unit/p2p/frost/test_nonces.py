@@ -3,7 +3,13 @@
 from collections.abc import Sequence
 
 from p2p.frost.messages import SigningMessage, WantNonces
-from p2p.frost.nonces import MAX_AHEAD, CommitmentStore, NonceBatch, NonceHandle, NoncePool
+from p2p.frost.nonces import (
+    MAX_PRECOMPUTED_NONCES,
+    CommitmentStore,
+    NonceBatch,
+    NonceHandle,
+    NoncePool,
+)
 from p2p.frost.suite import Identifier
 from tests.support.frost import deal, seeded
 from tests.support.frost_net import Net
@@ -33,14 +39,14 @@ def test_a_pair_is_taken_once_and_only_by_its_coordinator() -> None:
 
 def test_pairs_are_all_different_and_the_oldest_go_first() -> None:
     held = pool()
-    first = held.publish(TWO, MAX_AHEAD)
+    first = held.publish(TWO, MAX_PRECOMPUTED_NONCES)
     second = held.publish(TWO, 4)
-    assert second.first == MAX_AHEAD
-    assert held.available(TWO) == MAX_AHEAD
+    assert second.first == MAX_PRECOMPUTED_NONCES
+    assert held.available(TWO) == MAX_PRECOMPUTED_NONCES
     assert held.take(TWO, NonceHandle(1, first.first)) is None
     points = [c.hiding for c in (*first.commitments, *second.commitments)]
     points += [c.binding for c in (*first.commitments, *second.commitments)]
-    assert len(set(points)) == 2 * (MAX_AHEAD + 4)
+    assert len(set(points)) == 2 * (MAX_PRECOMPUTED_NONCES + 4)
 
 
 def test_commitments_of_an_earlier_run_are_dropped() -> None:
@@ -63,9 +69,9 @@ def test_a_nonce_counter_is_accepted_only_once() -> None:
     assert not book.add(ONE, NonceBatch(1, 2, batch.commitments))
     assert book.available(ONE) == 3
     assert [entry.handle.counter for entry in iter(lambda: book.take(ONE), None)] == [0, 1, 2]
-    assert book.add(ONE, held.publish(TWO, MAX_AHEAD))
+    assert book.add(ONE, held.publish(TWO, MAX_PRECOMPUTED_NONCES))
     assert book.add(ONE, held.publish(TWO, 1))
-    assert book.available(ONE) == MAX_AHEAD
+    assert book.available(ONE) == MAX_PRECOMPUTED_NONCES
     book.drop(ONE)
     assert book.take(ONE) is None
     assert book.take(THREE) is None

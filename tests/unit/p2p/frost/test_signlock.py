@@ -6,7 +6,7 @@ import pytest
 
 from keeper.common.errors import StoreError
 from keeper.common.store import Store
-from p2p.frost.signlock import KEPT, SqliteSignLock
+from p2p.frost.signlock import LOCKS_KEPT, SqliteSignLock
 
 A, B = b"\x0a" * 32, b"\x0b" * 32
 
@@ -51,13 +51,13 @@ def test_the_boot_number_increases_even_after_an_old_backup() -> None:
 def test_old_views_are_pruned_and_refused_for_ever() -> None:
     store = Store(":memory:")
     lock = SqliteSignLock(store)
-    last = 2 * KEPT
+    last = 2 * LOCKS_KEPT
     for view in range(1, last + 1):
         lock.acquire(1, view, A)
     held = lock.load(1)
-    assert held.floor == last - KEPT
+    assert held.floor == last - LOCKS_KEPT
     assert min(held.digests) == held.floor
-    assert len(held.digests) == KEPT + 1
+    assert len(held.digests) == LOCKS_KEPT + 1
     for view in (1, held.floor - 1):
         for digest in (A, B):
             with pytest.raises(StoreError, match="below the lock's floor"):
@@ -71,9 +71,9 @@ def test_a_finished_epoch_keeps_only_its_floor() -> None:
     store = Store(":memory:")
     lock = SqliteSignLock(store)
     for epoch in range(1, 20):  # view numbers continue across epochs
-        for view in range(epoch * KEPT, epoch * KEPT + KEPT // 4 + 1):
+        for view in range(epoch * LOCKS_KEPT, epoch * LOCKS_KEPT + LOCKS_KEPT // 4 + 1):
             lock.acquire(epoch, view, A)
     assert {epoch for epoch in range(30) if lock.load(epoch).digests} == {18, 19}
-    for view in (KEPT, KEPT + 1, KEPT + KEPT // 4):
+    for view in (LOCKS_KEPT, LOCKS_KEPT + 1, LOCKS_KEPT + LOCKS_KEPT // 4):
         with pytest.raises(StoreError, match="floor"):
             lock.acquire(1, view, B)

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.transport.gossip import ORIGINS_HELD, SEEN_PER_ORIGIN, SeenIds, cut_varint
+from p2p.transport.gossip import MAX_ORIGINS, SEEN_PER_ORIGIN, SeenIds, read_varint
 from p2p.transport.links import MESSAGE, PING, FrameReader, frame
 
 
@@ -35,13 +35,13 @@ def test_varints(value: int) -> None:
         rest >>= 7
         if not rest:
             break
-    assert cut_varint(raw, 0) == (value, len(raw))
-    assert cut_varint(raw[:-1], 0) is None or len(raw) == 1
+    assert read_varint(raw, 0) == (value, len(raw))
+    assert read_varint(raw[:-1], 0) is None or len(raw) == 1
 
 
 def test_a_varint_without_end_is_refused() -> None:
     with pytest.raises(ValueError, match="varint"):
-        cut_varint(bytearray(b"\xff" * 11), 0)
+        read_varint(bytearray(b"\xff" * 11), 0)
 
 
 def test_seen_is_bounded_per_origin_and_over_all() -> None:
@@ -53,6 +53,6 @@ def test_seen_is_bounded_per_origin_and_over_all() -> None:
         seen.add(b"f" * 38 + number.to_bytes(8, "big"))
     assert seen.has(honest + bytes(8)), "a flood of one origin does not push out another's"
     assert not seen.has(b"f" * 38 + bytes(8))
-    for number in range(ORIGINS_HELD + 1):
+    for number in range(MAX_ORIGINS + 1):
         seen.add(number.to_bytes(38, "big") + bytes(8))
     assert not seen.has(honest + bytes(8))

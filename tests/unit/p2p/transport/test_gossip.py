@@ -7,7 +7,7 @@ import trio
 from keeper.common.metrics import Metrics
 from p2p.gater import Gate
 from p2p.port import Limits
-from p2p.transport.gossip import GuardedPubsub, LeanGossipSub
+from p2p.transport.gossip import HardenedPubsub, LeanGossipSub
 from p2p.transport.host import Libp2pNetwork
 
 
@@ -17,7 +17,7 @@ def test_a_host_leaves_no_thread() -> None:
         gate = Gate(network.me, Limits(), Metrics(), trio.current_time, lambda _peer, _reason: None)
         before = threading.active_count()
         for _ in range(3):
-            GuardedPubsub(network._new_host(), LeanGossipSub(gate), gate)
+            HardenedPubsub(network._new_host(), LeanGossipSub(gate), gate)
         assert threading.active_count() == before
 
     trio.run(main)

@@ -7,10 +7,10 @@ from p2p.transport.gossip_control import (
     BACK_OFF_MAX_S,
     ENTRIES_MAX,
     ID_MAX,
-    RESENT_MAX,
+    MAX_IDONTWANT_IDS,
+    MAX_IHAVE_IDS,
+    MAX_IWANT_IDS,
     TOPICS,
-    UNWANTED_MAX,
-    WANTED_MAX,
     filter_control,
 )
 
@@ -52,7 +52,7 @@ def test_iwant_ids_are_deduplicated_and_bounded() -> None:
     control.iwant.add(messageIDs=[ID] * 5000)
     control.iwant.add(messageIDs=[ID, *(b"%046d" % number for number in range(5000))])
     (kept,) = filter_control(control).iwant
-    assert len(kept.messageIDs) == len(set(kept.messageIDs)) == RESENT_MAX
+    assert len(kept.messageIDs) == len(set(kept.messageIDs)) == MAX_IWANT_IDS
 
 
 def test_ids_are_bounded_in_number_and_length() -> None:
@@ -61,8 +61,8 @@ def test_ids_are_bounded_in_number_and_length() -> None:
     control.idontwant.add(messageIDs=[b"a" * (ID_MAX + 1)])
     control.idontwant.add(messageIDs=[b"%046d" % number for number in range(5000)])
     kept = filter_control(control)
-    assert list(kept.ihave[0].messageIDs) == [ID] * WANTED_MAX
-    assert len(kept.idontwant[0].messageIDs) == UNWANTED_MAX
+    assert list(kept.ihave[0].messageIDs) == [ID] * MAX_IHAVE_IDS
+    assert len(kept.idontwant[0].messageIDs) == MAX_IDONTWANT_IDS
     assert all(len(one) <= ID_MAX for one in kept.idontwant[0].messageIDs)
 
 

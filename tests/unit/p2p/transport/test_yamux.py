@@ -16,11 +16,11 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from p2p.gater import Gate
 from p2p.port import Limits, StreamProtocol
-from p2p.transport.hardening import guarded
-from p2p.transport.request_response import RequestServer, ask
+from p2p.transport.hardening import isolate_exceptions
+from p2p.transport.request_response import RequestServer, send_request
 from p2p.transport.yamux import (
     ACK,
-    BODY_S,
+    BODY_TIMEOUT_S,
     DATA,
     FRAMES_BURST,
     HEADER,
@@ -33,7 +33,7 @@ from p2p.transport.yamux import (
     SYN,
     WINDOW,
     WINDOW_BYTES,
-    WRITE_S,
+    WRITE_TIMEOUT_S,
     Muxer,
 )
 from tests.support.p2p_contract import id_of
@@ -103,7 +103,7 @@ async def test_a_frame_that_never_ends_ends_the_connection(
 ) -> None:
     end.wire.send(WINDOW, SYN, 1, 0)
     end.wire.send(DATA, 0, 1, 1000, b"half of it")
-    assert await end.ended() == pytest.approx(BODY_S)
+    assert await end.ended() == pytest.approx(BODY_TIMEOUT_S)
 
 
 async def test_a_request_releases_its_stream_even_if_the_peer_never_closes_it(end: End) -> None:
@@ -111,7 +111,7 @@ async def test_a_request_releases_its_stream_even_if_the_peer_never_closes_it(en
         end.wire.send(WINDOW, ACK, number, 0)
         end.wire.send(DATA, 0, number, 7, b"\0" + (2).to_bytes(4, "big") + b"ok")
         stream = await end.muxer.open_stream()
-        assert await ask(stream, PEER, b"question", 1000) == b"ok"  # type: ignore[arg-type]  # enough of a stream
+        assert await send_request(stream, PEER, b"question", 1000) == b"ok"  # type: ignore[arg-type]  # enough of a stream
         end.wire.send(DATA, 0, number, 1000, bytes(1000))
         await settled()
     assert end.muxer._streams == {}
@@ -126,7 +126,7 @@ async def test_a_peer_that_does_not_read_is_disconnected(
     began = trio.current_time()
     with pytest.raises(MuxedStreamReset):
         await stream.write(b"answer")
-    assert trio.current_time() - began == pytest.approx(WRITE_S)
+    assert trio.current_time() - began == pytest.approx(WRITE_TIMEOUT_S)
     await end.ended()
 
 
@@ -252,7 +252,7 @@ async def test_an_incomplete_request_times_out(autojump_clock: MockClock) -> Non
 
     question = PartialRequest()
     began = trio.current_time()
-    await guarded(handle, lambda _peer, reason: faults.append(reason))(question)  # type: ignore[arg-type]
+    await isolate_exceptions(handle, lambda _peer, reason: faults.append(reason))(question)  # type: ignore[arg-type]
     assert trio.current_time() - began == pytest.approx(limits.request_read_s)
     assert question.was_reset
     assert faults == [], "a slow network is nobody's fault"
@@ -262,7 +262,7 @@ async def test_an_incomplete_request_times_out(autojump_clock: MockClock) -> Non
 async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -> None:
     limits = Limits()
     gate = Gate(id_of(0), limits, Metrics(), lambda: 0.0, lambda _p, _r: None)
-    gate.allow(frozenset({id_of(1)}), frozenset())
+    gate.set_roles(frozenset({id_of(1)}), frozenset())
     answerer = RequestServer(gate)
     answers: list[int] = []
 

@@ -22,7 +22,7 @@ from policies.api import (
     pack_legs,
 )
 from policies.backtest.recorded import max_profit_of
-from policies.backtest.report import as_json, hints, money, page, plot, rows
+from policies.backtest.report import as_json, format_usd, hints, page, plot, rows
 from policies.backtest.rivals import Rival, RivalBidders, fit, read_rivals, to_text
 from policies.backtest.runner import MAX_POINTS, Score, Settings, load
 from policies.backtest.score import CURVES
@@ -71,7 +71,7 @@ def test_columns_equal_python_integers_to_the_bit() -> None:
     for seed in range(20):
         env = MarketSimulator(generate_view(rng.randrange(10**8, 10**12), 0, 60, seed))
         env.prices.update({ETH: rng.randrange(1, 10**13)})
-        assert margins_from_columns(env) == [env.margin(holder) for holder in env.holders]
+        assert margins_from_columns(env) == [env.margin(holder) for holder in env.accounts]
 
 
 def test_extreme_legs_are_exact_too() -> None:
@@ -82,19 +82,19 @@ def test_extreme_legs_are_exact_too() -> None:
     start = generate_view(1_999 * PRICE_UNIT + 7, 0, 1, 1)
     row = Account(b"a" * 32, 0, 0, 0, 0, 0, pack_legs(legs))
     env = MarketSimulator(msgspec.structs.replace(start, accounts=(row,)))
-    assert margins_from_columns(env) == [env.margin(env.holders[0])]
+    assert margins_from_columns(env) == [env.margin(env.accounts[0])]
 
 
 def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 200, 1))
     view = fall(env)[-1]
     shown = {row.account for row in view.accounts}
-    for holder in env.holders:
+    for holder in env.accounts:
         margin = env.margin(holder)
         near = 5 * (margin.equity - margin.requirement) < margin.requirement + margin.debt
         assert (
             near == (holder.id in shown)
-            or holder.broken_ticks
+            or holder.insolvent_ticks
             or not any(leg.size for leg in holder.legs.values())
         )
     short = {row.account for row in view.accounts if row.equity < row.requirement}
@@ -107,7 +107,7 @@ def test_a_close_moves_only_what_it_says() -> None:
     view = fall(env)[-1]
     total = env.worth()
     for task in view.tasks:
-        holder = next(one for one in env.holders if one.id == task.account)
+        holder = next(one for one in env.accounts if one.id == task.account)
         before = env.margin(holder)
         row = next(one for one in view.accounts if one.account == task.account)
         held = {leg.market: leg.size for leg in legs_of(row)}
@@ -191,7 +191,7 @@ def test_reports_are_whole() -> None:
     assert text.count("<polyline") == 9
     assert "1970-01-03 00:00" in text
     assert as_json([[score]], Settings(), "a")["policies"][0]["ticks"] == 3
-    assert money(-1_234_567_890) == "-1,234.56"
+    assert format_usd(-1_234_567_890) == "-1,234.56"
     assert "NaN" not in plot("empty", [("x", [])])
     assert MAX_POINTS <= 1_000
     shown = dict(rows([[score, Score("<b>", net=1_000_000_000)]]))
@@ -263,7 +263,7 @@ def played(policy: Closer, funds: int) -> Score:
     for n in range(1, 60):
         view = trial.view(n * 1_000, prices_at(2_000 - 8 * n))
         decisions, state = policy.decide(view, state)
-        trial.award(view, tuple(decisions))
+        trial.apply_decisions(view, tuple(decisions))
     return trial.finish()
 
 
@@ -299,17 +299,19 @@ def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
     for minute in range(1, 30):
         view = simulator.view(minute * 60_000, prices_at(2_000))
         offered += len(view.orders)
-        simulator.award(view, tuple(Act(one.order, 0, Wide(1), 1, "") for one in view.orders))
+        simulator.apply_decisions(
+            view, tuple(Act(one.order, 0, Wide(1), 1, "") for one in view.orders)
+        )
     assert 0 < simulator.score.executed == offered - simulator.score.void
 
 
 def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     view = env.tick(1_000, prices_at(1_200))
-    before = [holder.broken_ticks for holder in env.holders]
+    before = [holder.insolvent_ticks for holder in env.accounts]
     assert set(before) == {0, 1}
     assert env.current_view() == view
-    assert [holder.broken_ticks for holder in env.holders] == before
+    assert [holder.insolvent_ticks for holder in env.accounts] == before
 
 
 def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:

@@ -7,7 +7,7 @@ import pytest
 from typer.testing import CliRunner
 
 from keeper.cli.policy.app import app
-from policies.backtest.costs import CHAINS, GWEI, Conditions, costs_of
+from policies.backtest.costs import CHAINS, GWEI, MarketConditions, costs_of
 from policies.backtest.simulators.market import MarketSimulator
 from policies.data.convert import path_of
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, generate_view
@@ -21,7 +21,7 @@ CANDLE = (2_000_000, 1_800_000, 2_010_000, 1_950_000)
 
 
 def conditions_after(*prices):
-    found = Conditions(START, CHAINS["ethereum"])
+    found = MarketConditions(START, CHAINS["ethereum"])
     for minute, price in enumerate(prices):
         found.advance(minute * 60_000, {ETH: price * PRICE_UNIT, USDC: PRICE_UNIT})
     return found

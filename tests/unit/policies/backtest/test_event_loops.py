@@ -4,7 +4,7 @@ import asyncio
 
 import trio
 
-from policies.backtest.notebook import in_trio
+from policies.backtest.notebook import run_blocking
 
 
 async def answer() -> int:
@@ -14,6 +14,6 @@ async def answer() -> int:
 
 def test_it_answers_in_every_loop():
     async def asked() -> int:
-        return in_trio(answer)
+        return run_blocking(answer)
 
-    assert in_trio(answer) == trio.run(asked) == asyncio.run(asked()) == 42
+    assert run_blocking(answer) == trio.run(asked) == asyncio.run(asked()) == 42

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from keeper.cli.policy import records
 from keeper.cli.policy.app import app
 from policies.api import DEBT, Act, MarketView, legs_of
-from policies.authoring.sample_views import crash
+from policies.authoring.sample_views import crash_views
 from policies.backtest.recorded import RecordedAuctions, is_recorded, length_of, rerun_policy
 from policies.backtest.score import Score
 from policies.backtest.simulators.market import MarketSimulator
@@ -291,7 +291,7 @@ async def test_a_reworded_reason_is_not_a_different_decision(tmp_path, price, di
 
 
 def test_a_lending_task_is_bounded_by_the_debt_that_may_be_repaid():
-    view = crash()[-1]
+    view = crash_views()[-1]
     accounts = {account.account: account for account in view.accounts}
     loans = [task for task in view.tasks if is_lending(task)]
     assert loans

@@ -61,7 +61,8 @@ BY_NAME = {
 
 def held_in(path: Path) -> list[tuple[object, ...]]:
     return [
-        (name_of(x.account), x.market, x.kind, x.size, x.quote) for x in read_accounts(path).held
+        (name_of(x.account), x.market, x.kind, x.size, x.quote)
+        for x in read_accounts(path).holdings
     ]
 
 
@@ -160,7 +161,7 @@ def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> Non
     (account,) = start.accounts
     assert [leg.size for leg in legs_of(account)] == [10 * COIN * 3 // 2, 15_000 * 10**6]
     assert not notes
-    assert MarketSimulator(start).margin(MarketSimulator(start).holders[0]).worth == 15_000 * 10**6
+    assert MarketSimulator(start).margin(MarketSimulator(start).accounts[0]).worth == 15_000 * 10**6
 
     (tmp_path / "me.csv").write_text(text)
     with pytest.raises(ValueError, match="every account holds BTC-USD, of which there are no"):
@@ -216,7 +217,7 @@ def test_an_account_is_shown_as_it_was_written(tmp_path: Path) -> None:
     long = "a name of more than thirty-two letters"
     rows = "".join(f"{name},ETH,debt,1\n" for name in (address, "Zoë", long))
     (tmp_path / "it.csv").write_text(f"wallet,coin,type,balance\n{rows}")
-    shown = [name_of(one.account) for one in read_accounts(tmp_path / "it.csv").held]
+    shown = [name_of(one.account) for one in read_accounts(tmp_path / "it.csv").holdings]
     assert shown[:2] == [address, "Zoë"]
     assert shown[2].startswith("a name of more than thi~")
     assert name_of(symbol("x")) == "x"

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 
 from policies.api import Fault
-from policies.authoring.check import clocks_in
+from policies.authoring.check import nondeterministic_calls
 from policies.backtest import sweep
 from policies.backtest.parallel import Run
 from policies.backtest.worker import _PolicyCaller
 from policies.sandbox.discovery import source_of
-from policies.sandbox.process import MAX_DETAIL, PolicySpec, _named
+from policies.sandbox.process import MAX_DETAIL, PolicySpec, _cause_and_detail
 from policies.sandbox.worker import AuditHook
 from tests.support.policy_plugins import Bloating, Config, Crowding, Flooding, Honest
 from tests.support.policy_views import market_view
@@ -28,12 +28,12 @@ from tests.support.policy_views import market_view
     ],
 )
 def test_a_clock_is_found_by_whichever_name_it_has(text: str, name: str) -> None:
-    assert clocks_in(text.encode()) == [name]
+    assert nondeterministic_calls(text.encode()) == [name]
 
 
 def test_pure_calls_are_no_clocks() -> None:
     text = "import random\nchance = random.Random(view.seed)\nchance.choice([1])\nview.now()\n"
-    assert clocks_in(text) == []
+    assert nondeterministic_calls(text) == []
 
 
 def test_a_source_is_found_without_running_its_package(
@@ -77,6 +77,6 @@ def test_an_answer_too_large_for_a_node_ends_a_trial(kind: type[Honest]) -> None
 
 def test_a_child_names_no_cause_that_the_node_does_not_know() -> None:
     """It is a label of metrics, and a policy can write frames of its own."""
-    assert _named(Fault("memory", "all of it"), "protocol") == ("memory", "all of it")
-    cause, detail = _named(Fault("x" * 1_000_000, "y" * 1_000_000), "protocol")
+    assert _cause_and_detail(Fault("memory", "all of it"), "protocol") == ("memory", "all of it")
+    cause, detail = _cause_and_detail(Fault("x" * 1_000_000, "y" * 1_000_000), "protocol")
     assert (cause, len(detail)) == ("protocol", MAX_DETAIL)

@@ -33,7 +33,7 @@ def test_a_committed_bid_is_revealed_after_a_restart(tmp_path: Path) -> None:
     bidder = life(BidStorage(store))
     made = commit(bidder, 7)
     assert made is not None
-    BidStorage(store).keep(1, bidder.vectors[7])
+    BidStorage(store).save(1, bidder.vectors[7])
     store.close()
     again = life(BidStorage(Store(tmp_path / "keeper.db")))
     frozen = Round(7, ((SIGNER.address, made.commitment),))
@@ -48,9 +48,9 @@ def test_old_rounds_and_epochs_are_forgotten() -> None:
     book, bidder = BidStorage(store), life(BidStorage(store))
     for view in range(1, 3 * MAX_ROUNDS):
         assert commit(bidder, view) is not None
-        book.keep(1, bidder.vectors[view])
+        book.save(1, bidder.vectors[view])
     assert len(book.load(1)) == MAX_ROUNDS
-    book.keep(2, bidder.vectors[3 * MAX_ROUNDS - 1])
+    book.save(2, bidder.vectors[3 * MAX_ROUNDS - 1])
     assert book.load(1) == []
     assert len(book.load(2)) == 1
 
@@ -59,7 +59,7 @@ def test_a_damaged_row_is_ignored() -> None:
     store = Store(":memory:")
     book, bidder = BidStorage(store), life(BidStorage(store))
     assert commit(bidder, 3) is not None
-    book.keep(1, bidder.vectors[3])
+    book.save(1, bidder.vectors[3])
     with store.durable() as rows:
         rows.execute("UPDATE bids SET body = ?", (b"garbage",))
     assert book.load(1) == []

@@ -6,7 +6,7 @@ from msgspec.structs import replace as replace_struct
 
 from keeper.bridges.limits import AssetPrice, QuotedLane
 from keeper.bridges.port import Crossing, LaneTerms
-from keeper.bridges.shipments import PlaceInventory
+from keeper.bridges.shipments import AssetInventory
 from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.units import ChainId
 from keeper.margin.breaker import chain_scope, class_scope
@@ -87,9 +87,9 @@ def test_the_view_fits_into_a_frame() -> None:
     huge = 10**60
     row = inventory.quote_row(replace(LANE, native_cost=huge), huge)
     assert (row.fee_fixed, row.fee_ppm, row.coin_cost) == (3, 40, (1 << 63) - 1)
-    place = inventory.holding((HOME, USDC), PlaceInventory(huge, huge, huge), -huge)
+    place = inventory.holding((HOME, USDC), AssetInventory(huge, huge, huge), -huge)
     view = api.MarketView(
-        1, 1, 1, inventory=(place, inventory.holding((HOME, USDC), PlaceInventory(1), None))
+        1, 1, 1, inventory=(place, inventory.holding((HOME, USDC), AssetInventory(1), None))
     )
     view = replace_struct(view, bridges=(row,))
     again = api.decoder(api.MarketView)(api.encoder().encode(view))

@@ -13,7 +13,7 @@ from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
-from keeper.policy_runtime.venue.indexer import RECENT, BorrowerIndexer
+from keeper.policy_runtime.venue.indexer import RECENT_BLOCKS, BorrowerIndexer
 from keeper.policy_runtime.venue.position_store import PositionStore
 
 SPAN = 1_000
@@ -70,5 +70,5 @@ async def test_every_range_is_kept(refuses: int) -> None:
         with suppress(RemoteFault):
             await indexer.scan_history()
     assert (borrowers.scanned, len(borrowers), indexer.progress_ppm) == (65_000, 65 + 1, 10**6)
-    recent = RECENT // SPAN + 1
+    recent = RECENT_BLOCKS // SPAN + 1
     assert len(chain.asked) <= (65 + 2 * recent + 2) * refuses // (refuses - 1) + 1

@@ -16,7 +16,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
 from keeper.policy_runtime.auction.market_view import desired_bids_of
-from keeper.policy_runtime.reload import fixed_changes
+from keeper.policy_runtime.reload import non_updatable_changes
 from keeper.policy_runtime.venue import dispatcher
 from keeper.policy_runtime.venue.borrowers import MAX_NEAR, MAX_UNREAD, ROTATION_SIZE, BorrowerSet
 from keeper.policy_runtime.venue.execution import ActResult
@@ -286,9 +286,9 @@ def test_settings_and_coins_are_read_and_unknown_kinds_refused(tmp_path: Path) -
     loaded = configs.load(tmp_path)
     assert loaded.settings_of("liquidation") == {"target_ppm": 1_050_000}
     assert loaded.settings_of("routing") == {}
-    assert loaded.coins == {ChainId(1): symbol("ETH-USD")}
+    assert loaded.native_token_markets == {ChainId(1): symbol("ETH-USD")}
     path.write_text(text.replace("rpc =", 'coin = "POL-USD"\nrpc ='))
-    assert configs.load(tmp_path).coins == {ChainId(1): symbol("POL-USD")}
+    assert configs.load(tmp_path).native_token_markets == {ChainId(1): symbol("POL-USD")}
     path.write_text(text + "\n[policy.magic]\nx = 1\n")
     with pytest.raises(ConfigError, match="magic"):
         configs.load(tmp_path)
@@ -297,8 +297,8 @@ def test_settings_and_coins_are_read_and_unknown_kinds_refused(tmp_path: Path) -
 def test_only_fields_marked_updatable_change_live() -> None:
     module = f"{Liquidation.__module__}:{Liquidation.__name__}"
     schema = describe(module)["schema"]
-    assert fixed_changes(schema, {}, {"target_ppm": 1_050_000, "min_profit": 5}) == []
-    assert fixed_changes(schema, {"ttl_ms": 1}, {"window_ms": 5, "nonsense": 1}) == [
+    assert non_updatable_changes(schema, {}, {"target_ppm": 1_050_000, "min_profit": 5}) == []
+    assert non_updatable_changes(schema, {"ttl_ms": 1}, {"window_ms": 5, "nonsense": 1}) == [
         "nonsense",
         "ttl_ms",
         "window_ms",

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from keeper.contracts.records.positions import pool_account
-from keeper.snapshot.bounds import IN_FLIGHT, MAX_PER_ACCOUNT
+from keeper.snapshot.bounds import MAX_IN_FLIGHT, MAX_PER_ACCOUNT
 from keeper.snapshot.clearing import backoff
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields, trader
@@ -43,7 +43,7 @@ def test_thousands_of_unservable_requests_starve_no_other(named: bool) -> None:
         ask(env, b"\0" + trader(10_000 + number)[1:], env.token(A) if named else STRANGE)
     for _ in range(12):  # as many of them as may be are in flight
         env.view()
-    assert len(env.snapshot.state.outstanding) == (IN_FLIGHT["Release"] if named else 0)
+    assert len(env.snapshot.state.outstanding) == (MAX_IN_FLIGHT["Release"] if named else 0)
     honest = [trader(number) for number in range(1, 9)]
     for account in honest:
         env.deposit(account, A, 100 * USD)
@@ -88,7 +88,7 @@ def test_answers_in_flight_per_account_are_bounded() -> None:
 def test_a_busy_account_does_not_starve_the_settlement_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setitem(cast(dict[str, int], IN_FLIGHT), "Transfer", 1)
+    monkeypatch.setitem(cast(dict[str, int], MAX_IN_FLIGHT), "Transfer", 1)
     env, venue = ClearingEnv(), pool_account(NETWORK, B)
     first = b"\0" + ALICE[1:]
     results = {first: -2 * USD, ALICE: -USD, BOB: 3 * USD}

@@ -163,7 +163,7 @@ def test_the_exposure_to_bridges_is_the_collateral_and_not_the_positions():
         name = "reader"
 
         def derive(self, context, state):
-            seen.append(sum(readings._exposure(context)))
+            seen.append(sum(readings._collateral_by_bridge_class(context)))
             return b"", ()
 
     env = ClearingEnv(rules=(*ClearingEnv().rules, Reader()))

@@ -43,7 +43,7 @@ def test_a_request_to_leave_waits_behind_the_loan_that_it_follows():
     env.request_pool(LENA, lend=1_000 * USD)
     env.request_pool(LENA, part=10**6)
     run(env, 4)
-    assert shares_of(env).joining(LENA) == 1_000 * USD
+    assert shares_of(env).unpriced_deposits(LENA) == 1_000 * USD
     run(env, 40)
     assert (shares_of(env).committed, dict(shares_of(env).lenders)) == ((), {})
     assert env.balance(LENA, A) >= 1_000 * USD - 1
@@ -56,4 +56,4 @@ def test_a_dust_account_cannot_lend(cents, joining):
         env.deposit(LENA, chain, cents * USD // 100)
     env.request_pool(LENA, lend=USD)
     run(env, 4)
-    assert shares_of(env).joining(LENA) == joining
+    assert shares_of(env).unpriced_deposits(LENA) == joining

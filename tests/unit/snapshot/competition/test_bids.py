@@ -5,7 +5,7 @@ import pytest
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.policy_runtime.auction.bidder import (
-    LATE,
+    COMMITMENT_LATE,
     ROUND_EXPIRED,
     Bidder,
     DesiredBid,
@@ -182,5 +182,5 @@ def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() ->
     ours, rival = (SIGNER.address, one.vectors[4].commitment), (b"\1" * 20, bytes(32))
     state = AwardState(collecting=6, revealing=(Round(4, (rival, ours)), Round(5, (rival,))))
     fates = {fate.vector.view: fate.refused for fate in one.certifications(state)}
-    assert fates == {3: ROUND_EXPIRED, 4: "", 5: LATE}
+    assert fates == {3: ROUND_EXPIRED, 4: "", 5: COMMITMENT_LATE}
     assert one.certifications(state) == []

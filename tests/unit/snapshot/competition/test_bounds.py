@@ -4,7 +4,7 @@ from keeper.common.units import ChainId
 from keeper.node.epoch.member import rules
 from keeper.snapshot.clearing import breakers, credit, exit_challenge, release, transfer, veto
 from keeper.snapshot.competition import award, payout
-from keeper.snapshot.competition.auction import MAX_OPENED
+from keeper.snapshot.competition.auction import MAX_REVEALS_PER_VIEW
 from keeper.snapshot.competition.bids import MAX_REVEAL_BYTES
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import MAX_DECISIONS
@@ -72,6 +72,6 @@ def test_the_largest_payload_is_one_that_a_frame_carries() -> None:
         key = bytes(KEYS.get(name, 40))
         widest = Decision(kind, ChainId(NARROW), bytes(20), key, WORD, values, NARROW, holds)
         rows += MAX_BY_RULE[name] * len(DECISIONS_CODEC.encode((widest,)))
-    bodies = MAX_OPENED * MAX_REVEAL_BYTES
+    bodies = MAX_REVEALS_PER_VIEW * MAX_REVEAL_BYTES
     header = 4_096  # sixteen chains in the cut
     assert rows + bodies + header <= MAX_PAYLOAD

@@ -8,7 +8,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.node.epoch.observer import ChainObserver
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
-from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_OPENED
+from keeper.snapshot.competition.auction import MAX_BIDDERS, MAX_REVEALS_PER_VIEW
 from keeper.snapshot.competition.award import MAX_REVEALING
 from keeper.snapshot.competition.bids import (
     MAX_BIDS,
@@ -150,7 +150,7 @@ def test_a_crowd_of_small_bonds_does_not_freeze_and_is_not_fined() -> None:
 
 
 def test_reveals_that_do_not_fit_are_attached_later_without_a_fine() -> None:
-    env, _ = crowded(MAX_OPENED)
+    env, _ = crowded(MAX_REVEALS_PER_VIEW)
     for _ in range(3):  # three rounds are frozen before the first body comes
         env.view()
         for keeper in [bidder for bidder, _ in env.competition.revealing[-1].frozen]:
@@ -188,4 +188,4 @@ def test_a_vector_is_a_small_part_of_a_proposal() -> None:
     subjects = [keccak(b"%d" % number) for number in range(2 * MAX_BIDS)]
     bids = [Bid(subject, USD + number) for number, subject in enumerate(subjects)]
     body = make_vector(1, b"\1" * 20, bids, SALT).encode()
-    assert len(body) * MAX_OPENED <= 72 * 1024
+    assert len(body) * MAX_REVEALS_PER_VIEW <= 72 * 1024

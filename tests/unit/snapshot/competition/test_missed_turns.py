@@ -13,7 +13,7 @@ from keeper.snapshot.competition.missed_turns import (
     INCIDENT_S,
     MissedTurns,
     keepers_in_cooldown,
-    unexpired,
+    unexpired_records,
 )
 from keeper.snapshot.competition.state import AwardState, decode
 from keeper.snapshot.competition.task import Target
@@ -131,8 +131,8 @@ def test_incidents_double_the_cooldown_and_expire() -> None:
         assert (cost, one.count) == (10, count)
         assert one.cooldown_end(3) - one.began == COOLDOWN_S * doubled
     assert keepers_in_cooldown({K[0]: one}, 3, one.began) == {K[0]}
-    assert unexpired([one], one.began + EXPIRY_S - 1) == {K[0]: one}
-    assert unexpired([one], one.began + EXPIRY_S) == {}
+    assert unexpired_records([one], one.began + EXPIRY_S - 1) == {K[0]: one}
+    assert unexpired_records([one], one.began + EXPIRY_S) == {}
     assert one.cooldown_end(10**9) < one.began + EXPIRY_S
 
 
@@ -143,7 +143,7 @@ def test_the_cooldown_report_gives_its_end_and_cause() -> None:
     cooldown = cooldown_of(network, agreed, K[0], NOW)
     assert cooldown is not None
     assert cooldown.until == NOW + 2 * COOLDOWN_S
-    assert "2 times" in cooldown.why
+    assert "2 times" in cooldown.reason
     assert " UTC: it missed its turn 2 times" in cooldown.text
     assert cooldown_of(network, agreed, K[1], NOW) is None
     assert cooldown_of(network, agreed, K[0], cooldown.until) is None
@@ -157,7 +157,7 @@ def test_an_old_state_without_incident_times_decodes_and_its_counts_expire() -> 
     row[6] = [[K[0], 3], [K[1], 1]]
     old = decode(msgpack.packb(row))
     assert (old.nonce, [one.count for one in old.missed]) == (7, [3, 1])
-    assert unexpired(old.missed, NOW) == {}
+    assert unexpired_records(old.missed, NOW) == {}
 
 
 def dear_award(env: ClearingEnv) -> Decision:
