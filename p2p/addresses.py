@@ -7,7 +7,7 @@ The record with the highest counter wins. Only records of admitted peers are sto
 peers cannot grow the address book.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 import msgpack
@@ -91,6 +91,7 @@ class AddressBook:
     def __init__(self, known: Iterable[tuple[bytes, str]] = ()) -> None:
         self._configured: dict[bytes, tuple[str, ...]] = {}
         self._records: dict[bytes, AddressRecord] = {}
+        self._resolved: dict[str, tuple[str, ...]] = {}
         for peer, address in known:
             self._configured[peer] = (*self._configured.get(peer, ()), address)
 
@@ -126,17 +127,26 @@ class AddressBook:
             a for a in self._configured.get(peer, ()) if a not in own_addresses
         )
 
+    def set_resolved(self, address: str, numeric: tuple[str, ...]) -> None:
+        """Remember the numeric multiaddrs of a DNS address. A failed lookup keeps the last ones."""
+        if numeric and numeric != (address,):
+            resolved = self._resolved | {address: numeric}
+            self._resolved = {name: resolved[name] for name in self._all() if name in resolved}
+
     def is_known_host(self, host: str) -> bool:
-        """Return whether a known peer has an address on this host."""
-        address_lists = [
-            *self._configured.values(),
-            *(record.addresses for record in self._records.values()),
-        ]
+        """Return whether a known peer has an address on this IP address, directly or by DNS."""
+        host = host.removeprefix("::ffff:")  # an IPv4 peer of a socket that takes both families
         return any(
-            address.split("/")[2:3] == [host]
-            for addresses in address_lists
-            for address in addresses
+            numeric.split("/")[2:3] == [host]
+            for address in self._all()
+            for numeric in self._resolved.get(address, (address,))
         )
+
+    def _all(self) -> Iterator[str]:
+        for addresses in self._configured.values():
+            yield from addresses
+        for record in self._records.values():
+            yield from record.addresses
 
     def bootstrap(self) -> tuple[bytes, ...]:
         """Return the configured peers, sorted."""

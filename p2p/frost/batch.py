@@ -331,7 +331,7 @@ class BatchSigner:
         entries = {i: job_state.offers[i] for i in sorted(chosen[:threshold])}
         try:
             job_state.sessions = self._sessions(name, entries)
-        except ValueError:  # malicious commitments: too few, or they cancel out
+        except ValueError:  # a wrong number of commitments; hashed binding factors cannot cancel
             malformed = {i for i, p in entries.items() if len(p) != len(self._jobs[name].items)}
             job_state.excluded |= malformed
             job_state.offers = {i: p for i, p in job_state.offers.items() if i not in malformed}

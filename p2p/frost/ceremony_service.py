@@ -17,9 +17,9 @@ from p2p.frost.ceremony import Broadcast, Ceremony, Completed, Effect, Failed
 from p2p.frost.transcript import CeremonyMessage
 from p2p.port import Network, StreamProtocol
 from p2p.scoring import ACCEPT, Reject
+from p2p.service import Channel
 
-CHANNEL = 3
-"""First byte of a ceremony frame on a consensus link (`p2p.service.Channel.CEREMONY`)."""
+_PREFIX = bytes((Channel.CEREMONY,))
 
 
 async def run_ceremony(
@@ -32,7 +32,7 @@ async def run_ceremony(
     def perform(effects: tuple[Effect, ...]) -> None:
         for effect in effects:
             if isinstance(effect, Broadcast):
-                network.broadcast(bytes((CHANNEL,)) + effect.message.encode())
+                network.broadcast(_PREFIX + effect.message.encode())
 
     perform(ceremony.start(_now()))
     while ceremony.deadline is not None:
@@ -41,7 +41,7 @@ async def run_ceremony(
             on_wait([hosts[i] for i in awaited])
         with trio.move_on_at(ceremony.deadline or math.inf) as scope:
             item = await network.inbox.receive()
-            if item.protocol != StreamProtocol.CONSENSUS or item.frame[:1] != bytes((CHANNEL,)):
+            if item.protocol != StreamProtocol.CONSENSUS or item.frame[:1] != _PREFIX:
                 continue
             if item.peer not in hosts:
                 continue

@@ -15,7 +15,6 @@ path. The caller must encrypt the shares and have all n sign the transcript befo
 `p2p.frost.ceremony` does both. Invalid input from a peer returns a `Blame` and never raises.
 """
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -172,18 +171,6 @@ class Participant:
             if i != self.identifier
         }
 
-    def transcript(self) -> bytes:
-        """Return the hash of everything public that all participants must agree on."""
-        digest = hashlib.sha256(b"flowkeeper/frost/dkg/1" + self.suite.name.encode())
-        digest.update(self.min_signers.to_bytes(2, "big") + self._context)
-        for i in self.identifiers:
-            package = self._packages[i]
-            digest.update(self.suite.group.encode_scalar(i))
-            for element in package.commitment:
-                digest.update(element.raw)
-            digest.update(package.proof_of_knowledge.encode())
-        return digest.digest()
-
     def own_share(self) -> Secret:
         """Return f(i) for this participant, which the public record also holds encrypted."""
         return self.suite.group.polynomial(self._coefficients, self.identifier)
@@ -217,7 +204,7 @@ class Participant:
 
 
 def share_fits(suite: Suite, commitment: polynomial.Commitment, x: int, share: Secret) -> bool:
-    """Return whether f(at)·G = F(at)."""
+    """Return whether f(x)·G = F(x)."""
     return suite.group.base_point(share) == polynomial.evaluate(suite.group, commitment, x)
 
 

@@ -15,6 +15,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
+import structlog
 import trio
 from libp2p.abc import INetConn, INetStream, INetwork, INotifee, IRawConnection, ISecureConn
 from libp2p.crypto.keys import KeyPair
@@ -36,9 +37,12 @@ from libp2p.transport.exceptions import SecurityUpgradeFailure
 
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
+from p2p.identity import peer_id_text
 from p2p.scoring import PeerRateLimiter
 from p2p.transport.noise_io import Packets, Socket
 from p2p.transport.yamux import Muxer
+
+log = structlog.get_logger(__name__)
 
 MAX_CONCURRENT_HANDSHAKES = 32
 """Half-open connections held; an honest handshake takes tens of milliseconds."""
@@ -278,7 +282,8 @@ def isolate_exceptions(
 ) -> StreamHandler:
     """Exception isolation: a handler's exception resets the stream and counts against the peer.
 
-    In stock py-libp2p it would stop the swarm and the process.
+    In stock py-libp2p it would stop the swarm and the process. A `LocalError`, such as a failure of
+    the database, is this node's own and costs the peer nothing.
     """
 
     async def handle(stream: INetStream) -> None:
@@ -289,9 +294,12 @@ def isolate_exceptions(
             fault(stream.muxed_conn.peer_id.to_bytes(), error.reason)
         except NETWORK_FAULTS:
             await reset(stream)
-        except Exception:  # noqa: BLE001  # a peer's message must not crash the host
+        except Exception as error:  # noqa: BLE001  # a peer's message must not crash the host
             await reset(stream)
-            fault(stream.muxed_conn.peer_id.to_bytes(), Reason.MALFORMED)
+            peer = stream.muxed_conn.peer_id.to_bytes()
+            log.warning("p2p_handler_failed", peer=peer_id_text(peer), error=f"{error!r:.200}")
+            if not isinstance(error, LocalError):
+                fault(peer, Reason.MALFORMED)
 
     return handle
 

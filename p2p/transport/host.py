@@ -459,6 +459,7 @@ class Libp2pNetwork:
             targets: tuple[str, ...] = ()
             with trio.move_on_after(DIAL_S):
                 targets = await resolve(address)
+            self.address_book.set_resolved(address, targets)
             for target in targets:
                 try:
                     # not `connect`: it waits 250 ms and refuses a peer for 60 s after one failure

@@ -33,6 +33,7 @@ from p2p.port import Limits
 from p2p.relay import HEADER_BYTES
 from p2p.scoring import Reject
 from p2p.transport.hardening import NETWORK_FAULTS, reset
+from p2p.transport.yamux import first_error
 
 RELAYING_PROTOCOL = "/flowkeeper/consensus/2"
 PING, PONG, MESSAGE, ENVELOPE, CONNECTIONS = range(5)
@@ -84,12 +85,6 @@ class Dialler(Protocol):
 
 class LinkDown(Exception):
     """The link could not be established or was lost. The peer is not penalized."""
-
-
-def first_fault(group: BaseExceptionGroup[RemoteFault]) -> RemoteFault:
-    """Return one fault of a group."""
-    inner = group.exceptions[0]
-    return inner if isinstance(inner, RemoteFault) else first_fault(inner)
 
 
 def frame(kind: int, body: bytes) -> bytes:
@@ -186,7 +181,7 @@ class Link:
             except* (LinkDown, *NETWORK_FAULTS):
                 dialler.close_soon(used)  # a connection that came in since then stays
             except* RemoteFault as faults:
-                self._gate.report(self.peer, Reject(first_fault(faults).reason))
+                self._gate.report(self.peer, Reject(first_error(faults).reason))
             finally:
                 self.up = self.relays = False
                 if self.went_up.is_set():  # otherwise a task still waits for this event

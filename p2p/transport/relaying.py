@@ -32,6 +32,10 @@ class Relaying:
         self._frames = metrics.counter(
             "keeper_p2p_relayed_total", "Relayed frames: sent, forwarded or received.", ["role"]
         )
+        self._unroutable = metrics.counter(
+            "keeper_p2p_unroutable_total",
+            "Consensus frames dropped because their member had neither a link nor a relay.",
+        )
 
     def report(self) -> bytes:
         """Return the report of this host's connections to keepers, members first."""
@@ -53,6 +57,8 @@ class Relaying:
             for link in routes:
                 link.put(envelope, ENVELOPE)
             self._frames.labels("sent").inc()
+        else:
+            self._unroutable.inc()
 
     def on_frame(self, peer: bytes, kind: int, body: bytes) -> bool:
         """Handle a report or an envelope; return False if the peer is over its rate.

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 from libp2p.abc import IMuxedConn, IMuxedStream, ISecureConn
@@ -37,6 +37,8 @@ from libp2p.stream_muxer.exceptions import (
 
 from keeper.common.reasons import Reason
 from p2p.scoring import PeerRateLimiter
+
+_E = TypeVar("_E", bound=Exception)
 
 DATA, WINDOW, PING, GO_AWAY = 0, 1, 2, 3
 SYN, ACK, FIN, RST = 1, 2, 4, 8
@@ -298,7 +300,7 @@ class Muxer(IMuxedConn):
                     await self._read()
                     nursery.cancel_scope.cancel()
         except* ProtocolViolation as errors:
-            reason = _first(errors).reason
+            reason = first_error(errors).reason
             self._fault(self.peer_id.to_bytes(), reason)
             await self._send_go_away(PROTOCOL_ERROR)
         except* Exception:  # noqa: BLE001  # only this connection is closed
@@ -504,6 +506,7 @@ class Muxer(IMuxedConn):
         return stream
 
 
-def _first(group: BaseExceptionGroup[ProtocolViolation]) -> ProtocolViolation:
+def first_error(group: BaseExceptionGroup[_E]) -> _E:
+    """Return the first exception of a group, which may be nested."""
     inner = group.exceptions[0]
-    return inner if isinstance(inner, ProtocolViolation) else _first(inner)
+    return first_error(inner) if isinstance(inner, BaseExceptionGroup) else inner

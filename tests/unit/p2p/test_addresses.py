@@ -134,3 +134,14 @@ def test_allowing_the_same_peers_again_has_no_effect() -> None:
     assert network._changed is waited, "links would ask for addresses at every look"
     network.set_roles(frozenset({OTHER}), frozenset({OTHER}))
     assert waited.is_set()
+
+
+def test_the_host_behind_a_dns_name_is_known_once_it_was_resolved() -> None:
+    name = "/dns4/keeper.example/tcp/1"
+    book = AddressBook([(PEER, name)])
+    book.set_resolved(name, ("/ip4/10.0.0.1/tcp/1",))
+    book.set_resolved(name, ("/ip4/10.0.0.2/tcp/1",))
+    book.set_resolved(name, ())
+    assert not book.is_known_host("10.0.0.1")
+    assert book.is_known_host("10.0.0.2")
+    assert book.is_known_host("::ffff:10.0.0.2")

@@ -18,11 +18,16 @@ FOLDER = ROOT / "p2p" / "frost"
 RAW = {"secp256k1_ec_pubkey_tweak_mul", "crypto_scalarmult_ed25519_noclamp"}
 """C functions that are variable time; only `Group.multiply` may call them."""
 VARIABLE = {"multiply", "base_public", "from_bytes", "decode_scalar", "encode_scalar", "pow"}
-SOURCES = {
+SECRET_FUNCTIONS = {
     "Secret", "secret", "random_secret", "multiply_add", "scale", "negate_secret", "reduce_secret",
-    "polynomial", "h3", "take", "reveal", "signing_share", "buffer", "own_share", "open_own",
-    "open_public", "open_share", "unseal", "coefficients", "_coefficients", "host_seed", "_seed",
+    "polynomial", "h3", "take", "reveal", "buffer", "own_share", "open_share", "encrypt", "decrypt",
+    "decrypt_revealed", "round2", "_sum_checked",
 }  # fmt: skip
+SECRET_VALUES = {"signing_share", "coefficients", "_coefficients", "host_seed", "_seed"}
+SOURCES = SECRET_FUNCTIONS | SECRET_VALUES
+PUBLIC_RESULTS = {"base_point", "share_fits", "combine", "Element", "decode_scalar"}
+"""Functions that end the taint. For example, a point made from a secret is public."""
+BUILT_INS = {"from_bytes", "pow"}
 DECLASSIFY = {
     ("round2.py", "sign"): "a signature share is published",
     ("group.py", "_self_test"): "known answers, not secrets",
@@ -65,12 +70,10 @@ class Taint(ast.NodeVisitor):
         return set()
 
     def is_tainted(self, value: ast.AST, tainted: set[str]) -> bool:
-        """A point made from a secret is public, so `base_point` ends the taint."""
         if isinstance(value, ast.Call):
             called = value.func.attr if isinstance(value.func, ast.Attribute) else ""
             called = value.func.id if isinstance(value.func, ast.Name) else called
-            public = {"base_point", "share_fits", "len", "isinstance", "combine", "Element"}
-            if called in public or called == "decode_scalar":
+            if called in PUBLIC_RESULTS or called in ("len", "isinstance"):
                 return False
             if called in SOURCES:
                 return True
@@ -105,6 +108,36 @@ def test_no_secret_reaches_variable_time(path: Path) -> None:
     assert violations(path.name, path.read_text()) == []
 
 
+def nodes_in(pattern: str = "*.py") -> list[ast.AST]:
+    return [node for path in FOLDER.glob(pattern) for node in ast.walk(ast.parse(path.read_text()))]
+
+
+def definitions_in(pattern: str = "*.py") -> set[str]:
+    return {
+        node.name for node in nodes_in(pattern) if isinstance(node, ast.FunctionDef | ast.ClassDef)
+    }
+
+
+def test_every_name_that_the_analysis_relies_on_exists() -> None:
+    """The analysis matches names, so a rename would otherwise disable a part of it."""
+    functions = SECRET_FUNCTIONS | PUBLIC_RESULTS | (VARIABLE - BUILT_INS)
+    assert functions - definitions_in() == set()
+    attributes = {node.attr for node in nodes_in() if isinstance(node, ast.Attribute)}
+    arguments = {node.arg for node in nodes_in() if isinstance(node, ast.arg)}
+    assert (SECRET_VALUES | RAW) - attributes - arguments == set()
+    assert [(file, name) for file, name in DECLASSIFY if name not in definitions_in(file)] == []
+
+
+def test_every_function_that_returns_a_secret_is_a_source() -> None:
+    returning_secrets = {
+        node.name
+        for node in nodes_in()
+        if isinstance(node, ast.FunctionDef) and node.returns and "Secret" in names_in(node.returns)
+    }
+    # `add` is also the name of a sum of public points. Its result is tainted by its arguments.
+    assert returning_secrets - SECRET_FUNCTIONS == {"add"}
+
+
 def test_coincurve_is_imported_by_the_group_alone() -> None:
     for path in FOLDER.glob("*.py"):
         if path.name != "group.py":
@@ -136,6 +169,10 @@ def leak(group, random_bytes, point):
     "straight to the C library": """
 def leak(point, public):
     lib.secp256k1_ec_pubkey_tweak_mul(ctx, point, public)
+""",
+    "a decrypted share": """
+def leak(group, box, host, seed, point):
+    return group.multiply(point, boxes.decrypt(box, host, seed))
 """,
     "nonces that were taken": """
 def leak(group, nonces, point):

@@ -10,8 +10,10 @@ import trio
 import trio.testing
 from libp2p.peer.id import ID
 from libp2p.stream_muxer.exceptions import MuxedStreamReset
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from keeper.common.errors import StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from p2p.gater import Gate
@@ -288,3 +290,18 @@ async def test_followers_together_hold_few_handlers(autojump_clock: MockClock) -
         await settled()
         assert len(answers) == limits.follower_requests_at_once + 1, "a keeper is answered"
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("error", "charged"), [(StoreError("damaged"), []), (KeyError(), [Reason.MALFORMED])]
+)
+async def test_a_failed_handler_is_logged_and_a_local_error_costs_the_peer_nothing(error, charged):
+    async def fail(_stream):
+        raise error
+
+    stream, faults = PartialRequest(), []
+    with capture_logs() as logs:
+        await isolate_exceptions(fail, lambda _peer, reason: faults.append(reason))(stream)
+    assert stream.was_reset
+    assert faults == charged
+    assert [line["error"] for line in logs] == [repr(error)]
