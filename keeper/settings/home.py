@@ -105,12 +105,13 @@ def create(
         http_port=http_port,
         endpoints=endpoints,
         address=address,
+        sections=sections,
     )
     home.mkdir(parents=True, exist_ok=True)
     new_keys = keys.create(home / "keys", password, work, operator)
     if network_file is not None:
         shutil.copyfile(network_file, home / "network.json")
-    write_settings(home / "keeper.toml", text + sections)
+    write_settings(home / "keeper.toml", text)
     return new_keys
 
 
@@ -135,6 +136,7 @@ def _settings(
     http_port: int,
     endpoints: dict[ChainId, tuple[str, ...]],
     address: str,
+    sections: str,
 ) -> str:
     """Return a `keeper.toml` that a node can read.
 
@@ -151,6 +153,7 @@ def _settings(
             endpoints=endpoints,
             address=address,
         )
+        text += sections
         config.read(home, tomllib.loads(text))
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(

@@ -20,11 +20,15 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
+import structlog
+
 from keeper.common.errors import ConfigError
 from keeper.common.files import finite_number, parse_json, read_text
 from keeper.common.hashing import abi_hash, keccak
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import ChainId, symbol, symbol_text
+
+log = structlog.get_logger(__name__)
 
 CONTRACTS = (
     "Committee",
@@ -294,7 +298,7 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
 
 
 def from_json(value: dict[str, Any], where: str = "network descriptor") -> NetworkSpec:
-    """Return the descriptor that `to_json` wrote.
+    """Return the descriptor that `to_json` wrote. Unknown fields are ignored with a warning.
 
     Raises:
         ConfigError: a field is missing or of the wrong type, or a contract is unknown.
@@ -317,7 +321,23 @@ def from_json(value: dict[str, Any], where: str = "network descriptor") -> Netwo
             where=where,
             remedy="get network.json again from the deployer of the contracts",
         ) from error
+    if unknown := _unknown_fields(value):
+        log.warning(
+            "network_fields_ignored",
+            fields=unknown,
+            where=where,
+            remedy="if a newer release wrote them, upgrade: this keeper computes another digest"
+            " and cannot exchange votes",
+        )
     return spec
+
+
+def _unknown_fields(value: dict[str, Any]) -> list[str]:
+    """Return the names of a descriptor's fields that this release does not read."""
+    unknown = value.keys() - {"network", *(field.name for field in fields(NetworkSpec))}
+    for row in value["chains"]:
+        unknown |= row.keys() - {"heartbeats", *(field.name for field in fields(ChainSpec))}
+    return sorted(unknown)
 
 
 def load(path: Path) -> NetworkSpec:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from keeper.common.errors import ConfigError
 from keeper.settings import network
@@ -78,3 +79,12 @@ def test_the_clock_is_in_blocks_unless_the_generation_uses_seconds() -> None:
 def test_a_future_generation_is_rejected() -> None:
     with pytest.raises(ConfigError, match="generation 3 need a newer release"):
         network.from_json(SPEC.to_json() | {"generation": 3})
+
+
+def test_unknown_fields_are_ignored_with_a_warning() -> None:
+    with capture_logs() as logs:
+        network.from_json(SPEC.to_json())
+        value = SPEC.to_json() | {"comment": "mine"}
+        value["chains"][0]["rollup"] = "zk"
+        assert network.from_json(value) == SPEC
+    assert [line["fields"] for line in logs] == [["comment", "rollup"]]
