@@ -346,7 +346,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """A policy's description of itself, which is read in the policy's own process.
 
     `config` is a frozen msgspec struct whose fields carry ranges and descriptions; a field whose
-    `extra_json_schema` has `updatable: true` changes without a restart of the node.
+    `extra_json_schema` has `updatable: true` changes without a restart of the node. `mem_mb` is
+    informational: the host gives every policy 512 MiB of address space.
     """
 
     kind: Kind

@@ -102,7 +102,8 @@ class Deleverage:
             return Skip(task, fault)
         steps: list[PlanStep] = []
         equity, requirement = account.equity, account.requirement
-        for leg in sorted(legs, key=lambda leg: (-_notional(index, leg), leg.market, leg.venue)):
+        legs.sort(key=lambda leg: (-_notional(index, leg), leg.market, leg.venue))
+        for leg in legs:
             notional = _notional(index, leg)
             value = sizing.min_close(
                 equity,
@@ -128,6 +129,8 @@ class Deleverage:
                     (("account", account.account), ("market", leg.market)),
                 )
             )
+        if not steps:
+            return Skip(task, f"health is already at the target of {self.config.target_ppm} ppm")
         names = ", ".join(symbol_text(leg.market) for leg in legs[: len(steps)])
         reason = f"reduce {names}: health {account.health_ppm} ppm, target {self.config.target_ppm}"
         size = sum(int(step.numbers[0][1]) for step in steps)

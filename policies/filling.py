@@ -31,10 +31,9 @@ from policies.api import (
     Wide,
 )
 from policies.lib import sizing
+from policies.lib.view_index import EVERYWHERE, active_stops
 
 DAY_MS = 86_400_000
-STOP = 2
-"""The level at which a circuit breaker stops an action."""
 
 
 class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -89,9 +88,8 @@ class Filling:
             (row.chain, row.asset): max(0, int(row.available) - int(row.reserved))
             for row in view.inventory
         }
-        global_stops = [
-            row for row in view.breakers if row.scope == bytes(32) and row.level >= STOP
-        ]
+        # A fill is none of the breakers' actions, so a global stop of any action halts it.
+        halted = any(breaker.scope == EVERYWHERE for breaker in active_stops(view))
         profits = {order.order: self._profit(view, order) for order in view.orders}
 
         def first(open_order: Order) -> tuple[bool, int, int, bytes]:
@@ -104,7 +102,7 @@ class Filling:
 
         decisions: list[Decision] = []
         for open_order in sorted(view.orders, key=first):
-            if global_stops:
+            if halted:
                 decisions.append(Skip(open_order.order, "a breaker stops everything"))
             else:
                 decisions.append(
@@ -175,7 +173,7 @@ class Filling:
             return None
         income = sizing.value_floor(order.given_amount, given_price.price, given_price.decimals)
         gas_units = max(self.config.gas_units, order.gas_units)
-        cost = ceil_div(gas_units * gas.price_wei * gas.coin_price, 10**20)
+        cost = sizing.gas_cost(gas_units, gas.price_wei, gas.coin_price)
         return_cost = self._return_cost(view, order, income)
         rate = self.config.holding_ppm_per_day * self.config.settle_ms
         return income - value - cost - return_cost - ceil_div(value * rate, PPM * DAY_MS)

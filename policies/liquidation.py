@@ -22,7 +22,7 @@ import msgspec
 from keeper.common.units import PPM, ceil_div
 from policies.api import Act, Decision, Kind, Manifest, MarketView, Skip, Task, Wide
 from policies.lib.offers import CloseOffer, OfferLimits, best_offer
-from policies.lib.view_index import ViewIndex, is_lending
+from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
 
 _LIVE = {"updatable": True}
 
@@ -138,9 +138,9 @@ class Liquidation:
         spending.bond -= task.lock
         if self.config.max_volume:
             spending.remember(task.market, index.view.now_ms, offer.value)
-        if is_lending(task) and not task.loan:
+        if own_funds := own_funds_needed(task, offer.size):
             key = (task.chain, task.market)
-            spending.funds[key] = spending.funds.get(key, 0) + offer.size
+            spending.funds[key] = spending.funds.get(key, 0) + own_funds
         reason = f"{offer.description}; profit {profit} µUSD before the price"
         return Act(
             task.task, price, Wide(offer.size), self.config.ttl_ms, reason, profit, offer.steps

@@ -34,6 +34,7 @@ from policies.api import (
     encoder,
 )
 from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_quantity, spare
+from policies.lib.view_index import EVERYWHERE, active_stops
 
 Key = tuple[int, bytes]
 IN_USE_MS = 7 * 86_400_000
@@ -142,13 +143,14 @@ class Routing:
 
     def _lanes(self, view: MarketView) -> list[BridgeQuote]:
         """Return the usable lanes. A full lane is included, because its latency is still known."""
-        stopped = {row.scope for row in view.breakers if row.level >= 2}
+        stopped = {breaker.scope for breaker in active_stops(view)}
         return [
             lane
             for lane in view.bridges
             if lane.p95_ms <= self.config.deadline_ms
             and lane.security <= self.config.max_security
-            and bytes(32) not in stopped
+            and lane.fee_ppm < PPM
+            and EVERYWHERE not in stopped
             and lane.bridge.ljust(32, b"\0") not in stopped
         ]
 
@@ -162,7 +164,7 @@ class Routing:
                 continue
             free = min(spare_funds.get((lane.origin, lane.asset), 0), int(lane.capacity))
             amount = min(ceil_div((shortfall + lane.fee_fixed) * PPM, PPM - lane.fee_ppm), free)
-            if lane.fee_ppm >= PPM or amount <= lane.fee_fixed:
+            if amount <= lane.fee_fixed:
                 continue
             cost = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
             rate = ceil_div(cost * PPM, amount)

@@ -100,7 +100,7 @@ async def _run_views(
     encode = api.encoder().encode
     answers, times = [], []
     started = trio.current_time()
-    child = await ChildProcess.open(spec, spec.mem_mb or 512, TIMEOUT_S)
+    child = await ChildProcess.open(spec, TIMEOUT_S)
     boot_ms = (trio.current_time() - started) * 1000
     fault: PolicyFault | None = None
     try:

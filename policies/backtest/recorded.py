@@ -249,7 +249,7 @@ async def rerun_policy(
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
     current_view, sample_interval = 0, max(1, views // MAX_POINTS)
-    child = await ChildProcess.open(spec, spec.mem_mb or 512, TIMEOUT_S, quiet=True)
+    child = await ChildProcess.open(spec, TIMEOUT_S, quiet=True)
     try:
         for entry in entries_of(path, venue, entries):
             match entry:

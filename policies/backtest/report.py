@@ -186,7 +186,8 @@ def as_json(
     for seeds in scores:
         row = seeds[0].table()
         if len(seeds) > 1:
-            row["seeds"] = {name: [getattr(seed, name) for seed in seeds] for name, _, _ in ROWS}
+            names = [name for name, _, _ in (*ROWS, *_rows_of(settings))]
+            row["seeds"] = {name: [getattr(seed, name) for seed in seeds] for name in names}
         policies.append(row)
     return {
         "record": record,

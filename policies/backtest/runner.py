@@ -115,7 +115,7 @@ def job_of(
         spec.target,
         search_path(spec.target),
         msgspec.json.encode(dict(spec.config)).decode(),
-        (spec.mem_mb or 512) << 20,
+        spec.memory_bytes,
         TIMEOUT_S,
         str(Path(path).absolute()),
         settings,

@@ -88,6 +88,8 @@ def combinations(choices: Sequence[SettingRange], count: int, seed: int) -> list
     Raises:
         ValueError: a range without a step in a grid, or too many combinations.
     """
+    if not 0 <= count <= MAX_RUNS:
+        raise ValueError(f"cannot draw {count:,} combinations; the limit is {MAX_RUNS:,}")
     if count:
         rng = random.Random(seed)
         return [{choice.name: choice.draw(rng) for choice in choices} for _ in range(count)]
@@ -203,8 +205,10 @@ def sweep(
         OSError: a file cannot be read or written.
         PolicyFault: the policy broke its contract.
         RecordError: the record is damaged.
-        ValueError: there are no choices, or too many.
+        ValueError: there are no choices, or too many, or more periods than ticks.
     """
+    if seeds < 1 or stretches < 1:
+        raise ValueError(f"seeds and stretches must be at least 1, not {seeds} and {stretches}")
     ranges = (
         [SettingRange(name, tuple(values)) for name, values in choices.items()]
         if isinstance(choices, Mapping)
@@ -237,6 +241,8 @@ def sweep(
             raise ValueError(f"{source}: a node's record can be backtested; a sweep needs prices")
         assumed, notes = assumptions_of(record, run_settings), notes_in(record)
         ticks = count_ticks(record)
+        if stretches > max(ticks, 1):
+            raise ValueError(f"{source}: cannot split {ticks:,} ticks into {stretches:,} periods")
         spec = with_accounts(spec, description, record)
         length = ticks // stretches
         plans: list[tuple[Row, Run]] = []

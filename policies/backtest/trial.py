@@ -28,7 +28,7 @@ from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.backtest.simulators.market import ExecutionResult, MarketSimulator
 from policies.data.initial_state import USDC, name_of, open_accounts, reopened
 from policies.lib import sizing
-from policies.lib.view_index import is_lending
+from policies.lib.view_index import is_lending, own_funds_needed
 from policies.records.format import (
     ACCOUNTS_SOURCE_KEY,
     RecordedMarket,
@@ -198,11 +198,9 @@ class LiquidationSimulator:
     def _with_reservations(self, holding: api.Holding) -> api.Holding:
         """Return a holding less the repayments of open awards."""
         reserved = sum(
-            pending.size
+            own_funds_needed(pending.task, pending.size)
             for pending in self._pending.values()
-            if pending.act is not None
-            and is_lending(pending.task)
-            and pending.task.market == holding.asset
+            if pending.act is not None and pending.task.market == holding.asset
         )
         price = self._assets[holding.asset]
         worth = sizing.value_floor(reserved, price.price, price.decimals)
@@ -358,7 +356,7 @@ def executable_acts(
         if task is None or not isinstance(act, Act) or act.task in acts:
             continue
         fund = (task.chain, task.market)
-        repaid = int(act.size) if is_lending(task) and act.size > task.loan else 0
+        repaid = own_funds_needed(task, int(act.size))
         lacks_steps = not act.steps and (external or is_lending(task))
         if act.size <= 0 or lacks_steps or repaid > free.get(fund, 0):
             refused += 1

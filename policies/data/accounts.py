@@ -11,7 +11,7 @@ A record is the log that a keeper node writes. A view is a policy's input, here 
 starting state, and a leg is one balance, debt or position of an account.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,6 +50,8 @@ class HoldingsFile:
 
     name: str
     holdings: Sequence[AccountHolding]
+    total_rows: Sequence[int] = ()
+    """The numbers of the rows that were left out as a spreadsheet's totals."""
 
     def __len__(self) -> int:
         return len({holding.account for holding in self.holdings})
@@ -63,6 +65,7 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
         RecordError: it is a damaged record.
         ValueError: it has no holdings, or an invalid one. The message gives the location.
     """
+    total_rows: list[int] = []
     try:
         if path.is_dir():
             all_holdings = _recorded_holdings(path)
@@ -70,12 +73,14 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
             with path.open("rb") as file:
                 magic = file.read(len(MAGIC))
             all_holdings = (
-                _recorded_holdings(path) if magic == MAGIC else read_holdings(path, decimal)
+                _recorded_holdings(path)
+                if magic == MAGIC
+                else read_holdings(path, decimal, total_rows.append)
             )
         holdings = [holding for holding in all_holdings if holding.size]
         if not holdings:
             raise ValueError("holds no account")
-        holdings_file = HoldingsFile(path.name, holdings)
+        holdings_file = HoldingsFile(path.name, holdings, total_rows)
         if len(holdings_file) > MAX_ACCOUNTS:
             raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; take a part of them")
     except ValueError as error:
@@ -141,19 +146,20 @@ def view_with_accounts(
     start = replace(open_accounts(prices, at_ms, 0, seed), accounts=rows)
     start = with_non_dollar_loans(start, sorted(owed))
     unhealthy = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
-    notes = [
-        f"{holdings_file.name}: left out, as there are no prices of {names}:"
-        f" {_abbreviated_names(missing)}"
+    remarks = (
+        ("left out as totals: row", [str(line) for line in holdings_file.total_rows]),
+        (f"left out, as there are no prices of {names}:", sorted(map(name_of, missing))),
+        ("liquidatable at the first price:", sorted(map(name_of, unhealthy))),
+    )
+    return start, [
+        f"{holdings_file.name}: {remark} {_abbreviated(items)}"
+        for remark, items in remarks
+        if items
     ]
-    unhealthy_notes = [
-        f"{holdings_file.name}: short from the first price on: {_abbreviated_names(unhealthy)}"
-    ]
-    return start, notes * bool(missing) + unhealthy_notes * bool(unhealthy)
 
 
-def _abbreviated_names(accounts: Collection[bytes]) -> str:
-    """Return the first names of accounts, and how many more there are."""
-    names = sorted(map(name_of, accounts))
+def _abbreviated(names: Sequence[str]) -> str:
+    """Return the first names, and how many more there are."""
     more = f" and {len(names) - 5} more" if len(names) > 5 else ""
     return ", ".join(names[:5]) + more
 

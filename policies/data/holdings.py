@@ -5,7 +5,8 @@ collateral asset, amount, debt …      a whole loan in one row
 JSON                                  the same rows, or holdings within their account
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from hashlib import blake2b
@@ -18,6 +19,7 @@ from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.data.json_rows import MAX_JSON
+from policies.data.market_names import DOLLARS, base_of_pair, dollar_market, words_of
 from policies.data.parsing import DECIMAL_MARKS, decimal_mark, number
 from policies.data.table import TextTable, cell_text, cells_of, check_size
 
@@ -61,11 +63,7 @@ _KIND_BY_LABEL = {
         (DEBT, 0),
     ),
 }  # fmt: skip
-_DOLLARS = frozenset(
-    ["USD", "USDC", "USDCE", "USDBC", "USDT", "DAI", "BUSD", "FDUSD", "TUSD", "USDS", "GHO", "USDE",
-     "PYUSD", "FRAX", "LUSD", "CRVUSD"]
-)  # fmt: skip
-_WRAPPED = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
+_CONTRACT_ENDING = re.compile(r"(?<=.)(?: ?(?:PERPETUAL|PERP|SWAP)){1,2}$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,18 +107,12 @@ def _short_hash(raw: bytes) -> bytes:
 
 def market_of(text: str) -> bytes:
     """Return the market of an asset or a pair: WETH, ETH/USDT:USDT and ETH-PERP are ETH-USD."""
-    base = text.upper().partition(":")[0]
-    base = "".join(character for character in base if character.isalnum())
-    for ending in ("PERP", "SWAP", "PERPETUAL"):
-        base = base.removesuffix(ending) or base
-    if base in _DOLLARS:
+    pair = _CONTRACT_ENDING.sub("", " ".join(words_of(text.partition(":")[0])))
+    name = pair.replace(" ", "")
+    if name in DOLLARS:
         return USDC
-    for ending in ("USDT", "USDC", "BUSD", "USD"):
-        if base.endswith(ending):
-            base = base.removesuffix(ending)
-            break
     try:
-        return symbol(f"{_WRAPPED.get(base, base)}-USD")
+        return symbol(dollar_market(base_of_pair(pair) or name))
     except ValueError:
         raise ValueError(f"{text[:40]!r} is no asset") from None
 
@@ -151,8 +143,12 @@ def decimals_of(market: bytes) -> int:
     return DOLLAR_DECIMALS if market == USDC else COIN_DECIMALS
 
 
-def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
+def read_holdings(
+    path: Path, decimal: str, on_total: Callable[[int], None]
+) -> Iterator[AccountHolding]:
     """Yield the holdings that the rows of a table or a JSON file name.
+
+    A spreadsheet's row of totals is left out, and `on_total` receives its number.
 
     Raises:
         OSError: it cannot be read.
@@ -178,7 +174,9 @@ def read_holdings(path: Path, decimal: str = "") -> Iterator[AccountHolding]:
         table.separator,
     )
     for line, row in table.rows():
-        if not table_reader.is_total_row(row):
+        if table_reader.is_total_row(row):
+            on_total(line)
+        else:
             try:
                 cells = {name: cell for name, cell in zip(names, row, strict=False) if cell}
                 yield from _holdings(cells, mark, path.stem)

@@ -10,8 +10,16 @@ from collections.abc import Sequence
 
 DEFAULT_MARKET = "ETH-USD"
 """The default market of a series."""
-_DOLLARS = ["USDT", "USDC", "BUSD", "USD", "DAI"]
-_WRAPPED = {"WETH": "ETH", "WBTC": "BTC"}
+DOLLARS = frozenset(
+    ["USD", "USDC", "USDCE", "USDBC", "USDT", "DAI", "BUSD", "FDUSD", "TUSD", "USDS", "GHO", "USDE",
+     "PYUSD", "FRAX", "LUSD", "CRVUSD"]
+)  # fmt: skip
+"""The assets that count as one dollar."""
+_USUAL_QUOTES = ("USDT", "USDC", "BUSD", "USD")
+"""The dollars that are recognised after an unknown asset without a separator, in this order."""
+_ENDING_IN_B = frozenset(["SHIB", "TRB", "CKB", "DGB", "OKB"])
+"""Further assets whose pair with USD looks like a pair with BUSD."""
+_WRAPPED = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
 _COINS = frozenset(
     [
         "BTC",
@@ -36,10 +44,36 @@ _COINS = frozenset(
     ]
 )
 _NON_DOLLAR_PAIR = re.compile(
-    rf"(?<![A-Z0-9])(?:XBT|{'|'.join(sorted(_COINS))})"
+    rf"(?<![A-Z0-9])(?:{'|'.join(sorted(_COINS))})"
     r"(?:[-_ ]?(?:EUR|GBP|CHF|JPY|AUD|CAD|KRW)|BTC|XBT|ETH)(?![A-Z0-9])"
 )
 """Matches file names whose prices are not in dollars: ETHEUR_60, btc-gbp, ETHXBT."""
+
+
+def words_of(text: str) -> list[str]:
+    """Return the upper-case words of a name, without separators."""
+    return re.findall(r"[^\W_]+", text.upper())
+
+
+def base_of_pair(text: str) -> str:
+    """Return the asset of a pair that is quoted in dollars, or an empty string.
+
+    A separator decides where the asset ends. Without one, a known asset is preferred, so BNBUSD is
+    BNB in USD and not BN in BUSD.
+    """
+    words = words_of(text)
+    if len(words) > 1 and words[-1] in DOLLARS:
+        return "".join(words[:-1])
+    pair = "".join(words)
+    bases = {quote: pair.removesuffix(quote) for quote in sorted(DOLLARS) if pair.endswith(quote)}
+    known = [base for base in bases.values() if base in _COINS or base in _ENDING_IN_B]
+    usual = [bases[quote] for quote in _USUAL_QUOTES if quote in bases]
+    return next(iter(known + usual), "")
+
+
+def dollar_market(asset: str) -> str:
+    """Return the market of an asset. A wrapped token has the market of its underlying asset."""
+    return f"{_WRAPPED.get(asset, asset)}-USD"
 
 
 def normalize_market(text: str) -> str:
@@ -48,15 +82,13 @@ def normalize_market(text: str) -> str:
     Raises:
         ValueError: it is quoted in something else than dollars.
     """
-    normalized = re.sub(r"[^A-Z0-9]", "", text.upper()).replace("XBT", "BTC")
-    base = next(
-        (normalized.removesuffix(dollar) for dollar in _DOLLARS if normalized.endswith(dollar)), ""
-    )
-    if normalized in _COINS or normalized in _DOLLARS:
-        base = normalized
-    if not base:
+    name = "".join(words_of(text))
+    base = name if name in _COINS or name in DOLLARS else base_of_pair(text)
+    if not base and name.endswith("DAI"):  # not a usual quote, because sDAI is an asset
+        base = name.removesuffix("DAI")
+    if not base or not base.isascii():
         raise ValueError(f"{text!r} names no market in dollars, such as BTC-USD")
-    return f"{_WRAPPED.get(base, base)}-USD"
+    return dollar_market(base)
 
 
 def is_market(name: str) -> bool:
@@ -81,7 +113,7 @@ def market_in(text: str, requested: str) -> str:
     except ValueError as error:
         if not requested:
             raise ValueError(f"{error}; name it with --market") from None
-    base = re.sub(r"[^A-Z0-9]", "", text.upper())
+    base = "".join(words_of(text))
     return normalize_market(requested) if f"{base}-USD" == normalize_market(requested) else text
 
 

@@ -32,7 +32,7 @@ from policies.api import (
     Wide,
 )
 from policies.lib import sizing
-from policies.lib.view_index import ViewIndex, is_lending
+from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
 
 SLIPPAGE_PPM = 995_000
 """A sale's minimum output, as a share of the depth curve's quote."""
@@ -289,7 +289,7 @@ def _sale(
                 ("liquidate",),
             )
         )
-    flash_loan_fee = ceil_div(cost * task.loan_ppm, PPM) if task.loan else 0
+    flash_loan_fee = 0 if own_funds_needed(task, repay) else ceil_div(cost * task.loan_ppm, PPM)
     return CloseOffer(
         cost,
         repay,

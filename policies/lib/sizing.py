@@ -35,6 +35,11 @@ def value_ceil(size: int, price: int, decimals: int) -> int:
     return ceil_div(size * price, _unit(decimals))
 
 
+def gas_cost(units: int, price_wei: int, coin_price: int) -> int:
+    """Return µUSD of gas, rounded up. `coin_price` is the native token's, in 10**-8 USD."""
+    return value_ceil(units * price_wei, coin_price, 18)
+
+
 def size_within(value: int, price: int, decimals: int) -> int:
     """Return the largest size worth at most `value` µUSD (price > 0)."""
     return value * _unit(decimals) // price

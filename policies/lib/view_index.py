@@ -9,10 +9,11 @@ never a reason to skip the check.
 
 from collections.abc import Collection
 
-from keeper.common.units import ceil_div, symbol_text
+from keeper.common.units import symbol_text
 from policies.api import (
     LEG_BYTES,
     Account,
+    Breaker,
     Depth,
     Gas,
     Holding,
@@ -22,6 +23,7 @@ from policies.api import (
     Task,
     leg_at,
 )
+from policies.lib import sizing
 
 INCREASE, REDUCE, LIQUIDATE = 1, 3, 4
 """The actions that a circuit breaker can stop."""
@@ -58,7 +60,7 @@ class ViewIndex:
         gas = self.gas.get(chain)
         if gas is None:
             return None
-        return ceil_div(units * gas.price_wei * gas.coin_price, WEI_PRICE)
+        return sizing.gas_cost(units, gas.price_wei, gas.coin_price)
 
     def free(self, chain: int, asset: bytes) -> int:
         """Return the amount of an asset on a chain that is neither reserved nor in flight."""
@@ -94,17 +96,28 @@ class ViewIndex:
         """Return whether a breaker stops an action for an account in a market of a chain."""
         scopes = (EVERYWHERE, f"chain:{chain}".encode().ljust(32, b"\0"), market, account)
         return any(
-            breaker.action == action
-            and breaker.level >= STOPPED
-            and breaker.scope in scopes
-            and not 0 < breaker.until_ms <= self.view.now_ms
-            for breaker in self.view.breakers
+            breaker.action == action and breaker.scope in scopes
+            for breaker in active_stops(self.view)
         )
 
     def breaker_fault(self, task: Task) -> str:
         """Return a message if a circuit breaker stops the task, or an empty string."""
         stopped = self.stopped(LIQUIDATE, task.chain, task.market, task.account)
         return "a breaker stops liquidations" if stopped else ""
+
+
+def active_stops(view: MarketView) -> list[Breaker]:
+    """Return the circuit breakers that stop an action and have not expired."""
+    return [
+        breaker
+        for breaker in view.breakers
+        if breaker.level >= STOPPED and not 0 < breaker.until_ms <= view.now_ms
+    ]
+
+
+def own_funds_needed(task: Task, size: int) -> int:
+    """Return the own funds that a liquidation spends. A flash loan pays all of it or nothing."""
+    return size if is_lending(task) and size > task.loan else 0
 
 
 def is_lending(task: Task) -> bool:

@@ -298,7 +298,8 @@ class Shadow:
 async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
     """Compare a shadow policy's bids with the real awards of the network's tasks.
 
-    The policy keeps its own state. The recorded state belongs to the policy that decided then.
+    The policy keeps its own state. The recorded state belongs to the policy that decided then. As
+    in a backtest, the policy wins a tie.
 
     Raises:
         PolicyFault: it broke its contract.
@@ -317,7 +318,7 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
                 act = best.get(entry.task)
                 if act is None:
                     unseen += 1
-                elif act.price > entry.price:
+                elif act.price >= entry.price:
                     win += 1
                     profit += act.profit - entry.price
                 else:
@@ -334,9 +335,7 @@ class _PolicyReplayer:
         self._child: ChildProcess | None = None
 
     async def __aenter__(self) -> "_PolicyReplayer":
-        self._child = await ChildProcess.open(
-            self._spec, self._spec.mem_mb or 512, TIMEOUT_S, quiet=True
-        )
+        self._child = await ChildProcess.open(self._spec, TIMEOUT_S, quiet=True)
         return self
 
     async def __aexit__(self, *_: Any) -> None:

@@ -76,7 +76,6 @@ class PolicyHost:
         """
         self.spec = spec
         self.faults: Counter[str] = Counter()
-        self.restarts = 0
         self.last: Outcome | None = None
         self.last_fault = ""
         self._fallback: api.Policy = Observer() if fallback is None else fallback
@@ -87,6 +86,7 @@ class PolicyHost:
         self._encode = api.encoder().encode
         self._recent: deque[tuple[api.MarketView, bytes]] = deque(maxlen=REPLAY_VIEWS)
         self._fault_times: deque[float] = deque(maxlen=BREAKER_FAULTS)
+        self._backoff_step = 0
         self.backoff_until = 0.0
         """When the policy is asked again after a fault, on trio's clock."""
         self._busy = trio.Lock()
@@ -114,7 +114,10 @@ class PolicyHost:
     @property
     def budget_s(self) -> float:
         """Time for one view: the operator's, else the manifest's, else 50 ms."""
-        ready = None if self._child is None else self._child.ready
+        return self._budget_of(self._child)
+
+    def _budget_of(self, child: ChildProcess | None) -> float:
+        ready = None if child is None else child.ready
         requested_ms = ready.budget_ms if ready is not None else 50
         return (self.spec.budget_ms or requested_ms) / 1000
 
@@ -166,6 +169,8 @@ class PolicyHost:
             else:
                 self._recent.append((view, self._state))
                 self._state = answer.state
+                if self._fault_times and started - self._fault_times[-1] > WINDOW_S:
+                    self._backoff_step = 0
                 result = Outcome(
                     view.view, answer.decisions, answer.state, self.spec.name, "", _us(started)
                 )
@@ -193,14 +198,14 @@ class PolicyHost:
             raise
 
     async def _start(self) -> None:
-        assert self._nursery is not None, "PolicyHost.run is not running"
-        child = await self._open(self.spec)
-        self._child = child
-        self._nursery.start_soon(child.drain)
+        self._child = await self._open(self.spec)
 
     async def _open(self, spec: PolicySpec) -> ChildProcess:
+        assert self._nursery is not None, "PolicyHost.run is not running"
         alarm_s = 2 * (spec.budget_ms or 1000) / 1000 + 1
-        return await ChildProcess.open(spec, spec.mem_mb or 512, alarm_s)
+        child = await ChildProcess.open(spec, alarm_s)
+        self._nursery.start_soon(child.drain)
+        return child
 
     async def _record_fault(self, fault: PolicyFault) -> None:
         child, self._child = self._child, None
@@ -211,9 +216,9 @@ class PolicyHost:
         self.last_fault = str(fault)
         self._fault_times.append(now)
         recent = sum(1 for time in self._fault_times if now - time <= WINDOW_S)
-        step = min(self.restarts, len(BACKOFF_S) - 1)
+        step = min(self._backoff_step, len(BACKOFF_S) - 1)
         self.backoff_until = now + (BREAKER_OPEN_S if recent >= BREAKER_FAULTS else BACKOFF_S[step])
-        self.restarts += 1
+        self._backoff_step += 1
 
     def _fall_back(self, view: api.MarketView, started: float, fault: str) -> Outcome:
         decisions, self._fallback_state = self._fallback.decide(view, self._fallback_state)
@@ -222,9 +227,9 @@ class PolicyHost:
     async def reload(self, config: Mapping[str, Any]) -> Reload:
         """Swap in a child with another configuration, after both replayed the recent views.
 
-        A new child that faults is dropped and the old one goes on.
+        A new child that faults is dropped and the old one goes on. An old child that faults is
+        counted and no longer compared, and the new one replaces it.
         """
-        assert self._nursery is not None, "PolicyHost.run is not running"
         spec = replace(self.spec, config=dict(config))
         started = trio.current_time()
         try:
@@ -237,21 +242,28 @@ class PolicyHost:
             try:
                 for view, state in tuple(self._recent):
                     body = self._encode(api.Request(view, state))
-                    new = await child.decide(body, view.view, self.budget_s)
-                    if self._child is not None:
-                        old = await self._child.decide(body, view.view, self.budget_s)
-                        differ += new.decisions != old.decisions
+                    new = await child.decide(body, view.view, self._budget_of(child))
+                    old = await self._replay_on_old_child(body, view.view)
+                    differ += old is not None and new.decisions != old.decisions
             except PolicyFault as fault:
                 await child.close()
                 return Reload(len(self._recent), differ, False, f"replay: {fault}", boot_ms)
             old_child, self._child, self.spec = self._child, child, spec
-            self._nursery.start_soon(child.drain)
-            self.backoff_until = 0.0
+            self.backoff_until, self._backoff_step = 0.0, 0
             self._fault_times.clear()
             self.last = None
         if old_child is not None:
             await old_child.close()
         return Reload(len(self._recent), differ, True, "", boot_ms)
+
+    async def _replay_on_old_child(self, body: bytes, view: int) -> api.Answer | None:
+        if self._child is None:
+            return None
+        try:
+            return await self._child.decide(body, view, self.budget_s)
+        except PolicyFault as fault:
+            await self._record_fault(fault)
+            return None
 
 
 def _us(started: float) -> int:

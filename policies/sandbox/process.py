@@ -96,6 +96,11 @@ class PolicySpec:
     mem_mb: int = 0
     hash_seed: int = 0
 
+    @property
+    def memory_bytes(self) -> int:
+        """The child's address space. A policy cannot raise its own limit through its manifest."""
+        return (self.mem_mb or 512) << 20
+
 
 def search_path(target: str) -> str:
     """Return sys.path for a child without site hooks, including the plug-in's directory."""
@@ -165,14 +170,11 @@ class ChildProcess:
         self._stdin_fd, self._stdout_fd = process.stdin.fileno(), process.stdout.fileno()
 
     @classmethod
-    async def open(
-        cls, spec: PolicySpec, mem_mb: int, alarm_s: float, *, quiet: bool = False
-    ) -> "ChildProcess":
+    async def open(cls, spec: PolicySpec, alarm_s: float, *, quiet: bool = False) -> "ChildProcess":
         """Start a child and wait until its policy is loaded.
 
         Args:
             spec: the policy.
-            mem_mb: the child's address space limit.
             alarm_s: the time per view after which the child exits, even if this process has died.
             quiet: discard its prints; otherwise `drain` must run.
 
@@ -181,7 +183,13 @@ class ChildProcess:
         """
         config = msgspec.json.encode(dict(spec.config)).decode()
         child = await cls._start(
-            spec, _POLICY_MAIN, spec.target, config, str(mem_mb << 20), str(alarm_s), quiet=quiet
+            spec,
+            _POLICY_MAIN,
+            spec.target,
+            config,
+            str(spec.memory_bytes),
+            str(alarm_s),
+            quiet=quiet,
         )
         try:
             await child.load(BOOT_TIMEOUT_S)

@@ -191,7 +191,7 @@ async def test_frames_split_anywhere_parse(monkeypatch: pytest.MonkeyPatch) -> N
 
 async def test_an_unknown_plug_in_is_a_fault_with_its_name() -> None:
     with pytest.raises(PolicyFault, match="No module named 'nowhere'"):
-        await ChildProcess.open(PolicySpec("x", "nowhere:X"), 256, math.pi)
+        await ChildProcess.open(PolicySpec("x", "nowhere:X"), math.pi)
 
 
 async def test_a_failing_policy_is_logged_once_and_counted(tmp_path: Path) -> None:
@@ -210,3 +210,25 @@ async def test_a_failing_policy_is_logged_once_and_counted(tmp_path: Path) -> No
         b'keeper_policy_faults_total{cause="exception",kind="liquidation"} 1.0'
         in metrics.exposition()
     )
+
+
+async def test_a_reload_replaces_an_old_child_that_faults_during_the_comparison() -> None:
+    async with running("Honest", budget_ms=2000) as host:
+        await host.decide(market_view())
+        assert host.child is not None
+        host.child.process.kill()
+        await host.child.process.wait()
+        assert (await host.reload({"amount": 7})).swapped
+        assert host.faults.total() == 1
+        assert (await host.outcome(market_view())).source == "Honest"
+
+
+async def test_the_backoff_starts_over_after_a_time_without_faults(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("policies.sandbox.host.BACKOFF_S", (0.0, 1_000.0))
+    monkeypatch.setattr("policies.sandbox.host.WINDOW_S", 0.0)
+    async with running("Honest", budget_ms=2000) as host:
+        for _ in range(2):
+            await host.kill("test")
+            assert (await host.outcome(market_view())).source == "Honest"

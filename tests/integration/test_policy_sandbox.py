@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
@@ -90,7 +91,7 @@ def record_in(folder):
 
 
 async def first_answer(spec):
-    child = await ChildProcess.open(spec, 1_024, 60, quiet=True)
+    child = await ChildProcess.open(replace(spec, mem_mb=1_024), 60, quiet=True)
     try:
         view = market_view(7)
         return await child.decide(api.encoder().encode(api.Request(view, b"")), view.view)

@@ -38,7 +38,7 @@ from policies.backtest.score import AwardResult, MarketScore, Score
 from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
 from policies.hedging import DAY_MS, HOUR_MS
 from policies.lib import sizing
-from policies.lib.view_index import INCREASE, REDUCE, STOPPED, WEI_PRICE
+from policies.lib.view_index import INCREASE, REDUCE, STOPPED
 
 USD = 10**6
 OWN_ACCOUNT = b"own".ljust(32, b"\0")
@@ -244,7 +244,7 @@ class HedgingSimulator:
             return
         congestion_factor = venue.congestion_factor(self._now)
         venue.orders.append((self._now + venue.latency_ms * congestion_factor, asset, size))
-        gas = ceil_div(GAS_UNITS * GAS_WEI * congestion_factor * START_PRICE, WEI_PRICE)
+        gas = sizing.gas_cost(GAS_UNITS, GAS_WEI * congestion_factor, START_PRICE)
         self._record_trade(act, asset, value, ceil_div(value * venue.fee_ppm, PPM) + ORDER_FEE, gas)
 
     def _record_trade(self, act: Act, asset: bytes, value: int, fee: int, gas: int) -> None:

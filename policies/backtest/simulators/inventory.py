@@ -22,7 +22,8 @@ from keeper.common.units import PPM, ceil_div
 from policies.api import Act, BridgeQuote, Decision, Holding, Kind, MarketView, Order, Wide
 from policies.backtest.costs import ChainCosts, MarketConditions
 from policies.backtest.score import AwardResult, MarketScore, Score
-from policies.data.initial_state import CHAIN, PRICE_UNIT, USDC
+from policies.data.initial_state import CHAIN, USDC
+from policies.lib import sizing
 
 OTHER_CHAIN = 10
 """The chain on which seized collateral is sold and orders pay."""
@@ -201,7 +202,7 @@ class InventorySimulator:
             self.score.void += 1
             return
         gas = self._gas[0]
-        fee = ceil_div(250_000 * gas.price_wei * gas.coin_price, 10**12 * PRICE_UNIT)
+        fee = sizing.gas_cost(250_000, gas.price_wei, gas.coin_price)
         fee += ceil_div(given_amount * REBALANCE_FEE_PPM, PPM)
         self._balances[order.destination] -= asked_amount
         paid_at_ms = self._now + PAYMENT_MS + LANES[0].p95_ms

@@ -83,7 +83,17 @@ class ExecutionResult:
     volume: int
     healed: bool
     reverted: bool = False
-    """The sale would have lost money, so nothing changed and only gas was paid."""
+    """Only gas was paid, because the sale would have lost money or there was no collateral."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Seizure:
+    """A repayment, the collateral that it takes, and the µUSD gained by selling that."""
+
+    repaid: int
+    collateral: Leg
+    seized: int
+    gain: int
 
 
 class MarketSimulator:
@@ -320,7 +330,7 @@ class MarketSimulator:
         """Return µUSD of one execution."""
         for gas in self.gas:
             if gas.chain == task.chain:
-                return ceil_div(task.gas_units * gas.price_wei * gas.coin_price, 10**20)
+                return sizing.gas_cost(task.gas_units, gas.price_wei, gas.coin_price)
         return 0
 
     def settle(self, task: Task, size: int) -> ExecutionResult | None:
@@ -336,9 +346,11 @@ class MarketSimulator:
             return None
         allowed = min(int(task.max_size), ceil_div(abs(leg.size) * task.close_ppm, PPM))
         size = min(size, abs(leg.size), allowed)
-        execute = self._close if kind == PERP else self._seize
-        gross = execute(holder, task, leg, size)
-        if gross is None:
+        if kind == PERP:
+            gross = self._close(holder, task, leg, size)
+        elif seizure := self._seize(holder, task, leg, size):
+            gross, size = seizure.gain, seizure.repaid
+        else:
             return ExecutionResult(-self.gas_cost(task), 0, healed=False, reverted=True)
         self._sync_account(index)
         after = self.margin(holder)
@@ -377,35 +389,44 @@ class MarketSimulator:
         )
         return bonus
 
-    def _seize(self, holder: SimulatedAccount, task: Task, leg: Leg, size: int) -> int | None:
-        """Repay debt, sell the most profitable collateral and return the gain; None: reverted."""
-        paid = sizing.value_ceil(size, self.prices[task.market], self.decimals[task.market])
-        best: tuple[int, Leg, int] | None = None
+    def _seize(self, holder: SimulatedAccount, task: Task, leg: Leg, size: int) -> _Seizure | None:
+        """Repay debt and sell the most profitable collateral. None means that it reverted."""
+        best = self._best_seizure(holder, task, size)
+        if best is None or (self.conditions is not None and best.gain < 0):
+            return None
+        collateral = best.collateral
+        if self.conditions is not None:
+            self.conditions.sell(collateral.market, best.seized)
+            self.depth = self.conditions.depth()
+        change = msgspec.structs.replace
+        holder.legs[collateral.venue, collateral.market, COLLATERAL] = change(
+            collateral, size=collateral.size - best.seized
+        )
+        holder.legs[leg.venue, leg.market, DEBT] = change(leg, size=leg.size - best.repaid)
+        return best
+
+    def _best_seizure(self, holder: SimulatedAccount, task: Task, size: int) -> _Seizure | None:
+        """Return the most profitable way to repay up to `size`, or None without collateral.
+
+        As on Aave, the repayment shrinks if the collateral does not cover it and its bonus.
+        """
+        debt_price = self.prices[task.market], self.decimals[task.market]
+        best: _Seizure | None = None
         for term in task.terms:
             collateral = holder.legs.get((task.venue, term.asset, COLLATERAL))
             if collateral is None or not collateral.size:
                 continue
-            price, decimals = self.prices[term.asset], self.decimals[term.asset]
-            owed = paid * (PPM + term.bonus_ppm) // PPM
-            seized = min(collateral.size, sizing.size_within(owed, price, decimals))
-            worth = sizing.value_floor(seized, price, decimals)
-            gain = worth - ceil_div(worth * self.slippage(term.asset, seized), PPM) - paid
-            if best is None or gain > best[0]:
-                best = (gain, collateral, seized)
-        if self.conditions is not None and (best is None or best[0] < 0):
-            return None
-        if best is None:
-            return -paid
-        gain, collateral, seized = best
-        if self.conditions is not None:
-            self.conditions.sell(collateral.market, seized)
-            self.depth = self.conditions.depth()
-        change = msgspec.structs.replace
-        holder.legs[collateral.venue, collateral.market, COLLATERAL] = change(
-            collateral, size=collateral.size - seized
-        )
-        holder.legs[leg.venue, leg.market, DEBT] = change(leg, size=leg.size - size)
-        return gain
+            price = self.prices[term.asset], self.decimals[term.asset]
+            owed = sizing.value_ceil(size, *debt_price) * (PPM + term.bonus_ppm) // PPM
+            repaid, seized = size, sizing.size_within(owed, *price)
+            if seized > collateral.size:
+                repaid, seized = ceil_div(size * collateral.size, seized), collateral.size
+            worth = sizing.value_floor(seized, *price)
+            lost = ceil_div(worth * self.slippage(term.asset, seized), PPM)
+            gain = worth - lost - sizing.value_ceil(repaid, *debt_price)
+            if best is None or gain > best.gain:
+                best = _Seizure(repaid, collateral, seized, gain)
+        return best
 
     def best_profit(self, task: Task) -> int:
         """Return the maximum profit of one execution of a task, before the auction price."""
@@ -427,8 +448,10 @@ class MarketSimulator:
                     continue
                 owed = part * (PPM + term.bonus_ppm) // PPM
                 sold = sizing.size_within(owed, self.prices[term.asset], self.decimals[term.asset])
-                sold = min(sold, collateral.size)
+                paid = part
+                if sold > collateral.size:  # as in `_best_seizure`
+                    paid, sold = ceil_div(part * collateral.size, sold), collateral.size
                 worth = sizing.value_floor(sold, self.prices[term.asset], self.decimals[term.asset])
                 lost = ceil_div(worth * self.slippage(term.asset, sold), PPM)
-                best = max(best, worth - lost - part)
+                best = max(best, worth - lost - paid)
         return best - self.gas_cost(task)

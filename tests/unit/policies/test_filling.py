@@ -177,3 +177,8 @@ def test_measured_gas_above_the_configured_amount_lowers_the_bid() -> None:
         return act.price
 
     assert bid(0) == bid(200_000) == bid(450_000) + 20_000
+
+
+def test_an_expired_breaker_stops_no_fill() -> None:
+    (decision,) = decide(view(order(), breakers=(Breaker(bytes(32), 2, 2, 1),)), FREE)
+    assert isinstance(decision, Act)

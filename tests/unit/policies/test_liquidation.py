@@ -276,3 +276,36 @@ def test_the_observer_skips_everything() -> None:
     (found,), state = Observer().decide(lending_view(), b"kept")
     assert isinstance(found, Skip)
     assert state == b"kept"
+
+
+def test_repayments_above_the_flash_loan_share_the_own_funds() -> None:
+    view = lending_view()
+    small_loan = change(view.tasks[0], loan=Wide(1), loan_ppm=900)
+    view = change(
+        view,
+        tasks=(small_loan, change(small_loan, task=b"\x03" * 32)),
+        inventory=(Holding(CHAIN, USDC, Wide(5_000 * 10**6)),),
+    )
+    decisions, _ = Liquidation().decide(view, b"")
+    (only,) = [decision for decision in decisions if isinstance(decision, Act)]
+    assert only.size == 5_000 * 10**6
+    without_loan = change(view, tasks=lending_view().tasks)
+    assert only.profit == act(without_loan).profit, "an unused flash loan has no fee"
+
+
+def test_deleverage_names_the_markets_in_the_order_of_its_steps() -> None:
+    view = perp_view(101_000_000)
+    legs = pack_legs([Leg(CHAIN, PERPS, WBTC, 2, 1, 0, 0), *legs_of(view.accounts[0])])
+    view = change(
+        view,
+        accounts=(change(view.accounts[0], legs=legs),),
+        prices=(*view.prices, Price(WBTC, 10**12, 8, 100)),
+    )
+    (decision,), _ = Deleverage(DeleverageConfig(accounts=(ALICE.hex(),))).decide(view, b"")
+    assert decision.why.startswith("reduce WETH")
+
+
+def test_deleverage_skips_an_account_between_its_target_and_a_higher_start() -> None:
+    config = DeleverageConfig(accounts=(ALICE.hex(),), start_ppm=1_500_000)
+    (decision,), _ = Deleverage(config).decide(perp_view(120_000_000), b"")
+    assert isinstance(decision, Skip)

@@ -1,12 +1,14 @@
 """The routing policy keeps a reserve where funds are spent, and pays for speed only when needed."""
 
+from msgspec.structs import replace
+
 import policies
-from keeper.common.units import symbol
-from policies.api import Holding, MarketView, Wide
+from keeper.common.units import PPM, symbol
+from policies.api import Act, Breaker, Holding, MarketView, Skip, Wide
 from policies.backtest.simulators.inventory import LANES, OTHER_CHAIN, USD
 from policies.data.initial_state import CHAIN
 from policies.data.sources import Opening
-from policies.routing import IN_USE_MS, Routing
+from policies.routing import IN_USE_MS, Routing, RoutingConfig
 from tests.support import even_split
 
 SLOW, FAST = LANES
@@ -48,3 +50,25 @@ def test_it_earns_more_than_an_even_split_and_misses_nothing_on_the_sample_day()
     ).scores
     assert ours.lost == 0
     assert ours.net > simple.net > 0
+
+
+def first_decision(**fields):
+    """Return the decision on an empty place with a floor."""
+    funds = tuple(
+        Holding(chain, symbol("USDC"), Wide(amount * USD))
+        for chain, amount in ((CHAIN, 0), (OTHER_CHAIN, 400_000))
+    )
+    view = MarketView(0, 5_000, 0, inventory=funds, **fields)
+    (decision,), _ = Routing(RoutingConfig(floor=100_000 * USD)).decide(view, b"")
+    return decision
+
+
+def test_a_lane_whose_fee_is_the_whole_amount_is_ignored():
+    lanes = (replace(SLOW, fee_ppm=PPM), FAST)
+    assert first_decision(bridges=lanes).steps[0].venue == FAST.bridge
+
+
+def test_a_breaker_stops_transfers_until_it_expires():
+    for until_ms, kind in ((0, Skip), (5_001, Skip), (5_000, Act)):
+        breakers = (Breaker(bytes(32), 2, 2, until_ms),)
+        assert isinstance(first_decision(bridges=LANES, breakers=breakers), kind)

@@ -4,9 +4,11 @@ import json
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from keeper.cli.policy.app import app
+from policies.api import COLLATERAL, legs_of
 from policies.backtest.costs import CHAINS, GWEI, MarketConditions, costs_of
 from policies.backtest.simulators.market import MarketSimulator
 from policies.data.convert import path_of
@@ -121,3 +123,19 @@ def test_the_report_states_its_assumptions_and_charges_real_gas(tmp_path):
     assert "10 gwei when calm, rising to 100 gwei" in assumed
     assert "random walk (seed 1)" in assumed
     assert 20 < usd < 90
+
+
+def test_a_repayment_shrinks_to_what_the_collateral_covers():
+    simulator = MarketSimulator(replace(START, depth=()))
+    view = simulator.tick(1_000, ((ETH, 100 * PRICE_UNIT),))
+    task = next(filter(is_lending, view.tasks))
+    (account,) = [account for account in view.accounts if account.account == task.account]
+    (collateral,) = [leg for leg in legs_of(account) if leg.kind == COLLATERAL]
+    worth = collateral.size * 100 // 10**12
+    repaid = worth * 10**6 // (10**6 + task.terms[0].bonus_ppm)
+    possible = simulator.best_profit(task)
+    result = simulator.settle(task, task.max_size)
+    assert result.volume == pytest.approx(repaid, abs=2)
+    assert result.profit == pytest.approx(worth - repaid - simulator.gas_cost(task), abs=2)
+    assert possible == pytest.approx(result.profit, abs=2)
+    assert simulator.settle(task, task.max_size).reverted, "no collateral is left"

@@ -194,7 +194,7 @@ def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
         record.append(Viewed(msgspec.structs.replace(seen, view=9, prices=())))
     with as_record("sample", accounts=tmp_path / "node.fkrec") as made:
         assert head_of(made)[ACCOUNTS_SOURCE_KEY] == "node.fkrec"
-        assert any("short from the first price on" in note for note in notes_in(made))
+        assert any("liquidatable at the first price" in note for note in notes_in(made))
         start, market = load_with_settings(made, Settings())
         price = next(market).prices[0][1]
         first = MarketSimulator(start).tick(1, ())
@@ -234,3 +234,10 @@ def test_more_accounts_than_a_record_holds_are_refused(
         as_record("sample", accounts=400),
     ):
         pass
+
+
+def test_a_row_that_is_left_out_as_a_total_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "it.csv").write_text(CLEAN + "mean,USDC,collateral,5,\n")
+    holdings = read_accounts(tmp_path / "it.csv")
+    _, notes = view_with_accounts(holdings, {ETH: 2_000 * PRICE_UNIT}, 0, 1)
+    assert "it.csv: left out as totals: row 6" in notes
