@@ -37,8 +37,8 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.network import MINING_TIMEOUT_S
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.units import BlockNumber, ChainId
-from keeper.contracts import decode_result, encode_call, releases
+from keeper.common.units import BlockNumber, ChainId, symbol_text
+from keeper.contracts import artifact, decode_result, encode_call, releases
 from keeper.contracts.records.events import address, unsigned
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.devnet.deploy import VaultRules, deploy_vault
@@ -94,7 +94,7 @@ async def read_vaults(client: EvmChain, chain: ChainSpec) -> list[VaultStatus]:
             [vault], BlockNumber(chain.start_block), head.ref, [BALANCE_TOPIC]
         ):
             balances[log.topics[1], address(log.topics[2])] = unsigned(log.data, 0)
-        balances = {vaults: amount for vaults, amount in balances.items() if amount}
+        balances = {place: amount for place, amount in balances.items() if amount}
         (answer,) = await client.calls([Call(vault, encode_call("Vault", "successor"))], head.ref)
         if not answer.ok or not answer.output:
             vaults[vault] = VaultStatus(vault, balances=balances)
@@ -118,7 +118,9 @@ class _ChainVaults:
         ]
         if not matching:
             chains = ", ".join(str(chain.id) for chain in specs if chain.vault and not chain.ledger)
-            raise ConfigError(f"no vault on chain {chain}", where="--chain", remedy=f"of {chains}")
+            raise ConfigError(
+                f"no vault on chain {chain}", where="--chain", remedy=f"choose one of {chains}"
+            )
         self.spec, self.id = matching[0], matching[0].id
         self.vaults: list[VaultStatus] = self.on_chain(partial(read_vaults, chain=self.spec))
 
@@ -142,7 +144,7 @@ class _ChainVaults:
             )
         return last
 
-    def submit(self, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
+    def read(self, vault: bytes, function: str, *args: object) -> tuple[Any, ...]:
         """Call a view function of a vault."""
         return call_view(self.settings, self.id, vault, "Vault", function, *args)
 
@@ -184,12 +186,10 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
     old, spec = vaults.current, vaults.spec
-    queue_delay, exit_delay = vaults.submit(
-        old.vault, "delays"
-    )  # of a large payment, and of an exit
-    (breaker,) = vaults.submit(old.vault, "breaker")
+    queue_delay, exit_delay = vaults.read(old.vault, "delays")
+    (breaker,) = vaults.read(old.vault, "breaker")
     hourly_limits = {
-        token.address: vaults.submit(old.vault, "big", token.address)[0] for token in spec.tokens
+        token.address: vaults.read(old.vault, "big", token.address)[0] for token in spec.tokens
     }
     rules = VaultRules(
         queue_delay, exit_delay, old.delay, hourly_limits, bytes.fromhex(breaker[2:])
@@ -252,42 +252,64 @@ def hand_over(
         _check_successor(vaults, old, to)
     own_keys = keys.load(vaults.settings.keys, vaults.settings.password())
     sent = vaults.send(own_keys.operator, old.vault, "Vault", "hand_over", to)
-    voted_for, ready, _ = vaults.submit(old.vault, "successor")
+    voted_for, ready, _ = vaults.read(old.vault, "successor")
     decided = bool(ready) and bytes.fromhex(voted_for[2:]) == to
     if as_json:
         print_json({"transaction": sent, "decided": decided, "ready": ready if decided else 0})
     elif decided:
         typer.echo(f"a quorum has voted: balances move there from {format_expiry(ready)} on")
     else:
-        typer.echo("voted; a quorum has not yet")
+        typer.echo("voted; waiting for a quorum")
 
 
 def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
-    """Refuse a successor with unknown code, or with weaker limits than the current vault.
+    """Refuse a successor that protects the balances less than the current vault.
 
     Raises:
-        LocalError: it is not this release's vault, or has shorter delays or another breaker.
+        LocalError: it is not this release's vault, is bound to other contracts, or has shorter
+            delays or higher hourly limits.
     """
-    where = "0x" + to.hex()
+    where, remedy = "0x" + to.hex(), "do not vote for it; `keeper vault new` deploys a valid one"
 
-    async def code(client: EvmChain) -> str:
-        bytecode: str = await client.endpoints.call("eth_getCode", [where, "latest"])
-        return bytecode
+    async def read_code(client: EvmChain) -> bytes:
+        return bytes.fromhex((await client.endpoints.call("eth_getCode", [where, "latest"]))[2:])
 
-    if (
-        releases.release_of("Vault", bytes.fromhex(vaults.on_chain(code)[2:]))
-        != releases.CURRENT_VERSION
-    ):
-        remedy = "upgrade this keeper to the release that the vault is of, or ask who deployed it"
+    code = vaults.on_chain(read_code)
+    if releases.release_of("Vault", code) != releases.CURRENT_VERSION:
+        remedy = "upgrade this keeper to the vault's release, or check the address"
         raise LocalError("this is not a vault of this release", where=where, remedy=remedy)
-    before = (*vaults.submit(old.vault, "delays"), old.delay)
-    after = (*vaults.submit(to, "delays"), vaults.submit(to, "successor")[2])
+    problems = []
+    snapshots, venues = _bound_contracts(code)
+    if snapshots != vaults.spec.contract("Snapshots"):
+        problems.append(f"it obeys the Snapshots contract 0x{snapshots.hex()}, not this network's")
+    if venues != list(filter(None, [vaults.spec.contract("Perps")])):
+        problems.append("the venues that it checks before an exit are not this chain's")
+    if vaults.read(to, "breaker") != vaults.read(old.vault, "breaker"):
+        problems.append("it is not bound to the chain's breaker")
+    before = (*vaults.read(old.vault, "delays"), old.delay)
+    after = (*vaults.read(to, "delays"), vaults.read(to, "successor")[2])
     if any(new_delay < old_delay for new_delay, old_delay in zip(after, before, strict=True)):
-        raise LocalError(
-            f"its delays are {after} s, shorter than the current vault's {before} s", where=where
-        )
-    if vaults.submit(to, "breaker") != vaults.submit(old.vault, "breaker"):
-        raise LocalError("it is not bound to the chain's breaker", where=where)
+        problems.append(f"its delays are {after} s, shorter than the current vault's {before} s")
+    for token in vaults.spec.tokens:
+        current, limit = (vaults.read(vault, "big", token.address)[0] for vault in (old.vault, to))
+        if current and not 0 < limit <= current:  # 0 means unlimited
+            problems.append(
+                f"its hourly limit for {symbol_text(token.asset)} is {limit or 'unlimited'},"
+                f" above the current vault's {current}"
+            )
+    if problems:
+        raise LocalError("; ".join(problems), where=where, remedy=remedy)
+
+
+def _bound_contracts(code: bytes) -> tuple[bytes, list[bytes]]:
+    """Return the Snapshots contract and the venues of a deployed vault of this release.
+
+    They have no getters. They are among the immutable words that follow the runtime code:
+    Snapshots, Committee, the network, two delays, the number of venues, and the venues.
+    """
+    immutables = code[releases.fingerprint(artifact("Vault").bytecode).length :]
+    words = [immutables[at : at + 32] for at in range(0, len(immutables), 32)]
+    return address(words[0]), [address(word) for word in words[6 : 6 + unsigned(immutables, 5)]]
 
 
 @app.command()

@@ -1,6 +1,7 @@
 """`keeper vault` on a real chain: votes, migration of all funds, and refusals."""
 
 import json
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,15 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil
-from keeper.devnet.deploy import Delays, account_id, deploy_chain, install_committee
+from keeper.devnet.contract_calls import view
+from keeper.devnet.deploy import (
+    Delays,
+    VaultRules,
+    account_id,
+    deploy_chain,
+    deploy_vault,
+    install_committee,
+)
 from keeper.settings import home as home_folder
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -35,15 +44,37 @@ async def deployed(anvil: Anvil) -> ChainSpec:
         NETWORK,
         Parameters.devnet([HUB]),
         hub=True,
-        venue=False,
+        venue=True,
         markets=[],
         assets=[("USDC", 10**8)],
         receivers=[account_id(NETWORK, bytes(19) + bytes([at])) for at in range(4)],
     )
 
 
+async def faulty_vaults(anvil: Anvil, spec: ChainSpec) -> list[tuple[bytes, str]]:
+    """Deploy vaults that each differ in one way from the chain's; return them with the refusal."""
+    wallet, token = BatchSender(anvil.rpc, HUB, anvil.key(0)), spec.tokens[0].address
+    limit = await view(anvil.rpc, "Vault", spec.vault, "big", token)
+    good = VaultRules(10**6, 10**6, 10**7, {token: limit}, spec.contract("Breaker"))
+    contracts = dict(spec.contracts)
+
+    def bound_to(name: str, other: bytes) -> ChainSpec:
+        return replace(spec, contracts=tuple((contracts | {name: other}).items()))
+
+    other_snapshots = (await deployed(anvil)).contract("Snapshots")
+    cases = [
+        (spec, replace(good, hourly_limits={}), "limit for USDC is unlimited"),
+        (spec, replace(good, hourly_limits={token: limit + 1}), f"USDC is {limit + 1}, above"),
+        (spec, replace(good, queue_delay=1), "shorter than"),
+        (spec, replace(good, breaker=bytes(20)), "not bound to the chain's breaker"),
+        (bound_to("Snapshots", other_snapshots), good, other_snapshots.hex()),
+        (bound_to("Perps", token), good, "the venues"),
+    ]
+    return [(await deploy_vault(wallet, chain, rules), text) for chain, rules, text in cases]
+
+
 class Member:
-    """A member of the committee at its shell."""
+    """A member of the committee who runs commands with its own home."""
 
     def __init__(self, anvil: Anvil, home: Path, network: Path) -> None:
         self.home = home
@@ -58,7 +89,7 @@ class Member:
             work=TEST_KDF_COST,
         )
 
-    async def says(self, *words: str, code: int = 0) -> str:
+    async def run(self, *words: str, code: int = 0) -> str:
         """Run `keeper vault WORDS` in a thread, as it runs its own loop."""
         arguments = ["vault", *words, "--home", str(self.home)]
         env = {"KEEPER_PASSWORD": "secret", "COLUMNS": "200"}
@@ -67,9 +98,9 @@ class Member:
         assert result.exit_code == code, result.output or repr(result.exception)
         return result.stdout if code == 0 else str(result.exception)
 
-    async def answers(self, *words: str) -> Any:
-        """Return what a command says to machines."""
-        return json.loads(await self.says(*words, "--json"))
+    async def run_json(self, *words: str) -> Any:
+        """Return the JSON output of a command."""
+        return json.loads(await self.run(*words, "--json"))
 
 
 async def test_a_vault_is_migrated_by_commands(
@@ -84,10 +115,12 @@ async def test_a_vault_is_migrated_by_commands(
             NETWORK, 0, 500, HUB, (spec,), Parameters.devnet([HUB]).encode(), generation=2
         )
         (tmp_path / "network.json").write_text(json.dumps(network.to_json()))
-        made = [Member(anvil, tmp_path / f"home{at}", tmp_path / "network.json") for at in range(4)]
-        members = sorted(made, key=lambda one: one.keys.address)
-        addresses = [one.keys.address for one in members]
-        await wallet.send(*(BatchCall(one, value=10**18, gas=21_000) for one in addresses))
+        unsorted = [
+            Member(anvil, tmp_path / f"home{at}", tmp_path / "network.json") for at in range(4)
+        ]
+        members = sorted(unsorted, key=lambda member: member.keys.address)
+        addresses = [member.keys.address for member in members]
+        await wallet.send(*(BatchCall(to, value=10**18, gas=21_000) for to in addresses))
         await install_committee(
             {HUB: wallet}, [spec], epoch=1, group_key=1, config=NETWORK, members=addresses
         )
@@ -101,30 +134,32 @@ async def test_a_vault_is_migrated_by_commands(
         key.write_text(anvil.key(0).hex())
         first, second, third, _ = members
         paid = ("--key", str(key))
-        said = await first.says("new", *chain, *paid)
-        assert "hand-over 0x" in said
-        vault = said.partition(":")[0]
-        assert "announced: repeat" in await first.says("guard", vault, *chain, *paid)
-        assert "too early" in await first.says("guard", vault, *chain, *paid, code=1)
+        output = await first.run("new", *chain, *paid)
+        assert "hand-over 0x" in output
+        vault = output.partition(":")[0]
+        assert "announced: repeat" in await first.run("guard", vault, *chain, *paid)
+        assert "too early" in await first.run("guard", vault, *chain, *paid, code=1)
         await anvil.rpc.call("evm_increaseTime", [3 * 86_400])
         await anvil.mine()
-        assert "limits hold" in await first.says("guard", vault, *chain, *paid)
+        assert "limits hold" in await first.run("guard", vault, *chain, *paid)
 
-        assert "not a vault of this release" in await first.says(
+        assert "not a vault of this release" in await first.run(
             "hand-over", "0x" + token.hex(), *chain, code=1
         )
-        assert "no vault on chain 5" in await first.says("show", "--chain", "5", code=1)
-        assert "a quorum has not yet" in await first.says("hand-over", vault, *chain)
-        assert "voted already" in await first.says("hand-over", vault, *chain, code=1)
-        await second.says("hand-over", vault, *chain)
-        assert "no balances are left to move" in await first.says("move", *chain, *paid)
-        assert "a quorum has voted" in await third.says("hand-over", vault, *chain)
+        for faulty, problem in await faulty_vaults(anvil, spec):
+            assert problem in await first.run("hand-over", "0x" + faulty.hex(), *chain, code=1)
+        assert "no vault on chain 5" in await first.run("show", "--chain", "5", code=1)
+        assert "waiting for a quorum" in await first.run("hand-over", vault, *chain)
+        assert "voted already" in await first.run("hand-over", vault, *chain, code=1)
+        await second.run("hand-over", vault, *chain)
+        assert "no balances are left to move" in await first.run("move", *chain, *paid)
+        assert "a quorum has voted" in await third.run("hand-over", vault, *chain)
         await anvil.rpc.call("evm_increaseTime", [Delays().hand_over_s])
         await anvil.mine()
-        before, after = await first.answers("show")
+        before, after = await first.run_json("show")
         assert (before["balances"], after["balances"]) == (2, 0)
         assert (before["successor"], after["vault"]) == (vault, vault)
-        assert (await first.answers("move", *chain, *paid))["moved"] == 2
-        before, after = await first.answers("show")
+        assert (await first.run_json("move", *chain, *paid))["moved"] == 2
+        before, after = await first.run_json("show")
         assert (before["balances"], after["balances"]) == (0, 2)
-        assert vault in await first.says("show")
+        assert vault in await first.run("show")
