@@ -9,7 +9,7 @@ that alone can withdraw the bond.
 
 import time
 from datetime import UTC, datetime
-from decimal import Decimal, InvalidOperation
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -20,6 +20,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
+from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.onchain import call_view, read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, parse_address_option, print_json, print_rows
 from keeper.common.errors import ConfigError, LocalError
@@ -51,17 +52,14 @@ def parse_wei(text: str, option: str = "--amount") -> int:
     Raises:
         ConfigError: the text is not a positive decimal number with at most 18 places.
     """
-    try:
-        wei = Decimal(text) * 10**18
-    except InvalidOperation:
-        wei = Decimal(0)
-    if not wei.is_finite() or wei <= 0 or wei != wei.to_integral_value():
+    wei = exact_units(text, 18)
+    if wei is None or wei <= 0:
         raise ConfigError(
             f"{text!r} is not a valid amount",
             where=option,
             remedy="use a positive number such as 2.5",
         )
-    return int(wei)
+    return wei
 
 
 def _tokens(wei: int) -> str:
@@ -91,7 +89,7 @@ class _Bonds:
         call = BatchCall(self.contract, encode_call("Bonds", function, *args), value)
         return send(self.settings, self.spec.hub, secret, [call])[0]
 
-    def submit(self, function: str, *args: object) -> Any:
+    def read(self, function: str, *args: object) -> Any:
         """Call a view function of the contract."""
         (value,) = call_view(self.settings, self.spec.hub, self.contract, "Bonds", function, *args)
         return value
@@ -99,15 +97,15 @@ class _Bonds:
     def show(self, transaction: str, as_json: bool) -> None:
         """Print the current state of the bond."""
         keeper = self.keys.address
-        amount, locked, until, no_shows, status = self.submit("stake", keeper)
+        amount, locked, until, no_shows, status = self.read("stake", keeper)
         value: dict[str, Any] = {
             "keeper": to_checksum_address(keeper),
-            "admin": to_checksum_address(self.submit("admin", keeper)),
+            "admin": to_checksum_address(self.read("admin", keeper)),
             "status": BondStatus(status).name.lower(),
             "competes": BondStatus(status).can_compete and amount > 0,
             "bond_wei": amount,
             "locked_wei": locked,
-            "claimable_wei": self.submit("claimable", keeper),
+            "claimable_wei": self.read("claimable", keeper),
             "until": until,
             "no_shows": no_shows,
         }
@@ -212,14 +210,14 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
         ConfigError: the bond has another admin, which cannot be changed.
     """
     bonds = _Bonds(home)
-    actual = to_checksum_address(bonds.submit("admin", bonds.keys.address))
+    actual = to_checksum_address(bonds.read("admin", bonds.keys.address))
     if actual != to_checksum_address(parse_address_option(admin, "--admin")):
         raise ConfigError(
             f"this keeper already has a bond, and its admin is {actual}, not {admin}",
             where="--admin",
             remedy=f"give that address, or start the keeper with `keeper run --home {home}`",
         )
-    posted = bonds.submit("stake", bonds.keys.address)[0]
+    posted = bonds.read("stake", bonds.keys.address)[0]
     if posted != parse_wei(amount, "--bond"):
         notice = f"This keeper already has a bond of {_tokens(posted)}"
         typer.echo(f"{notice}, so --bond is ignored. `keeper bond post` adds to it.", err=True)
@@ -228,7 +226,7 @@ def check_posted(home: Path, admin: str, amount: str) -> None:
 def has_bond(home: Path) -> bool:
     """Return whether the keeper of a home has joined."""
     bonds = _Bonds(home)
-    return BondStatus(bonds.submit("stake", bonds.keys.address)[-1]) is not BondStatus.NONE
+    return BondStatus(bonds.read("stake", bonds.keys.address)[-1]) is not BondStatus.NONE
 
 
 @app.command()
@@ -246,7 +244,7 @@ def post(
 def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Start unbonding. The bond can still be slashed during the unbonding period."""
     bonds = _Bonds(home)
-    *_, until, _, status = bonds.submit("stake", bonds.keys.address)
+    *_, until, _, status = bonds.read("stake", bonds.keys.address)
     if status == BondStatus.LEAVING:
         raise ConfigError(
             "this bond is already unbonding", remedy=f"keeper bond withdraw, from {_date(until)}"
@@ -265,7 +263,7 @@ def withdraw(
 ) -> None:
     """Withdraw the bond after the unbonding period."""
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
-    *_, until, _, status = bonds.submit("stake", bonds.keys.address)
+    *_, until, _, status = bonds.read("stake", bonds.keys.address)
     if BondStatus(status).can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper bond leave")
     try:

@@ -13,7 +13,7 @@ is set only for a Bitcoin-family chain, and names it.
 import os
 import secrets
 from datetime import UTC, datetime, timedelta
-from decimal import Decimal, InvalidOperation
+from decimal import Decimal
 from functools import cache
 from pathlib import Path
 from typing import Annotated, Any
@@ -32,6 +32,7 @@ from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.bitcoin.vault import is_key
 from keeper.chain.http import HttpRpc
 from keeper.chain.rpc import RpcError
+from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import Home, Index, JsonFlag, print_json, print_rows, print_value
 from keeper.common.errors import ConfigError, FlowkeeperError
@@ -325,12 +326,9 @@ def parse_coins(text: str) -> int:
     Raises:
         ConfigError: it is not a positive number with at most 8 decimals.
     """
-    try:
-        units = Decimal(text.strip()) * COIN
-        if units == units.to_integral_value() and 0 < units < 1 << 63:
-            return int(units)
-    except (InvalidOperation, ValueError):
-        pass
+    units = exact_units(text, 8)
+    if units is not None and 0 < units < 1 << 63:
+        return units
     raise ConfigError(
         f"{text!r} is not a valid amount", where="AMOUNT", remedy="use a number such as 0.5"
     )

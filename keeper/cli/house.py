@@ -4,12 +4,12 @@
 advanced past it. `show` reads each pool's value and your share from the latest sealed view.
 """
 
-from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from keeper.cli.common.amounts import exact_units
 from keeper.cli.common.onchain import read_secret, send
 from keeper.cli.common.output import (
     Home,
@@ -46,13 +46,9 @@ Name = Annotated[
 
 def parse_decimal(text: str, decimals: int, where: str) -> int:
     """Parse a decimal number into its smallest units."""
-    try:
-        value = Decimal(text.strip().replace("_", "")).scaleb(decimals)
-    except InvalidOperation:
-        value = Decimal("NaN")
-    if not value.is_finite() or value != int(value):
+    if (value := exact_units(text, decimals)) is None:
         raise ConfigError(f"{text!r} is not a number with at most {decimals} decimals", where=where)
-    return int(value)
+    return value
 
 
 @app.command()

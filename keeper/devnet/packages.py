@@ -95,6 +95,25 @@ def node() -> str:
     return command[0] if len(command) > 1 else shutil.which("node") or "node"
 
 
+def fetch_archive(name: str, folder: Path) -> Path:
+    """Download an npm package's archive into an empty folder, and return its path.
+
+    Raises:
+        UnreachableError: it cannot be fetched.
+    """
+    command = [*npm(), "pack", "--silent", name]
+    path = os.pathsep.join((str(Path(command[0]).parent), os.environ.get("PATH", "")))
+    try:
+        subprocess.run(  # noqa: S603 our own pinned package name, no shell
+            command, cwd=folder, check=True, capture_output=True, timeout=FETCH_S,
+            env={**os.environ, "PATH": path},
+        )  # fmt: skip
+        (archive,) = folder.glob("*.tgz")
+    except (OSError, subprocess.SubprocessError, ValueError) as error:
+        raise UnreachableError(f"{name} cannot be fetched: {error}", where="npm") from error
+    return archive
+
+
 def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
     """Return the unpacked folder of a pinned package, fetched into `cache` if it is not there.
 
@@ -106,17 +125,8 @@ def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
     if target.is_dir():
         return target
     cache.mkdir(parents=True, exist_ok=True)
-    command = [*npm(), "pack", "--silent", name]
-    path = os.pathsep.join((str(Path(command[0]).parent), os.environ.get("PATH", "")))
     with tempfile.TemporaryDirectory(dir=cache) as scratch:
-        try:
-            subprocess.run(  # noqa: S603 our own pinned package name, no shell
-                command, cwd=scratch, check=True, capture_output=True, timeout=FETCH_S,
-                env={**os.environ, "PATH": path},
-            )  # fmt: skip
-            (archive,) = Path(scratch).glob("*.tgz")
-        except (OSError, subprocess.SubprocessError, ValueError) as error:
-            raise UnreachableError(f"{name} cannot be fetched: {error}", where="npm") from error
+        archive = fetch_archive(name, Path(scratch))
         digest = hashlib.sha256(archive.read_bytes()).hexdigest()
         if digest != pinned[name]:
             raise ConfigError(

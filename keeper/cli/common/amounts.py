@@ -1,13 +1,26 @@
 """Parse token amounts and chain names typed on the command line."""
 
 from collections.abc import Collection
+from decimal import Decimal
 
 from keeper.bridges import known
 from keeper.common.amounts import parse_units
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 
-__all__ = ["chain_id", "chain_of", "parse_units"]
+__all__ = ["chain_id", "chain_of", "exact_units", "parse_units"]
+
+
+def exact_units(text: str, decimals: int) -> int | None:
+    """Return a decimal number times 10**decimals, or None if that is not a 256-bit integer.
+
+    Unlike `parse_units`, it accepts a sign and an exponent, and no thousands separators.
+    """
+    try:
+        units = Decimal(text.replace("_", "")).scaleb(decimals)
+        return int(units) if abs(units) < 2**255 and units == units.to_integral_value() else None
+    except ArithmeticError:
+        return None
 
 
 def chain_id(text: str) -> ChainId | None:

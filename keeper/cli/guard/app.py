@@ -13,7 +13,7 @@ from typing import Annotated, Any
 import typer
 from eth_utils.address import to_checksum_address
 
-from keeper.bridges.known import chain_ids
+from keeper.cli.common.amounts import chain_id
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -66,12 +66,12 @@ def parse_source(text: str) -> tuple[ChainId, bytes]:
         ConfigError: it has another form.
     """
     name, colon, asset = text.partition(":")
-    chain = int(name) if name.isdecimal() else chain_ids().get(name.lower())
+    chain = chain_id(name)
     if not colon or chain is None or not asset.isascii() or not 0 < len(asset) <= 32:
         raise ConfigError(
             f"{text!r} is not CHAIN:ASSET", where="--from", remedy="for example 42161:USDC"
         )
-    return ChainId(chain), symbol(asset)
+    return chain, symbol(asset)
 
 
 @app.command()

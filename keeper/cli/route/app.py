@@ -13,7 +13,6 @@ import typer
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows, print_table
 from keeper.cli.route import check, lanes, pools, rebalance, shipments
 from keeper.common.errors import ConfigError
-from keeper.common.hex_input import read_bytes
 from keeper.route.files import parse_place, place_text, read_graph
 from keeper.route.graph import Graph, Place
 from keeper.route.plans import plan_of, plan_to_json
@@ -37,17 +36,6 @@ Limits = Annotated[
 ]
 
 
-def _limits(texts: list[str] | None) -> tuple[tuple[bytes, int], ...]:
-    limits = []
-    for text in texts or ():
-        verifier, _, amount = text.partition("=")
-        try:
-            limits.append((read_bytes(verifier, 32), int(amount)))
-        except ValueError as error:
-            raise ConfigError(f"{text!r} is not a limit; write 0x…=amount") from error
-    return tuple(limits)
-
-
 def _load_and_quote(
     path: Path, origin: str, target: str, amount: int, deadline: int, limits: list[str] | None
 ) -> tuple[Graph, Quote]:
@@ -55,7 +43,8 @@ def _load_and_quote(
     start, end = parse_place(origin), parse_place(target)
     if start == end:
         raise ConfigError(f"{origin} is both ends of the route")
-    return graph, quote(graph, RouteRequest(start, end, amount, deadline * 1000, _limits(limits)))
+    exposure = tuple(map(rebalance.parse_limit, limits or ()))
+    return graph, quote(graph, RouteRequest(start, end, amount, deadline * 1000, exposure))
 
 
 @app.command("quote")

@@ -60,7 +60,7 @@ def plan(
     route_graph = read_graph(graph)
     try:
         asset_symbol = symbol(asset)
-        exposure = tuple(_limit(text) for text in limit or ())
+        exposure = tuple(parse_limit(text) for text in limit or ())
     except ValueError as error:
         raise ConfigError(str(error)) from error
     lanes = [lane for lane in route_graph.lanes if lane.asset == asset_symbol]
@@ -138,7 +138,8 @@ def _add_amounts(amounts: Amounts, more: Sequence[tuple[ChainId, int]]) -> Amoun
     return tuple(sorted(totals.items()))
 
 
-def _limit(text: str) -> tuple[bytes, int]:
+def parse_limit(text: str) -> tuple[bytes, int]:
+    """Return the verifier and the maximum exposure of a `--limit`."""
     verifier, _, amount = text.partition("=")
     try:
         return read_bytes(verifier, 32), int(amount)

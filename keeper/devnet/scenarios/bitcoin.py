@@ -8,7 +8,7 @@ The coins are litecoin on a local chain. The vault is the set of outputs that th
 controls. The reported amounts come from the Litecoin daemons and the chains.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -37,10 +37,11 @@ from keeper.devnet.litecoind import FIRST_PRICE, LEDGER, UNITS_PER_COIN
 from keeper.devnet.results import ChainFacts, executions, read_chains, read_store
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
-    QUIET_POLLS,
+    all_credited,
     all_sealed,
     cut_passed,
     until,
+    wait_until_idle,
 )
 from keeper.devnet.scenarios.report import conserved
 from keeper.devnet.traders import Trader, TraderActions, make_trader, venue_chain
@@ -102,7 +103,7 @@ class _Scenario:
         await self.daemon.pay(address, DEPOSIT)
         announce(f"{DEPOSIT // UNITS_PER_COIN} LTC are on their way to {address}")
         await actions.deposit_and_request_credit()
-        await until("credit for coins", lambda: _credited(actions), 120)
+        await until("credit for coins", lambda: all_credited(actions), 120)
         last = await actions.open()
         await cluster.wait("a cut with the position", cut_passed(actions.venue.id, last), 60)
         announce("credit is certified, a position is open; one more keeper joins")
@@ -128,16 +129,7 @@ class _Scenario:
 
     async def _wait_until_idle(self) -> None:
         """Wait until the first committee's members have nothing open."""
-        idle_polls = 0
-        names = ("unhealthy", "tasks", "awards", "outstanding", "unsettled")
-
-        def idle(seen: Mapping[int, dict[str, Any]]) -> bool:
-            nonlocal idle_polls
-            busy = any(value.get(name, 1) for value in seen.values() for name in names)
-            idle_polls = 0 if busy else idle_polls + 1
-            return idle_polls >= QUIET_POLLS
-
-        await self.cluster.wait("everything cleared", idle, 240, self.members)
+        await wait_until_idle(self.cluster, "everything cleared", 240, self.members)
 
     async def _close(self, actions: TraderActions) -> None:
         """Close what keepers left of the position."""
@@ -317,7 +309,3 @@ class _Scenario:
                 else:
                     paid_in += to_vault
         return VaultMovements(paid_in, paid_out, fees, sum(vault_outputs.values()))
-
-
-async def _credited(actions: TraderActions) -> bool:
-    return await actions.credited() == len(actions.traders)

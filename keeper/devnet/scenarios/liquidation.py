@@ -18,7 +18,7 @@ import trio
 from keeper.chain.concurrent import gather
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, symbol
-from keeper.devnet.cluster import Cluster, scaled_timeout
+from keeper.devnet.cluster import Cluster, KeeperProcess, scaled_timeout
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_events, read_store
 from keeper.devnet.scenarios.report import RunRecord, make_report, unhealthy
@@ -112,7 +112,7 @@ async def _open_with_credit(
 ) -> None:
     await until(
         f"{len(actions.traders)} certified credits",
-        lambda: _credited(actions),
+        lambda: all_credited(actions),
         options.timeout_s(60),
     )
     announce("credit is certified and applied; positions are opened")
@@ -150,7 +150,8 @@ def cut_passed(chain: int, block: int) -> Callable[[KeeperStatuses], bool]:
     )
 
 
-async def _credited(actions: TraderActions) -> bool:
+async def all_credited(actions: TraderActions) -> bool:
+    """Return whether every trader has credit at the venue."""
     return await actions.credited() == len(actions.traders)
 
 
@@ -219,8 +220,10 @@ async def _restart_keeper_and_wait(
     return record
 
 
-async def wait_until_idle(cluster: Cluster, description: str, seconds: float) -> None:
-    """Wait until no keeper has anything open for a while."""
+async def wait_until_idle(
+    cluster: Cluster, description: str, seconds: float, keepers: list[KeeperProcess] | None = None
+) -> None:
+    """Wait until no keeper, or none of the given ones, has anything open for a while."""
     idle_polls = 0
 
     def idle(seen: KeeperStatuses) -> bool:
@@ -233,7 +236,7 @@ async def wait_until_idle(cluster: Cluster, description: str, seconds: float) ->
         idle_polls = 0 if busy else idle_polls + 1
         return idle_polls >= QUIET_POLLS
 
-    await cluster.wait(description, idle, seconds)
+    await cluster.wait(description, idle, seconds, keepers)
 
 
 def _leaving(traders: Sequence[Trader], record: RunRecord, options: Options) -> list[Trader]:

@@ -6,6 +6,7 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from keeper.cli.common.amounts import exact_units
 from keeper.cli.devnet_control import _whole_tokens
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
@@ -58,3 +59,12 @@ def test_a_negative_size_names_the_flag_for_a_short(size):
     result = CliRunner().invoke(app, ["account", "order", "ETH-USD", size])
     assert result.exit_code == 2
     assert "--short" in result.output
+
+
+@pytest.mark.parametrize(
+    ("text", "units"),
+    [(" 2.5 ", 250), ("1_0", 1000), ("1e-2", 1), ("-1", -100), ("0", 0)]
+    + [(text, None) for text in ("0.001", "1,500", "nan", "inf", "", "1e99999", "1e9999999")],
+)
+def test_a_decimal_is_converted_exactly_or_not_at_all(text, units):
+    assert exact_units(text, 2) == units
