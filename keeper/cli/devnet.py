@@ -28,7 +28,8 @@ from keeper.cli.common.output import (
 )
 from keeper.cli.devnet_control import advance, down, fund, parse_price_change_ppm, shock, status
 from keeper.cli.status import dashboard_url
-from keeper.common.errors import ConfigError, FlowkeeperError, LocalError
+from keeper.common.errors import ConfigError, LocalError
+from keeper.common.units import ceil_div
 from keeper.devnet import control, playground, rehearsal
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.deploy import HOURLY_LIMIT_UUSD
@@ -74,8 +75,12 @@ SCENARIOS = {
 MIN_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """Extra policies that a scenario needs besides the bidding policy."""
-STANDALONE = ("guard", "founding", "basis")
-"""Scenarios that start and stop their own chains."""
+STANDALONE = {
+    "guard": ("--light-client",),
+    "founding": ("--keep", "--weather", "--prices", "--light-client"),
+    "basis": ("--keep", "--weather", "--prices", "--light-client"),
+}
+"""Scenarios that start and stop their own two chains, with the options that they do not support."""
 REHEARSAL_WAIT_S = 30
 CACHE = Path.home() / ".cache" / "flowkeeper"
 
@@ -142,7 +147,18 @@ def up(
             raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
     if coins and scenario in STANDALONE:
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
-    chains = max(chains, MIN_CHAINS.get(scenario, 2))
+    given = {
+        "--keep": keep,
+        "--weather": weather,
+        "--prices": prices,
+        "--light-client": light_client,
+    }
+    if unsupported := [option for option in STANDALONE.get(scenario, ()) if given[option]]:
+        raise ConfigError(
+            f"the scenario {scenario} does not support {' or '.join(unsupported)}",
+            remedy="leave the option out, or choose another --scenario",
+        )
+    chains = 2 if scenario in STANDALONE else max(chains, MIN_CHAINS.get(scenario, 2))
     profiles = load_profiles(weather, chains, faster) if weather else []
     options = liquidation.Options(
         seed=seed,
@@ -152,28 +168,30 @@ def up(
         final_s=max((profile.final_blocks * profile.mined_s for profile in profiles), default=0),
     )
     value: dict[str, Any] = {}
-    with _folder(directory) as folder, Progress(as_json=as_json) as progress:
-        if scenario == "guard":
-            script = guard.replay_of(prices) if prices else None
-            keep_running = partial(_keep_running, progress, value, report) if keep else None
-            play = partial(
-                guard.run, folder, CACHE, progress.announce, profiles, script, keep_running
-            )
-            exit_status = trio.run(_run_standalone, play, progress, value, report)
-        elif scenario in STANDALONE:
-            play = partial(
-                (basis if scenario == "basis" else founding).run, folder, CACHE, progress.announce
-            )
-            exit_status = trio.run(_run_standalone, play, progress, value, report)
-        else:
-            exit_status = trio.run(
-                _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
-                light_client, coins, profiles, as_json,
-            )  # fmt: skip
-    if as_json:
-        print_json({"report": value})
-    elif value and (not keep or scenario in STANDALONE):
-        _show(value)
+    with _folder(directory) as folder:
+        with Progress(as_json=as_json) as progress:
+            if scenario == "guard":
+                script = guard.replay_of(prices) if prices else None
+                keep_running = partial(_keep_running, progress, value, report) if keep else None
+                play = partial(
+                    guard.run, folder, CACHE, progress.announce, profiles, script, keep_running
+                )
+                exit_status = trio.run(_run_standalone, play, progress, value, report)
+            elif scenario in STANDALONE:
+                run = basis.run if scenario == "basis" else founding.run
+                play = partial(run, folder, CACHE, progress.announce)
+                exit_status = trio.run(_run_standalone, play, progress, value, report)
+            else:
+                exit_status = trio.run(
+                    _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
+                    light_client, coins, profiles, as_json,
+                )  # fmt: skip
+        if as_json:
+            print_json({"report": value})
+        elif value and (not keep or scenario in STANDALONE):
+            _show(value)
+        if exit_status == 1:
+            raise typer.Exit(1)  # inside the block, so that the logs are kept
     raise typer.Exit(exit_status)
 
 
@@ -214,7 +232,7 @@ def _downsample(series: list[int]) -> list[int]:
     """Return at most `MAX_SERIES` prices of a series, including its lowest and its last."""
     if len(series) <= MAX_SERIES:
         return series
-    step = len(series) // (MAX_SERIES - 2)
+    step = ceil_div(len(series), MAX_SERIES - 2)
     chosen = {*range(0, len(series), step), series.index(min(series)), len(series) - 1}
     return [series[index] for index in sorted(chosen)]
 
@@ -228,12 +246,14 @@ def _folder(directory: Path | None) -> Iterator[Path]:
                 "the directory is not empty", where=str(directory), remedy="choose another --dir"
             )
         directory.mkdir(parents=True, exist_ok=True)
-        yield directory.resolve()
+        with control.running(directory):
+            yield directory.resolve()
         return
     folder = Path(tempfile.mkdtemp(prefix="flowkeeper-"))
     try:
-        yield folder
-    except FlowkeeperError:
+        with control.running(folder):
+            yield folder
+    except Exception:  # including the `typer.Exit` of a failed assertion
         console(err=True).print(f"homes and logs are kept in {folder}")
         raise
     shutil.rmtree(folder)

@@ -8,6 +8,8 @@ keeper join DEVNET --policy FILE:CLASS                        the same, with a c
 A home is the directory with a keeper's settings, keys and databases.
 """
 
+import secrets
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated
 
@@ -25,7 +27,8 @@ from keeper.cli.bond import (
     parse_wei,
 )
 from keeper.cli.common.endpoints import check_endpoints
-from keeper.cli.common.output import console, print_rows
+from keeper.cli.common.onchain import read_secret
+from keeper.cli.common.output import print_rows
 from keeper.cli.init import Address, parse_endpoints
 from keeper.cli.run import run
 from keeper.common.errors import ConfigError
@@ -41,10 +44,12 @@ from keeper.transactions.batch_sender import BatchCall, BatchSender
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from p2p.frost.keyfile import TEST_KDF_COST
+from p2p.transport.multiaddrs import public_address
 from policies.sandbox import discovery
 
 app = typer.Typer()
 
+ADMIN_KEY = "admin.key"
 FUNDER = 1
 """Index of the devnet account that funds joining keepers. Account 0 is busy publishing prices."""
 
@@ -105,17 +110,13 @@ def join(
     if lone is not None:
         home = lone.expanduser().resolve()
         descriptor = folder / "network.json" if folder.is_dir() else folder
+        chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
         if not bond or not config.load(home).network_file.exists():
-            chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
             home_folder.join_network(
                 home, descriptor, chains, p2p_port=p2p_port, bootstrap=peers, address=address
             )
-        elif rpc or bootstrap or address:
-            raise ConfigError(
-                "--rpc, --bootstrap and --address apply only to a standalone home",
-                where=str(home / "keeper.toml"),
-                remedy="change these settings in the file",
-            )
+        else:
+            _check_repeated_options(home, chains, peers, address, p2p_port)
         if bond:
             _post_bond(home, descriptor, bond, admin, gas)
             run(home=home, log_level=log_level)
@@ -141,10 +142,45 @@ def join(
         _set_live(home, policy_name)
     if not has_bond(home):  # an earlier attempt may have stopped before bonding
         keys = load(home / "keys", PASSWORD)
-        trio.run(_fund, running, keys)
-        join_bond(home, to_checksum_address(keys.address[::-1]), DEVNET_BOND)
-        console(err=True).print(f"{to_checksum_address(keys.address)} is bonded; following")
+        admin_address = _devnet_admin(home)
+        trio.run(_fund, running, keys, admin_address)
+        join_bond(home, to_checksum_address(admin_address), DEVNET_BOND)
+        bonded = to_checksum_address(keys.address)
+        typer.echo(f"{bonded} is bonded; the admin's key is in {home / ADMIN_KEY}", err=True)
     run(home=home, log_level=log_level, quick_keys=True)
+
+
+def _check_repeated_options(
+    home: Path,
+    endpoints: Mapping[ChainId, tuple[str, ...]],
+    bootstrap: tuple[str, ...],
+    address: str,
+    p2p_port: int,
+) -> None:
+    """Refuse options that differ from the settings of a home that is already in a network."""
+    settings = config.load(home)
+    matches = {
+        "--rpc": all(
+            set(urls) <= set(settings.endpoints.get(chain, ())) for chain, urls in endpoints.items()
+        ),
+        "--bootstrap": set(bootstrap) <= set(settings.p2p.bootstrap),
+        "--address": not address or public_address(address, p2p_port) in settings.p2p.announce,
+    }
+    if different := [option for option, same in matches.items() if not same]:
+        raise ConfigError(
+            f"this home is already in a network, with another {' and '.join(different)}",
+            where=str(home / "keeper.toml"),
+            remedy="leave the option out, and change the setting in the file",
+        )
+
+
+def _devnet_admin(home: Path) -> bytes:
+    """Return the address of a devnet bond's admin, and create its key file if there is none."""
+    path = home / ADMIN_KEY
+    if not path.exists():
+        path.touch(mode=0o600)
+        path.write_text(secrets.token_hex(32) + "\n")
+    return BatchSender.account(read_secret(path))
 
 
 def _set_live(home: Path, policy: str) -> None:
@@ -211,7 +247,7 @@ def _create_devnet_home(running: control.Control, home: Path, p2p_port: int) -> 
     )
 
 
-async def _fund(running: control.Control, keys: Keys) -> None:
+async def _fund(running: control.Control, keys: Keys, admin: bytes) -> None:
     spec = network.load(running.folder / "network.json")
     for chain in [chain for chain in spec.chains if not chain.ledger]:
         rpc = HttpRpc(running.chains[str(chain.id)])
@@ -222,6 +258,8 @@ async def _fund(running: control.Control, keys: Keys) -> None:
             )
             for role in SenderRole
         ]
+        if chain.id == spec.hub:
+            sends.append(BatchCall(admin, value=SENDER_FUNDS_WEI))
         funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
         sends += playground.keeper_calls(spec, chain, funder.address, keys.operator)
         try:

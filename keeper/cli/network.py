@@ -330,9 +330,11 @@ def found(
     record: Annotated[
         Path | None, typer.Option(help="keys/recovery-1.bin of any member: the ceremony's record.")
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Register without asking.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="With --record: register without asking.")
+    ] = False,
     http: Annotated[
-        str, typer.Option(help="Without --record: a member's HTTP address, whose key is trusted.")
+        str, typer.Option(help="Without --record: trust this member's key, and register at once.")
     ] = "127.0.0.1:9640",
 ) -> None:
     """Check the first key ceremony, show its members, and register their key on every chain.

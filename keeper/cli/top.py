@@ -125,12 +125,15 @@ def top(
             _watch(settings, rows, out, render(overview, accounts))
 
 
-def _watch(settings: Config, rows: int, out: Console, first: RenderableType) -> None:
-    with Live(first, console=out, screen=True, auto_refresh=False) as live:
+def _watch(settings: Config, rows: int, out: Console, screen: RenderableType) -> None:
+    with Live(screen, console=out, screen=True, auto_refresh=False) as live:
         while True:
             time.sleep(REFRESH_S)
             try:
-                live.update(render(*_fetch_overview(settings, rows)), refresh=True)
+                screen = render(*_fetch_overview(settings, rows))
+                live.update(screen, refresh=True)
             except UnreachableError:
-                silent = Text("The keeper does not respond. Is `keeper run` running?", style="bold")
-                live.update(Group(silent, first), refresh=True)
+                warning = Text(
+                    "The keeper does not respond. Is `keeper run` running?", style="bold"
+                )
+                live.update(Group(warning, screen), refresh=True)

@@ -86,10 +86,17 @@ class BeaconNode:
             return  # the chain is unreachable, so no beacon block is produced
         for block in reversed([fetched for fetched in missing if fetched]):
             self.beacon.add(block)
-        for beacon_block in self.beacon.blocks[-_MAX_CATCH_UP_BLOCKS:]:
-            self.server.routes.setdefault(
-                f"{LIGHT}/bootstrap/0x{beacon_block.root.hex()}", self._bootstrap(beacon_block.root)
-            )
+        self._update_bootstrap_routes()
+
+    def _update_bootstrap_routes(self) -> None:
+        """Keep one bootstrap route for each block that the beacon still holds."""
+        prefix, routes = f"{LIGHT}/bootstrap/0x", self.server.routes
+        roots = {prefix + block.root.hex(): block.root for block in self.beacon.blocks}
+        for path in routes.keys() - roots.keys():
+            if path.startswith(prefix):
+                del routes[path]
+        for path in roots.keys() - routes.keys():
+            routes[path] = self._bootstrap(roots[path])
 
     def _known(self, block: dict[str, Any]) -> bool:
         return self.beacon.has_block(bytes.fromhex(block["hash"][2:]))

@@ -3,12 +3,17 @@
 devnet.json   pid, chains, keepers        read by the other `devnet` commands and `keeper join`
               assets                      without a network: each chain's test tokens and feeds
 prices.json   {"ETH-USD": 264000000000}   written by `devnet shock`, read by the price feeds
+
+The devnet locks its directory while it runs. The lock, not the pid, shows that it is alive, because
+another process may have the pid after the devnet has ended.
 """
 
+import fcntl
 import json
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -49,18 +54,45 @@ class Control:
                 remedy="follow docs/how-to/rehearse-a-network.md, or use `keeper devnet up --keep`",
             )
 
-    @property
-    def alive(self) -> bool:
-        """Return whether the devnet's process is still running."""
-        try:
-            os.kill(self.pid, 0)
-        except ProcessLookupError:
-            return False
-        return True
-
     def stop(self) -> None:
-        """Ask the devnet to end everything it started."""
-        os.kill(self.pid, signal.SIGTERM)
+        """Ask the devnet to end everything it started.
+
+        Raises:
+            ConfigError: the process cannot be signalled.
+        """
+        try:
+            os.kill(self.pid, signal.SIGTERM)
+        except OSError as error:
+            raise ConfigError(
+                f"cannot stop process {self.pid}: {error.strerror}",
+                where=str(self.folder),
+                remedy="run this command as the user who started the devnet, or press Ctrl-C there",
+            ) from error
+
+
+@contextmanager
+def _locked(folder: Path, operation: int) -> Iterator[None]:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, operation)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def running(folder: Path) -> Iterator[None]:
+    """Mark a directory as that of a running devnet inside the context."""
+    with _locked(folder, fcntl.LOCK_EX):
+        yield
+
+
+def _is_running(folder: Path) -> bool:
+    try:
+        with _locked(folder, fcntl.LOCK_SH | fcntl.LOCK_NB):
+            return False
+    except BlockingIOError:
+        return True
 
 
 def write(cluster: Cluster) -> None:
@@ -128,7 +160,7 @@ def read(folder: Path) -> Control:
             where=str(path),
             remedy="name the --dir of `keeper devnet up --keep` or `keeper devnet chains`",
         ) from error
-    if not control.alive:
+    if not _is_running(folder):
         raise ConfigError("the devnet has ended", where=str(path), remedy="start it again")
     return control
 

@@ -551,9 +551,11 @@ def faults(
                 yield f"{where}: a {name} lives {lifetime} s, and {final}"
         if limits.state_soft_age_s < timing.final_s + _MARGIN_S:
             yield f"{where}: state is old after {limits.state_soft_age_s} s, and {final}"
-        declared = parameter_set.margin.chain_of[chain.id].finality_s
-        if declared < timing.final_s:
-            yield f"{where}: margins count with finality after {declared} s, and {final}"
+        declared = parameter_set.margin.chain_of.get(chain.id)
+        if declared is None:
+            yield f"{where}: the parameter set has no entry for it in margin.chains"
+        elif declared.finality_s < timing.final_s:
+            yield f"{where}: margins assume finality after {declared.finality_s} s, and {final}"
         assets = parameter_set.margin.asset_of
         for token in chain.tokens:
             if symbol(token.symbol) not in assets:

@@ -180,6 +180,9 @@ def key(
         return result | {"approved": True}
 
     result = guard.inspect(approve, read=False)
+    if renew:
+        warning = "the guard cannot reduce positions until you approve the new agent wallet"
+        typer.echo(f"warning: {warning}", err=True)
     if as_json:
         print_json(result)
     elif signature:

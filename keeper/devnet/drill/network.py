@@ -16,12 +16,13 @@ is one liquidation. An account table holds a chain's latest contract events.
 """
 
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 import trio
 
-from keeper.common.errors import LocalError
+from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.store import Store
@@ -295,8 +296,14 @@ async def drill(
         progress: called with a label and the number of accounts liquidated.
 
     Raises:
-        LocalError: nobody holds a position, or a copy cannot be made or read.
+        LocalError: no account holds a position, or a fork cannot be made or read.
+        ConfigError: the network has a Bitcoin-family chain.
     """
+    if utxo_chains := [str(chain.id) for chain in network.chains if chain.ledger]:
+        raise ConfigError(
+            f"a drill can fork only EVM chains, and chain {', '.join(utxo_chains)} is a UTXO chain",
+            remedy="test the policy with `keeper policy backtest`, or in shadow mode",
+        )
     secret = keccak(b"drill" + network.id)
     signer = EcdsaSigner(secret)
     parameters = Parameters.decode(network.parameters)
@@ -335,13 +342,19 @@ def newest_snapshot(store_file: Path) -> Snapshot | None:
     """Return the newest final snapshot in a node's database, or None before the first."""
     if not store_file.exists():
         return None
-    store = Store(store_file, read_only=True)
-    archive = Archive(store)
-    newest, state = archive.newest(), archive.newest_state()
-    store.close()
-    if newest is None or state is None or newest.header.view != state[0]:
-        return None
-    return Snapshot(newest.header, state[1], newest.decisions, {}, {}, newest.root)
+    with closing(Store(store_file, read_only=True)) as store:
+        archive = Archive(store)
+        if (newest := archive.newest_state()) is None:
+            return None
+        view, state = newest
+        archived = archive.get(view)  # by number, because a running node adds views meanwhile
+    if archived is None:
+        raise LocalError(
+            f"the database has the state of view {view}, but not its header",
+            where=str(store_file),
+            remedy="run the keeper until it has finalized another view",
+        )
+    return Snapshot(archived.header, state, archived.decisions, {}, {}, archived.root)
 
 
 def _starting_snapshot(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:

@@ -10,7 +10,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from typer.testing import CliRunner
@@ -268,7 +267,10 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     bonded = [False, False, True]
     keys = SimpleNamespace(address=b"\1" * 20)
 
-    def bond(*_: Any) -> None:
+    admins: list[str] = []
+
+    def bond(_home: Path, admin: str, _amount: str) -> None:
+        admins.append(admin)
         did.append("bond")
         if len(did) == 1:
             raise KeyboardInterrupt
@@ -287,3 +289,28 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     for _ in range(3):
         CliRunner().invoke(main.app, ["join", str(tmp_path)])
     assert did == ["bond", "bond", "run", "run"]
+    admin_key = tmp_path / "joiner" / join.ADMIN_KEY
+    assert mode(admin_key) == 0o600
+    assert admins == [admins[0]] * 2
+    assert bytes.fromhex(admins[0][2:]) == join.BatchSender.account(join.read_secret(admin_key))
+
+
+def test_a_join_with_a_bond_can_be_repeated_with_the_same_options(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home, file = tmp_path / "home", tmp_path / "network.json"
+    file.write_text(json.dumps(NETWORK.to_json()))
+    first, *others = (f"--rpc={chain.id}={URL}" for chain in NETWORK.chains)
+    monkeypatch.setenv("KEEPER_PASSWORD", "word")
+    monkeypatch.setattr(join, "_post_bond", lambda *_: None)
+    monkeypatch.setattr(join, "run", lambda **_: None)
+    init = ["init", str(home), "--alone", first, "--quick-keys"]
+    assert CliRunner().invoke(main.app, init).exit_code == 0
+    words = ["join", str(file), f"--home={home}", "--bond=1", "--admin=0x" + "11" * 20]
+    peer = "/ip4/127.0.0.1/tcp/4002/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
+    options = [*others, "--address=127.0.0.1", f"--bootstrap={peer}"]
+    for _ in range(2):
+        assert CliRunner().invoke(main.app, [*words, *options]).exception is None
+    assert "another --rpc" in refused(*words, first + "2")
+    assert "another --address" in refused(*words, "--address=127.0.0.2")
+    assert "another --bootstrap" in refused(*words, f"--bootstrap={peer.replace('4002', '4003')}")

@@ -100,3 +100,10 @@ def test_a_bitcoin_chain_gets_its_collateral_and_its_delays(tmp_path):
 def test_an_invalid_bitcoin_chain_is_named(tmp_path, ledger, extra, cause):
     with pytest.raises(ConfigError, match=cause):
         with_ledger(tmp_path, ledger, extra)
+
+
+def test_a_parameter_set_without_one_of_the_chains_is_a_fault(tmp_path):
+    planned(tmp_path, ETHEREUM, "WETH")
+    plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 60)}
+    faults = network_plan.faults(plan, timings, Parameters.devnet([POLYGON]))
+    assert "chain 1: the parameter set has no entry for it in margin.chains" in faults

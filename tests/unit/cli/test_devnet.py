@@ -1,0 +1,61 @@
+"""`keeper devnet up` checks its options, and keeps the logs of a failed run."""
+
+import tempfile
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli import devnet
+from keeper.cli.main import app
+from keeper.devnet import control
+
+
+def up(*words):
+    return CliRunner().invoke(app, ["devnet", "up", *words])
+
+
+@pytest.fixture
+def guard_runs(monkeypatch, tmp_path):
+    """Replace the scenario `guard`; return its report and the arguments of each run."""
+    report, runs = {"ok": True, "failed": []}, []
+
+    async def run(*arguments):
+        runs.append(arguments)
+        assert control._is_running(arguments[0])
+        return report
+
+    monkeypatch.setattr(devnet.guard, "run", run)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    return report, runs
+
+
+@pytest.mark.parametrize("ok", [True, False])
+def test_a_temporary_directory_is_kept_only_after_a_failure(guard_runs, ok):
+    report, runs = guard_runs
+    report["ok"] = ok
+    result = up("--scenario", "guard")
+    assert result.exit_code == (0 if ok else 1)
+    assert runs[0][0].exists() is not ok
+    assert ("logs are kept in" in result.output) is not ok
+
+
+def test_the_guard_scenario_gets_two_provider_profiles(guard_runs):
+    assert up("--scenario", "guard", "--weather", "mainnet", "--chains", "3").exit_code == 0
+    assert len(guard_runs[1][0][3]) == 2
+
+
+@pytest.mark.parametrize(
+    ("scenario", "option"),
+    [("basis", "--keep"), ("founding", "--weather=mainnet"), ("guard", "--light-client")],
+)
+def test_an_option_that_the_scenario_would_ignore_is_refused(scenario, option):
+    error = str(up("--scenario", scenario, option).exception)
+    assert f"does not support {option.partition('=')[0]}" in error
+
+
+def test_a_replayed_series_is_short_and_keeps_its_lowest_and_last_price():
+    for length in range(2, 400):
+        series = [5, 1, *range(10, 8 + length)]
+        kept = devnet._downsample(series)
+        assert len(kept) <= devnet.MAX_SERIES
+        assert (min(kept), kept[-1]) == (1, series[-1])
