@@ -42,9 +42,12 @@ def hedging_status(home: Path) -> dict[str, Any]:
 def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
     """Show the open exposure per asset and the trading cost at each venue."""
     value = hedging_status(home)
+    warnings = value.get("warnings", [])
     if as_json:
-        print_json({"coins": value["coins"], "places": value["places"]})
+        print_json({"coins": value["coins"], "places": value["places"], "warnings": warnings})
         return
+    for warning in warnings:
+        typer.echo(f"warning: {warning}")
     print_table(("coin", "exposure"), [(x["coin"], x["says"]) for x in value["coins"]], "Coins")
     rows = [
         (

@@ -23,12 +23,12 @@ from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step, StepKind
 from keeper.common.units import ChainId
-from keeper.contracts import encode_call
 from keeper.contracts.calls import step_call
 from keeper.flows.fill_fee import fill_fee
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_view
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
+from keeper.policy_runtime.orders import wait_for_order
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -40,9 +40,6 @@ from policies import api
 from policies.api import Act
 
 log = structlog.get_logger(__name__)
-
-POLL_S = 2.0
-"""The interval between two checks of an order that waits for its fill."""
 
 KIND = "deleverage"
 OWN_ACCOUNTS = 8
@@ -148,17 +145,17 @@ class DeleverageRunner(PolicyLoop):
         account, market = blobs.get("account", b""), blobs.get("market", b"")
         index = self._accounts.get(account)
         if index is None:
-            return f"account 0x{account.hex()} is none of this keeper's"
+            return f"account 0x{account.hex()} does not belong to this keeper"
         if step.kind != "reduce" or step.venue != self._venues.get(ChainId(step.chain)):
-            return f"{step.kind} at 0x{step.venue.hex()} on chain {step.chain} is no reduction"
+            return f"{step.kind} at 0x{step.venue.hex()} on chain {step.chain} is not a reduction"
         key = (step.chain, step.venue, market, LegKind.PERP)
         for leg in snapshot.legs.get(account, ()):
             if (leg.chain, leg.venue, leg.market, leg.kind) == key and leg.size:
                 size = int(numbers.get("size", 0))
                 if not 0 < size <= abs(leg.size):
-                    return f"a size of {size} of {leg.size}"
+                    return f"cannot close {size} of a position of {leg.size}"
                 return DeleverageStep(index, leg, size)
-        return "there is no such position"
+        return f"the account has no position in this market on chain {step.chain}"
 
     async def _reduce(self, act: Act, reduction: DeleverageStep) -> TaskOutcome | None:
         """Send one reduction, at most once per position state, even across a restart.
@@ -185,20 +182,12 @@ class DeleverageRunner(PolicyLoop):
         log.info("own_act", status=outcome.status.value, detail=outcome.detail, why=act.why)
         if at_once or not outcome.succeeded:
             return outcome
-        return replace(outcome, block=await self._wait_for_fill(leg, reduction.index))
-
-    async def _wait_for_fill(self, leg: Leg, index: int) -> int:
-        """Wait until the account has no pending order, and return that block."""
-        account = next(account_id for account_id, at in self._accounts.items() if at == index)
-        query, chain = encode_call("Perps", "waiting", account), self._chains[leg.chain]
-        while True:
-            try:
-                head = await chain.head()
-                if not any(await chain.call(leg.venue, query, head.ref)):
-                    return head.ref.number
-            except RemoteFault as fault:
-                log.warning("own_act_waits", error=str(fault))
-            await trio.sleep(POLL_S)
+        account = next(key for key, index in self._accounts.items() if index == reduction.index)
+        result = await wait_for_order(chain, leg.venue, account, outcome)
+        if result.cancelled:  # counts as a failed attempt, so that the next one gets a new key
+            log.warning("own_act_cancelled", chain=leg.chain, error=result.cancelled)
+            return None
+        return replace(outcome, block=result.block)
 
 
 def deleverage_runner(

@@ -34,6 +34,7 @@ from keeper.policy_runtime.auction.market_view import ExecutionCosts, market_vie
 from keeper.policy_runtime.context import NodeContext
 from keeper.policy_runtime.deleverage import OWN_ACCOUNTS
 from keeper.policy_runtime.loop import Decider, PolicyLoop, configured_policy
+from keeper.policy_runtime.orders import wait_for_order
 from keeper.settings.config import Config
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.snapshot.derive import EpochSetting, Snapshot
@@ -44,13 +45,15 @@ from keeper.transactions.profiles import HEDGE_PROFILE
 from keeper.transactions.request import Mode, SenderRole
 from policies import api
 from policies.api import Act, PlanStep, Venue, Wide
-from policies.hedging import underlying_of
+from policies.hedging import task_of, underlying_of
 
 log = structlog.get_logger(__name__)
 
 KIND = "hedging"
 POLL_S = 2.0
 """The poll interval for the venues."""
+READ_TIMEOUT_S = 6.0
+"""The time for the three requests that read one chain."""
 ASSUMED_LATENCY_MS = 45_000
 """The assumed time from an order to its fill until one is measured: feeds update within 40 s."""
 UNUSED_CREDIT_PPM = 50_000
@@ -125,6 +128,10 @@ class Hedger(PolicyLoop):
         self._credit_requested_at: dict[tuple[bytes, ChainId], float] = {}
         self._unknown_orders: set[ChainId] = set()
         """Chains with a pending order of unknown size, from the owner or from an earlier run."""
+        self._funds: dict[ChainId, list[api.Holding]] = {}
+        """The wallet's tokens at each chain's last successful read."""
+        self._read_errors: dict[ChainId, str] = {}
+        self._paused = ""
         self._last_view: api.MarketView | None = None
         self._decisions: tuple[api.Decision, ...] = ()
         self._trades: deque[dict[str, Any]] = deque(maxlen=MAX_RECENT_TRADES)
@@ -142,27 +149,16 @@ class Hedger(PolicyLoop):
 
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
         base_view = self._build_view(snapshot)
-        venues, funds = list[Venue](), list[api.Holding]()
-        self._unknown_orders.clear()
-
-        async def read_one(spec: ChainSpec) -> None:
-            with trio.move_on_after(POLL_S):  # a chain that does not respond is not traded on
-                try:
-                    chain_rows = await self._read_chain(spec, base_view)
-                except RemoteFault as fault:
-                    log.debug("hedge_chain_silent", chain=spec.id, error=str(fault))
-                else:
-                    venues.extend(chain_rows[0])
-                    funds.extend(chain_rows[1])
-
-        async with trio.open_nursery() as readers:
-            for spec in self._network.chains:
-                if spec.contract("Perps") is not None and spec.id in self._chains:
-                    readers.start_soon(read_one, spec)
+        venues = await self._read_chains(base_view)
         if self._executor.mode is Mode.LIVE:
             self._renew_credit(nursery)
-        if not venues or self._unknown_orders:
+        paused = self._pause_reason(venues)
+        if paused and paused != self._paused:
+            log.warning("hedging_paused", error=paused)
+        self._paused = paused
+        if paused:
             return
+        funds = [holding for holdings in self._funds.values() for holding in holdings]
         view = msgspec.structs.replace(
             base_view,
             inventory=tuple(sorted(funds, key=lambda holding: (holding.chain, holding.asset))),
@@ -173,7 +169,7 @@ class Hedger(PolicyLoop):
         outcome = await self._policy.decide(view)
         self._last_view, self._decisions = view, tuple(outcome.decisions)
         for act in outcome.decisions:
-            for step in act.steps if isinstance(act, Act) else ():
+            for step in _steps_of(act):
                 assert isinstance(act, Act)
                 validated = self._validate(view, step)
                 if not isinstance(validated, str) and self._in_cooldown(validated.place):
@@ -187,6 +183,47 @@ class Hedger(PolicyLoop):
 
     # the policy's view
 
+    async def _read_chains(self, base_view: api.MarketView) -> list[Venue]:
+        """Return the markets of the chains that respond, and update the funds held there.
+
+        A chain that does not respond keeps its last known funds. Without them, the policy would
+        see an exposure that does not exist and trade against it on another chain.
+        """
+        venues, errors = list[Venue](), dict[ChainId, str]()
+        self._unknown_orders.clear()
+
+        async def read_one(spec: ChainSpec) -> None:
+            try:
+                with trio.fail_after(READ_TIMEOUT_S):
+                    rows, self._funds[spec.id] = await self._read_chain(spec, base_view)
+            except (RemoteFault, trio.TooSlowError) as error:
+                errors[spec.id] = str(error) or f"no response within {READ_TIMEOUT_S:.0f} s"
+                if spec.id not in self._read_errors:
+                    log.warning("hedge_chain_silent", chain=spec.id, error=errors[spec.id])
+            else:
+                venues.extend(rows)
+
+        async with trio.open_nursery() as readers:
+            for spec in self._network.chains:
+                if spec.contract("Perps") is not None and spec.id in self._chains:
+                    readers.start_soon(read_one, spec)
+        self._read_errors = errors
+        return venues
+
+    def _pause_reason(self, venues: Sequence[Venue]) -> str:
+        """Return why the exposure is unknown or nothing can be traded, or an empty string."""
+        if self._unknown_orders:
+            return (
+                f"an order of unknown size is pending on chain {min(self._unknown_orders)};"
+                " hedging continues once it is filled or cancelled"
+            )
+        for chain in sorted(self._read_errors):
+            if chain not in self._funds and self._network.chain(chain).tokens:
+                return f"the funds on chain {chain} are unknown; check its endpoints"
+            if any(orders for place, orders in self._sent.items() if place[1] == chain):
+                return f"the outcome of an order on chain {chain} is unknown; check its endpoints"
+        return "" if venues else "no own account has collateral or credit, or no venue can be read"
+
     async def _read_chain(
         self, spec: ChainSpec, base_view: api.MarketView
     ) -> tuple[list[Venue], list[api.Holding]]:
@@ -196,7 +233,7 @@ class Hedger(PolicyLoop):
             RemoteFault: the chain does not respond.
         """
         chain, perps = self._chains[spec.id], spec.contract("Perps")
-        assert perps is not None, "only chains with a venue are looked at"
+        assert perps is not None, "only chains with a venue are read"
         priced = {price.market: price.decimals for price in base_view.prices}
         head, accounts = await chain.head(), list(self._accounts)
         tokens = [token for token in spec.tokens if priced.get(token.asset) == token.decimals]
@@ -300,7 +337,7 @@ class Hedger(PolicyLoop):
 
     async def _request_credit(self, account: bytes, chain: ChainId, limit: int) -> None:
         perps, client = self._network.chain(chain).contract("Perps"), self._chains[chain]
-        assert perps is not None, "it gave credit before"
+        assert perps is not None, "credits are recorded only for chains with a venue"
         data = encode_call("Perps", "request_credit", self._accounts[account], limit)
         try:
             head = await client.head()
@@ -308,11 +345,11 @@ class Hedger(PolicyLoop):
             deadline = head.timestamp + HEDGE_PROFILE.lifetime_s
             call = ContractCall(chain, perps, data)
             await self._executor.submit(
-                HEDGE_PROFILE.intent(key, call, deadline, "credit to stay neutral with"),
+                HEDGE_PROFILE.intent(key, call, deadline, "renew the credit for hedging"),
                 settled=False,
             )
         except (LocalError, RemoteFault) as fault:
-            log.debug("hedge_credit_waits", chain=chain, error=str(fault))
+            log.warning("hedge_credit_waits", chain=chain, error=str(fault))
 
     # the policy's acts
 
@@ -331,7 +368,7 @@ class Hedger(PolicyLoop):
             None,
         )
         if index is None or row is None:
-            return f"{step.kind} on chain {chain} is for no own account at a venue of the network"
+            return f"{step.kind} on chain {chain} does not name an account and market of `venues`"
         price = next(price for price in view.prices if price.market == market)
         closes = step.kind == "reduce"
         position = next(
@@ -346,9 +383,9 @@ class Hedger(PolicyLoop):
         )
         value = abs(size) * price.price // 10 ** (price.decimals + 2)
         if step.kind not in ("open", "reduce") or not size:
-            return f"{step.kind} of {size} is no trade"
+            return f"{step.kind} of {size} is not a trade; use open or reduce with a non-zero size"
         if closes and not 0 < size <= abs(position):
-            return f"a size of {size} of {position}"
+            return f"cannot close {size} of a position of {position}"
         if not closes and (value > row.room or position * size < 0):
             return f"opens {value} µUSD, more than the credit allows, or against a position"
         args = (("index", index), ("market", market), ("size", size))
@@ -385,7 +422,14 @@ class Hedger(PolicyLoop):
             self._cooldown_until[place] = trio.current_time() + COOLDOWN_S
             self._drop(place, order)
             return
-        order.block = await self._wait_for_fill(place, hedge_step.step.venue)
+        result = await wait_for_order(chain, hedge_step.step.venue, place[0], outcome)
+        if result.cancelled:
+            trade["state"] = f"cancelled: {result.cancelled}"
+            log.warning("hedge_cancelled", chain=place[1], error=result.cancelled)
+            self._cooldown_until[place] = trio.current_time() + COOLDOWN_S
+            self._drop(place, order)
+            return
+        order.block = result.block
         took_ms = int((trio.current_time() - order.since) * 1000)
         self._latency_ms[place[1]] = (self._latency_ms[place[1]] + took_ms) // 2
         trade["state"] = "filled"
@@ -393,36 +437,25 @@ class Hedger(PolicyLoop):
     def _drop(self, place: Place, order: PendingOrder) -> None:
         self._sent[place] = [sending for sending in self._sent[place] if sending is not order]
 
-    async def _wait_for_fill(self, place: Place, venue: bytes) -> int:
-        """Wait until the account has no pending order, and return that block."""
-        query, chain = encode_call("Perps", "waiting", place[0]), self._chains[place[1]]
-        while True:
-            try:
-                head = await chain.head()
-                if not any(await chain.call(venue, query, head.ref)):
-                    return head.ref.number
-            except RemoteFault as fault:
-                log.debug("hedge_chain_silent", chain=place[1], error=str(fault))
-            await trio.sleep(POLL_S)
-
     def status(self) -> dict[str, Any]:
-        """Return each asset's exposure with the policy's reason, and the latest trades."""
+        """Return each asset's exposure with the policy's reason, the latest trades and warnings."""
+        warnings = [
+            f"chain {chain} cannot be read and is not traded on: {error}"
+            for chain, error in sorted(self._read_errors.items())
+        ]
+        warnings += [f"hedging is paused: {self._paused}"] if self._paused else []
         view = self._last_view
         if view is None:
-            return {"coins": [], "places": [], "trades": []}
-        prices = {price.market: price for price in view.prices}
-        underlyings = sorted(
-            {underlying_of(prices[venue.market]) for venue in view.venues if venue.market in prices}
-        )
-        steps = [
-            decision.steps if isinstance(decision, Act) else () for decision in self._decisions
-        ]
+            return {"coins": [], "places": [], "trades": [], "warnings": warnings}
         return {
+            "warnings": warnings,
             "coins": [
-                {"coin": symbol_text(underlying), "says": decision.why, "trades": len(act_steps)}
-                for underlying, decision, act_steps in zip(
-                    underlyings, self._decisions, steps, strict=False
-                )
+                {
+                    "coin": _asset_name(view, decision),
+                    "says": warnings[-1] if self._paused else decision.why,
+                    "trades": 0 if self._paused else len(_steps_of(decision)),
+                }
+                for decision in self._decisions
             ],
             "places": [
                 {
@@ -438,6 +471,19 @@ class Hedger(PolicyLoop):
             ],
             "trades": list(self._trades),
         }
+
+
+def _steps_of(decision: api.Decision) -> Sequence[PlanStep]:
+    return decision.steps if isinstance(decision, Act) else ()
+
+
+def _asset_name(view: api.MarketView, decision: api.Decision) -> str:
+    """Return the asset that a decision concerns, or the start of its task id if that is unknown."""
+    markets = {dict(step.blobs).get("market") for step in _steps_of(decision)}
+    for price in view.prices:
+        if price.market in markets or task_of(underlying_of(price)) == decision.task:
+            return symbol_text(underlying_of(price))
+    return f"task 0x{decision.task[:4].hex()}"
 
 
 def _decode_or_none(name: str, result: Simulation) -> Any:

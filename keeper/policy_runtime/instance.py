@@ -15,6 +15,7 @@ from pathlib import Path
 import structlog
 import trio
 
+from keeper.common.errors import StoreBlockedError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.reload import follow_settings
@@ -61,6 +62,7 @@ class PolicyInstance:
         )
         rows = store.read("SELECT state FROM policy_state WHERE place = ?", (self._state_key,))
         self.host = PolicyHost(policy, state=rows[0][0] if rows else b"")
+        self._saved_state, self._save_failed = self.host.state, False
 
     async def run(self) -> None:
         """Keep the policy alive and its settings current until cancelled."""
@@ -69,15 +71,10 @@ class PolicyInstance:
             nursery.start_soon(follow_settings, self.host, self._home, self._kind)
 
     async def decide(self, view: MarketView) -> Outcome:
-        """Return the decisions of the policy, or of the built-in fallback. Never raises."""
+        """Return the decisions of the policy, or of the built-in fallback if it fails."""
         before = self.host.state
         outcome = await self.host.outcome(view)
-        if outcome.state != before:
-            with self._store.cached() as rows:
-                rows.execute(
-                    "INSERT OR REPLACE INTO policy_state VALUES (?, ?)",
-                    (self._state_key, outcome.state),
-                )
+        self._save(outcome.state)
         if outcome.fault:
             self._report_fault(view, outcome.fault)
         for decision in outcome.decisions:
@@ -97,6 +94,22 @@ class PolicyInstance:
         )
         return outcome
 
+    def _save(self, state: bytes) -> None:
+        """Store a changed state. If the disk is full or locked, the next decision tries again."""
+        if state == self._saved_state:
+            return
+        try:
+            with self._store.cached() as rows:
+                rows.execute(
+                    "INSERT OR REPLACE INTO policy_state VALUES (?, ?)", (self._state_key, state)
+                )
+        except StoreBlockedError as error:
+            if not self._save_failed:
+                log.warning("policy_state_not_stored", kind=self._kind, error=str(error))
+            self._save_failed = True
+        else:
+            self._saved_state, self._save_failed = state, False
+
     def _report_fault(self, view: MarketView, fault: str) -> None:
         """Count a fault, and log it only if it changed, because it may recur every second."""
         self._faults.labels(self._kind, fault.partition(":")[0]).inc()
@@ -109,5 +122,5 @@ class PolicyInstance:
                 policy=self.host.spec.name,
                 view=view.view,
                 error=text,
-                remedy="the safe built-in decides meanwhile; try `keeper policy check`",
+                remedy="the built-in fallback policy decides meanwhile; try `keeper policy check`",
             )

@@ -91,12 +91,12 @@ def refuses_others(own: DeleverageRunner, snapshot: Snapshot, account: bytes) ->
     change = msgspec.structs.replace
     assert not isinstance(own._validate(step, snapshot), str)
     bad = [
-        (change(step, blobs=(("account", b"\x01" * 32), ("market", ETH))), "none of this keeper's"),
-        (change(step, kind="open"), "is no reduction"),
-        (change(step, venue=b"\x01" * 20), "is no reduction"),
-        (change(step, numbers=(("size", api.Wide(10**30)),)), "a size of"),
-        (change(step, numbers=(("size", api.Wide(-1)),)), "a size of"),
-        (change(step, blobs=(("account", account), ("market", b"x" * 32))), "no such position"),
+        (change(step, blobs=(("account", b"\x01" * 32), ("market", ETH))), "does not belong"),
+        (change(step, kind="open"), "is not a reduction"),
+        (change(step, venue=b"\x01" * 20), "is not a reduction"),
+        (change(step, numbers=(("size", api.Wide(10**30)),)), "cannot close"),
+        (change(step, numbers=(("size", api.Wide(-1)),)), "cannot close"),
+        (change(step, blobs=(("account", account), ("market", b"x" * 32))), "has no position"),
     ]
     for one, why in bad:
         found = own._validate(one, snapshot)

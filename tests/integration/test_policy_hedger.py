@@ -76,8 +76,8 @@ def refuses_others(hedger: Hedger, view: api.MarketView) -> None:
         step = api.PlanStep("x", row.chain, kind, row.venue, numbers, tuple(names.items()))
         return str(hedger._validate(view, step))
 
-    assert "no own account" in fault("open", -1, account=b"\x09" * 32)
+    assert "does not name an account" in fault("open", -1, account=b"\x09" * 32)
     assert "more than the credit allows" in fault("open", -units(10**6 * USD))
     assert "against a position" in fault("open", units(10 * USD))
-    assert "a size of" in fault("reduce", units(10**6 * USD))
-    assert "is no trade" in fault("swap", 1)
+    assert "cannot close" in fault("reduce", units(10**6 * USD))
+    assert "is not a trade" in fault("swap", 1)

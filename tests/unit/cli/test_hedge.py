@@ -12,6 +12,7 @@ from keeper.common.errors import ConfigError
 
 SAYS = "ETH is 4,400.00 USD long of at most 5,000.00: open 1,400.00 short on chain 2 for 560 ppm"
 RECORDED = {
+    "warnings": ["chain 3 cannot be read"],
     "coins": [{"coin": "ETH", "says": SAYS, "trades": 1}],
     "places": [
         {
@@ -36,7 +37,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        ("show", ("ETH", "12.50", "500", "45")),
+        ("show", ("ETH", "12.50", "500", "45", "warning: chain 3")),
         ("plan", ("ETH", "1", "short")),
         ("explain", ("22:13:20", "filled", "short")),
     ],

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import trio
 
@@ -9,8 +10,10 @@ from keeper.common.errors import RemoteFault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
+from keeper.policy_runtime import deleverage
 from keeper.policy_runtime.deleverage import MAX_TASKS, DeleverageRunner
-from keeper.transactions.request import Mode
+from keeper.policy_runtime.orders import OrderOutcome
+from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import Act, PlanStep, Wide
 
 CHAIN, VENUE, MARKET, ACCOUNT = ChainId(7), b"\x70" * 20, b"ETH-USD".ljust(32, b"\0"), b"\x11" * 32
@@ -53,3 +56,25 @@ def test_tasks_invented_by_a_policy_use_no_memory() -> None:
     assert (
         remembered(Mode.SHADOW, 3 * MAX_TASKS) == remembered(Mode.LIVE, 3 * MAX_TASKS) == MAX_TASKS
     )
+
+
+async def test_a_reduction_that_the_venue_cancelled_is_ordered_again_under_a_new_key(monkeypatch):
+    keys = []
+
+    async def submit(intent, *, settled):
+        keys.append(intent.key)
+        return TaskOutcome(intent.key, Status.SUCCEEDED, block=5)
+
+    cancelled = OrderOutcome(6, "perps: stale price")
+    monkeypatch.setattr(deleverage, "fill_fee", AsyncMock(return_value=1))
+    monkeypatch.setattr(deleverage, "wait_for_order", AsyncMock(return_value=cancelled))
+    chain = SimpleNamespace(head=AsyncMock(return_value=SimpleNamespace(timestamp=0)))
+    executor = SimpleNamespace(mode=Mode.LIVE, submit=submit)
+    runner = DeleverageRunner(NETWORK, b"\x22" * 20, None, executor, {CHAIN: chain}, None)
+    blobs = (("account", ACCOUNT), ("market", MARKET))
+    step = PlanStep("only", CHAIN, "reduce", VENUE, (("size", Wide(10)),), blobs)
+    act = Act(bytes(32), 0, Wide(10), 5_000, "", 0, (step,))
+    for _ in range(2):
+        runner._busy[act.task] = (ChainId(0), 0)
+        await runner._act(act, SimpleNamespace(legs={ACCOUNT: (LEG,)}))
+    assert (len(set(keys)), runner.reduced) == (2, 0)

@@ -1,22 +1,25 @@
 """A node's hedging between its chains: what a policy is shown, and when an order is asked again."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 import trio
 from eth_abi import encode
 
 from keeper.chain.port import Call, Simulation
+from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
-from keeper.contracts import artifact, encode_call
+from keeper.contracts import artifact, encode_call, topic
 from keeper.policy_runtime.hedging import Hedger
-from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
-from keeper.transactions.request import Mode
-from policies.api import PERP, Account, Gas, Leg, MarketView, Price, pack_legs
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
+from keeper.transactions.request import Mode, Status, TaskOutcome
+from policies.api import PERP, Account, Gas, Leg, MarketView, Price, Skip, pack_legs
 from policies.data.initial_state import ETH
-from policies.hedging import Hedging, HedgingConfig
+from policies.hedging import Hedging, HedgingConfig, task_of
 
 NOW, USD, UNIT = 1_700_000_000, 10**6, 10**8
 FIRST, SECOND = ChainId(1), ChainId(2)
@@ -44,14 +47,18 @@ class Venue:
     def __init__(self, chain: ChainId) -> None:
         self.id, self.silent, self.waiting, self.limit = chain, False, 0, 10_000 * USD
         self.until, self.block = NOW + 3_600, 7
+        self.cancels, self.balance, self.delay_s = b"", 0, 0
 
     async def head(self) -> Any:
+        await trio.sleep(self.delay_s)
         if self.silent:
             raise RemoteFault(f"chain {self.id}", Reason.ENDPOINT_DOWN, "gone")
         ref = SimpleNamespace(number=self.block, hash=b"h" * 32)
         return SimpleNamespace(ref=ref, timestamp=NOW)
 
     def _says(self, data: bytes) -> bytes:
+        if data == balance_of(FUNDS_ACCOUNT):
+            return encode(["uint256"], [self.balance])
         name, own = SELECTORS[data[:4]], data[4:36] == ACCOUNT
         values: Any = {
             "markets": ([ETH],),
@@ -70,6 +77,22 @@ class Venue:
 
     async def calls(self, reads: list[Call], at: object) -> tuple[Simulation, ...]:
         return tuple(Simulation(True, self._says(one.data)) for one in reads)
+
+    async def history(self, *_: object) -> list[Any]:
+        """Return the events of another order of the account, which is cancelled, and of ours."""
+
+        def event(name: str, transaction: bytes, number: int, cause: bytes) -> Any:
+            types = ["uint64", "bytes32", "int256", "uint256", "bytes32"]
+            data = encode(types, [number, ETH, 0 if cause else 1, 0, cause])
+            topics = (topic("Perps", name), ACCOUNT)
+            return SimpleNamespace(topics=topics, transaction=transaction, data=data)
+
+        return [
+            event("Ordered", b"other", 1, b""),
+            event("Ordered", b"ours", 2, b""),
+            event("Filled", b"fill", 1, b"perps: stale price"),
+            event("Filled", b"fill", 2, self.cancels),
+        ]
 
     async def call(self, to: bytes, data: bytes, at: object) -> bytes:
         return self._says(data)
@@ -109,7 +132,7 @@ class Executor:
         self.sent.append(intent)
         if intent.data[:4] == ORDER:
             self._chains[intent.chain].waiting = 1
-        return SimpleNamespace(succeeded=True, status=SimpleNamespace(value="done"), detail="")
+        return TaskOutcome(intent.key, Status.SUCCEEDED, transaction=b"ours", block=7)
 
 
 ORDER = encode_call("Perps", "order", 0, ETH, 1, False, 0)[:4]
@@ -137,12 +160,14 @@ def shown(seen: Any) -> MarketView:
     )
 
 
-def hedger(credit: int = 0) -> tuple[Hedger, dict[ChainId, Venue], Executor, Seat]:
+def hedger(
+    credit: int = 0, network: NetworkSpec = NETWORK
+) -> tuple[Hedger, dict[ChainId, Venue], Executor, Seat]:
     chains = {chain: Venue(chain) for chain in (FIRST, SECOND)}
     executor, seat = Executor(chains), Seat()
     made: Any = Hedger
     return (
-        made(NETWORK, OWNER, FUNDS_ACCOUNT, seat, executor, chains, shown, credit),
+        made(network, OWNER, FUNDS_ACCOUNT, seat, executor, chains, shown, credit),
         chains,
         executor,
         seat,
@@ -198,6 +223,7 @@ async def test_nothing_is_done_while_an_order_from_before_a_restart_waits(
         one.on_final(snapshot())
         await trio.sleep(5)
         assert (seat.views, executor.sent) == ([], [])
+        assert "an order of unknown size is pending on chain 1" in one.status()["warnings"][0]
         chains[FIRST].waiting = 0
         one.on_final(snapshot(2))
         await trio.sleep(5)
@@ -221,4 +247,67 @@ async def test_credit_is_asked_for_before_it_ends(autojump_clock: object) -> Non
 
 
 def test_a_node_without_a_word_shows_nothing() -> None:
-    assert hedger()[0].status() == {"coins": [], "places": [], "trades": []}
+    assert hedger()[0].status() == {"coins": [], "places": [], "trades": [], "warnings": []}
+
+
+WITH_TOKENS = replace(
+    NETWORK,
+    chains=tuple(
+        replace(chain, tokens=(Token(address=bytes(20), asset=ETH, decimals=8),))
+        for chain in NETWORK.chains
+    ),
+)
+
+
+async def run_round(runner: Hedger, nursery: trio.Nursery) -> None:
+    runner.on_final(snapshot())
+    await runner.step(nursery)
+    await trio.sleep(5)
+
+
+@pytest.mark.parametrize("outage", [{"silent": True}, {"delay_s": 60}])
+async def test_funds_on_an_unreadable_chain_still_count(autojump_clock, nursery, outage):
+    runner, chains, executor, policy = hedger(network=WITH_TOKENS)
+    chains[SECOND].balance = UNIT // 10
+    policy._policy = Hedging(HedgingConfig())  # the exposure is within the default band
+    await run_round(runner, nursery)
+    vars(chains[SECOND]).update(outage)
+    await run_round(runner, nursery)
+    before, after = policy.views
+    assert (after.inventory, orders(executor)) == (before.inventory, [])
+    assert runner.status()["warnings"][0].startswith("chain 2 cannot be read")
+
+
+async def test_hedging_pauses_while_the_funds_of_a_chain_were_never_read(autojump_clock, nursery):
+    runner, chains, _, policy = hedger(network=WITH_TOKENS)
+    chains[SECOND].silent = True
+    await run_round(runner, nursery)
+    assert policy.views == []
+    assert "the funds on chain 2 are unknown" in runner.status()["warnings"][-1]
+
+
+async def test_an_order_on_an_unreadable_chain_is_not_repeated_elsewhere(autojump_clock, nursery):
+    runner, chains, executor, _ = hedger()
+    await run_round(runner, nursery)
+    chains[SECOND].silent = True
+    await run_round(runner, nursery)
+    assert orders(executor) == [SECOND]
+    assert runner.status()["coins"][0]["says"].startswith("hedging is paused")
+
+
+async def test_a_cancelled_order_shows_its_cause_and_is_replaced(autojump_clock, nursery):
+    runner, chains, executor, _ = hedger()
+    await run_round(runner, nursery)
+    chains[SECOND].waiting, chains[SECOND].cancels = 0, b"perps: the house is full"
+    await trio.sleep(5)
+    assert runner.status()["trades"][0]["state"] == "cancelled: perps: the house is full"
+    await run_round(runner, nursery)
+    assert orders(executor) == [SECOND, FIRST]
+
+
+async def test_decisions_are_matched_to_assets_by_task_and_not_by_order(autojump_clock, nursery):
+    runner, _, _, policy = hedger()
+    decisions = [Skip(bytes(32), "another asset"), Skip(task_of(ETH), "ether")]
+    policy._policy = SimpleNamespace(decide=lambda view, state: (decisions, state))
+    await run_round(runner, nursery)
+    assert [coin["coin"][:3] for coin in runner.status()["coins"]] == ["tas", "ETH"]
