@@ -106,3 +106,29 @@ def test_protection_spends_its_budget_then_reduces_and_reports_failure(net):
     assert sum(balance.wallet for balance in client.show().balances) == before - 10 * USD
     assert protect(3, reduce=True).state == "completed"
     assert 2 * ETH < sizes(client)[VENUE] < 2.4 * ETH  # from a health of 2 to one of 3.6
+
+
+@pytest.mark.parametrize("was_sent", [True, False])
+@pytest.mark.parametrize("action", ["open a long", "request a withdrawal"])
+def test_a_step_that_is_interrupted_at_its_transaction_takes_effect_once(
+    net, monkeypatch, action, was_sent
+):
+    client, _ = net
+    wallet, is_trade = client.connection.wallet, action == "open a long"
+
+    def interrupted(transaction, description):
+        if not description.startswith(action):
+            return wallet(transaction, description)
+        if was_sent:
+            wallet(transaction, description)
+        raise KeyboardInterrupt
+
+    plan = client.plan_position("ETH-USD", 1) if is_trade else client.plan_withdrawal(50, chain=HUB)
+    with monkeypatch.context() as patch:
+        patch.setattr(client.connection, "wallet", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            client.execute(plan)
+    connection.time.sleep(0)  # the keeper fills the order or pays the withdrawal
+    assert client.execute(plan.id).state == "completed"
+    outcome = sum(sizes(client).values()), client.show().balances[0].wallet
+    assert outcome == ((ETH, 8_000 * USD) if is_trade else (0, 8_050 * USD))

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from eth_abi.abi import decode
@@ -318,6 +319,36 @@ class Connection:
         transaction = sent if isinstance(sent, str) else hex_of(bytes(sent))
         self.progress(f"sent: {transaction}")
         return self.receipt(chain, transaction)
+
+    def find_sent(
+        self, chain: ChainId, calls: Sequence[ContractCall], event: bytes, first: int
+    ) -> MinedTransaction | None:
+        """Return a transaction from block `first` on that made one of some calls, if there is one.
+
+        The owner's pending transactions are awaited first. The call must emit `event` with the
+        margin account as its first indexed argument.
+        """
+
+        def count(block: str) -> int:
+            return int(
+                self.request(chain, "eth_getTransactionCount", hex_of(self.owner), block), 16
+            )
+
+        self.wait(
+            f"the wallet's pending transactions on chain {chain} to be mined",
+            lambda: True if count("pending") <= count("latest") else None,
+            "speed them up or cancel them in the wallet, then try again",
+        )
+        for call in calls:
+            for log in self.watch(chain, call.to, (event, self.account), first)():
+                transaction = hex_of(log.transaction)
+                fields = self.wait(
+                    f"the endpoint to return transaction {transaction}",
+                    partial(self.request, chain, "eth_getTransactionByHash", transaction),
+                )
+                if call.data in bytes.fromhex(fields["input"][2:]):  # a wallet may wrap the call
+                    return self.receipt(chain, transaction)
+        return None
 
     def receipt(self, chain: ChainId, transaction: str) -> MinedTransaction:
         """Wait for a transaction's receipt.

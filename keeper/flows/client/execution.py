@@ -10,9 +10,11 @@ from eth_utils.address import to_checksum_address
 
 from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
+from keeper.contracts import topic
 from keeper.contracts.order import decode_order
 from keeper.flows.client import perps, protection, settler, vault
-from keeper.flows.client.connection import Connection, hex_of
+from keeper.flows.client.account import vaults
+from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, TraderIntent
 
@@ -95,7 +97,22 @@ class IntentExecution:
             self.connection.progress(condition)
         self._save("running", condition)
 
+    def _earlier_attempt(
+        self, step: IntentStep, calls: list[ContractCall], event: bytes
+    ) -> MinedTransaction | None:
+        """Return the transaction of an interrupted attempt at a step, if it took effect.
+
+        The first attempt stores the next block's number before it sends anything.
+        """
+        chain = self.connection.chain(step.chain).id
+        if "from_block" in step.result:
+            return self.connection.find_sent(chain, calls, event, step.result["from_block"])
+        step.result = {"from_block": self.connection.head(chain).number + 1}
+        self._save("running", step.text)
+        return None
+
     def _sent(self, step: IntentStep, result: dict[str, object]) -> None:
+        step.result.pop("from_block", None)
         step.state, step.result = "sent", step.result | result
         self._save("running", step.text)
 
@@ -105,9 +122,14 @@ class IntentExecution:
         token, amount = connection.token(chain, terms["token"]), int(terms["amount"])
         if step.state == "planned":
             to = bytes.fromhex(terms["to"][2:])
-            request = vault.request_withdrawal(
-                connection, chain, token, amount, to, check=self.check
-            )
+            data = vault.withdrawal_data(connection, token, amount, to)
+            calls = [ContractCall(address, data) for address in vaults(connection, chain)]
+            if receipt := self._earlier_attempt(step, calls, topic("Vault", "WithdrawRequested")):
+                request = vault.withdrawal_of(chain, token, amount, to, receipt)
+            else:
+                request = vault.request_withdrawal(
+                    connection, chain, token, amount, to, check=self.check
+                )
             self._sent(step, asdict(request))
         vault.wait_for_payment(connection, vault.Withdrawal(**step.result))
         outcome = f"the vault on chain {chain.id} paid {vault.amount_text(amount, token)}"
@@ -117,10 +139,15 @@ class IntentExecution:
         connection, terms = self.connection, step.terms
         if step.state == "planned":
             market = perps.read_market(connection, connection.chain(step.chain), terms["market"])
-            trade = perps.place_order(
-                connection, market, int(terms["size"]),
-                close=terms["close"], worst_e8=terms["worst_e8"], check=self.check,
-            )  # fmt: skip
+            size, close, worst_e8 = int(terms["size"]), terms["close"], terms["worst_e8"]
+            call = perps.order_call(connection, market, size, close=close, worst_e8=worst_e8)
+            event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
+            if receipt := self._earlier_attempt(step, [call], event):
+                trade = perps.trade_of(market, receipt)
+            else:
+                trade = perps.place_order(
+                    connection, market, size, close=close, worst_e8=worst_e8, check=self.check
+                )
             self._sent(step, asdict(trade))
         trade = perps.wait_for_fill(connection, perps.Trade(**step.result))
         price = f" at {dollars(trade.price_e8 // 100)}" if trade.price_e8 else ""

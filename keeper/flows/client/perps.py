@@ -18,7 +18,7 @@ from keeper.contracts import topic
 from keeper.contracts.calls import step_call
 from keeper.contracts.records.events import signed, unsigned
 from keeper.flows.client.account import pending_orders, read_account, read_venue
-from keeper.flows.client.connection import Connection, ContractCall
+from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
 from keeper.flows.client.errors import RefusedError, refusal
 from keeper.settings.network import ChainSpec
 
@@ -199,10 +199,7 @@ def place_order(
         renew: also replace a credit that suffices now but might not at the fill.
     """
     chain = market.chain
-    arguments = (("index", connection.index), ("limit", worst_e8), ("market", symbol(market.name)))
-    kind, venue = StepKind.REDUCE if close else StepKind.OPEN, connection.address(chain, "Perps")
-    step = Step("trade", chain.id, kind, venue, (*arguments, ("size", size)))
-    call = step_call(step, immediate=market.fill_fee is None)
+    call = order_call(connection, market, size, close=close, worst_e8=worst_e8)
     try:
         connection.call(chain.id, call.to, call.data)
         needs_credit = renew and not close and _credit_is_tight(connection, market, size)
@@ -220,13 +217,27 @@ def place_order(
         if check:
             check_collateral(connection, chain, limit)
         request_credit(connection, chain, limit)
-    receipt = connection.send(
-        chain.id, [ContractCall(call.to, call.data)], market.describe(size, close)
-    )
+    return trade_of(market, connection.send(chain.id, [call], market.describe(size, close)))
+
+
+def order_call(
+    connection: Connection, market: Market, size: int, *, close: bool, worst_e8: int
+) -> ContractCall:
+    """Return the call that places an order. The arguments are those of `place_order`."""
+    chain = market.chain
+    arguments = (("index", connection.index), ("limit", worst_e8), ("market", symbol(market.name)))
+    kind, venue = StepKind.REDUCE if close else StepKind.OPEN, connection.address(chain, "Perps")
+    step = Step("trade", chain.id, kind, venue, (*arguments, ("size", size)))
+    call = step_call(step, immediate=market.fill_fee is None)
+    return ContractCall(call.to, call.data)
+
+
+def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
+    """Return the order that a transaction placed."""
     event = topic("Perps", "Ordered")
     number = next((unsigned(log.data, 0) for log in receipt.logs if log.topics[0] == event), 0)
     state = "traded" if market.fill_fee is None else "to be filled"
-    return Trade(chain.id, market.name, receipt.transaction, receipt.block, number, state)
+    return Trade(market.chain.id, market.name, receipt.transaction, receipt.block, number, state)
 
 
 def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:

@@ -12,7 +12,7 @@ from keeper.common.units import PPM, ChainId, ppm_ceil, symbol_text
 from keeper.contracts import topic
 from keeper.contracts.records.events import unsigned
 from keeper.flows.client.account import read_account, vaults
-from keeper.flows.client.connection import Connection, ContractCall, hex_of
+from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.perps import CREDIT_SLACK_PPM, credit_in_use, request_credit
 from keeper.settings.network import ChainSpec, Token
@@ -134,14 +134,26 @@ def request_withdrawal(
     for venue, limit in credits_to_lower(connection, [(chain, token, amount)], check=check).items():
         connection.progress(f"unused credit on chain {venue} blocks the withdrawal; lowering it")
         request_credit(connection, connection.chain(venue), limit)
-    data = call_data("Vault", "request_withdraw", connection.index, token.address, amount, to)
+    data = withdrawal_data(connection, token, amount, to)
     description = f"request a withdrawal of {amount_text(amount, token)}"
     receipt = connection.send(chain.id, [ContractCall(vault, data)], description)
+    return withdrawal_of(chain, token, amount, to, receipt)
+
+
+def withdrawal_data(connection: Connection, token: Token, amount: int, to: bytes) -> bytes:
+    """Return the call data that requests a withdrawal."""
+    return call_data("Vault", "request_withdraw", connection.index, token.address, amount, to)
+
+
+def withdrawal_of(
+    chain: ChainSpec, token: Token, amount: int, to: bytes, receipt: MinedTransaction
+) -> Withdrawal:
+    """Return the withdrawal that a transaction requested."""
     event = topic("Vault", "WithdrawRequested")
-    nonce = next(unsigned(log.data, 2) for log in receipt.logs if log.topics[0] == event)
+    log = next(log for log in receipt.logs if log.topics[0] == event)
     return Withdrawal(
-        chain.id, hex_of(vault), symbol_text(token.asset), amount, to_checksum_address(to),
-        receipt.transaction, receipt.block, nonce,
+        chain.id, hex_of(log.address), symbol_text(token.asset), amount, to_checksum_address(to),
+        receipt.transaction, receipt.block, unsigned(log.data, 2),
     )  # fmt: skip
 
 
