@@ -154,6 +154,8 @@ def _print(result: Portfolio, moves: Sequence[Decimal]) -> None:
         rows += [["", position, "", price, "", *[""] * len(moves)] for position, price in others]
         if account.mismatch:
             lines.append(f"warning: {name}: {account.mismatch}; the table follows the venue")
+        if account.unpriced:
+            lines.append(f"note: {name}: no price for {', '.join(account.unpriced)}; counted as $0")
         if account.unsupported:
             lines.append(f"note: {name} cannot be guarded: {account.unsupported}")
     if rows:

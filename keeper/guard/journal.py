@@ -74,5 +74,5 @@ class RescueJournal:
             rescue.id
             for rescue in closed[:-MAX_CLOSED]
             if now_s - rescue.began_s >= DAY_S
-            or (rescue.state is not RescueState.DONE and not rescue.returned)
+            or (rescue.state is not RescueState.DONE and not (rescue.returned or rescue.missing))
         ]

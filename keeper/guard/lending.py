@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
+import structlog
 import trio
 
 from keeper.bridges.known import chain_name
@@ -43,14 +44,18 @@ from keeper.guard.rehearsal import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
 from keeper.guard.unwind_order import SignedOrder
 
+log = structlog.get_logger(__name__)
+
 BLOCKS_TO_EFFECT, MIN_EFFECT_S = 2, 2
 SAMPLE_BLOCKS, MAX_BLOCK_S = 100, 15
 """The block time is averaged over some blocks, and capped because the chain may have halted."""
 FIRST_CHECK_S = 3.0
 """How long a reading waits for the first check of a route or an order."""
 PREPARE_S = 8.0
-MAX_SEARCH_BLOCKS = 200
-"""Bounds the log query for a liquidation, since free plans allow ten blocks per call."""
+SEARCH_PAGE_BLOCKS = 200
+"""Blocks searched for a liquidation at a time, since free plans allow ten blocks per call."""
+MAX_SEARCH_BLOCKS = 20_000
+"""Bounds the billed requests after an outage. It is 83 minutes on Arbitrum."""
 MAX_POSSIBLY_LIQUIDATED = 1_000
 """Bounds the accounts that may have been liquidated and wait for a check of the logs."""
 
@@ -69,6 +74,17 @@ class LendingServices:
     clock: Callable[[], float]
 
 
+@dataclass(slots=True)
+class _LiquidationSearch:
+    """An account that may have been liquidated, and the blocks that are left to search."""
+
+    key: bytes
+    market: LendingMarket
+    before: Position
+    first: int
+    last: int
+
+
 class LendingChain:
     """The guarded accounts of one chain."""
 
@@ -84,9 +100,7 @@ class LendingChain:
         self._allowances: dict[tuple[bytes, bytes], int] = {}
         self._undebited: list[Rescue] = []
         self._reverted: set[bytes] = set()
-        self._possibly_liquidated: deque[tuple[bytes, LendingMarket, Position, int]] = deque(
-            maxlen=MAX_POSSIBLY_LIQUIDATED
-        )
+        self._possibly_liquidated: deque[_LiquidationSearch] = deque(maxlen=MAX_POSSIBLY_LIQUIDATED)
         self._liquidations: list[LiquidationEvent] = []
 
     @property
@@ -275,32 +289,52 @@ class LendingChain:
         for key, (market, now) in self._positions.items():
             before = previous[key][1] if key in previous else now
             if _shrank(before.debts, now.debts) and _shrank(before.collaterals, now.collaterals):
-                self._possibly_liquidated.append((key, market, before, number))
+                last = self._funds.number
+                first = max(min(number, last), last - MAX_SEARCH_BLOCKS)
+                if first > number:
+                    log.warning(
+                        "liquidation_search_incomplete",
+                        chain=self.chain,
+                        owner=f"0x{before.owner.hex()}",
+                        remedy=f"check blocks {number} to {first} in a block explorer",
+                    )
+                self._possibly_liquidated.append(
+                    _LiquidationSearch(key, market, before, first, last)
+                )
 
     async def find_liquidations(self) -> None:
-        """Look up in the logs whether the noted accounts were liquidated.
+        """Search one page of logs for liquidations of the accounts that were noted last.
 
         Raises:
             RemoteFault: the chain cannot be read; the next call tries again.
         """
-        suspects = list(self._possibly_liquidated)
-        if not suspects:
+        if not self._possibly_liquidated:
             return
+        newest = self._possibly_liquidated[-1]
+        first, last = newest.first, min(newest.last, newest.first + SEARCH_PAGE_BLOCKS)
+        searches = [
+            search
+            for search in self._possibly_liquidated
+            if (search.first, search.last) == (first, newest.last)
+        ]
         chain = self._services.balances.chains[self.chain]
-        head = (await chain.head()).ref
-        first = max(min(row[3] for row in suspects), head.number - MAX_SEARCH_BLOCKS)
-        for market in dict.fromkeys(row[1] for row in suspects):
-            logs = await chain.history(
-                [market.contract], BlockNumber(first), head, [market.liquidation_topic]
+        (end,) = await chain.by_number([last])
+        transactions = {
+            (market, market.liquidated(event)): f"0x{event.transaction.hex()}"
+            for market in dict.fromkeys(search.market for search in searches)
+            for event in await chain.history(
+                [market.contract], BlockNumber(first), end.ref, [market.liquidation_topic]
             )
-            by_owner = {market.liquidated(log): log.transaction for log in logs}
-            for key, suspect_market, before, _ in suspects:
-                if suspect_market is market and before.owner in by_owner:
-                    name = "0x" + by_owner[before.owner].hex()
-                    detail = f"its debt was {dollars(before.debt)} before transaction {name}"
-                    self._liquidations.append(LiquidationEvent(key, name, detail))
-        for _ in suspects:
-            self._possibly_liquidated.popleft()
+        }
+        for search in searches:
+            search.first = last + 1
+            if name := transactions.get((search.market, search.before.owner)):
+                detail = f"its debt was {dollars(search.before.debt)} before transaction {name}"
+                self._liquidations.append(LiquidationEvent(search.key, name, detail))
+        self._possibly_liquidated = deque(
+            (search for search in self._possibly_liquidated if search.first <= search.last),
+            MAX_POSSIBLY_LIQUIDATED,
+        )
 
     async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
         """Ask for receipts, because the ledger may not have noticed a reorg yet."""

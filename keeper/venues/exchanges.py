@@ -155,11 +155,11 @@ class ExchangeClient:
 
 def settlement_currency(account: MarginAccount) -> str:
     """Return the currency of an account's margin: USDT for ETH/USDT:USDT."""
-    return (
-        account.holdings[0].symbol.rpartition(":")[2].partition("-")[0]
-        if account.holdings
-        else "USDT"
-    )
+    return _currency_of(account.holdings[0].symbol if account.holdings else "")
+
+
+def _currency_of(symbol: str) -> str:
+    return symbol.partition(":")[2].partition("-")[0] or "USDT"
 
 
 def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> MarginHolding:
@@ -205,16 +205,25 @@ def accounts_of(
     info: Any,
     markets: Mapping[str, Any],
 ) -> list[MarginAccount]:
-    """Build the accounts from ccxt's positions and the raw answer about the balance."""
+    """Build the accounts from ccxt's positions and the raw answer about the balance.
+
+    A position that is not a linear contract becomes an empty, unsupported account.
+    """
     accounts, unsupported = [], ""
+    unmodelled: dict[str, str] = {}  # by cross account, why its margin cannot be computed
     cross_holdings: dict[tuple[str, Decimal, Decimal], list[MarginHolding]] = defaultdict(list)
     cross_holdings[_cross_account(kind, info, "USDT")] = []
     for position in positions:
         if not position["contracts"]:
             continue
-        market = markets[position["symbol"]]
-        if not market["linear"] or not (market["swap"] or market["future"]):
-            raise ValueError(f"{position['symbol']} is not a linear contract")
+        symbol = position["symbol"]
+        market = markets.get(symbol)  # only linear markets are loaded
+        if not market or not market["linear"] or not (market["swap"] or market["future"]):
+            reason = f"{symbol} is not a linear contract; close it or move it to a sub-account"
+            accounts.append(MarginAccount(venue, symbol, (), ZERO, unsupported=reason))
+            if position["marginMode"] != "isolated":
+                unmodelled[_cross_account(kind, info, _currency_of(symbol))[0]] = reason
+            continue
         if position.get("hedged"):
             unsupported = "the account is in hedge mode; the guard needs one-way mode"
         holding = _holding(position, market)
@@ -234,9 +243,8 @@ def accounts_of(
             if not total:
                 raise ValueError("Bybit's isolated margin mode is not supported")
             other = max(decimal_of(total) - sum(holding.margin()[0] for holding in holdings), ZERO)
+        reason = unmodelled.get(name, unsupported)
         accounts.append(
-            MarginAccount(
-                venue, name, tuple(holdings), equity, other, free, unsupported=unsupported
-            )
+            MarginAccount(venue, name, tuple(holdings), equity, other, free, unsupported=reason)
         )
     return [account.reconciled() for account in accounts]

@@ -126,6 +126,11 @@ class MarginAccount:
         """The absolute value of its holdings, without stablecoins."""
         return sum((abs(holding.value) for holding in self.holdings if holding.underlying), ZERO)
 
+    @property
+    def unpriced(self) -> list[str]:
+        """The symbols of the holdings that have no price, and so add nothing to the equity."""
+        return [holding.symbol for holding in self.holdings if not holding.price]
+
     @cached_property
     def adverse_directions(self) -> dict[str, Decimal]:
         """By underlying, the direction that lowers the surplus: 1 for a rise and −1 for a fall."""

@@ -50,6 +50,7 @@ MIN_ORDER = Decimal(6)
 """The smallest value of an order, in dollars."""
 NETWORK = "ARBITRUM"
 """ccxt's name of Arbitrum One, over which profit is withdrawn as USDC."""
+NOT_WITHDRAWN = "the USDC was moved to the deposit wallet, but its withdrawal was refused: "
 
 
 class ExchangeSection(TradingSection, frozen=True, kw_only=True):
@@ -209,14 +210,20 @@ class ExchangeVenue(base.MarginVenue):
 
     async def send(self, action: SignedAction) -> str:
         """Make an action's calls in order."""
+        prefix = ""
         try:
             for method, *arguments in action["calls"]:
                 await self._client.call(method, *arguments)
+                prefix = NOT_WITHDRAWN  # only a withdrawal has a second call
         except ExchangeRefusal as refusal:
-            return refusal.detail
+            return prefix + refusal.detail
         finally:
             self._wallet_at = float("-inf")
         return ""
+
+    def refused(self, rescue: Rescue, refusal: str) -> RescueProgress:
+        """Count a refused withdrawal against the daily limit if its margin has left the account."""
+        return super().refused(rescue.changed(missing=refusal.startswith(NOT_WITHDRAWN)), refusal)
 
     async def _order(self, action: SignedAction) -> Any:
         """Return an order by its client order id, or None if the exchange does not know it."""

@@ -133,6 +133,10 @@ class MarginVenue(ABC):
         """Return the progress of a rescue that was not refused at once."""
         return RescueProgress(rescue, Phase.FAILED, detail=f"{self.name} is read only")
 
+    def refused(self, rescue: Rescue, refusal: str) -> RescueProgress:
+        """Return the progress of a rescue whose first attempt the venue refused."""
+        return RescueProgress(rescue, Phase.FAILED, detail=refusal)
+
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check the keys that it holds for some accounts."""
         return []
@@ -155,7 +159,7 @@ class MarginVenue(ABC):
     async def _progress(self, rescue: Rescue) -> RescueProgress:
         response = self._responses.get(rescue.id)
         if response is not None and response.refusal and response.certain:
-            return RescueProgress(rescue, Phase.FAILED, detail=response.refusal)
+            return self.refused(rescue, response.refusal)
         try:
             return await self.look_up(rescue, response)
         except RemoteFault as fault:

@@ -142,7 +142,7 @@ async def _read_venue(
         return [
             account
             for account in await clients[name].accounts()
-            if account.holdings or account.equity
+            if account.holdings or account.equity or account.unsupported
         ]
     if chain is None:
         raise ValueError(f"there is no endpoint; add --rpc {section.get('chain')}=URL")

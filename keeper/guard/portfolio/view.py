@@ -102,6 +102,7 @@ def _account_json(account: MarginAccount, moves: Sequence[Decimal]) -> dict[str,
         "distance_ppm": None if account.distance is None else micro(account.distance),
         "mismatch": account.mismatch or None,
         "unsupported": account.unsupported or None,
+        "unpriced": account.unpriced,
         "positions": [
             {
                 "symbol": holding.symbol,

@@ -57,7 +57,7 @@ class PerpVenue:
         self.near: tuple[Near, ...] = ()
         self.shadow, self.lacks = False, ""
         self.refused = ""
-        """Why the last liquidation tried at a block failed."""
+        """Why a trader of the last view could not be read or liquidated."""
 
     @property
     def addresses(self) -> tuple[bytes, ...]:
@@ -106,9 +106,14 @@ class PerpVenue:
         width = perp_v2.ACCOUNT_READS
         near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
         for index, user in enumerate(users):
-            trader = perp_v2.decode_trader(
-                responses[count + width * index : count + width * (index + 1)]
-            )
+            start = count + width * index
+            try:
+                trader = perp_v2.decode_trader(responses[start : start + width])
+            except ValueError:
+                self.refused = (
+                    f"trader 0x{user.hex()} is skipped because reading the account reverts"
+                )
+                continue
             health = trader.value * PPM // max(1, trader.requirement)
             if not trader.is_liquidatable:
                 self._tasks.close(user)
@@ -156,7 +161,7 @@ class PerpVenue:
         market = self._market
         read = perp_v2.liquidatable_read(market, user, trader.value * perp_v2.UNITS_PER_UUSD)
         (size_output,) = await outputs(self.chain, (read,), at)
-        size = perp_v2.decode_size(size_output)
+        size = perp_v2.decode_size(size_output) if size_output else 0
         call = perp_v2.liquidation_call(market, user, size)
         simulation = await self.chain.simulate(Read(call.to, call.data, self._keeper), at)
         if not simulation.ok or not size:
@@ -183,11 +188,11 @@ class PerpVenue:
         """Return the call of a step.
 
         Raises:
-            ValueError: the step is no liquidation of a trader of the last view, or comes second.
+            ValueError: the step is not a liquidation of a trader of the last view, or comes second.
         """
         user = user_of(step)
         if before or user not in self._sizes:
-            raise ValueError(f"step {step.id!r} is no liquidation of a trader in the view")
+            raise ValueError(f"step {step.id!r} is not a liquidation of a trader in the view")
         return perp_v2.liquidate(self._market, step, user, self._sizes[user])
 
     def acted(self, task: bytes) -> None:

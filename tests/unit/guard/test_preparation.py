@@ -86,3 +86,31 @@ def test_a_liquidation_is_suspected_only_if_debt_and_collateral_both_fell(debt, 
     chain._positions = reading(debt, held)
     chain._note_possible_liquidations(reading(10, 10), 7)
     assert len(chain._possibly_liquidated) == suspects
+
+
+@pytest.mark.parametrize("block", [1_000, 1_201, 2_000])
+async def test_a_liquidation_during_an_outage_is_found_once_in_pages(block):
+    class Market:
+        contract, liquidation_topic = POOL, b"topic"
+
+        def liquidated(self, event):
+            return POSITION.owner
+
+    async def by_number(numbers):
+        return [SimpleNamespace(ref=number) for number in numbers]
+
+    async def history(addresses, first, last, topics):
+        assert last - first <= 200
+        return [SimpleNamespace(transaction=b"\xab")] if first <= block <= last else []
+
+    chain, market = lending(), Market()
+    chain._services.balances.chains = {CHAIN: SimpleNamespace(by_number=by_number, history=history)}
+    chain._funds = ChainFunds(number=2_000)
+    chain._positions = {ACCOUNT: (market, replace(POSITION, debts=()))}
+    before = replace(POSITION, collaterals=(DEBT,))
+    chain._note_possible_liquidations({ACCOUNT: (market, before)}, 1_000)
+    for _ in range(6):
+        await chain.find_liquidations()
+    (event,) = chain._liquidations
+    assert event.detail.endswith("before transaction 0xab")
+    assert not chain._possibly_liquidated

@@ -44,8 +44,24 @@ def test_only_linear_swaps_and_futures_are_read():
 
     assert accounts(position(), markets=changed(swap=False, future=True))["cross"].holdings
     for markets in (changed(linear=False), changed(swap=False)):
-        with pytest.raises(ValueError, match="not a linear contract"):
-            accounts(position(), markets=markets)
+        assert "not a linear contract" in accounts(position(), markets=markets)["cross"].unsupported
+
+
+@pytest.mark.parametrize(
+    ("symbol", "mode", "blocks_cross"),
+    [
+        ("BTC/USDT:USDT-261225-90000-C", "cross", True),
+        ("BTC/USDT:USDT-261225-90000-C", "isolated", False),
+        ("BTC/USD:BTC", "cross", False),
+    ],
+)
+def test_another_contract_affects_only_the_account_whose_margin_it_shares(
+    symbol, mode, blocks_cross
+):
+    other = position(symbol=symbol, marginMode=mode)
+    by_name = accounts(other, position(), position(symbol=PEPE, marginMode="isolated"))
+    assert symbol in by_name[symbol].unsupported
+    assert (bool(by_name["cross"].unsupported), by_name["P"].unsupported) == (blocks_cross, "")
 
 
 def test_hedge_mode_is_named_as_unsupported():

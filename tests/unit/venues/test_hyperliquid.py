@@ -72,3 +72,9 @@ def test_spot_holds_the_balances_that_no_margin_account_counts(mode, values):
     account = spot_account("hyperliquid", user, PerpMarkets({}, {"": 0}), SPOT_META)
     assert {one.symbol: one.value for one in account.holdings} == values
     assert (account.equity, account.can_be_liquidated) == (sum(values.values()), False)
+
+
+def test_a_spot_token_without_a_usdc_pair_is_listed_as_unpriced():
+    user = UserState("default", {}, {"balances": [*BALANCES[:2], BALANCES[2] | {"total": "5"}]})
+    account = spot_account("hyperliquid", user, PerpMarkets({}, {"": 0}), SPOT_META)
+    assert (account.unpriced, account.equity) == (["PURR"], 202)

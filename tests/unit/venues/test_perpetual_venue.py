@@ -78,3 +78,10 @@ def test_a_feed_must_be_positive_and_at_most_two_days_old():
         calls.decode_feed_price(words(1, 7, 0, START_S, 1), START_S + 48 * 3_600 + 1)
     with pytest.raises(ValueError, match="no positive answer"):
         calls.decode_feed_price(words(1, 0, 0, START_S, 1), START_S)
+
+
+async def test_a_trader_whose_read_reverts_is_named_and_stops_no_other(chain):
+    chain.on(CLEARING, "getAccountValue(address)", lambda user: None if user == BOB else 999 * WAD)
+    venue = PerpVenue(chain, MARKET, KEEPER, FEED)
+    (task,) = (await venue.view([BOB, ALICE], chain.header)).tasks
+    assert (task.account, BOB.hex() in venue.refused) == (account_of(ALICE), True)

@@ -198,3 +198,21 @@ async def test_profit_is_withdrawn_only_to_the_configured_address(
     found = await progress_of(venue, rescue)
     assert (found.phase, found.rescue.delivered) == (Phase.IN_TRANSIT, True)
     assert (await progress_of(venue, found.rescue.changed(began_s=NOW_S - 360))).phase is Phase.DONE
+
+
+@pytest.mark.parametrize(("refused", "counted"), [("transfer", False), ("withdraw", True)])
+async def test_a_refused_withdrawal_counts_if_its_margin_left_the_account(
+    start, client, refused, counted
+):
+    async def call(method, *arguments):
+        if method == refused:
+            raise ExchangeRefusal("binance", Reason.ENDPOINT_DOWN, "not allowed")
+
+    client.permission, client.call = True, call
+    client.positions.append(position(symbol=PEPE))
+    venue = start(move_profit={"daily_limit": 5, "destinations": {"other": "0x" + "12" * 20}})
+    rescue = await prepared(venue, RescueMethod.TRANSFER, "profit binance other", USDC_CROSS)
+    await venue.execute(rescue)
+    progress = await progress_of(venue, rescue)
+    assert (progress.phase, progress.rescue.missing) == (Phase.FAILED, counted)
+    assert ("deposit wallet" in progress.detail) is counted
