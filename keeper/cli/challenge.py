@@ -23,7 +23,8 @@ from keeper.flows.certified_state import open_archive
 from keeper.settings import config
 from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.decisions import CutBlock
-from keeper.snapshot.seals import leaves_of, seal_tuple
+from keeper.snapshot.derive import decision_leaves
+from keeper.snapshot.seals import seal_tuple
 from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer()
@@ -82,7 +83,7 @@ def challenge(
             decision.chain,
             decision.contract,
             archived.header,
-            leaves_of(spec.id, archived),
+            decision_leaves(spec.id, archived.header, archived.decisions),
             seal_tuple(archived),
             raw,
         )

@@ -22,6 +22,7 @@ from keeper.node.dashboard.overview import Overview
 from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.monitoring.loop_lag import LoopLagMonitor
 from keeper.node.monitoring.notifier import Notifier
+from keeper.node.monitoring.restarts import Restarter
 from keeper.policy_runtime.recorder import CompetitionRecorder
 from keeper.policy_runtime.venue.manager import VenueManager
 from keeper.settings.config import Config
@@ -48,6 +49,7 @@ class BaseNode(ABC):
         self.config, self.keys = config, keys
         self.metrics = Metrics()
         self.loop_lag = LoopLagMonitor(self.metrics)
+        self.restarter = Restarter()
         self.store = Store(config.store_file)
         try:
             self.store.hold_write_lock()
@@ -118,7 +120,7 @@ class BaseNode(ABC):
             self.dashboard.name,
             self.keys.address,
             self._events,
-            (self.dashboard, self._guard_dashboard, self.loop_lag),
+            (self.dashboard, self._guard_dashboard, self.loop_lag, self.restarter),
             (self._guard_dashboard, *accounts),
             lambda: self._guard_dashboard.status_sentence() + self.dashboard.status_sentence(),
             self._notifier,

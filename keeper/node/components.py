@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO
 
@@ -10,6 +10,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.node.monitoring.restarts import Restarter
 from keeper.policy_runtime.recorder import CompetitionRecorder
 from keeper.settings.keys import Keys
 from keeper.settings.network import NetworkSpec
@@ -40,6 +41,7 @@ class NodeComponents:
         recorder: writes the log of auctions and policy decisions.
         record: opens an epoch's log of consensus inputs for `keeper replay`; None disables it.
         random_bytes: the source of nonces.
+        restarter: isolates the failures of components other than consensus.
     """
 
     home: Path
@@ -56,6 +58,7 @@ class NodeComponents:
     recorder: CompetitionRecorder
     record: Callable[[int], BinaryIO] | None = None
     random_bytes: Callable[[int], bytes] = os.urandom
+    restarter: Restarter = field(default_factory=Restarter)
 
     def announce_cut(self, snapshot: Snapshot) -> None:
         """Pass the block numbers of a finalized snapshot's cut to the watchers."""

@@ -9,6 +9,7 @@ keeper outside the committee is a follower.
 
 from collections.abc import Callable, Iterable
 from contextlib import closing
+from functools import partial
 from typing import Any, BinaryIO
 
 import structlog
@@ -146,6 +147,7 @@ class Node(BaseNode):
             self._on_evidence,
             self.recorder,
             self._record,
+            restarter=self.restarter,
         )
         self.venues = self._venue_manager(config, contracts, keys.address)
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
@@ -220,6 +222,7 @@ class Node(BaseNode):
         server = Server(
             self.config.http.host, self.config.http.port, self.routes(), self.config.http.names
         )
+        restarting = self.restarter.run
         with closing(self.store), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
@@ -230,14 +233,15 @@ class Node(BaseNode):
                 }
                 await wait_for_endpoints(self.config.endpoints, on_unreached, nursery)
                 for client in self.light_clients.values():
-                    nursery.start_soon(client.run, self.chains[client.chain].block)
+                    follow = partial(client.run, self.chains[client.chain].block)
+                    nursery.start_soon(restarting, f"light client of chain {client.chain}", follow)
                 for watcher in self.watchers.values():
                     nursery.start_soon(watcher.run)
                 nursery.start_soon(self.executor.run)
                 nursery.start_soon(self.recorder.run)
-                nursery.start_soon(self.slasher.run)
-                nursery.start_soon(self.dashboard.run)
-                nursery.start_soon(self.overview.run)
+                nursery.start_soon(restarting, "slasher", self.slasher.run)
+                nursery.start_soon(restarting, "gas monitor", self.dashboard.run)
+                nursery.start_soon(restarting, "dashboard", self.overview.run)
                 nursery.start_soon(self.venues.run)
                 nursery.start_soon(self.guard.run)
                 nursery.start_soon(
@@ -249,8 +253,8 @@ class Node(BaseNode):
                 task_status.started()
                 log.info("node_started", address=self.keys.address.hex(), http=server.port)
                 nursery.start_soon(self._admit)
-                nursery.start_soon(self.reachability.run)
-                nursery.start_soon(self.owners.run)
+                nursery.start_soon(restarting, "reachability check", self.reachability.run)
+                nursery.start_soon(restarting, "owner index", self.owners.run)
                 await self._until_indexed(self.watchers)  # an epoch is registered on every chain
                 await self.epochs.run()
 

@@ -13,7 +13,6 @@ The executor signs and sends transactions. The recorder stores market data for b
 """
 
 import time
-from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 from typing import Any
@@ -25,7 +24,7 @@ import trio
 from keeper.chain.batching import count_calls
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
-from keeper.common.errors import ConfigError, LocalError
+from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.guard.status import not_ready
 from keeper.node.api.status import Health, StatusRoutes
@@ -46,7 +45,6 @@ log = structlog.get_logger(__name__)
 
 SENDER_ROLES = (SenderRole.URGENT, SenderRole.SETTLEMENT)
 """The accounts of a standalone keeper: one for liquidations, and one for the guard."""
-RESTART_S = 10.0
 
 
 class StandaloneNode(BaseNode):
@@ -78,7 +76,7 @@ class StandaloneNode(BaseNode):
         }
         self._add_recorder(network=b"", chains=self.chains)
         self._add_guard(self.chains)
-        self._failures: dict[str, str] = {}
+        self._not_started: list[dict[str, Any]] = []
         self.venues = self._liquidators(config)
         self.status = StatusRoutes(config.node.mode, self.metrics, self.health, (self._status,))
         self.dashboard: StandaloneDashboard = StandaloneDashboard(
@@ -106,28 +104,13 @@ class StandaloneNode(BaseNode):
                 self.guard.close()
                 raise
             log.error("liquidators_not_started", error=str(error))
-            self._failures["liquidators"] = f"not started: {error}"
+            self._not_started = [{"venue": "liquidators", "trouble": f"not started: {error}"}]
             without_venues = msgspec.structs.replace(config, venues={})
             return self._venue_manager(without_venues, self.chains, sender)
 
-    async def _run_restarting(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
-        """Run a component, and restart it after an unexpected exception."""
-        while True:
-            try:
-                await run()
-                break
-            except* LocalError:
-                raise  # a full disk or a bad setting, which the supervisor or the owner resolves
-            except* Exception as group:
-                log.exception("component_failed", component=name)
-                self._failures[name] = f"it failed and is restarted: {group.exceptions[0]!r}"
-            await trio.sleep(RESTART_S)
-            del self._failures[name]
-
     def _venue_statuses(self) -> list[dict[str, Any]]:
-        """Return the status of the liquidators, and a row for each component that failed."""
-        failed = [{"venue": name, "trouble": reason} for name, reason in self._failures.items()]
-        return self.venues.status() + failed
+        """Return the status of the liquidators, or the reason why they were not started."""
+        return self.venues.status() + self._not_started
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled.
@@ -142,8 +125,8 @@ class StandaloneNode(BaseNode):
         with closing(self.store), self.loop_lag:
             async with trio.open_nursery() as nursery:
                 await nursery.start(server.run)
-                nursery.start_soon(self._run_restarting, "gas monitor", self.dashboard.run)
-                nursery.start_soon(self._run_restarting, "dashboard", self.overview.run)
+                nursery.start_soon(self.restarter.run, "gas monitor", self.dashboard.run)
+                nursery.start_soon(self.restarter.run, "dashboard", self.overview.run)
                 on_unreached = {
                     chain: partial(self._unreached, chain) for chain in self.chain_health
                 }
@@ -152,7 +135,9 @@ class StandaloneNode(BaseNode):
                 )
                 for client in self.light_clients.values():
                     follow = partial(client.run, self.chains[client.chain].block)
-                    nursery.start_soon(self._run_restarting, "light client", follow)
+                    nursery.start_soon(
+                        self.restarter.run, f"light client of chain {client.chain}", follow
+                    )
                 for health in self.chain_health.values():
                     nursery.start_soon(health.run)
                 nursery.start_soon(self.executor.run)
@@ -178,7 +163,8 @@ class StandaloneNode(BaseNode):
             if row["trouble"]
         ]
         gas = [("gas", reason) for reason in self.dashboard.out_of_gas()]
-        return Health((*chains, *venue_statuses, *gas, *not_ready(self.guard.statuses())))
+        failed = self.restarter.health_entries()
+        return Health((*chains, *venue_statuses, *gas, *failed, *not_ready(self.guard.statuses())))
 
     def _last_error(self, chain: ChainId) -> str:
         client = self.light_clients.get(chain)

@@ -194,7 +194,7 @@ class SnapshotApplication:
         block = self.missing.get(digest)
         if block is None or keccak(raw) != block.header.book_hash:
             return None
-        root = merkle_root(decision_leaves(self.setting, block.header, block.decisions))
+        root = merkle_root(decision_leaves(self.setting.network.id, block.header, block.decisions))
         return Snapshot(block.header, decode_state(raw), block.decisions, {}, {}, root)
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:

@@ -28,7 +28,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.leaves import header_leaf
 from keeper.contracts.records.committee import last_valid_time
 from keeper.contracts.records.positions import LEDGER_STATE
-from keeper.margin.engine import AccountMargin
+from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.incremental import IncrementalMargins
 from keeper.margin.tree import Tree, price_leaf, watch_leaf
 from keeper.settings.network import NetworkSpec
@@ -47,7 +47,7 @@ from keeper.snapshot.decisions import (
 )
 from keeper.snapshot.header import PAYLOAD_CODEC, VERSION, SnapshotHeader, Totals
 from keeper.snapshot.holdings import LegSources, legs_at
-from keeper.snapshot.marks import engine_of
+from keeper.snapshot.marks import marks_of
 from keeper.snapshot.outstanding import decisions_to_repeat, is_expired, is_used, still_outstanding
 from keeper.snapshot.prices import agree_prices, max_ages_by_market
 from keeper.snapshot.registry import register, state_tree, without_empty
@@ -140,7 +140,7 @@ class Snapshot:
 
     def leaves(self, setting: EpochSetting) -> list[bytes]:
         """Return the leaves under the root: the header first, then the decisions in order."""
-        return decision_leaves(setting, self.header, self.decisions)
+        return decision_leaves(setting.network.id, self.header, self.decisions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,10 +174,10 @@ def genesis(setting: EpochSetting) -> Snapshot:
 
 
 def decision_leaves(
-    setting: EpochSetting, header: SnapshotHeader, decisions: Sequence[Decision]
+    network: bytes, header: SnapshotHeader, decisions: Sequence[Decision]
 ) -> list[bytes]:
-    """Return the Header leaf, then one leaf a decision."""
-    header_hash = header_leaf(setting.network.id, header.epoch, header.view, header.hash())
+    """Return the leaves under a view's root in order: the header, then the decisions."""
+    header_hash = header_leaf(network, header.epoch, header.view, header.hash())
     return [header_hash, *(decision.leaf for decision in decisions)]
 
 
@@ -252,7 +252,7 @@ def _run(
 def _empty_successor(setting: EpochSetting, parent: Snapshot, view: int, tick: int) -> Snapshot:
     """Return a snapshot without decisions, which only helps to finalize the epoch's last one."""
     header = replace(parent.header, view=view, tick=tick, previous=parent.header.hash())
-    root = merkle_root(decision_leaves(setting, header, ()))
+    root = merkle_root(decision_leaves(setting.network.id, header, ()))
     return replace(parent, header=header, decisions=(), root=root, failures=())
 
 
@@ -339,7 +339,7 @@ def _context(
     cache = parent.cache
     live = cache.margins if cache else None
     legs = legs_at(network, sources, (cache.sources, cache.margins.legs) if cache else None)
-    engine = engine_of(network, parameters.margin, prices, at_cut, cut, now_ms)
+    engine = Engine(marks_of(network, parameters.margin, prices, at_cut, cut, now_ms))
     context = Context(
         network=network,
         parameters=parameters,
@@ -422,7 +422,7 @@ def _assemble(
         state.hash(),
         Totals(equity, imr, mmr, len(context.legs)),
     )
-    root = merkle_root(decision_leaves(setting, header, decisions))
+    root = merkle_root(decision_leaves(setting.network.id, header, decisions))
     return Snapshot(header, state, decisions, live.legs, live.margins, root, tree)
 
 

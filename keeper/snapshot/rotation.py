@@ -104,8 +104,6 @@ _CODEC = Codec[Rotation](Rotation)
 @lru_cache(maxsize=8)
 def decode(state: bytes) -> Rotation | None:
     """Return what `encode` wrote, or None before the first view."""
-    if not state:
-        return None
     return _CODEC.decode(state) if state else None
 
 

@@ -8,14 +8,14 @@ identifies it.
 """
 
 from collections import OrderedDict
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 from keeper.common.merkle import Proofs
-from keeper.contracts.leaves import header_leaf, seal_message
+from keeper.contracts.leaves import seal_message
 from keeper.margin.proof import SealedFact
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.decisions import Decision
+from keeper.snapshot.derive import decision_leaves
 from p2p.consensus.voting import FinalityArguments, finality_arguments
 from p2p.consensus.wal import VoteLog
 from p2p.frost.aggregate import Signature, verify_signature
@@ -46,13 +46,6 @@ def seal_tuple(archived: ArchivedView) -> tuple[int, int, bytes, int, int, int]:
     return (archived.header.epoch, archived.header.view, archived.root, *archived.seal)
 
 
-def leaves_of(network: bytes, archived: ArchivedView) -> Sequence[bytes]:
-    """Return the leaves under the root in order: the header, then the decisions."""
-    header = archived.header
-    header_hash = header_leaf(network, header.epoch, header.view, header.hash())
-    return [header_hash, *(decision.leaf for decision in archived.decisions)]
-
-
 class SealedView:
     """One view, its leaves hashed once for all proofs.
 
@@ -72,7 +65,7 @@ class SealedView:
         header = archived.header
         unsigned_seal = (header.epoch, header.view, archived.root, 0, 0, 0)
         self.seal = seal_tuple(archived) if votes is None else unsigned_seal
-        self._leaves = leaves_of(network, archived)
+        self._leaves = decision_leaves(network, archived.header, archived.decisions)
         self._proofs = Proofs(self._leaves)
 
     def header_proof(self) -> tuple[bytes, ...]:

@@ -153,7 +153,7 @@ def prove_decisions(setting: EpochSetting, archived: ArchivedView, group_key: in
     if archived.seal is None:
         raise ValueError("the view is not sealed here")
     leaf = Struct(HEADER_LEAF_TYPE, (setting.network.id, header.epoch, header.view, header.hash()))
-    leaves = decision_leaves(setting, header, archived.decisions)
+    leaves = decision_leaves(setting.network.id, header, archived.decisions)
     return _fact(setting, archived, group_key, DECISION, leaf, merkle_proof(leaves, 0))
 
 
@@ -167,7 +167,7 @@ def _fact(
 ) -> SealedFact:
     header = archived.header
     assert archived.seal is not None, "the caller has checked it"
-    leaves = decision_leaves(setting, header, archived.decisions)
+    leaves = decision_leaves(setting.network.id, header, archived.decisions)
     return SealedFact(
         tree=tree,
         fact=fact,

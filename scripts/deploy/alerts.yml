@@ -76,6 +76,30 @@
      }
     },
     {
+     "alert": "KeeperConservation",
+     "expr": "keeper_trouble{kind=\"conservation\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "Funds do not add up.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+     }
+    },
+    {
+     "alert": "KeeperComponent",
+     "expr": "keeper_trouble{kind=\"component\"} > 0",
+     "for": "0s",
+     "labels": {
+      "severity": "critical"
+     },
+     "annotations": {
+      "summary": "A component has failed.",
+      "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
+     }
+    },
+    {
      "alert": "KeeperQuorum",
      "expr": "keeper_trouble{kind=\"quorum\"} > 0",
      "for": "0s",

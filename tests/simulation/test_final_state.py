@@ -74,7 +74,7 @@ class Machine:
         )  # fmt: skip
         self.state.resume(1)
 
-    def mark_agreed(self, views: int, final: int) -> None:
+    def agree(self, views: int, final: int) -> None:
         """Run `views` views and finalize the first `final` of them."""
         run_views({0: self.application}, [self.tables.head(1)], views)
         for view in range(1, final + 1):
@@ -145,7 +145,9 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
         taker = Machine(networks[1], lambda: [peers[2], peers[0]])
         giver.agree(views=1, final=0)
         wanted = crowded(giver.application.states[digest(1)], accounts)
-        giver.application.states[digest(1)] = wanted
+        other_block = crowded(wanted, 1)  # of the same view, from a leader that equivocated
+        giver.application.states.clear()
+        giver.application.states.update({keccak(b"other"): other_block, digest(1): wanted})
         byzantine.application.states[digest(1)] = crowded(wanted, accounts + 1)
         taker.application.missing[digest(1)] = MissingState(wanted.header, wanted.decisions)
         async with trio.open_nursery() as nursery:

@@ -28,6 +28,7 @@ from keeper.node.dashboard.network import NetworkDashboard
 from keeper.node.dashboard.overview import Overview
 from keeper.node.epoch.member import MemberWork
 from keeper.node.monitoring.gas_balance import GasBalance
+from keeper.node.monitoring.restarts import Restarter
 from keeper.node.monitoring.risk import tick_of
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, SignerSection
@@ -109,7 +110,10 @@ class DashboardFixture:
             for m in members[1:]
         ]
         self.work = Mock(spec=MemberWork)
-        self.work.risk, self.work.hedger = SimpleNamespace(tick=None, report=None), None
+        self.work.risk, self.work.hedger = (
+            SimpleNamespace(tick=None, report=None, imbalances=()),
+            None,
+        )
         self.work.session = SimpleNamespace(missing_votes=dict)
         self.work.auction = SimpleNamespace(
             policy=SimpleNamespace(host=SimpleNamespace(faults={})), recent=[]
@@ -123,6 +127,7 @@ class DashboardFixture:
                 keys=SimpleNamespace(address=ME, operator=b"\1" * 32, signer=SignerSection()),
                 store=self.store,
                 archive=self.archive,
+                restarter=Restarter(),
                 p2p=SimpleNamespace(peers=lambda: self.peers),
                 recorder=SimpleNamespace(on_entry=None),
                 executor=SimpleNamespace(signer_errors=dict, gas=GasEstimates()),
@@ -210,7 +215,7 @@ class DashboardFixture:
         tables = {chain: model.table for chain, model in self.env.chains.items()}
         tick = tick_of(self.parts, self.env.snapshot, tables)
         found = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
-        self.work.risk = SimpleNamespace(tick=tick, report=found)
+        self.work.risk = SimpleNamespace(tick=tick, report=found, imbalances=())
 
     def liquidate(self) -> None:
         """Let the price fall until one account is ill, and this keeper close its position."""

@@ -45,7 +45,7 @@ class BondStatus(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class BondRecord:
-    """A keeper's stake in the bond token's smallest unit (µUSD), and how much of it is locked."""
+    """A keeper's stake in wei of the hub's native token, and how much of it is locked."""
 
     keeper: bytes
     amount: int

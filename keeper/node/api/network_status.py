@@ -86,9 +86,10 @@ class NetworkStatus:
             for chain, watcher in self._parts.watchers.items()
             if (lag := watcher.behind)
         ]
+        failed = self._parts.restarter.health_entries()
         return status.Health(
             (*lags, *health.reasons),
-            (*(note for note in notes.items() if note[1]), *waits, *votes),
+            (*(note for note in notes.items() if note[1]), *waits, *votes, *failed),
         )
 
     def missing_votes(self) -> dict[int, str]:

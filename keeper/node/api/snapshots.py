@@ -36,9 +36,9 @@ class SnapshotRoutes:
             del self._unsealed[next(iter(self._unsealed))]
 
     def on_seal(self, view: int) -> None:
-        """Note that a view is sealed and archived."""
+        """Record that a view is sealed and archived. Seals may arrive out of order."""
         snapshot = self._unsealed.get(view)
-        if snapshot is not None:
+        if snapshot is not None and (self.sealed is None or view > self.sealed.header.view):
             self.sealed = snapshot
 
     def account(self, account: bytes) -> dict[str, Any] | None:

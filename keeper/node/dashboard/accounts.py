@@ -25,13 +25,14 @@ from keeper.node.dashboard.formatting import MAX_HEALTH, chain_name, count, doll
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.registry import Registry
 
 SPARKLINE_POINTS = 100
 """Points in a sparkline, which is 400 pixels wide."""
 FALLS_PPM = (100_000, 200_000, 300_000)
 ABSENT = -1
 KINDS = {LegKind.COLLATERAL: "held", LegKind.DEBT: "owed", LegKind.PERP: "position"}
-UNSETTLED = "result on its way"
+UNSETTLED = "unsettled PnL"
 
 
 class Accounts(Protocol):
@@ -58,7 +59,7 @@ class NetworkAccounts:
 
     Args:
         network: identifies the system accounts, which are left out.
-        parameters: provides the decimals of markets and assets.
+        parameters: provides the decimals of markets and assets while there are no marks.
         snapshots: returns the latest snapshots.
         marks: returns the latest marks, or None before the first.
         event_log: provides each account's last event.
@@ -86,6 +87,7 @@ class NetworkAccounts:
         }
         self._samples: deque[tuple[float, array[int]]] = deque(maxlen=SPARKLINE_POINTS)
         self._order: list[str] = []
+        self._unhealthy = 0
         self._snapshot: Snapshot | None = None
 
     def poll(self, now: float) -> None:
@@ -94,8 +96,10 @@ class NetworkAccounts:
         newest = None if snapshots is None else snapshots.newest
         if newest is None or newest is self._snapshot:
             return
-        self._snapshot = newest
         registry = newest.state.registry
+        if self._snapshot is not None:
+            self._reindex_samples(self._snapshot.state.registry, registry)
+        self._snapshot, self._unhealthy = newest, 0
         healths = array("i", [ABSENT]) * len(registry)
         ranked = []
         for account, margin in newest.margins.items():
@@ -103,9 +107,28 @@ class NetworkAccounts:
             if entry is not None and account not in self._system_accounts:
                 healths[entry.index] = max(0, min(MAX_HEALTH, margin.health_ppm))
                 ranked.append((margin.health_ppm, account))
+                self._unhealthy += not margin.healthy
         ranked.sort()
         self._order = ["0x" + account.hex() for _, account in ranked]
         self._samples.append((now, healths))
+
+    def _reindex_samples(self, before: Registry, after: Registry) -> None:
+        """Keep each history with its account, because the registry reuses indices."""
+        if after is before:
+            return
+        moves = {}
+        for account, entry in after.items():
+            old = before.get(account)
+            if old is None or old.index != entry.index:
+                moves[entry.index] = ABSENT if old is None else old.index
+        for _, healths in self._samples:
+            moved = {
+                new: healths[old] if 0 <= old < len(healths) else ABSENT
+                for new, old in moves.items()
+                if new < len(healths)
+            }
+            for index, health in moved.items():
+                healths[index] = health
 
     def summary(self) -> str:
         """Return the number of accounts and how many are unhealthy."""
@@ -113,10 +136,7 @@ class NetworkAccounts:
         if newest is None or not self._order:
             return "None yet. Accounts appear here after their first deposit."
         equity = dollars(newest.header.totals.equity)
-        below = sum(
-            not newest.margins[bytes.fromhex(account[2:])].healthy for account in self._order[:99]
-        )
-        risky = f" {count(below, 'is', 'are')} unhealthy." if below else ""
+        risky = f" {count(self._unhealthy, 'is', 'are')} unhealthy." if self._unhealthy else ""
         accounts = count(len(self._order), "account")
         return f"{accounts}, {equity} in all.{risky} The lowest health first."
 
@@ -205,7 +225,8 @@ class NetworkAccounts:
         return rows
 
     def _leg(self, index: int, leg: Leg) -> dict[str, Any]:
-        table, marks = self._parameters.margin, self._marks()
+        marks = self._marks()
+        table = self._parameters.margin if marks is None else marks.parameters
         perp = leg.kind is LegKind.PERP
         listing = table.market_of.get(leg.market) if perp else table.asset_of.get(leg.market)
         unit = symbol_text(leg.market).removesuffix("-USD")

@@ -167,13 +167,13 @@ class EventLog:
     # earnings
 
     def record_earning(
-        self, key: bytes, what: EarningKind, uusd: int, chain: int = 0, gas_gwei: int = 0
+        self, key: bytes, kind: EarningKind, uusd: int, chain: int = 0, gas_gwei: int = 0
     ) -> None:
         """Record an income or a cost once.
 
         Args:
             key: the transaction's hash, or another unique id.
-            what: its kind.
+            kind: the kind of income or cost.
             uusd: the amount, net of gas.
             chain: the chain where it was mined, if any.
             gas_gwei: the gas that it paid there, so that the gas is not counted twice.
@@ -182,7 +182,7 @@ class EventLog:
             rows.execute(
                 "INSERT OR IGNORE INTO earned (key, what, uusd, chain, gas_gwei)"
                 " VALUES (?, ?, ?, ?, ?)",
-                (key, what, uusd, chain, gas_gwei),
+                (key, kind, uusd, chain, gas_gwei),
             )
             old = "FROM earned WHERE id <= (SELECT max(id) FROM earned) - ?"
             rows.execute(

@@ -45,10 +45,13 @@ URGENCY = {
     ProtectionState.UNPROTECTED: Urgency.ACT,
     ProtectionState.UNKNOWN: Urgency.UNKNOWN,
 }
-TOTAL_LABELS = {
+TOTAL_LABELS: dict[str, str] = {
     RescueMethod.REPAY: "Repaid with the keeper's funds",
     RescueMethod.TRANSFER: "Transferred over bridges",
     RescueMethod.UNWIND: "Repaid by selling collateral",
+    "margin": "Margin added at exchanges",
+    "close": "Positions closed at exchanges",
+    "withdraw": "Profit withdrawn",
 }
 MAX_SHOWN_TRANSACTIONS = 1_000
 NOTIFY_WITHIN_S = 3_600
@@ -135,11 +138,8 @@ class GuardDashboard:
                 return
             step, urgency, text = "began", Urgency.SOON, f"{amount} is on its way to {name}"
         elif rescue.outgoing:
-            urgency, text, notify = (
-                Urgency.INFO,
-                f"{amount} of profit was withdrawn from {name}",
-                True,
-            )
+            urgency, text = Urgency.INFO, f"{amount} of profit was withdrawn from {name}"
+            notify = self._clock() - (rescue.ended_s or rescue.began_s) < NOTIFY_WITHIN_S
         elif transfer and not rescue.repays_on_arrival:
             urgency, text = Urgency.INFO, f"{amount} arrived for {name}"
         else:
@@ -264,13 +264,12 @@ class GuardDashboard:
         ]
 
     def _totals(self) -> list[dict[str, Any]]:
-        rows: dict[RescueMethod, dict[str, Any]] = {}
+        rows: dict[str, dict[str, Any]] = {}
         for rescue in self._guard.journal.rescues.values():
             if phase_of(rescue, self._guard.progress) in (Phase.APPLIED, Phase.DONE):
-                empty = {"id": rescue.method, "name": TOTAL_LABELS[rescue.method]}
-                row = rows.setdefault(
-                    rescue.method, empty | {"times": 0, "uusd": 0, "cost_uusd": 0}
-                )
+                kind = total_kind(rescue)
+                empty = {"times": 0, "uusd": 0, "cost_uusd": 0}
+                row = rows.setdefault(kind, {"id": kind, "name": TOTAL_LABELS[kind]} | empty)
                 for key, value in (
                     ("times", 1),
                     ("uusd", rescue.amount),
@@ -360,6 +359,15 @@ class GuardDashboard:
             ],
             "proven": False,
         }
+
+
+def total_kind(rescue: Rescue) -> str:
+    """Return the key of `TOTAL_LABELS` under which a rescue is counted."""
+    if rescue.outgoing:
+        return "withdraw"
+    if not rescue.venue or rescue.method is RescueMethod.TRANSFER:
+        return rescue.method
+    return "close" if rescue.method is RescueMethod.UNWIND else "margin"
 
 
 def _name(owner: bytes | None) -> str:

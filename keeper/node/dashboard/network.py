@@ -70,7 +70,12 @@ class NetworkDashboard:
         self._log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
         self._faults = NetworkAlerts(parts, epochs, status, self.keeper_name)
-        chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
+        # A Bitcoin chain has no gas accounts, and its timestamps may be two hours ahead.
+        chains = {
+            chain: watcher.chain
+            for chain, watcher in parts.watchers.items()
+            if not parts.network.chain(chain).ledger
+        }
         roles = SenderRole if config.node.mode == "live" else ()
         senders = {role.value: account_of(parts.keys, role) for role in roles}
         self._gas_balances = GasBalanceMonitor(

@@ -3,17 +3,14 @@
 This is a check of `keeper doctor`. The pin is the hash that network.json gives for the start block.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 from keeper.chain.bitcoin.client import network_of
 from keeper.chain.bitcoin.daemons import checked_pin
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
-from keeper.node.doctor.finding import Finding, failure, ok, warning
+from keeper.node.doctor.finding import Finding, RpcCall, failure, ok, warning
 from keeper.settings.network import ChainSpec
-
-RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 
 
 async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[Finding]:

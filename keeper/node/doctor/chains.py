@@ -9,7 +9,6 @@ parts of one Ethereum fork.
 """
 
 import math
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -36,11 +35,12 @@ from keeper.contracts.releases import release_of
 from keeper.guard.wiring import roles_of
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.node.doctor.feeds import check_feeds
-from keeper.node.doctor.finding import Finding, failure, ok, warning
+from keeper.node.doctor.finding import Finding, RpcCall, failure, ok, warning
 from keeper.node.doctor.pinned_call import check_pinned_call
 from keeper.node.doctor.releases import check_releases
 from keeper.node.doctor.seats import seat_cost
 from keeper.node.epoch.waits import date_text
+from keeper.node.monitoring.gas_balance import MIN_TRANSACTIONS
 from keeper.node.posted_bonds import Bonds, posted_bonds
 from keeper.settings.config import Config
 from keeper.settings.keys import Keys
@@ -54,16 +54,11 @@ SLOW_S = 1.0
 """Two consensus time steps: with an endpoint this slow, a member reports every block late."""
 MAX_LAG = 5
 """The maximum difference in height between the endpoints of one chain."""
-MIN_TRANSACTIONS = 20
-"""An account should hold gas for this many transactions."""
 POSTED_BONDS_S = 30.0
 """The time limit for the logs since the deployment, which can take hours on a free plan."""
 
 _MALFORMED = (TypeError, ValueError, KeyError)
 """The errors that parsing a malformed response can raise."""
-
-RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
-"""(endpoint, method, params) → result, or RemoteFault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -459,13 +454,13 @@ async def _read(
     return decode_result(name, function, bytes.fromhex(raw[2:]))
 
 
-async def _newest_vault(call: Call, vault: bytes, code: bytes) -> bytes:
+async def _newest_vault(call: Call, vault: bytes, code: bytes, now_s: int) -> bytes:
     """Return the code of the last vault in the line of successors whose delay has passed."""
     visited = {vault}
     while (release_of("Vault", code) or 0) >= 2:  # version 1 cannot have a successor
         successor, ready, _ = await _read(call, vault, "Vault", "successor")
         vault = bytes.fromhex(successor[2:])
-        if not 0 < ready <= time.time() or vault in visited:
+        if not 0 < ready <= now_s or vault in visited:
             break
         visited.add(vault)
         code = bytes.fromhex((await call("eth_getCode", successor, "latest"))[2:])
@@ -491,9 +486,11 @@ async def _check_contracts_and_accounts(
     }
     sizes = {name: len(code) for name, code in codes.items()}
     findings = [contracts(chain.id, sizes)] if chain.contracts else []
+    head = dict(await call("eth_getBlockByNumber", "latest", False))
     if chain.contract("Vault") is not None and sizes["Vault"]:
-        codes["Vault"] = await _newest_vault(call, chain.vault, codes["Vault"])
-    amsterdam = codec.is_amsterdam(dict(await call("eth_getBlockByNumber", "latest", False)))
+        now_s = int(head["timestamp"], 16)
+        codes["Vault"] = await _newest_vault(call, chain.vault, codes["Vault"], now_s)
+    amsterdam = codec.is_amsterdam(head)
     findings += check_releases(chain.id, codes, amsterdam)
     contract = chain.contract("Breaker")
     if contract is not None and sizes["Breaker"]:

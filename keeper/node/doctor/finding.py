@@ -1,8 +1,12 @@
 """The result of a `keeper doctor` check: a grade, the measured values, and a remedy."""
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Any
+
+RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
+"""(endpoint, method, params) → result, or RemoteFault."""
 
 
 class Grade(StrEnum):

@@ -1,19 +1,14 @@
 """Check that an endpoint runs `eth_call` at a block hash, as every venue read requires."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
-
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
-from keeper.node.doctor.finding import Finding, failure
+from keeper.node.doctor.finding import Finding, RpcCall, failure
 
 _EMPTY_CALL = {"to": "0x" + "00" * 20, "data": "0x"}
 
 
-async def check_pinned_call(
-    chain: ChainId, url: str, rpc: Callable[[str, str, Sequence[Any]], Awaitable[Any]]
-) -> list[Finding]:
+async def check_pinned_call(chain: ChainId, url: str, rpc: RpcCall) -> list[Finding]:
     """Return a finding if the endpoint refuses a call at a recent block's hash (EIP-1898)."""
     head = await rpc(url, "eth_getBlockByNumber", ("latest", False))
     # The parent has reached every node behind a load balancer. The genesis block has no parent.

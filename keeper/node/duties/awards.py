@@ -113,6 +113,7 @@ class AwardRunner:
 
     async def run(self) -> None:
         """Execute due awards until cancelled."""
+        self._tried.clear()  # after a restart, resubmit the attempts that were cancelled
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()

@@ -14,15 +14,13 @@ import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
+from keeper.node.duties.evidence import submit_evidence
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import SLASHING_PROFILE
 from p2p.types import SignedObservation
 
 log = structlog.get_logger(__name__)
@@ -57,29 +55,26 @@ class FalseHeadReporter:
             log.warning("false_head", member=head.signed.signer, chain=head.head.chain)
 
     def _own_hash(self, chain: ChainId, number: int) -> bytes | None:
+        """Return a final block's hash, on a chain that has a contract to report to."""
         watcher = self._watchers.get(chain)
-        return None if watcher is None else watcher.index.hash_at(number)
+        if watcher is None or self._network.chain(chain).contract("Committee") is None:
+            return None
+        return watcher.index.hash_at(number)
 
     async def run(self) -> None:
         """Report until cancelled."""
-        while True:
-            await self._report(await self._receiver.receive())
+        async with trio.open_nursery() as nursery:
+            async for evidence in self._receiver:
+                nursery.start_soon(self._report, evidence)
 
     async def _report(self, evidence: FalseHead) -> None:
-        chain = evidence.head.chain
+        chain, member = evidence.head.chain, evidence.signed.signer
         contract = self._network.chain(chain).contract("Committee")
-        newest = self._watchers[chain].index.newest
-        if contract is None or newest is None:
-            return
-        data = encode_call("Committee", "accuse_head", *evidence.arguments())
-        deadline = self._watchers[chain].time + SLASHING_PROFILE.lifetime_s
-        description = f"member {evidence.signed.signer} signed a false head {evidence.head.number}"
-        key = keccak(b"head" + deadline.to_bytes(8, "big") + data)
-        intent = SLASHING_PROFILE.intent(key, Call(chain, contract, data), deadline, description)
-        try:
-            outcome = await self._executor.submit(intent)
-        except RemoteFault as fault:
-            log.warning("accusation_failed", member=evidence.signed.signer, error=str(fault))
-            self._accused.discard(evidence.signed.signer)
-            return
-        log.info("accused", member=evidence.signed.signer, status=outcome.status.value)
+        assert contract is not None, "`_own_hash` skips the other chains"
+        call = Call(chain, contract, encode_call("Committee", "accuse_head", *evidence.arguments()))
+        description = f"member {member} signed a false head {evidence.head.number}"
+        outcome = await submit_evidence(self._executor, self._watchers[chain], call, description)
+        if outcome is None:
+            self._accused.discard(member)
+        elif outcome.succeeded:
+            log.info("accused", member=member, status=outcome.status.value)

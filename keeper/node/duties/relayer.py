@@ -53,6 +53,8 @@ log = structlog.get_logger(__name__)
 
 HEADER_INTERVAL_S = 6 * 3600.0
 """The interval for posting a header to each chain. Only external readers need these headers."""
+HEADER_RETRY_S = 600.0
+"""The delay before a member posts a header again if its transaction was not mined."""
 CHECKS_PER_YIELD = 64
 """Decisions checked before yielding to other tasks. Each check is one query by key."""
 MAX_PAUSE_S = 300.0
@@ -141,7 +143,10 @@ class DecisionRelayer:
         self._logged: deque[tuple[ChainId, str, str]] = deque(maxlen=CAUSES_KEPT)
         self._headers = headers
         ages = headers.ages() if headers else {}
-        self._posted = {chain: clock() - age for chain, age in ages.items()}
+        self._header_interval_s = HEADER_INTERVAL_S * size
+        self._header_due = {
+            chain: clock() - age + self._header_interval_s for chain, age in ages.items()
+        }
         self._relayed = metrics.counter(
             "keeper_decisions_brought_total", "Decisions relayed to a chain.", ("kind", "status")
         )
@@ -176,8 +181,10 @@ class DecisionRelayer:
             return 0.0  # generation 1 counts its windows in blocks
         now_s = _time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
         awards = decode_awards(snapshot.state.rules["award"]).awards
-        begun = (one for one in awards if one.task.id == decision.key and one.start <= now_s)
-        return next((one.step for one in begun), 0.0)
+        begun = (
+            award for award in awards if award.task.id == decision.key and award.start <= now_s
+        )
+        return next((award.step for award in begun), 0.0)
 
     def on_seal(self, view: int) -> None:
         """Record that a view is sealed and archived."""
@@ -271,7 +278,7 @@ class DecisionRelayer:
         # A decision that is sealed again in a later view is a new task.
         key = keccak(task_key(decision.leaf + view.archived.root, view))
         deadline = decision.expiry or _deadline(self._network, view)
-        return SETTLEMENT_PROFILE.intent(key, call, deadline, f"bring {decision.kind}")
+        return SETTLEMENT_PROFILE.intent(key, call, deadline, f"relay {decision.kind}")
 
     # headers
 
@@ -280,8 +287,8 @@ class DecisionRelayer:
             return
         now = self._clock()
         for chain in self._network.chains:
-            if now - self._posted.get(chain.id, -math.inf) >= HEADER_INTERVAL_S * self._size:
-                self._posted[chain.id] = now
+            if now >= self._header_due.get(chain.id, -math.inf):
+                self._header_due[chain.id] = now + HEADER_RETRY_S
                 nursery.start_soon(self._post_header, chain.id, self._header_view)
 
     async def _post_header(self, chain: ChainId, number: int) -> None:
@@ -305,10 +312,16 @@ class DecisionRelayer:
         )
         try:
             outcome = await self._executor.submit(intent, settled=False)
-            if outcome.succeeded and self._headers is not None:
-                self._headers.posted(chain)
         except RemoteFault as fault:
             log.warning("header_not_posted", chain=chain, error=str(fault))
+            return
+        if outcome.transaction or outcome.status not in FAILED:  # never pay for repeated reverts
+            self._header_due[chain] = self._clock() + self._header_interval_s
+        if outcome.status in FAILED and outcome.reason is not Reason.MODE_OFF:
+            cause = outcome.detail or outcome.reason or outcome.status
+            log.warning("header_not_posted", chain=chain, error=str(cause))
+        if outcome.succeeded and self._headers is not None:
+            self._headers.posted(chain)
 
 
 def _deadline(network: NetworkSpec, view: SealedView) -> int:

@@ -2,8 +2,8 @@
 
     Evidence (two signed votes) ─▶ hub, slash_conflict ─▶ banned permanently
 
-Every honest keeper sees the pair and submits it, and the first receives the reporter's reward. The
-same evidence maps to one transaction, so a restart does not send it twice.
+Every honest keeper sees the pair and submits it, and the first receives the reporter's reward. For
+the others, the simulation fails at no cost.
 
 Slashing for a missed award or a falsely signed block is in keeper/snapshot/competition.
 """
@@ -12,13 +12,11 @@ import structlog
 import trio
 
 from keeper.chain.index.watcher import Watcher
-from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
 from keeper.contracts import encode_call
 from keeper.contracts.port import Call
+from keeper.node.duties.evidence import submit_evidence
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.executor import Executor
-from keeper.transactions.profiles import SLASHING_PROFILE
 from p2p.consensus.voting import Evidence, slash_arguments
 
 log = structlog.get_logger(__name__)
@@ -51,26 +49,19 @@ class Slasher:
 
     async def run(self) -> None:
         """Submit until cancelled."""
-        while True:
-            evidence = await self._receiver.receive()
-            await self._submit(evidence)
+        async with trio.open_nursery() as nursery:
+            async for evidence in self._receiver:
+                nursery.start_soon(self._submit, evidence)
 
     async def _submit(self, evidence: Evidence) -> None:
         bonds = self._network.chain(self._network.hub).contract("Bonds")
-        newest = self._hub.index.newest
-        if bonds is None or newest is None:
+        if bonds is None:
             return
         data = encode_call("Bonds", "slash_conflict", *slash_arguments(evidence))
-        deadline = self._hub.time + SLASHING_PROFILE.lifetime_s
         call = Call(self._network.hub, bonds, data)
         description = f"member {evidence.culprit} equivocated in view {evidence.view}"
-        intent = SLASHING_PROFILE.intent(
-            keccak(b"slash" + deadline.to_bytes(8, "big") + data), call, deadline, description
-        )
-        try:
-            outcome = await self._executor.submit(intent)
-        except RemoteFault as fault:
-            log.warning("slash_failed", culprit=evidence.culprit, error=str(fault))
+        outcome = await submit_evidence(self._executor, self._hub, call, description)
+        if outcome is None:
             self._culprits.discard((evidence.config, evidence.culprit))
-            return
-        log.info("slashed", culprit=evidence.culprit, status=outcome.status.value)
+        elif outcome.succeeded:
+            log.info("slashed", culprit=evidence.culprit, status=outcome.status.value)

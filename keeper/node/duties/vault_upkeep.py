@@ -36,6 +36,7 @@ from keeper.contracts.records.vault import (
 )
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
+from keeper.snapshot import governance
 from keeper.snapshot.clearing.veto import legitimate_leaves
 from keeper.snapshot.derive import Snapshot
 from keeper.transactions.executor import Executor
@@ -151,7 +152,8 @@ class VaultUpkeep:
         if asset is None or price is None:
             return False
         value: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)
-        return value >= self._parameters.clearing.transfer_minimum
+        governed = snapshot.state.rules.get(governance.STATE_KEY, b"")
+        return value >= governance.in_force(self._parameters, governed).clearing.transfer_minimum
 
     async def _send(self, job: UpkeepCall) -> None:
         deadline = self._watchers[job.chain].time + VAULT_UPKEEP_PROFILE.lifetime_s

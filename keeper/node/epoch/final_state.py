@@ -19,6 +19,7 @@ import trio
 
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.snapshot.application import SnapshotApplication
@@ -111,6 +112,7 @@ class FinalState:
         self._unreliable: frozenset[bytes] = frozenset()
         """Peers whose last multi-part response was invalid. They are asked last."""
         self._backoff = 1
+        self._rule_failures: tuple[str, ...] = ()
         self.view = 0
         self.last: Snapshot | None = None
         """The last snapshot of the epoch, once it is final here."""
@@ -195,6 +197,10 @@ class FinalState:
         self.final_at = trio.current_time()
         self._advance_to(snapshot)
         self.finals += 1
+        if snapshot.failures != self._rule_failures:
+            self._rule_failures = snapshot.failures
+            for failure in snapshot.failures:
+                log.error("rule_failed", view=view, why=failure)
         self._on_final(snapshot)
         seal = self._early_seals.pop(view, None)
         if seal is not None:
@@ -255,12 +261,19 @@ class FinalState:
         return _missing_text(view, without, silent)
 
     async def _request_state(self, peer: bytes, digest: bytes, view: int) -> bytes:
-        """Fetch the state after a block from a peer, in parts if it exceeds one response."""
+        """Fetch the state after a block from a peer: by view, or else in parts by its digest.
+
+        The second way is needed if the state exceeds one response, or if a leader proposed two
+        blocks in the view and the peer answered with the other one's state.
+        """
         try:
             with trio.fail_after(self._backoff * TIMEOUT_S):
-                return await self._network.request(
+                whole = await self._network.request(
                     peer, StreamProtocol.STATE, view.to_bytes(8, "big")
                 )
+            block = self.application.missing.get(digest)
+            if not whole or block is None or keccak(whole) == block.header.book_hash:
+                return whole
         except RemoteFault as fault:
             if fault.reason is not Reason.REFUSED:
                 raise

@@ -110,16 +110,17 @@ class FollowerWork:
     async def _compete(self) -> None:
         """Bid and execute awards. Without a bond, no policy is started and no fees are read."""
         await self.auction.bonded.wait()
+        restarting = self.parts.restarter.run
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.auction.run)
-            nursery.start_soon(self.award_runner.run)
+            nursery.start_soon(restarting, "auction", self.auction.run)
+            nursery.start_soon(restarting, "award runner", self.award_runner.run)
             if self.routing is not None:
-                nursery.start_soon(self.routing.run)
+                nursery.start_soon(restarting, "routing runner", self.routing.run)
 
     def _on_seal(self, view: int) -> None:
         self._gauges.sealed.set(self.state.sealed_view)
         self.snapshots.on_seal(view)
-        self.parts.recorder.on_seal(view)
+        self.parts.restarter.call("recorder", self.parts.recorder.on_seal, view)
         self.award_runner.wake()
 
     def _sources(self) -> list[bytes]:
@@ -156,10 +157,11 @@ class FollowerWork:
         self._gauges.final.set(snapshot.header.view)
         self._keygen.on_final(snapshot)
         self.snapshots.on_final(snapshot)
-        self.parts.recorder.on_final(snapshot)
-        self.auction.on_final(snapshot)
+        restarter = self.parts.restarter
+        restarter.call("recorder", self.parts.recorder.on_final, snapshot)
+        restarter.call("auction", self.auction.on_final, snapshot)
         if self.routing is not None:
-            self.routing.on_final(snapshot)
+            restarter.call("routing runner", self.routing.on_final, snapshot)
 
     def _on_consensus_frame(self, peer: bytes, frame: bytes) -> Verdict:
         """Handle a consensus protocol frame. Only ceremony frames concern a future member."""

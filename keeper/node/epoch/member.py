@@ -1,13 +1,13 @@
 """A member's work in one epoch: the consensus session, and the duties of its finalized views.
 
-Duties are the transactions that a member sends for the network, such as relaying decisions.
+Duties are the transactions that a member sends for the network, such as relaying decisions. A
+failed duty is restarted, so that the member keeps voting.
 """
 
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-import structlog
 import trio
 
 from keeper.common.legs import LegKind
@@ -63,8 +63,6 @@ from policies.sandbox.discovery import spec_of
 if TYPE_CHECKING:
     from keeper.node.duties.bitcoin_payments import BitcoinPayer
 
-log = structlog.get_logger(__name__)
-
 
 def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
     """Return the decision rules in order: breakers, clearing, competition, settlement, rotation.
@@ -96,8 +94,6 @@ _RULES: tuple[DecisionRule, ...] = (
 class MemberWork:
     """Everything a committee member runs in one epoch."""
 
-    _failures: tuple[str, ...] = ()
-
     def __init__(
         self,
         parts: NodeComponents,
@@ -119,7 +115,7 @@ class MemberWork:
             keygen: generates the next committee's key.
             earlier: previous committees whose UTXOs this keeper still signs for.
         """
-        self.parts, self._keygen = parts, keygen
+        self.parts, self._config, self._keygen = parts, config, keygen
         self.payer: BitcoinPayer | None = None
         if parts.network.has_bitcoin_chain:
             from keeper.node.bitcoin import payer_of  # loaded only for UTXO chains
@@ -169,8 +165,8 @@ class MemberWork:
         )
         setting = self.session.setting
         self.filler = build_filler(parts, config, setting, self.auction, self.session.me)
-        self.deleverage = deleverage_runner(parts, config, self.session.setting, self.auction.costs)
-        self.hedger = build_hedger(parts, config, setting, self.auction.costs)
+        self._build_deleverage()
+        self._build_hedger()
         self.bridge_relayers = BridgeRelayers(parts, config)
         promised = dict if self.filler is None else self.filler.reserved_tokens
         traffic = self.bridge_relayers.traffic
@@ -198,7 +194,7 @@ class MemberWork:
             self.session.me,
             committee.size,
             parts.metrics,
-            earned=partial(EventLog(parts.store).record_earning, what=EarningKind.FILL_FEES),
+            earned=partial(EventLog(parts.store).record_earning, kind=EarningKind.FILL_FEES),
         )
         self.activator = Activator(
             parts.network, parts.watchers, parts.executor, self.session.me, committee.size
@@ -228,56 +224,72 @@ class MemberWork:
 
     async def run(self) -> bool:
         """Run until the epoch ends; return False if the network moved on without this keeper."""
+        restarting = self.parts.restarter.run
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.auction.run)
-            if self.deleverage is not None:
-                nursery.start_soon(self.deleverage.run)
-            if self.hedger is not None:
-                nursery.start_soon(self.hedger.run)
-            nursery.start_soon(self.decision_relayer.run)
-            nursery.start_soon(self.bridge_relayers.run)
-            nursery.start_soon(self.false_heads.run)
-            nursery.start_soon(self.activator.run)
-            nursery.start_soon(self.trades.run)
-            nursery.start_soon(self.vault_upkeep.run)
-            nursery.start_soon(self.fees.run)
-            if self.payer is not None:
-                nursery.start_soon(self.payer.run)
-            if self.routing is not None:
-                nursery.start_soon(self.routing.run)
-            nursery.start_soon(self.award_runner.run)
-            nursery.start_soon(self.risk.run)
+            for name, component in (
+                ("auction", self.auction),
+                ("decision relayer", self.decision_relayer),
+                ("bridge relayer", self.bridge_relayers),
+                ("false head reporter", self.false_heads),
+                ("committee activator", self.activator),
+                ("trade filler", self.trades),
+                ("vault upkeep", self.vault_upkeep),
+                ("fee distributor", self.fees),
+                ("Bitcoin payer", self.payer),
+                ("routing runner", self.routing),
+                ("award runner", self.award_runner),
+                ("risk report", self.risk),
+            ):
+                if component is not None:
+                    nursery.start_soon(restarting, name, component.run)
+            # These two track their pending orders in memory, so a restart needs a new instance.
+            nursery.start_soon(
+                restarting, "deleverage runner", self._run_deleverage, self._build_deleverage
+            )
+            nursery.start_soon(restarting, "hedger", self._run_hedger, self._build_hedger)
             nursery.start_soon(self._catch_up.cancel_when_left_behind, nursery.cancel_scope)
             await self.session.run()
             nursery.cancel_scope.cancel()
         return self.state.last is not None
 
+    def _build_deleverage(self) -> None:
+        setting, costs = self.session.setting, self.auction.costs
+        self.deleverage = deleverage_runner(self.parts, self._config, setting, costs)
+
+    def _build_hedger(self) -> None:
+        setting, costs = self.session.setting, self.auction.costs
+        self.hedger = build_hedger(self.parts, self._config, setting, costs)
+
+    async def _run_deleverage(self) -> None:
+        if self.deleverage is not None:
+            await self.deleverage.run()
+
+    async def _run_hedger(self) -> None:
+        if self.hedger is not None:
+            await self.hedger.run()
+
     def _on_final(self, snapshot: Snapshot) -> None:
-        if snapshot.failures != self._failures:
-            self._failures = snapshot.failures
-            for failure in snapshot.failures:
-                log.error("rule_failed", view=snapshot.header.view, why=failure)
         self.parts.announce_cut(snapshot)
         self._keygen.on_final(snapshot)
-        self.activator.on_final(snapshot)
-        self.vault_upkeep.on_final(snapshot)
-        self.fees.on_final(snapshot)
         self.snapshots.on_final(snapshot)
-        self.parts.recorder.on_final(snapshot)
-        self.decision_relayer.on_final(snapshot)
-        if self.payer is not None:
-            self.payer.on_final(snapshot)
-        self.auction.on_final(snapshot)
-        if self.routing is not None:
-            self.routing.on_final(snapshot)
-        if self.deleverage is not None:
-            self.deleverage.on_final(snapshot)
-        if self.hedger is not None:
-            self.hedger.on_final(snapshot)
+        for name, component in (
+            ("committee activator", self.activator),
+            ("vault upkeep", self.vault_upkeep),
+            ("fee distributor", self.fees),
+            ("recorder", self.parts.recorder),
+            ("decision relayer", self.decision_relayer),
+            ("Bitcoin payer", self.payer),
+            ("auction", self.auction),
+            ("routing runner", self.routing),
+            ("deleverage runner", self.deleverage),
+            ("hedger", self.hedger),
+        ):
+            if component is not None:
+                self.parts.restarter.call(name, component.on_final, snapshot)
 
     def _on_seal(self, view: int) -> None:
         self.snapshots.on_seal(view)
-        self.parts.recorder.on_seal(view)
+        self.parts.restarter.call("recorder", self.parts.recorder.on_seal, view)
         self.decision_relayer.on_seal(view)
         self.award_runner.wake()
 
@@ -286,7 +298,7 @@ class MemberWork:
 
     def _unsettled(self, snapshot: Snapshot) -> int:
         """Count the unsettled venue results that reach the transfer minimum."""
-        minimum = self.parts.parameters.clearing.transfer_minimum
+        minimum = snapshot.parameters(self.session.setting).clearing.transfer_minimum
         return sum(
             leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= minimum
             for account, legs in snapshot.legs.items()

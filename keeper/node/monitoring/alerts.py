@@ -58,6 +58,12 @@ ALERT_KINDS = {
         Urgency.ACT, "The group key is stolen.", "The group has another key", raise_after_s=3.0
     ),
     "rule": AlertKind(Urgency.ACT, "A decision rule fails.", "Every decision rule works again"),
+    "conservation": AlertKind(
+        Urgency.ACT, "Funds do not add up.", "The accounting checks pass again", raise_after_s=15.0
+    ),
+    "component": AlertKind(
+        Urgency.ACT, "A component has failed.", "The component works again", raise_after_s=0.0
+    ),
     "quorum": AlertKind(Urgency.ACT, "Consensus has no quorum.", "Consensus has a quorum again"),
     "chain": AlertKind(
         Urgency.ACT, "A chain cannot be read.", "The chain is read again", raise_after_s=3.0

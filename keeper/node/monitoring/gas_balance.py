@@ -142,8 +142,13 @@ class GasBalanceMonitor:
             alerts.append(
                 Alert("little_gas" if lowest.affordable else "gas", str(chain), cause, (step,))
             )
-        ahead = max(self._ahead.values(), default=0)
-        if ahead > MAX_CLOCK_SKEW_S:
+        ahead = {chain: s for chain, s in self._ahead.items() if s > MAX_CLOCK_SKEW_S}
+        if ahead:
+            chain = max(ahead, key=ahead.__getitem__)
+            place = chain_name(chain)
+            cause = f"the local clock is {ahead[chain]} s behind the newest block of {place}"
+            if len(ahead) == 1 < len(self._ahead):
+                cause += "; no other chain confirms this, so its timestamps may be wrong instead"
             step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
-            alerts.append(Alert("clock", "", f"a new block is {ahead} s in its future", (step,)))
+            alerts.append(Alert("clock", "", cause, (step,)))
         return alerts

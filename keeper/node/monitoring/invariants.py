@@ -1,7 +1,7 @@
 """Check at runtime that the latest snapshot conserves every token.
 
 latest finalized snapshot ─▶ clearing sums ─┐
-balanceOf(vault) at the cut's blocks ───────┴─▶ faults ─▶ gauges, one log line each
+balanceOf(vault) at the cut's blocks ───────┴─▶ faults ─▶ gauges, log lines, an alert
 
 A surplus is not a fault, because any account can send tokens to a vault.
 

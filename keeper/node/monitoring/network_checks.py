@@ -90,6 +90,7 @@ class NetworkAlerts:
         yield from self._stolen_key_alerts()
         yield from self._consensus(now)
         yield from self._failed_rules()
+        yield from self._conservation()
         yield from self._seat()
         yield from self._breaker_alerts()
         yield from self._policy(now)
@@ -119,6 +120,15 @@ class NetworkAlerts:
         if snapshots is not None and snapshots.newest is not None and snapshots.newest.failures:
             step = Remedy("Report this as a bug, with the output of:", "keeper status --json")
             yield Alert("rule", "", "; ".join(snapshots.newest.failures)[:400], (step,))
+
+    def _conservation(self) -> Iterator[Alert]:
+        work = self._epochs.work
+        if isinstance(work, MemberWork) and work.risk.imbalances:
+            step = Remedy(
+                "Warn the other operators and governance. Rule out a faulty endpoint with:",
+                "keeper doctor",
+            )
+            yield Alert("conservation", "", "; ".join(work.risk.imbalances)[:400], (step,))
 
     def _seat(self) -> Iterator[Alert]:
         for wait in self._epochs.waits():

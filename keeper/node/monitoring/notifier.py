@@ -102,14 +102,15 @@ class Notifier:
         receiver = url.partition("://")[0]  # the rest may hold secrets
         async for title, body, level in queue:
             for attempt in range(MAX_ATTEMPTS):
+                if attempt:
+                    log.warning("message_waits", receiver=receiver, title=title)
+                    await trio.sleep(FIRST_RETRY_S * 2 ** (attempt - 1))
                 accepted = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
                     send, (url,), title, body, level, abandon_on_cancel=True
                 )
                 if accepted:
                     self._sent.labels("sent").inc()
                     break
-                log.warning("message_waits", receiver=receiver, title=title)
-                await trio.sleep(FIRST_RETRY_S * 2**attempt)
             else:
                 self._sent.labels("lost").inc()
                 log.error("message_lost", receiver=receiver, title=title)

@@ -16,17 +16,17 @@ import trio
 
 from keeper.chain.index.table import Table
 from keeper.common.aligned_sleep import aligned_sleep
-from keeper.common.units import ChainId, ceil_div
-from keeper.contracts.records.positions import funding
+from keeper.common.units import ChainId
 from keeper.margin import dump, positions
 from keeper.margin.dump import TickFile
-from keeper.margin.marks import Marks, Unpriced
+from keeper.margin.marks import Unpriced
 from keeper.margin.report import Report, export, report
 from keeper.node.components import NodeComponents
 from keeper.node.monitoring.invariants import ConservationMonitor
 from keeper.snapshot import governance
 from keeper.snapshot.clearing import breakers
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.marks import marks_of
 
 log = structlog.get_logger(__name__)
 
@@ -47,7 +47,9 @@ class RiskReporter:
         self._parts, self._newest = parts, newest
         chains = {chain: watcher.chain for chain, watcher in parts.watchers.items()}
         self._conservation = ConservationMonitor(parts.network, chains, parts.metrics)
-        self._seen = 0
+        self._seen, self._skipping = 0, False
+        self.imbalances: tuple[str, ...] = ()
+        """The conservation checks that failed in the latest checked view."""
         self._governance_state = b""
         self.tick: TickFile | None = None
         """The latest reported tick; `report` is its report."""
@@ -58,15 +60,22 @@ class RiskReporter:
         while True:
             await aligned_sleep(REPORT_INTERVAL_S)
             snapshot = self._newest()
-            if snapshot is None or snapshot.header.view == self._seen or not snapshot.legs:
-                continue
-            tables = self._tables(snapshot)
-            if tables is None:
-                continue
-            self._seen = snapshot.header.view
-            self._log_parameters(snapshot)
+            if snapshot is not None and snapshot.header.view != self._seen:
+                await self._examine(snapshot)
+
+    async def _examine(self, snapshot: Snapshot) -> None:
+        self._log_parameters(snapshot)
+        tables = self._tables(snapshot)
+        if tables is None:
+            if not self._skipping:
+                reason = "this keeper's index does not hold the blocks of the view's cut"
+                log.warning("risk_checks_skipped", view=snapshot.header.view, why=reason)
+            self._skipping = True
+            return
+        self._seen, self._skipping = snapshot.header.view, False
+        if snapshot.legs:  # a snapshot that was fetched from a peer has none
             await trio.to_thread.run_sync(self._report, snapshot, tables)
-            await self._conservation.check(snapshot, tables)
+        self.imbalances = await self._conservation.check(snapshot, tables)
 
     def _log_parameters(self, snapshot: Snapshot) -> None:
         """Log the outcome of a governance proposal once."""
@@ -111,15 +120,8 @@ def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, 
     state = snapshot.state.rules.get(governance.STATE_KEY, b"")
     parameters = governance.in_force(parts.parameters, state)
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
-    ages = {
-        chain: max(0, ceil_div(now_ms - ref.timestamp * 1000, 1000))
-        for chain, ref in snapshot.cut.items()
-    }
-    marks = Marks(
-        {market: price.price_e8 for market, price in snapshot.state.prices.items()},
-        funding(network, tables),
-        parameters.margin,
-        ages,
+    marks = marks_of(
+        network, parameters.margin, snapshot.state.prices, tables, snapshot.cut, now_ms
     )
     rows = [
         (account, entry.sequence, 0, snapshot.legs.get(account, ()))

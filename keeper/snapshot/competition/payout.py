@@ -173,7 +173,8 @@ def _add_relaying(context: Context, track_records: dict[bytes, TrackRecord]) -> 
     """
     size, present = len(context.members), [observation.member for observation in context.observed]
     for decision in context.executed if present else ():
-        cost = context.parameters.margin.chain_of[decision.chain].transaction_cost
+        chain = context.parameters.margin.chain_of.get(decision.chain)
+        cost = 0 if chain is None else chain.transaction_cost
         if cost and decision.kind != "Award":
             first = int.from_bytes(decision.leaf[:4], "big")
             keeper = context.members[min(present, key=partial(turn_of, size=size, first=first))]

@@ -4,13 +4,12 @@ from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
-import trio
 from msgspec.structs import replace
 
-from keeper.common.errors import ConfigError, StoreBlockedError
+from keeper.common.errors import ConfigError
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.guard.wiring import open_store
-from keeper.node.standalone import RESTART_S, StandaloneNode
+from keeper.node.standalone import StandaloneNode
 from keeper.settings import config
 from keeper.settings import home as home_folder
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -36,20 +35,3 @@ async def test_a_broken_venue_stops_only_a_keeper_without_guarded_accounts(home)
     node = StandaloneNode(*home)
     with closing(node.store), closing(node.guard):
         assert any("missing_plug_in" in text for _, text in node.health().reasons)
-
-
-async def test_a_component_is_restarted_unless_the_disk_is_full(home, autojump_clock):
-    node = StandaloneNode(replace(home[0], venues={}), home[1])
-    errors = [StoreBlockedError("full"), KeyError("bug")]
-
-    async def component():
-        raise errors.pop()
-
-    with (
-        closing(node.store),
-        closing(node.guard),
-        pytest.raises((StoreBlockedError, ExceptionGroup)) as caught,
-    ):
-        await node._run_restarting("part", component)
-    assert "full" in repr(caught.value)
-    assert trio.current_time() == RESTART_S

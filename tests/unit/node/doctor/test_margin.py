@@ -36,7 +36,9 @@ FINE, ODD, BAD = Grade.OK, Grade.WARNING, Grade.FAILURE
 
 
 def sample(**changes: Any) -> EndpointSample:
-    return EndpointSample(**({"url": "http://a", "took_s": 0.1, "chain": A, "number": 9} | changes))
+    return EndpointSample(
+        **({"url": "http://a", "latency_s": 0.1, "chain": A, "number": 9} | changes)
+    )
 
 
 def together(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding:
@@ -64,9 +66,9 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("clock", BAD, lambda: machine.clock(1_000.0, [990, 1_003])),
     ("clock", ODD, lambda: machine.clock(1_000.0, [])),
     ("chain", FINE, lambda: chains.endpoints(A, [sample()])[0]),
-    ("chain", ODD, lambda: chains.endpoints(A, [sample(took_s=1.1)])[0]),
+    ("chain", ODD, lambda: chains.endpoints(A, [sample(latency_s=1.1)])[0]),
     ("chain", BAD, lambda: chains.endpoints(A, [sample(chain=1)])[0]),
-    ("chain", BAD, lambda: chains.endpoints(A, [sample(why="refused")])[0]),
+    ("chain", BAD, lambda: chains.endpoints(A, [sample(error="refused")])[0]),
     ("agreement", FINE, lambda: together(9, 14)),
     ("agreement", ODD, lambda: together(9, 15)),
     ("agreement", ODD, lambda: together(9, hashes=["0xaa"])),
@@ -105,7 +107,7 @@ def test_a_check_grades_what_it_measured(
 def test_an_address_is_shown_without_its_secrets() -> None:
     assert chains.redact_url("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
     assert chains.redact_url("/run/geth.ipc") == "/run/geth.ipc"
-    (found,) = chains.endpoints(A, [sample(url="https://user:pass@rpc.example/v3/key", why="no")])
+    (found,) = chains.endpoints(A, [sample(url="https://user:pass@rpc.example/v3/key", error="no")])
     assert "pass" not in found.message
     assert "key" not in found.message
 

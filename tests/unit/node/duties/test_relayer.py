@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,7 +16,7 @@ from keeper.common.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, decision_call
 from keeper.node.duties import authorization
 from keeper.node.duties.authorization import Authorizations
-from keeper.node.duties.relayer import DecisionRelayer
+from keeper.node.duties.relayer import HEADER_RETRY_S, DecisionRelayer
 from keeper.settings.network import GENERATION_2
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.state import AwardState, OpenAward
@@ -311,3 +311,20 @@ async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
     with trio.move_on_after(10):
         await relayer.run()
     assert sent[0] == sent_after_s
+
+
+async def test_a_header_that_was_not_mined_is_posted_again(autojump_clock):
+    archive, _ = env(1, 0)
+    archive.add_seal(1, (1, 2, 3), 0)
+    outcomes = [TaskOutcome(b"", Status.DROPPED), TaskOutcome(b"", Status.SUCCEEDED)]
+    executor = Mock(submit=AsyncMock(side_effect=outcomes))
+    spec = replace(SPEC, chains=(replace(SPEC.chain(CHAIN), contracts=(("Snapshots", VAULT),)),))
+    authorizations = Authorizations(spec, archive, MemoryLog(), {}, executor)
+    relayer = DecisionRelayer(spec, authorizations, executor, 0, 1, Metrics(), trio.current_time)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(relayer.run)
+        for attempts in (1, 2, 2):
+            relayer.on_seal(1)
+            await trio.sleep(HEADER_RETRY_S)
+            assert executor.submit.call_count == attempts
+        nursery.cancel_scope.cancel()

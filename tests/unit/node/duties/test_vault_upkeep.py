@@ -1,5 +1,6 @@
 """Members end what has waited in a vault, and move balances to the one that took over."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,6 +21,7 @@ from keeper.node.duties.vault_upkeep import DELAY_TURNS, MAX_CONCURRENT, VaultUp
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.veto import _CODEC, VetoRule
 from keeper.snapshot.decisions import AgreedPrice
+from keeper.snapshot.governance import STATE_KEY, GovernanceState
 from tests.support.clearing_model import NETWORK, USD, USDC, A, B, address
 
 READY, VAULT = 1_000, address(A, "Vault")
@@ -125,3 +127,11 @@ async def test_queued_decisions_are_finished_after_their_delay(
     queued = log(QUEUED_TOPIC, LEAF, bytes(31) + b"\1", data=(int.from_bytes(TOKEN, "big"), 7, 50))
     fixture = UpkeepFixture(int.from_bytes(LEAF[:4], "big") % 4, [queued], now, made)
     assert await fixture.begun(0) == calls
+
+
+async def test_the_transfer_minimum_follows_governance() -> None:
+    fixture = UpkeepFixture(0, holding(bytes(31) + b"\1"))
+    initial = Parameters.devnet([ChainId(A), ChainId(B)])
+    raised = replace(initial, clearing=replace(initial.clearing, transfer_minimum=6 * USD))
+    fixture.tender._snapshot.state.rules[STATE_KEY] = GovernanceState(raised.encode()).encode()
+    assert await fixture.begun(10**6) == 0

@@ -43,8 +43,19 @@ async def test_a_slow_clock_is_reported_in_every_mode(autojump_clock: object) ->
     chains: Any = {BASE: Chain()}
     assert await looked(GasBalanceMonitor(chains, {}, lambda: 99.0)) == []
     assert await looked(GasBalanceMonitor(chains, {}, lambda: 80.0)) == [
-        ("clock", "a new block is 20 s in its future")
+        ("clock", "the local clock is 20 s behind the newest block of Base")
     ]
+
+
+async def test_a_single_chain_in_the_future_is_named_as_a_possible_cause(autojump_clock):
+    class Earlier(Chain):
+        id = ChainId(1)
+
+        async def head(self):
+            return SimpleNamespace(timestamp=80, ref=SimpleNamespace(number=1), base_fee=0)
+
+    ((_, cause),) = await looked(GasBalanceMonitor({BASE: Chain(), 1: Earlier()}, {}, lambda: 80.0))
+    assert "Base; no other chain confirms this" in cause
 
 
 @pytest.mark.parametrize(

@@ -101,3 +101,10 @@ async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) 
     halted = next(iter(shop.dashboard.active_alerts(shop.now)))
     assert halted.kind == "halted"
     assert halted.cause.endswith(f"; {missing[2]}; {missing[3]}")
+
+
+def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
+    shop = DashboardFixture(tmp_path)
+    shop.work.risk.imbalances = ("chain 1: the vault holds 4 of 0xaa, accounts 5",)
+    (alert,) = shop.dashboard.active_alerts(shop.now)
+    assert (alert.kind, alert.cause) == ("conservation", shop.work.risk.imbalances[0])

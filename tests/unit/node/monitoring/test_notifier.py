@@ -39,7 +39,7 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
         await trio.sleep(1)
         good = ["K: The disk is full", "K: Your keeper lacks gas"]
         assert told["good://"] == good
-        await trio.sleep(3_600)
+        await trio.sleep(2 * 635)  # the retries of both messages, with no pause after the last
         nursery.cancel_scope.cancel()
     assert told == {
         "good://": good,

@@ -12,7 +12,7 @@ from keeper.common.hashing import keccak
 from keeper.margin.breaker import BreakerLevel, RestrictedAction
 from keeper.node.duties.false_heads import FalseHeadReporter
 from keeper.snapshot.competition.false_heads import FalseHead, find_false_heads
-from keeper.transactions.request import Status
+from keeper.transactions.request import Status, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner, sign_observation
 from p2p.types import Committee, Member, SignedObservation
 from tests.simulation.test_margin_breaker_rule import graded
@@ -103,7 +103,7 @@ class Sent:
     async def submit(self, intent: Any) -> Any:
         await trio.lowlevel.checkpoint()
         self.intents.append(intent)
-        return SimpleNamespace(status=Status.SUCCEEDED)
+        return TaskOutcome(intent.key, Status.SUCCEEDED)
 
 
 async def reported(*observations: SignedObservation) -> list[Any]:

@@ -1,0 +1,97 @@
+"""Keep a bug in one component from ending consensus or the guard, and report it as an alert.
+
+A `LocalError`, such as a full disk or a bad setting, still ends the node, because the supervisor or
+the operator must resolve it.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any, TypeVar
+
+import structlog
+import trio
+
+from keeper.common.errors import LocalError
+from keeper.node.monitoring.alerts import Alert, Remedy
+
+log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+
+RESTART_S = 10.0
+"""The delay before a failed component runs again. Its failure is reported for this long."""
+
+
+class Restarter:
+    """Runs named components, and records their unexpected exceptions."""
+
+    def __init__(self) -> None:
+        self._failures: dict[str, tuple[float, str]] = {}
+        """The latest failure of each component, as (end of its report, description)."""
+
+    async def run(
+        self,
+        name: str,
+        run: Callable[[], Awaitable[None]],
+        rebuild: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Run a component until it returns, and restart it after an unexpected exception.
+
+        Args:
+            name: the component's name in logs and alerts.
+            run: runs the component.
+            rebuild: replaces a component whose memory is invalid once its tasks were cancelled.
+        """
+        while True:
+            try:
+                await run()
+                break
+            except* LocalError:
+                raise
+            except* Exception as group:  # noqa: BLE001 it is logged and raises an alert
+                self._record(name, group)
+            await trio.sleep(RESTART_S)
+            rebuild()
+
+    def call(self, name: str, handler: Callable[[T], object], event: T) -> None:
+        """Pass an event to a component. An unexpected exception does not reach the caller."""
+        try:
+            handler(event)
+        except LocalError:
+            raise
+        except Exception as error:  # noqa: BLE001 it is logged and raises an alert
+            if name not in self.failures():  # events arrive twice a second
+                self._record(name, error)
+
+    def _record(self, name: str, error: BaseException) -> None:
+        log.error("component_failed", component=name, exc_info=error)
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        text = f"the {name} failed and is retried: {error!r}"[:400]
+        self._failures[name] = trio.current_time() + RESTART_S, text
+
+    def failures(self) -> dict[str, str]:
+        """Return a description for each component that failed within the last `RESTART_S`."""
+        return {
+            name: text
+            for name, (until, text) in self._failures.items()
+            if trio.current_time() < until
+        }
+
+    def health_entries(self) -> tuple[tuple[str, str], ...]:
+        """Return the failures as (code, text) for /readyz."""
+        return tuple(("component", text) for text in self.failures().values())
+
+    # dashboard source
+
+    def poll(self, now: float) -> None:
+        """Do nothing, because failures expire by time."""
+
+    def active_alerts(self, now: float) -> Iterator[Alert]:
+        """Yield an alert for each failed component."""
+        step = Remedy("Report this as a bug, with the log's component_failed entry.")
+        for name, text in self.failures().items():
+            yield Alert("component", name, text, (step,))
+
+    def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
+        """Return no dashboard section."""
+        return {}

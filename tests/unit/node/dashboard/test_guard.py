@@ -1,0 +1,20 @@
+"""The guard's section of the dashboard."""
+
+import pytest
+
+from keeper.guard.rescue import Rescue, RescueMethod
+from keeper.node.dashboard.guard import TOTAL_LABELS, total_kind
+
+
+@pytest.mark.parametrize(
+    ("method", "fields", "label"),
+    [
+        (RescueMethod.REPAY, {}, "Repaid with the keeper's funds"),
+        (RescueMethod.REPAY, {"venue": "perps"}, "Margin added at exchanges"),
+        (RescueMethod.UNWIND, {"venue": "perps"}, "Positions closed at exchanges"),
+        (RescueMethod.TRANSFER, {"venue": "perps", "outgoing": True}, "Profit withdrawn"),
+    ],
+)
+def test_actions_at_exchanges_are_not_counted_as_repayments(method, fields, label):
+    rescue = Rescue(b"", b"", method, 1, 1, "", 0, 0, **fields)
+    assert TOTAL_LABELS[total_kind(rescue)] == label
