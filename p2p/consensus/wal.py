@@ -9,7 +9,7 @@
 
 A config is the hash of a committee and its parameters. If the log was not opened for a config,
 because it was lost or never created, the consensus state machine (the core) waits until it cannot
-contradict a vote that the log lacks. Both implementations pass the same tests.
+contradict a vote that the log lacks.
 """
 
 import contextlib
@@ -31,7 +31,7 @@ that is further behind skips to a recent certified block. Without a bound, 50 kB
 MAX_EVIDENCE_PER_MEMBER = 4
 """Evidence kept per member and committee. One pair suffices, and a member can cause one per view.
 """
-_PRUNE_EVERY = 256
+PRUNE_EVERY = 256
 """Final views between two prunings: each costs one scan of an index."""
 
 
@@ -98,101 +98,6 @@ class VoteLog(Protocol):
         ...
 
 
-class MemoryLog:
-    """A log for simulations: what was written survives a simulated crash of the core."""
-
-    def __init__(self, history_views: int = HISTORY_VIEWS) -> None:
-        self._history_views = history_views
-        self._opened: set[bytes] = set()
-        self._votes: dict[tuple[int, int], dict[Kind, Vote]] = {}
-        self._proposals: dict[tuple[int, int, bytes], Proposal] = {}
-        self._certificates: dict[tuple[int, int, Kind], Certificate] = {}
-        self._finals: dict[tuple[int, int], Final] = {}
-        self._evidence: list[Evidence] = []
-
-    def write(self, records: Sequence[Record]) -> None:
-        """Append records."""
-        for record in records:
-            match record:
-                case OpenedLog():
-                    self._opened.add(record.config)
-                case Vote():
-                    by_kind = self._votes.setdefault((record.epoch, record.view), {})
-                    by_kind.setdefault(record.kind, record)
-                case Proposal():
-                    key = (record.epoch, record.view, digest_of(record))
-                    self._proposals.setdefault(key, record)
-                case Certificate():
-                    certificate_key = (record.epoch, record.view, record.kind)
-                    self._certificates.setdefault(certificate_key, record)
-                case Final():
-                    self._finals[record.epoch, record.view] = record
-                    if record.view % _PRUNE_EVERY == 0:
-                        self._prune(record.view - self._history_views)
-                case Evidence():
-                    if _has_space_for(record, self._evidence):
-                        self._evidence.append(record)
-
-    def _prune(self, below: int) -> None:
-        self._votes = {k: v for k, v in self._votes.items() if k[1] >= below}
-        self._finals = {k: v for k, v in self._finals.items() if k[1] >= below}
-        self._proposals = {k: v for k, v in self._proposals.items() if k[1] >= below}
-        self._certificates = {k: v for k, v in self._certificates.items() if k[1] >= below}
-
-    def restore(self, epoch: int, config: bytes) -> Restored:
-        """Return the stored state of an epoch."""
-        final = max(
-            (f for (e, _), f in self._finals.items() if e == epoch),
-            key=lambda f: f.view,
-            default=None,
-        )
-        after = final.view if final else 0
-        tick = self._proposals[epoch, final.view, final.digest].tick if final else 0
-        return Restored(
-            config in self._opened,
-            tuple(
-                vote
-                for (e, view), by_kind in sorted(self._votes.items())
-                if e == epoch and view >= after
-                for vote in by_kind.values()
-            ),
-            tuple(
-                self._proposals[key]
-                for key in sorted(self._proposals)
-                if key[0] == epoch and key[1] > after
-            ),
-            tuple(
-                self._certificates[key]
-                for key in sorted(self._certificates)
-                if key[0] == epoch and key[1] >= after
-            ),
-            final,
-            tick,
-        )
-
-    def proposal(self, epoch: int, view: int, digest: bytes) -> Proposal | None:
-        """Return a block's body."""
-        return self._proposals.get((epoch, view, digest))
-
-    def certificate(self, epoch: int, kind: Kind, view: int) -> Certificate | None:
-        """Return the certificate of a kind for a view."""
-        return self._certificates.get((epoch, view, kind))
-
-    def votes(self, epoch: int, view: int) -> tuple[Vote, ...]:
-        """Return this keeper's own votes in a view."""
-        by_kind = self._votes.get((epoch, view), {})
-        return tuple(by_kind[kind] for kind in Kind if kind in by_kind)
-
-    def finals(self, epoch: int, from_view: int, limit: int) -> tuple[Final, ...]:
-        """Return final blocks after a view, oldest first."""
-        views = sorted(v for e, v in self._finals if e == epoch and v > from_view)
-        return tuple(self._finals[epoch, view] for view in views[:limit])
-
-    def evidence(self) -> tuple[Evidence, ...]:
-        """Return every pair kept, oldest first."""
-        return tuple(self._evidence)
-
-
 _SCHEMA = (
     "CREATE TABLE agreement_opened (config BLOB PRIMARY KEY)",
     "CREATE TABLE agreement_votes (epoch INTEGER, view INTEGER, kind INTEGER, raw BLOB NOT NULL,"
@@ -234,10 +139,10 @@ class StoreLog:
         store = self._store
         with store.durable() if needs_fsync(records) else store.cached() as connection:
             for record in records:
-                if isinstance(record, Evidence) and not _has_space_for(record, self.evidence()):
+                if isinstance(record, Evidence) and not has_space_for(record, self.evidence()):
                     continue
                 connection.execute(*_insert(record))
-                if isinstance(record, Final) and record.view % _PRUNE_EVERY == 0:
+                if isinstance(record, Final) and record.view % PRUNE_EVERY == 0:
                     below = record.view - self._history_views
                     for statement in _PRUNE:
                         connection.execute(statement, (below,))
@@ -307,7 +212,7 @@ class StoreLog:
         return tuple(Evidence(_raw(c), _vote(a), _vote(b)) for c, a, b in rows)
 
 
-def _has_space_for(evidence: Evidence, stored: Sequence[Evidence]) -> bool:
+def has_space_for(evidence: Evidence, stored: Sequence[Evidence]) -> bool:
     """Return whether fewer than `MAX_EVIDENCE_PER_MEMBER` pairs are stored against this culprit."""
     culprit = evidence.config, evidence.culprit
     return sum((pair.config, pair.culprit) == culprit for pair in stored) < MAX_EVIDENCE_PER_MEMBER

@@ -26,7 +26,7 @@ from p2p.consensus.effects import (
     Timing,
 )
 from p2p.consensus.signing import EcdsaSigner, VoteSigner, recover, sign_observation
-from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
+from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.service import ConsensusService
 from p2p.types import Committee, Member, Message, Proposal, SignedObservation
 from p2p.wire import decode, encode
@@ -34,6 +34,7 @@ from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._nodes import Job, Node, percentile_ms, run
 from tests.support.consensus_cluster import NETWORK, Cluster, Keeper, NetworkFaults, ToyApplication
 from tests.support.consensus_restarts import LINKS, FinalOnlyKeeper, goes_on
+from tests.support.memory_log import MemoryLog
 from tests.support.p2p_contract import id_of
 
 CALM = NetworkFaults(calm_at=0.0)

@@ -18,7 +18,6 @@ from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
 from keeper.snapshot.derive import genesis
 from keeper.transactions.request import Intent, Status, TaskOutcome
-from p2p.consensus.wal import MemoryLog
 from p2p.types import Certificate, Kind, Proposal
 from p2p.wire import digest_of
 from tests.support.contracts import (
@@ -33,6 +32,7 @@ from tests.support.contracts import (
     make_seal,
     vote_digest,
 )
+from tests.support.memory_log import MemoryLog
 from tests.support.snapshots import setting
 
 VIEW = 5

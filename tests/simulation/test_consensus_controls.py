@@ -11,7 +11,7 @@ import pytest
 from p2p.consensus import core
 from p2p.consensus.core import Consensus
 from p2p.consensus.voting import slash_arguments, verify_evidence
-from p2p.consensus.wal import MemoryLog, OpenedLog, Record
+from p2p.consensus.wal import OpenedLog, Record
 from p2p.types import Committee, Kind, Message, Proposal
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.simulation.byzantine.twins import Twins
@@ -22,6 +22,7 @@ from tests.support.consensus_cluster import (
     NetworkFaults,
     make_committee,
 )
+from tests.support.memory_log import MemoryLog
 
 SPLIT = NetworkFaults(calm_at=1.5, loss=0.0, jitter_s=0.0, partition=True)
 

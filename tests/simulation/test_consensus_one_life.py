@@ -8,9 +8,10 @@ import pytest
 
 from keeper.common.hashing import keccak
 from p2p.consensus.signing import sign_observation
-from p2p.consensus.wal import MemoryLog, OpenedLog
+from p2p.consensus.wal import OpenedLog
 from p2p.types import Message
 from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults, UncheckedCore
+from tests.support.memory_log import MemoryLog
 
 CALM = NetworkFaults(calm_at=0.0)
 

@@ -4,10 +4,11 @@ import pytest
 
 from p2p.consensus.effects import Broadcast, Finalized, Jumped, Persist
 from p2p.consensus.history import answer_sync, finalized_since
-from p2p.consensus.wal import MemoryLog, OpenedLog
+from p2p.consensus.wal import OpenedLog
 from p2p.types import Certificate, Heartbeat, Kind, Need, Proposal, Vote
 from tests.simulation.byzantine.silent import Silent
 from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
+from tests.support.memory_log import MemoryLog
 
 CALM = NetworkFaults(calm_at=0.0)
 

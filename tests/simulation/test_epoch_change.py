@@ -31,7 +31,7 @@ from p2p.consensus.chain import Start
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.signing import EcdsaSigner, sign_observation
-from p2p.consensus.wal import MemoryLog, OpenedLog
+from p2p.consensus.wal import OpenedLog
 from p2p.frost.ceremony import Ceremony, Completed
 from p2p.frost.ceremony_service import run_ceremony
 from p2p.frost.keyfile import TEST_KDF_COST
@@ -42,6 +42,7 @@ from p2p.simulated import SimulatedNetwork, SimulatedWire
 from p2p.sync import HistoryServer
 from p2p.types import Committee, History, Member
 from tests.support.consensus_cluster import ToyApplication
+from tests.support.memory_log import MemoryLog
 from tests.support.p2p_contract import id_of, ids, seed_of
 
 ROOTS = (bytes(32), bytes(32), bytes(32))

@@ -13,7 +13,7 @@ from keeper.common.reasons import Reason
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.signing import EcdsaSigner, sign_observation
-from p2p.consensus.wal import MemoryLog, OpenedLog
+from p2p.consensus.wal import OpenedLog
 from p2p.port import Topic
 from p2p.service import ConsensusService
 from p2p.simulated import LinkFaults, SimulatedNetwork, SimulatedWire
@@ -21,6 +21,7 @@ from p2p.sync import Follower, HistoryServer
 from p2p.types import Certificate, Committee, Kind, Member
 from p2p.wire import encode
 from tests.support.consensus_cluster import ToyApplication
+from tests.support.memory_log import MemoryLog
 from tests.support.p2p_contract import id_of, ids, seed_of
 
 SIZE, FOLLOWER, OUTSIDER = 4, 8, 9

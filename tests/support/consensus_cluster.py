@@ -34,7 +34,7 @@ from p2p.consensus.effects import (
 from p2p.consensus.history import finalized_since
 from p2p.consensus.signing import SignatureVerifier, VoteSigner, sign_observation, vote_hash
 from p2p.consensus.voting import Evidence, VoteTally, verify_evidence
-from p2p.consensus.wal import MemoryLog, OpenedLog
+from p2p.consensus.wal import OpenedLog
 from p2p.types import (
     Certificate,
     Committee,
@@ -45,6 +45,7 @@ from p2p.types import (
     Vote,
 )
 from p2p.wire import digest_of
+from tests.support.memory_log import MemoryLog
 
 NETWORK = keccak(b"simulated network")
 

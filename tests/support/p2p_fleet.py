@@ -29,7 +29,7 @@ from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Effect, Finalized, Timing
 from p2p.consensus.history import finalized_since
 from p2p.consensus.signing import EcdsaSigner, sign_observation
-from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
+from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.identity import peer_id_text
 from p2p.port import Limits
 from p2p.score_store import StoredScores
@@ -38,6 +38,7 @@ from p2p.sync import Follower, HistoryServer
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.consensus_cluster import ToyApplication
+from tests.support.memory_log import MemoryLog
 from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 

@@ -24,7 +24,6 @@ from keeper.common.metrics import Metrics
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Timing
 from p2p.consensus.signing import EcdsaSigner
-from p2p.consensus.wal import MemoryLog
 from p2p.identity import peer_id_text
 from p2p.port import Limits
 from p2p.scoring import ACCEPT, Verdict
@@ -32,6 +31,7 @@ from p2p.service import Channel, ConsensusService
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.consensus_cluster import ToyApplication
+from tests.support.memory_log import MemoryLog
 from tests.support.p2p_contract import TIMEOUT_S, id_of, seed_of
 from tests.support.waiting import fail_after
 

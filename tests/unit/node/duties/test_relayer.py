@@ -27,7 +27,7 @@ from keeper.snapshot.seals import SealedView
 from keeper.transactions.ledger import NewTask, TransactionLedger
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent, Status, TaskOutcome
-from p2p.consensus.wal import MemoryLog
+from tests.support.memory_log import MemoryLog
 from tests.support.snapshots import CHAIN, SPEC, VAULT, setting
 
 

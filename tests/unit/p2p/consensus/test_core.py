@@ -31,7 +31,7 @@ from p2p.consensus.effects import (
 from p2p.consensus.history import answer_need
 from p2p.consensus.signing import sign_observation, vote_hash
 from p2p.consensus.voting import certificate_of
-from p2p.consensus.wal import MemoryLog, OpenedLog, StoreLog
+from p2p.consensus.wal import OpenedLog, StoreLog
 from p2p.types import (
     NO_DIGEST,
     Certificate,
@@ -47,6 +47,7 @@ from p2p.types import (
 )
 from p2p.wire import MAX_BODY, MAX_FRAME, decode, digest_of, encode
 from tests.support.consensus_cluster import CheapSigner, ToyApplication, make_committee
+from tests.support.memory_log import MemoryLog
 
 COMMITTEE = make_committee(4)
 SIGNERS = [CheapSigner(member.address) for member in COMMITTEE.members]

@@ -15,15 +15,7 @@ from p2p.consensus.effects import Noted
 from p2p.consensus.history import answer_need, answer_sync, finalized_since, verify_history
 from p2p.consensus.journal import Journal
 from p2p.consensus.voting import Evidence
-from p2p.consensus.wal import (
-    MAX_EVIDENCE_PER_MEMBER,
-    Final,
-    MemoryLog,
-    OpenedLog,
-    Record,
-    StoreLog,
-    VoteLog,
-)
+from p2p.consensus.wal import MAX_EVIDENCE_PER_MEMBER, Final, OpenedLog, Record, StoreLog, VoteLog
 from p2p.types import (
     NO_DIGEST,
     Certificate,
@@ -37,6 +29,7 @@ from p2p.types import (
 )
 from p2p.wire import MAX_BODY, MAX_FRAME, VIEW_BITS, decode, digest_of, encode
 from tests.support.consensus_cluster import CheapSigner, Cluster, NetworkFaults, make_committee
+from tests.support.memory_log import MemoryLog
 
 CONFIG = keccak(b"config")
 SIG = bytes(64)
