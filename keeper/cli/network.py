@@ -34,7 +34,8 @@ from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId, symbol_text
-from keeper.devnet import network_plan
+from keeper.devnet import block_timing, network_plan, plan_parameters
+from keeper.devnet.block_timing import BlockTiming
 from keeper.devnet.deploy import (
     Delays,
     DeploymentStart,
@@ -42,7 +43,7 @@ from keeper.devnet.deploy import (
     account_id,
     deploy_chain,
 )
-from keeper.devnet.network_plan import BlockTiming, ChainPlan, NetworkPlan
+from keeper.devnet.network_plan import ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
 from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -93,7 +94,7 @@ async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
             *(market.feed for market in chain.markets),
         ]
         feeds += [feed.address for feed in plan.ledger_feeds(chain.id)]
-        measure = partial(network_plan.measure, feeds=feeds)
+        measure = partial(block_timing.measure, feeds=feeds)
         timings[chain.id] = await with_chain(chain.rpc, chain.id, measure)
     return timings
 
@@ -105,8 +106,8 @@ def _check_plan(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Paramete
         ConfigError: a token, a feed or the parameters do not work on one of the chains.
     """
     timings = trio.run(_block_timings, plan)
-    parameters = network_plan.parameters(plan, timings)
-    faults = list(network_plan.faults(plan, timings, parameters))
+    parameters = plan_parameters.parameters(plan, timings)
+    faults = list(plan_parameters.faults(plan, timings, parameters))
     if faults:
         remedy = "correct the plan's feeds or parameters, or remove the chain"
         raise ConfigError("; ".join(faults), remedy=remedy)
@@ -155,13 +156,13 @@ def verify(
     rows[SEATS] = describe_takeover(
         plan.committee_size, parameters.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
-    rows["bond value"] = network_plan.describe_bond_value(plan, timings, parameters)
+    rows["bond value"] = plan_parameters.describe_bond_value(plan, timings, parameters)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if _descriptor(path).exists():
         rows |= deployed_rows(plan, descriptor.load(_descriptor(path)))
-    warning = network_plan.bond_value_warning(plan, timings)
+    warning = plan_parameters.bond_value_warning(plan, timings)
     if as_json:
         print_json(rows | ({"warning": warning} if warning else {}))
     else:
@@ -228,9 +229,9 @@ def deploy(path: File, key: Key) -> None:
     if "parameters" in started:  # they depend on measurements, and sent contracts contain some
         parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
     typer.echo(
-        f"bond value: {network_plan.describe_bond_value(plan, timings, parameters)}", err=True
+        f"bond value: {plan_parameters.describe_bond_value(plan, timings, parameters)}", err=True
     )
-    if warning := network_plan.bond_value_warning(plan, timings):
+    if warning := plan_parameters.bond_value_warning(plan, timings):
         typer.echo(f"WARNING: {warning}", err=True)
     typer.echo("If this is interrupted, repeat the command to continue.", err=True)
     spec = trio.run(_deploy, plan, timings, parameters, secret, started)

@@ -4,8 +4,8 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.devnet import network_plan
-from keeper.devnet.network_plan import BlockTiming
+from keeper.devnet import network_plan, plan_parameters
+from keeper.devnet.block_timing import BlockTiming
 from keeper.settings.parameters import Parameters
 
 FEED = b"\2" * 20
@@ -23,11 +23,11 @@ def planned(folder, hub, token, extra=""):
     timings = {
         hub: BlockTiming(2_000, 60, prices_e8={FEED: (1 if token == "USDC" else 4_000) * 10**8})
     }
-    numbers = network_plan.parameters(plan, timings)
+    numbers = plan_parameters.parameters(plan, timings)
     return (
         numbers.competition.bond_per_unit,
-        network_plan.describe_bond_value(plan, timings, numbers),
-        list(network_plan.faults(plan, timings, numbers)),
+        plan_parameters.describe_bond_value(plan, timings, numbers),
+        list(plan_parameters.faults(plan, timings, numbers)),
     )
 
 
@@ -55,9 +55,9 @@ def test_a_price_far_from_the_feed_is_a_warning(tmp_path, dollars, effect):
     planned(tmp_path, ETHEREUM, "WETH", f"native_usd = {dollars}")
     plan = network_plan.read(tmp_path / "plan")
     timing = BlockTiming(2_000, 60, prices_e8={FEED: 4_000 * 10**8})
-    text = network_plan.bond_value_warning(plan, {ETHEREUM: timing})
+    text = plan_parameters.bond_value_warning(plan, {ETHEREUM: timing})
     assert f"are too {effect}." in text if effect else not text
-    assert not network_plan.bond_value_warning(plan, {ETHEREUM: BlockTiming(2_000, 60)})
+    assert not plan_parameters.bond_value_warning(plan, {ETHEREUM: BlockTiming(2_000, 60)})
 
 
 def test_another_native_token_is_never_valued_as_ether(tmp_path):
@@ -80,7 +80,7 @@ def test_a_bitcoin_chain_gets_its_collateral_and_its_delays(tmp_path):
     pinned = f'start_block = 2016\npin = "0x{"AB" * 32}"'
     assert with_ledger(tmp_path, "Bitcoin-Testnet4", pinned) == []
     plan = network_plan.read(tmp_path / "plan")
-    numbers = network_plan.parameters(plan, {ETHEREUM: BlockTiming(2_000, 60)})
+    numbers = plan_parameters.parameters(plan, {ETHEREUM: BlockTiming(2_000, 60)})
     margin = Parameters.decode(numbers.encode()).margin
     assert (margin.chain_of[900].finality_s, plan.ledgers[0].spec.pin) == (6_300, "ab" * 32)
     assert margin.asset_of[symbol("BTC")].underlying == symbol("BTC")
@@ -105,5 +105,5 @@ def test_an_invalid_bitcoin_chain_is_named(tmp_path, ledger, extra, cause):
 def test_a_parameter_set_without_one_of_the_chains_is_a_fault(tmp_path):
     planned(tmp_path, ETHEREUM, "WETH")
     plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 60)}
-    faults = network_plan.faults(plan, timings, Parameters.devnet([POLYGON]))
+    faults = plan_parameters.faults(plan, timings, Parameters.devnet([POLYGON]))
     assert "chain 1: the parameter set has no entry for it in margin.chains" in faults
