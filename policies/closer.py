@@ -21,7 +21,7 @@ class CloserConfig(LiquidationConfig, frozen=True, forbid_unknown_fields=True):
     close_most: Annotated[
         bool,
         msgspec.Meta(
-            description="Close what the venue lets, not only what restores the target.",
+            description="Close as much as the venue allows, even beyond the target health.",
             extra_json_schema={"updatable": True},
         ),
     ] = True

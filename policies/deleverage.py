@@ -53,10 +53,15 @@ class DeleverageConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = 1_150_000
     margin_ppm: Annotated[
         int,
-        msgspec.Meta(ge=1_000, le=1_000_000, description="Requirement a closed unit frees."),
+        msgspec.Meta(
+            ge=1_000, le=1_000_000, description="Margin freed, as a share of the value closed."
+        ),
     ] = 50_000
     cost_ppm: Annotated[
-        int, msgspec.Meta(ge=0, le=100_000, description="What closing a unit costs.")
+        int,
+        msgspec.Meta(
+            ge=0, le=100_000, description="Cost of closing, as a share of the value closed."
+        ),
     ] = 1_000
     max_age_ms: Annotated[
         int, msgspec.Meta(ge=0, description="Oldest price to act on, in milliseconds.")

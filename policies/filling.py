@@ -40,31 +40,37 @@ class FillingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The operator's settings."""
 
     least_profit: Annotated[
-        int, msgspec.Meta(ge=0, description="Least profit of a delivery, in µUSD.")
+        int, msgspec.Meta(ge=0, description="Minimum profit of a fill, in µUSD.")
     ] = 10_000
     least_profit_ppm: Annotated[
-        int, msgspec.Meta(ge=0, le=PPM, description="Least profit as a share of what is delivered.")
+        int,
+        msgspec.Meta(ge=0, le=PPM, description="Minimum profit as a share of the value filled."),
     ] = 100
     rescue_ppm: Annotated[
         int,
         msgspec.Meta(
-            ge=0, le=PPM, description="Share of that asked of an order that an account needs soon."
+            ge=0,
+            le=PPM,
+            description="Share of the minimum profit that an urgently needed order must earn.",
         ),
     ] = 0
     most_value: Annotated[
-        int, msgspec.Meta(ge=0, description="Most to deliver for one order, in µUSD.")
+        int, msgspec.Meta(ge=0, description="Maximum value of one order, in µUSD.")
     ] = 100_000_000_000
     return_ppm: Annotated[
-        int, msgspec.Meta(ge=0, le=PPM, description="Cost of the way back where no lane is known.")
+        int,
+        msgspec.Meta(
+            ge=0, le=PPM, description="Cost of moving a payment back if no route is known."
+        ),
     ] = 500
     holding_ppm_per_day: Annotated[
         int, msgspec.Meta(ge=0, le=PPM, description="Cost per day of funds that wait to be paid.")
     ] = 200
     settle_ms: Annotated[
-        int, msgspec.Meta(ge=0, description="From a delivery to its payment, and back.")
+        int, msgspec.Meta(ge=0, description="Time from a fill until its payment is back.")
     ] = 600_000
     spare_ms: Annotated[
-        int, msgspec.Meta(ge=0, description="Least time left before the deadline.")
+        int, msgspec.Meta(ge=0, description="Minimum time left before the deadline.")
     ] = 10_000
     gas_units: Annotated[
         int,

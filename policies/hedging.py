@@ -69,18 +69,18 @@ class HedgingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         bool,
         msgspec.Meta(description="Whether own funds count.", extra_json_schema={"updatable": True}),
     ] = True
-    band: Annotated[
-        int, _number("Most that the net of a coin may be worth, long or short, in µUSD.")
-    ] = 10_000 * USD
-    start_ppm: Annotated[int, _ppm("Share of the band from which on to act.")] = 850_000
-    target_ppm: Annotated[int, _ppm("Share of the band to come back to.")] = 600_000
+    band: Annotated[int, _number("Maximum net exposure to one asset, long or short, in µUSD.")] = (
+        10_000 * USD
+    )
+    start_ppm: Annotated[int, _ppm("Share of the band at which hedging starts.")] = 850_000
+    target_ppm: Annotated[int, _ppm("Share of the band that a hedge returns to.")] = 600_000
     most_value: Annotated[int, _number("Largest position of one market at a venue, in µUSD.")] = (
         1_000_000 * USD
     )
-    max_cost_ppm: Annotated[int, _ppm("Most to pay for a trade, funding included.")] = 10_000
-    hold_ms: Annotated[
-        int, _number("How long a position stays, mostly: so much funding counts.")
-    ] = 8 * HOUR_MS
+    max_cost_ppm: Annotated[int, _ppm("Maximum cost of a trade, including funding.")] = 10_000
+    hold_ms: Annotated[int, _number("Expected holding time, over which funding is counted.")] = (
+        8 * HOUR_MS
+    )
     waiting_ppm: Annotated[
         int, _ppm("Cost of waiting an hour for a trade, as a share of its worth.")
     ] = 6_000
@@ -282,13 +282,13 @@ class Hedging:
         if index.stopped(action, venue.chain, venue.market, venue.account):
             return "a breaker stops it"
         if exposure.would_self_trade(venue, side):
-            return "it would meet an own position or order there"
+            return "it would trade against an own position or order"
         if not closes and (size - int(venue.waiting)) * side < 0:
             return "the position there is being closed"
         if closes:
             max_value = worth + 1
         elif venue.until_ms <= view.now_ms + venue.latency_ms:
-            return "no credit that lasts"
+            return "the credit expires before the trade"
         else:
             max_value = min(venue.room, config.most_value - worth)
         if max_value <= 0:

@@ -50,12 +50,12 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     close_most: Annotated[
         bool,
         msgspec.Meta(
-            description="Close what the venue lets, not only what restores the target.",
+            description="Close as much as the venue allows, even beyond the target health.",
             extra_json_schema=_LIVE,
         ),
     ] = False
     bid_share_ppm: Annotated[int, _ppm("Share of the profit above min_profit to bid.")] = 800_000
-    min_profit: Annotated[int, _non_negative("Least profit to keep, µUSD.")] = 1_000_000
+    min_profit: Annotated[int, _non_negative("Minimum profit after the bid, µUSD.")] = 1_000_000
     max_impact_ppm: Annotated[int, _ppm("Largest price impact of one close.")] = 20_000
     max_volume: Annotated[
         int, _non_negative("µUSD of one market closed per window; 0: no cap.")
@@ -64,9 +64,11 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
         int, msgspec.Meta(ge=1_000, le=86_400_000, description="Length of the volume window.")
     ] = 60_000
     max_age_ms: Annotated[int, _non_negative("Oldest price to act on, in milliseconds.")] = 60_000
-    no_show_ppm: Annotated[int, _ppm("How often an award is missed; prices the lock.")] = 2_000
+    no_show_ppm: Annotated[
+        int, _ppm("Expected share of missed awards, which forfeit the locked bond.")
+    ] = 2_000
     ttl_ms: Annotated[
-        int, msgspec.Meta(ge=100, le=600_000, description="How long a bid stands.")
+        int, msgspec.Meta(ge=100, le=600_000, description="How long a bid is valid.")
     ] = 5_000
 
 

@@ -46,7 +46,7 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The operator's settings."""
 
     floor: Annotated[
-        int, msgspec.Meta(ge=0, description="Least to keep of every asset at every place.")
+        int, msgspec.Meta(ge=0, description="Minimum balance of every asset on every chain.")
     ] = 0
     weight_ppm: Annotated[
         int, msgspec.Meta(ge=1, le=PPM, description="Weight of the newest outflow.")
@@ -55,13 +55,13 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         int, msgspec.Meta(ge=1, le=PPM, description="Cost of idle funds per day.")
     ] = 200
     max_cost_ppm: Annotated[
-        int, msgspec.Meta(ge=0, le=PPM, description="Most to pay for a transfer.")
+        int, msgspec.Meta(ge=0, le=PPM, description="Maximum cost of a transfer.")
     ] = 3_000
     deadline_ms: Annotated[
         int, msgspec.Meta(ge=1_000, description="Slowest lane to use, 95th percentile.")
     ] = 3_600_000
     max_security: Annotated[
-        int, msgspec.Meta(ge=0, le=3, description="Worst class to use: 3 is a multisig.")
+        int, msgspec.Meta(ge=0, le=3, description="Weakest security class to use: 3 is a multisig.")
     ] = 2
     reserve_ppm: Annotated[
         int,

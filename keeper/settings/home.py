@@ -87,7 +87,7 @@ def create(
                 remedy="give one for each chain",
             )
     if not endpoints:
-        raise ConfigError("no chain is named", where="--rpc", remedy="write CHAIN=URL")
+        raise ConfigError("no chain was given", where="--rpc", remedy="write CHAIN=URL")
     if p2p_port is not None and not 1 <= p2p_port <= 65_535:
         raise ConfigError(
             f"{p2p_port} is not a valid port", where="--p2p-port", remedy="1 to 65535"

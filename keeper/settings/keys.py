@@ -131,7 +131,7 @@ def create(
     for name in (OPERATOR_KEY_FILE, IDENTITY_KEY_FILE):
         if (folder / name).exists():
             raise KeyFileError(
-                "a key file is there already",
+                "the key file already exists",
                 where=str(folder / name),
                 remedy="keys are never overwritten: choose another home",
             )

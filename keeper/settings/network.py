@@ -267,7 +267,7 @@ def _chain_from_json(row: dict[str, Any]) -> ChainSpec:
         raise ValueError(f"unknown contracts {sorted(unknown)}")
     heartbeats = row.get("heartbeats", {})
     if without_feed := heartbeats.keys() - row["feeds"].keys():
-        raise ValueError(f"a heartbeat of {min(without_feed)}, which has no feed")
+        raise ValueError(f"{min(without_feed)} has a heartbeat but no feed")
     return ChainSpec(
         ChainId(int(row["id"])),
         tuple(

@@ -2,11 +2,12 @@
 
 ReplyRateLimit  limits each member's requests, since replies are 100 times larger
 Presence        skips a leader that was silent while a quorum was active
-Doppelganger    a keeper without its log signs nothing until a view is final that is more than n
+DoppelgangerProtection
+                a keeper without its log signs nothing until a view is final that is more than n
                 views above a quorum's highest view, so that its lost votes cannot matter
 OwnVoteCheck    a starting keeper asks the others for own votes that its log lacks
 ViewTimeout     estimates the message delay bound from recent views
-HistoryTurns    chooses the member that a lagging keeper syncs from next
+SyncRotation    chooses the member that a lagging keeper syncs from next
 
 The committee has n members, of which at most f are Byzantine. D is the bound on message delay.
 `Need` requests one view, and `Sync` a run of final blocks.

@@ -32,13 +32,13 @@ class CeremonyFault(StrEnum):
     """A protocol violation by a participant."""
 
     MISSING = "sent nothing"
-    RESTARTED = "began anew again and again"
+    RESTARTED = "restarted too many times"
     WRONG_LENGTH = "committed to a polynomial of another degree"
     BAD_PROOF = "does not know the secret it committed to"
     BAD_SHARE = "sent a share that does not fit its commitment"
     EQUIVOCATION = "sent different packages to different participants"
     FALSE_COMPLAINT = "accused a dealer whose share is right"
-    FALSE_CONFIRM = "confirmed a transcript that nobody can show"
+    FALSE_CONFIRM = "confirmed a different transcript without evidence"
     WRONG_CONFIG = "signed another configuration"
     BAD_MESSAGE = "sent a message that does not decode or is not signed by it"
 

@@ -129,7 +129,7 @@ def write_new(path: Path, raw: bytes) -> None:
             os.close(folder)
     except FileExistsError as error:
         raise KeyFileError(
-            "a key file is there already",
+            "the key file already exists",
             where=str(path),
             remedy="keys are never overwritten: choose another home or move the file away",
         ) from error

@@ -64,7 +64,7 @@ class NoncePool:
         self._pairs: dict[Identifier, dict[int, SigningNonces]] = {}
 
     def publish(self, coordinator: Identifier, count: int) -> NonceBatch:
-        """Make pairs for a coordinator; the oldest beyond MAX_AHEAD are destroyed."""
+        """Make pairs for a coordinator; the oldest beyond `MAX_PRECOMPUTED_NONCES` are wiped."""
         first, pairs = self._next, self._pairs.setdefault(coordinator, {})
         for _ in range(count):
             pairs[self._next] = generate_nonces(self._share, self._random_bytes)
@@ -101,8 +101,8 @@ class NoncePool:
 class CommitmentStore:
     """The nonce commitments that a coordinator has not used yet, per signer.
 
-    Invariants: per signer one boot, counters strictly ascending, at most MAX_AHEAD kept; an entry
-    is returned once.
+    Invariants: per signer one boot, counters strictly ascending, at most `MAX_PRECOMPUTED_NONCES`
+    kept; an entry is returned once.
     """
 
     def __init__(self) -> None:

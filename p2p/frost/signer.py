@@ -24,7 +24,8 @@ increase the traffic. A member signs only a digest that it computed from its own
 only if the sign lock, a durable table of one digest per view, allows it. t is the signing
 threshold. Usage (members are indices from 0):
 
-    lock = SqliteSignLock(store); signer = SealSigner(Setup(share, network, epoch, leaders),
+    lock = SqliteSignLock(store)
+    signer = SealSigner(SealSignerSetup(share, network, epoch, leaders),
         boot=lock.next_boot(), locks=lock.load(epoch), random_bytes=os.urandom)
     perform(signer.start(now))
     perform(signer.sign_request(now, finalized.view, finalized.root))
@@ -183,8 +184,9 @@ class SealSigner:
     """One member's side of sealing.
 
     Invariants: a nonce pair gives at most one share; a share is returned only after a PersistLock
-    of its view and digest, and never for a second digest of a view; all state is bounded by WINDOW,
-    MAX_EARLY_REQUESTS and the nonce pool; at most one nonce request per member and backoff is sent.
+    of its view and digest, and never for a second digest of a view; all state is bounded by
+    `VIEW_WINDOW`, MAX_EARLY_REQUESTS and the nonce pool; at most one nonce request per member and
+    backoff is sent.
     """
 
     def __init__(

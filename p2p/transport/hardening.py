@@ -1,7 +1,7 @@
 """Defences that make py-libp2p 0.8.1 safe to expose to untrusted peers, one per weakness.
 
-    TCP accept ─► HalfOpen (newest win, per source) ─► GatedNoise (Noise only; admitted?) ─► yamux
-               ─► guarded stream handler (an exception costs the peer, never the process)
+    TCP accept ─► HandshakeSlots (newest win, per source) ─► GatedNoise (Noise only; admitted?)
+               ─► yamux ─► isolate_exceptions (an exception costs the peer, never the process)
 
 Each defence has a regression test that shows the stock library failing without it. Their names
 are those of the table in docs/reference/wire-protocol.md.

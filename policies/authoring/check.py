@@ -315,7 +315,7 @@ class _Checker:
     async def judge(self, name: str, find_problem: Callable[[], Any], success_detail: str) -> None:
         """Add a finding: `find_problem` returns the problem, or an empty string."""
         if not self.all_passed:
-            self.findings.append(CheckResult(name, None, "not judged: an earlier check failed"))
+            self.findings.append(CheckResult(name, None, "skipped: an earlier check failed"))
             return
         try:
             problem: str = await find_problem()
@@ -405,13 +405,15 @@ async def check_policy(
 
     await checker.judge("contract", runs, f"answered {len(views)} views")
     await checker.judge("clock or chance", clock, "two equal runs agree")
-    await checker.judge("source", source, "calls no clock and no chance")
+    await checker.judge("source", source, "calls no clock or random generator")
     await checker.judge("set order", sets, "two hash seeds agree")
     await checker.judge("hidden state", hidden, f"a restart after view {half} changes nothing")
     await checker.judge("look-ahead", ahead, "a shifted clock changes nothing")
     await checker.judge("permutation", listed, "the order of accounts changes nothing")
-    await checker.judge("extremes", hard, "survives empty, priceless, huge and zero views")
-    await checker.judge("schema", described, "every field has a range, a default, a description")
+    await checker.judge(
+        "extremes", hard, "survives views that are empty, huge, zero or lack prices"
+    )
+    await checker.judge("schema", described, "every field has a default and a description")
     await checker.judge("budget", quick, "p99 is within the budget")
     answers = reference[0].answers if reference else ()
     acted = any(

@@ -210,7 +210,7 @@ def _substitutions(kind: Kind) -> dict[str, str]:
             "about": "Share of the profit to bid.",
             "default": "950_000",
             "parent": "",
-            "summary": "Closes whatever pays, and leaves what brings little to others.",
+            "summary": "Bids on profitable liquidations, and skips those with a small profit.",
             "body": _BIDDING,
         }
     if kind in _BUILT_IN:
@@ -219,10 +219,10 @@ def _substitutions(kind: Kind) -> dict[str, str]:
             "imports": "Act, Decision, Kind, Manifest, MarketView, Skip",
             "more": f"from policies.{kind.value} import {class_name}, {class_name}Config\n",
             "base": f"{class_name}Config",
-            "also": ": all that the built-in policy has, and one more",
+            "also": ": those of the built-in policy, and one more",
             "field": "most_acts",
             "limits": "ge=0",
-            "about": "Most acts on one view.",
+            "about": "Maximum number of actions per view.",
             "default": "10",
             "parent": f"({class_name})",
             "summary": f"Does what `{kind.value}` does, a few acts at a time.",
@@ -238,7 +238,7 @@ def _substitutions(kind: Kind) -> dict[str, str]:
         "about": "Share of the funds to use.",
         "default": "500_000",
         "parent": "",
-        "summary": "Looks at every task and leaves it: the place to start from.",
+        "summary": "Skips every task. Use it as a starting point.",
         "body": _WATCHING,
     }
 

@@ -163,7 +163,7 @@ def run(
         ValueError: the source is neither a record nor prices, or policies are of several kinds.
     """
     if not 0 < seeds <= MAX_SEEDS:
-        raise ValueError(f"{seeds} seeds; 1 to {MAX_SEEDS} are possible")
+        raise ValueError(f"the number of seeds must be 1 to {MAX_SEEDS}, not {seeds}")
     requested = policies or ("closer",)
     specs = [policy if isinstance(policy, PolicySpec) else spec_of(policy) for policy in requested]
     specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})
@@ -233,7 +233,9 @@ def kind_of(kinds: Sequence[str]) -> Kind:
     """
     needed = dict.fromkeys(kind for kind in kinds if kind != Kind.OBSERVER)
     if len(needed) > 1:
-        raise ValueError(f"policies of kind {' and '.join(needed)} have no market in common")
+        raise ValueError(
+            f"policies of kind {' and '.join(needed)} cannot be compared in one backtest"
+        )
     return Kind(next(iter(needed), Kind.LIQUIDATION))
 
 

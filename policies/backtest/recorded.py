@@ -67,7 +67,9 @@ def require_decisions(path: Path | str, *, awaited: bool = False) -> None:
         RecordError: it holds prices or nothing to decide on, or is damaged.
     """
     if not is_recorded(path):
-        raise RecordError(f"{path}: holds prices, not a node's decisions; `backtest` is for it")
+        raise RecordError(
+            f"{path}: holds prices, not a node's decisions; use `keeper policy backtest` for it"
+        )
     if not awaited and not any(isinstance(entry, Decided) for entry in entries_in(path)):
         raise RecordError(f"{path}: the node saw no task, so it decided nothing")
 
@@ -95,7 +97,7 @@ def length_of(path: Path | str, venue: str) -> tuple[int, int]:
             venues.add(entry.desk)
     if not venues:
         raise RecordError(
-            f"{path}: {entries} entries of a node, and no task in any: nothing to judge"
+            f"{path}: {entries} entries of a node, but no task, so there is nothing to backtest"
         )
     if not views:
         known = ", ".join(sorted(repr(other) for other in venues))

@@ -65,7 +65,7 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("per_close", "net profit of a close", format_usd),
     ("predicted", "net profit predicted", format_usd),
     ("return_ppm", "return on own funds", format_percent),
-    ("drawdown", "deepest fall of the profit", format_usd),
+    ("drawdown", "maximum drawdown", format_usd),
     ("max_inventory", "own funds in use at most", format_usd),
     ("bad_debt", "bad debt left", format_usd),
     ("regret", "regret", format_usd),
@@ -74,21 +74,21 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
 
 OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("executed", "acts carried out", _count),
-    ("tasks", "needs that arose", _count),
+    ("tasks", "opportunities", _count),
     ("lost", "missed, or done by others", _count),
-    ("void", "refused: too little was there", _count),
+    ("void", "refused: insufficient funds", _count),
     ("volume", "volume", format_usd),
     ("paid", "fees and bonuses paid", format_usd),
     ("net", "net profit", format_usd),
     ("return_ppm", "return on own funds", format_percent),
-    ("drawdown", "deepest fall of the profit", format_usd),
+    ("drawdown", "maximum drawdown", format_usd),
 )
 """The rows for policies that do not bid."""
 
 
 HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("inside_ppm", "time inside the band", format_percent),
-    ("exposure", "net of a coin, on average", format_usd),
+    ("exposure", "average net exposure per asset", format_usd),
     ("tracking", "tracking error", format_usd),
     ("executed", "trades", _count),
     ("void", "refused by a venue", _count),
@@ -100,7 +100,7 @@ HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
 )
 HEDGE_PLOTS = (
     ("price", "Price, USD"),
-    ("equity", "Net of all coins, USD"),
+    ("equity", "Net exposure, USD"),
     ("profit", "Result of hedging, USD"),
 )
 
@@ -168,12 +168,12 @@ def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[
             continue
         if not first.tasks:
             sentences.append(
-                f"{first.policy}: no task opened; the record has no fall that breaks anyone"
+                f"{first.policy}: no task opened, as no price move made an account liquidatable"
             )
         elif first.lost:
             sentences.append(
                 f"{first.policy} won nothing: rivals bid more on all {first.lost} closes, or it"
-                " skipped them; --export tells which"
+                " skipped them; --export shows which"
             )
     return sentences
 
@@ -226,16 +226,16 @@ text{fill:#aaa}}"""
 def benchmark_text(score: Score, settings: Settings | None) -> str:
     """Return a sentence that describes the scenario in which the policies ran."""
     if settings is None:
-        return f"{score.ticks:,} views of a node, against the bids it heard"
+        return f"{score.ticks:,} views of a node, against the bids that it received"
     match settings.kind:
         case Kind.ROUTING:
             return f"{score.ticks:,} ticks, liquidations need funds on one chain and pay on another"
         case Kind.FILLING:
-            return f"{score.ticks:,} ticks, an order in two minutes, rivals deliver within five"
+            return f"{score.ticks:,} ticks, an order every two minutes, rivals fill within five"
         case Kind.HEDGING:
-            return f"{score.ticks:,} ticks, coins come and go for hours, three venues hedge them"
+            return f"{score.ticks:,} ticks, holdings drift for hours, three venues hedge them"
         case Kind.DELEVERAGE:
-            return f"{score.ticks:,} ticks, who is short for {settings.delay} of them is liquidated"
+            return f"{score.ticks:,} ticks, liquidation after {settings.delay} unhealthy ticks"
         case _:
             pass
     rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of a close's profit"

@@ -139,7 +139,7 @@ def fit(
         shares.setdefault(bidder, []).append(share)
         waits.setdefault(bidder, []).append(wait)
     if not shares:
-        raise ValueError(f"{path}: nobody else bid on the {tasks} tasks of this record")
+        raise ValueError(f"{path}: no other keeper bid on the {tasks} tasks of this record")
     return tuple(
         Rival(
             name,

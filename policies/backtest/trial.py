@@ -100,7 +100,7 @@ def load(path: Path | str) -> tuple[MarketView, Iterator[RecordedMarket]]:
     for entry in entries:
         if isinstance(entry, StartingBook):
             return entry.view, (entry for entry in entries if isinstance(entry, RecordedMarket))
-    raise RecordError(f"{path}: holds no book of accounts; make one with `keeper policy convert`")
+    raise RecordError(f"{path}: has no starting accounts; make one with `keeper policy convert`")
 
 
 def load_with_settings(

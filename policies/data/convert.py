@@ -200,7 +200,9 @@ def write(
         try:
             head_of(out)
         except RecordError:
-            raise ValueError(f"{out} is no record and would be lost; name another file") from None
+            raise ValueError(
+                f"{out} is not a record and would be overwritten; name another file"
+            ) from None
     head: dict[str, object] = {"series": name, "seed": seed, "step_ms": step_ms}
     markets = [symbol(market_series.market) for market_series in series]
     if markets != [ETH]:

@@ -114,7 +114,7 @@ def market_of(text: str) -> bytes:
     try:
         return symbol(dollar_market(base_of_pair(pair) or name))
     except ValueError:
-        raise ValueError(f"{text[:40]!r} is no asset") from None
+        raise ValueError(f"{text[:40]!r} is not an asset name") from None
 
 
 def _folded(name: str) -> str:
@@ -218,7 +218,7 @@ def _holdings(row: Mapping[str, str], mark: str, default_account: str) -> Iterat
         yield _make_holding(account, market, kind, size, price=price)
         return
     if market == USDC:
-        raise ValueError(f"{asset_name} is a dollar, and no perp")
+        raise ValueError(f"{asset_name} is a dollar token and cannot be a perp")
     size = abs(size) * sign if sign else size
     yield _make_holding(account, market, kind, size, figure(_ENTRIES, "entry price"), price)
     if margin := figure(_MARGINS, "margin"):
@@ -253,9 +253,9 @@ def _make_holding(
     if kind != PERP and size < 0:
         size = -size if kind == DEBT else size
         if size < 0:
-            raise ValueError("a collateral is above zero; what is owed is a debt")
+            raise ValueError("collateral must be positive; enter a loan as debt")
     if entry < 0 or price < 0:
-        raise ValueError("a price is above zero")
+        raise ValueError("a price must be positive")
     units = int(size * 10 ** decimals_of(market))
     quote = -int(size * entry * 10**DOLLAR_DECIMALS) if entry else None
     return AccountHolding(account, market, kind, units, quote, int(price * PRICE_UNIT))
@@ -292,7 +292,7 @@ def _flatten(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str
             yield from _flatten(child, inherited)
         return
     if not isinstance(value, dict):
-        raise ValueError(f"{str(value)[:40]!r} stands where a holding should")
+        raise ValueError(f"expected a holding, found {str(value)[:40]!r}")
     scalars = {
         name: cell_text(child)
         for name, child in value.items()

@@ -68,11 +68,11 @@ def number(text: str, mark: str) -> Decimal:
     normalized = _SPACES.sub("", text)
     normalized = normalized.replace("." if mark == "," else ",", "").replace(",", ".")
     if not _NUMBER.fullmatch(normalized):
-        raise ValueError("is empty" if not text else f"is no number: {text[:40]!r}")
+        raise ValueError("is empty" if not text else f"is not a number: {text[:40]!r}")
     try:
         return Decimal(normalized)
     except InvalidOperation:  # an exponent beyond any range
-        raise ValueError(f"is no number: {text[:40]!r}") from None
+        raise ValueError(f"is not a number: {text[:40]!r}") from None
 
 
 MIN_TIME, MAX_TIME = datetime(2000, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
@@ -140,7 +140,9 @@ def parse_time(text: str, days_first: bool) -> int:
     if moment is None and (zone := _ZONE.fullmatch(text)):
         raise ValueError(f"has a zone by name, {zone[1]}; write it like +02:00: {text[:40]!r}")
     if moment is None or not MIN_TIME <= moment < MAX_TIME:
-        raise ValueError("is empty" if not text else f"is no time from 2000 on: {text[:40]!r}")
+        raise ValueError(
+            "is empty" if not text else f"is not a time in or after the year 2000: {text[:40]!r}"
+        )
     return round(moment.timestamp() * 1000)
 
 

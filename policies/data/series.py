@@ -301,7 +301,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
             if not how.skip_bad:
                 raise ValueError(f"row {line}: {error}; correct it, or pass --skip-bad") from None
             skipped += 1
-    notes = [f"{sums} row of sums left out"] if sums else []
+    notes = [f"{sums} row of totals left out"] if sums else []
     notes += [f"{skipped} rows without a price or time left out"] if skipped else []
     return _build_series(
         partial(guess_market, path.name, table.titles),
@@ -334,10 +334,12 @@ def _price(names: Sequence[str], row: Sequence[str], at: int, layout: _Layout, m
     if layout.ticks:
         price = _tick_price(int(value)) if abs(value) <= MAX_TICK else 0
         if not 0 < price < MAX_PRICE * PRICE_UNIT:
-            raise ValueError(f"{name} is {text}, which is no tick of USDC and an 18-decimals coin")
+            raise ValueError(
+                f"{name} is {text}, which is not a tick of USDC and an 18-decimals coin"
+            )
         return price
     if not 0 < value < MAX_PRICE or value * PRICE_UNIT < 1:
-        raise ValueError(f"{name} is {text}; a price is above 0 and below {MAX_PRICE} USD")
+        raise ValueError(f"{name} is {text}; a price must be above 0 and below {MAX_PRICE} USD")
     return int(value * PRICE_UNIT)
 
 
@@ -414,11 +416,11 @@ def _sort_and_deduplicate(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]
         if rows[0, 0] > rows[-1, 0]:  # newest first, also among those of one time
             rows = rows[::-1]
         rows = rows[np.argsort(rows[:, 0], kind="stable")]
-        notes.append("rows put in the order of their times")
+        notes.append("rows sorted by time")
     duplicates = np.flatnonzero(np.all(rows[1:] == rows[:-1], axis=1)) + 1
     if len(duplicates):
         rows = np.delete(rows, duplicates, axis=0)
-        notes.append(f"{len(duplicates)} doubled rows left out")
+        notes.append(f"{len(duplicates)} duplicate rows left out")
     same_time = np.flatnonzero(rows[1:, 0] == rows[:-1, 0])
     if len(same_time):
         at, first_close, second_close = (
@@ -431,7 +433,7 @@ def _sort_and_deduplicate(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]
             raise ValueError(
                 f"two rows of {when} UTC close at {first_close / PRICE_UNIT:g} and"
                 f" {second_close / PRICE_UNIT:g};"
-                " is it a local time at the end of summer, or two markets in one file?"
+                " is it the end of daylight saving time, or are there two markets in one file?"
             )
         last = np.append(rows[1:, 0] != rows[:-1, 0], True)
         starts = np.append(0, np.flatnonzero(last)[:-1] + 1)

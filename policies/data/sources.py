@@ -135,7 +135,9 @@ def notes_in(record: Path) -> tuple[str, ...]:
 def _rewrite_with_accounts(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
     """Write the ticks of a record again, with other accounts at its first prices."""
     if record.is_dir() or is_recorded(record):
-        raise ValueError(f"{record}: a node recorded its accounts itself; others need prices")
+        raise ValueError(
+            f"{record}: --accounts needs a price file or converted record, not a node's record"
+        )
     _, market = load(record)
     head = {
         key: value

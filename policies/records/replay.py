@@ -196,7 +196,7 @@ def describe_decision(decision: Decision | None) -> str:
         case api.Defer():
             return f"wait until {decision.until_ms}: {reason}"
         case _:
-            return f"left it: {reason}"
+            return f"skipped: {reason}"
 
 
 def _without_reasons(decisions: Iterable[Decision]) -> tuple[Decision, ...]:

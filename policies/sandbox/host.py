@@ -60,8 +60,8 @@ class PolicyHost:
     """Supervises one policy and restarts it after a fault.
 
     Invariants: at most one request is in flight. `decide` returns within the budget plus the time
-    to kill the child and ask the fallback, or within `PATIENT` budgets if the child waits for a
-    CPU. A child always receives the state of the last accepted answer.
+    to kill the child and ask the fallback, or within `MAX_BUDGET_MULTIPLE` budgets if the child
+    waits for a CPU. A child always receives the state of the last accepted answer.
     """
 
     def __init__(

@@ -233,7 +233,7 @@ class ChildProcess:
         if not isinstance(reply, api.Ready):
             raise PolicyFault(*_cause_and_detail(reply, "boot"))
         if reply.api != api.API:
-            raise PolicyFault("api", f"speaks version {reply.api}, this node {api.API}")
+            raise PolicyFault("api", f"uses API version {reply.api}, this node {api.API}")
         self.ready = reply
 
     async def drain(self) -> None:

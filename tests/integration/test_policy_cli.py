@@ -177,7 +177,7 @@ def test_replay_compares_byte_for_byte(node_record: tuple[Path, Act]) -> None:
     assert other["digest"] != same["digest"]
     change = other["changes"][0]
     assert change["then"].startswith("bid ")
-    assert change["now"].startswith("left it: observing")
+    assert change["now"].startswith("skipped: observing")
 
 
 def test_a_records_tasks_are_listed_and_described(

@@ -103,7 +103,7 @@ def test_choices_are_lists_ranges_and_distributions() -> None:
 
 def test_kinds_without_a_common_market_are_refused() -> None:
     assert kind_of(["observer", "routing"]) is Kind.ROUTING
-    with pytest.raises(ValueError, match="no market in common"):
+    with pytest.raises(ValueError, match="cannot be compared"):
         kind_of(["routing", "liquidation"])
 
 

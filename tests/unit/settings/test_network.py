@@ -48,7 +48,7 @@ def test_feed_heartbeats_round_trip_and_affect_the_digest() -> None:
     assert slow.digest() != SPEC.digest()
     raw = slow.to_json()
     raw["chains"][0]["heartbeats"]["DOGE-USD"] = 3_600
-    with pytest.raises(ConfigError, match="a heartbeat of DOGE-USD, which has no feed"):
+    with pytest.raises(ConfigError, match="DOGE-USD has a heartbeat but no feed"):
         network.from_json(raw)
 
 

@@ -107,7 +107,7 @@ def test_key_file_is_never_overwritten(tmp_path: Path) -> None:
     _, shares = deal(2, 3)
     keyfile.save_key_share(path, shares[Identifier(1)], b"a", seeded(1), keyfile.TEST_KDF_COST)
     before = path.read_bytes()
-    with pytest.raises(KeyFileError, match="there already"):
+    with pytest.raises(KeyFileError, match="already exists"):
         keyfile.save_key_share(path, shares[Identifier(2)], b"b", seeded(2), keyfile.TEST_KDF_COST)
     assert path.read_bytes() == before
     assert [entry.name for entry in tmp_path.iterdir()] == ["share.key"]

@@ -219,7 +219,7 @@ def test_explain_asks_again_about_this_task_however_much_else_differs(tmp_path: 
     path = decided(tmp_path / "a.fkrec", "aave", *views)
     words = ["explain", views[-1].tasks[-1].task.hex(), str(path), "--policy"]
     assert (
-        "observer says at view 3: left it" in CliRunner().invoke(app, [*words, "observer"]).stdout
+        "observer says at view 3: skipped" in CliRunner().invoke(app, [*words, "observer"]).stdout
     )
     assert "liquidation says the same" in CliRunner().invoke(app, [*words, "liquidation"]).stdout
 

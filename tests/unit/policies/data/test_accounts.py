@@ -135,11 +135,11 @@ def test_a_name_is_one_however_its_accent_was_typed(tmp_path: Path) -> None:
     [
         ("", "the file is empty"),
         ("{}", "no columns of assets and amounts"),
-        ('{"a": [1]}', "'1' stands where a holding should"),
+        ('{"a": [1]}', "expected a holding, found '1'"),
         ('[{"asset": "ETH"', "cannot be read as JSON"),
         ("asset,amount\nETH,3\n", "row 2: is it a perp, collateral or debt"),
         ("asset,kind,amount\nETH,staked,3\n", "'staked' is neither perp, collateral nor debt"),
-        ("asset,kind,amount\nETH,debt,many\n", "row 2: its amount is no number: 'many'"),
+        ("asset,kind,amount\nETH,debt,many\n", "row 2: its amount is not a number: 'many'"),
         ("asset,kind,amount\nETH,deposit,30000000000000000000\n", "smallest unit"),
         ("asset;kind;amount\nETH;debt;1,500\n", "may be thousands or a fraction"),
         ("asset,kind,amount\nETH,debt,0\n", "holds no account"),

@@ -181,11 +181,11 @@ def test_a_market_is_one_however_it_is_written(tmp_path: Path) -> None:
     ("text", "why"),
     [
         (CLEAN.replace(",2950.75\n", ",\n", 1), "row 3: close is empty"),
-        (CLEAN.replace(",2950.75\n", ",n/a\n", 1), "row 3: close is no number: 'n/a'"),
-        (CLEAN.replace(",2950.75\n", ",0\n", 1), "row 3: close is 0; a price is above 0"),
+        (CLEAN.replace(",2950.75\n", ",n/a\n", 1), "row 3: close is not a number: 'n/a'"),
+        (CLEAN.replace(",2950.75\n", ",0\n", 1), "row 3: close is 0; a price must be above 0"),
         (CLEAN.replace(",2950.75\n", ",-5\n", 1), "row 3: close is -5"),
-        (CLEAN.replace(",2950.75\n", ",Infinity\n", 1), "row 3: close is no number"),
-        (CLEAN.replace("1700000060", "11900001260"), "row 3: its time is no time from 2000 on"),
+        (CLEAN.replace(",2950.75\n", ",Infinity\n", 1), "row 3: close is not a number"),
+        (CLEAN.replace("1700000060", "11900001260"), "row 3: its time is not a time in or after"),
         (CLEAN.replace("2990.5\n", "2,990.5\n", 1), "row 2: 7 cells under 6 names"),
         ("Date,Price\n01/02/2024,42\n02/02/2024,42\n", "row 2: .* may begin with the day or the"),
         ("Date;Price\n2024-01-01;2,990\n2024-01-02;2,991\n", "row 2: .* thousands or a fraction"),
@@ -285,7 +285,7 @@ def test_nothing_is_made_too_long_or_written_over_what_is_no_record(
 ) -> None:
     series = tmp_path / "series.csv"
     series.write_text(CLEAN)
-    with pytest.raises(ValueError, match="is no record and would be lost"):
+    with pytest.raises(ValueError, match="would be overwritten"):
         convert.convert(series, series, 5, 1, 1_000)
     assert series.read_text() == CLEAN
     series.write_text("date,close\n2001-01-01,1\n2031-01-01,1\n")
