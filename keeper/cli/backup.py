@@ -26,7 +26,7 @@ def create(
     others = not_backed_up(home.resolve())
     size = save(home.resolve(), file.expanduser())
     listed = {"left_out": others} if as_json else {"left out": ", ".join(others) or "nothing"}
-    print_value("A backup was made", {"file": str(file), "bytes": size, **listed}, as_json=as_json)
+    print_value("Created a backup", {"file": str(file), "bytes": size, **listed}, as_json=as_json)
 
 
 @app.command()

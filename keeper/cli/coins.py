@@ -160,7 +160,9 @@ def ask(
     units = parse_coins(amount)
     if units < rules.min_deposit:
         remedy = f"ask for {coins_text(rules.min_deposit)} at least"
-        raise ConfigError(f"{amount} is not worth its fee", where="AMOUNT", remedy=remedy)
+        raise ConfigError(
+            f"{amount} is too small to cover its transaction fee", where="AMOUNT", remedy=remedy
+        )
     token = spec.tokens[0].address
     if loaded := _account_state(home, wallet, index, "the account's balance"):
         state, account = loaded
@@ -300,9 +302,11 @@ def _utxo_chain(spec: NetworkSpec, chain: int) -> ChainSpec:
     if len(matching) != 1:
         known = ", ".join(f"{chain.id} ({chain.ledger})" for chain in spec.chains if chain.ledger)
         raise ConfigError(
-            "name the ledger" if matching else "this network has no such Bitcoin chain",
+            "this network has several UTXO chains"
+            if matching
+            else "this network has no such Bitcoin chain",
             where="--chain",
-            remedy=f"one of {known}" if known else "",
+            remedy=f"choose one of {known}" if known else "",
         )
     return matching[0]
 

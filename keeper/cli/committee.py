@@ -166,7 +166,7 @@ def reshare(
     old = share.group if share is not None else _read_group_key(group_file)
     terms = plan.terms(old, _parse_members(dealers))
     if share is None and plan.seat_of(own_keys) in terms.dealers:
-        raise ConfigError("this home has no share to deal", where="--dealers")
+        raise ConfigError("this home has no key share to reshare", where="--dealers")
     timing = CeremonyTiming(join_s=wait, linger_s=linger)
     outcome = _run(plan, own_keys, settings, timing, terms, share)
     kdf_cost = keyfile.TEST_KDF_COST if quick_keys else keyfile.PRODUCTION_KDF_COST
@@ -238,7 +238,7 @@ def _run(
         raise LocalError(
             "; ".join(f"{plan.name_of(member)} {fault}" for member, fault in outcome.faults),
             where=f"ceremony of epoch {plan.epoch}",
-            remedy="no key was made: start again once they are back, or without them",
+            remedy="no key was generated: repeat when these members are back, or without them",
         )
     return outcome
 

@@ -118,7 +118,7 @@ def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None)
 
 def _dollars(key: str, value: int | str | None) -> str:
     if value is None:
-        return "price in doubt"
+        return "no agreed price"
     return f"{int(value) / PPM:,.2f}" if key.endswith("_uusd") else str(value)
 
 
@@ -136,7 +136,10 @@ def _request(home: Path, chain: int, key: Path, function: str, *args: int) -> di
         )
     call = BatchCall(pool, encode_call("House", function, *args))
     (sent,) = send(settings, chain_spec.id, read_secret(key), [call])
-    return {"transaction": sent, "state": "asked: keepers answer once every chain has shown it"}
+    return {
+        "transaction": sent,
+        "state": "requested: processed once every chain has advanced past it",
+    }
 
 
 @app.command()

@@ -191,7 +191,7 @@ def init(
         rows.append(("guard account", to_checksum_address(guard)))
     if bridge:
         rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))
-    print_rows("A keeper was made", rows)
+    print_rows("Created a keeper home", rows)
 
 
 def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Path | None) -> None:

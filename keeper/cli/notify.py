@@ -27,16 +27,16 @@ def try_out(
             where=str(settings.home / "keeper.toml"),
             remedy='add [notify] with urls = ["tgram://TOKEN/CHAT"] or another Apprise URL',
         )
-    title, body = "Flowkeeper: a test", "Your keeper reaches you. There is nothing to do."
+    title, body = "Flowkeeper: a test", "This is a test notification. No action is needed."
     accepted = [notifier.send([url], title, body) for url in settings.notify.urls]
     names = [url.partition("://")[0] for url in settings.notify.urls]
     if as_json:
         print_json([{"receiver": n, "taken": t} for n, t in zip(names, accepted, strict=True)])
     else:
-        rows = [(n, "took it" if t else "did not") for n, t in zip(names, accepted, strict=True)]
-        print_table(("receiver", "the message"), rows)
+        rows = [(n, "accepted" if t else "failed") for n, t in zip(names, accepted, strict=True)]
+        print_table(("receiver", "result"), rows)
     if not all(accepted):
-        raise UnreachableError("a receiver did not take the message", remedy="check its address")
+        raise UnreachableError("a receiver did not accept the message", remedy="check its address")
 
 
 @app.command()

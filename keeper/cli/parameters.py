@@ -93,7 +93,7 @@ def show(
         )
     if pending is not None:
         left = pending["wait_s"]
-        rows.append(("proposed", "expired" if left is None else f"judged in {left} s"))
+        rows.append(("proposed", "expired" if left is None else f"validated in {left} s"))
         if pending["refused"]:
             rows.append(("will be refused", pending["refused"]))
     print_rows("Parameters in force", rows)
@@ -121,7 +121,9 @@ def propose(
         new = parse(value.get("set", value) if isinstance(value, dict) else value)
     except (OSError, ValueError) as error:
         remedy = "start from `keeper parameters show --json`"
-        raise ConfigError(f"not a set: {error}", where=str(file), remedy=remedy) from error
+        raise ConfigError(
+            f"not a parameter set: {error}", where=str(file), remedy=remedy
+        ) from error
     refused = refused_change(state.parameters, new)
     if refused is not None:
         raise ConfigError(f"keepers would refuse it: {refused}", where=str(file))
@@ -132,7 +134,7 @@ def propose(
         return
     print_table(("field", "now", "proposed"), changes, "Changes")
     delay = state.parameters.breakers.step_delay_s
-    outcome = "not sent" if dry else f"proposed in {sent[0]}; keepers judge it in {delay} s"
+    outcome = "not sent" if dry else f"proposed in {sent[0]}; keepers validate it in {delay} s"
     typer.echo(outcome)
 
 

@@ -63,7 +63,7 @@ def install(
         warnings = "\n".join(line for line in result.stderr.splitlines() if path.name in line)
     value = {
         "unit": str(path),
-        "systemd-analyze": warnings or ("fine" if checker else "not there"),
+        "systemd-analyze": warnings or ("fine" if checker else "not installed"),
         "next": f"systemctl daemon-reload; systemctl enable --now {name}",
         "log": f"journalctl -u {name} -f",
     }

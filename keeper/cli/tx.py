@@ -43,7 +43,9 @@ _SENTENCES = {
 def _ledger(home: Path) -> tuple[Store, TransactionLedger]:
     path = config.load(home.resolve()).store_file
     if not path.exists():
-        raise ConfigError("this home has no ledger yet", where=str(path), remedy="keeper run")
+        raise ConfigError(
+            "this home has no transaction ledger yet", where=str(path), remedy="keeper run"
+        )
     store = Store(path, read_only=True)
     return store, TransactionLedger(store)
 

@@ -272,7 +272,7 @@ def deploy_helper(
     if sent:
         print_sent(sent, f"created {address} on chain {chain}")
     else:
-        console().print(f"{address} is on chain {chain} already: it serves everybody")
+        console().print(f"{address} is on chain {chain} already; all keepers share it")
 
 
 async def _deploy_gas(chain: EvmChain) -> int:

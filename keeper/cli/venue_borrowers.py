@@ -47,7 +47,7 @@ def on_chain(
         result: T = trio.run(with_chain, settings.endpoints[chain], chain, work)
     except RemoteFault as fault:
         raise UnreachableError(
-            f"chain {chain} cannot be asked: {fault}",
+            f"chain {chain} cannot be read: {fault}",
             where=f"[chains.{chain}] of {settings.home / 'keeper.toml'}",
             remedy="check its rpc setting; `keeper doctor` tries every endpoint",
         ) from fault

@@ -74,7 +74,7 @@ class Delays:
     """The contracts' delays in seconds. The defaults suit a devnet.
 
     Args:
-        queue_delay: queue delay of a decision above the hourly limit.
+        queue: delay of a decision above the hourly limit.
         exit: delay of a withdrawal without keepers.
         escape: time without an outcome after which a flow is refunded.
         timelock: delay of a committee change.

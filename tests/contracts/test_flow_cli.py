@@ -357,7 +357,7 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     assert home.run(*words, "--amount", "500")["left_out"][0][1] == "cursed"
     assert json.loads(out.read_text())[0]["receiver"] == hexed(far)
     result = CliRunner().invoke(app, [*words, "--amount", "1001", "--home", str(home.folder)])
-    assert "no lanes bring 1001" in str(result.exception)
+    assert "no route delivers 1001" in str(result.exception)
 
 
 def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:

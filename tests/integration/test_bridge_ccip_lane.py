@@ -388,7 +388,7 @@ async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
         )  # fmt: skip
         table = await shown("lanes", "--home", str(tmp_path))
         assert "ccip" in table
-        assert "sound" in table
+        assert " ok" in table
         subject = selector(AWAY).to_bytes(16, "big")
         await env.ends[HOME].parts["rmn"].tx("curse(bytes16)", subject)
         assert await delivered(900 * ONE) == 0

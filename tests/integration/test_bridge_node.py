@@ -46,7 +46,7 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
         assert (first["cursed"], second["cursed"]) == (False, False)
         assert (first["origin"], first["verifier"]) == (CHAINS[0], "0x" + VERIFIER.hex())
         assert second["capacity"] == "0", "nothing is locked there yet"
-        assert "sound" in await shown()
+        assert " ok" in await shown()
         graph = tmp_path / "graph.json"
         graph.write_text(await shown("--json"))
         assert (

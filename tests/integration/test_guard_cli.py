@@ -98,7 +98,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             ((*add, "away"), "which this home has no endpoint for"),
             (("add", swapped, "--venue", "aave"), "has a typo"),
             ((*add, "aave/0x12"), "aave is one market"),
-            ((*add, "blue/0x12"), "'0x12' is no market of blue"),
+            ((*add, "blue/0x12"), "'0x12' is not a market id of blue"),
             ((*add, "blue"), "a position is in one of the markets of blue"),
             ((*add, "blue/0x" + "ab" * 32), "is no market of Morpho Blue"),
             (("add", "0x12", "--venue", "aave"), "is not an address"),
@@ -107,7 +107,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             ((*add, "aave", "--floor", "1.3", "--target", "1.2"), "is not above the floor"),
             ((*add, "aave", "--from", "USDC"), "is not CHAIN:ASSET"),
             ((*add, "aave", "--from", "42161:USDC"), "this home has no endpoint of it"),
-            ((*add, "aave", "--max", "much"), "is not possible"),
+            ((*add, "aave", "--max", "much"), "is not a number in range"),
             (("explain", owner), "is not under guard"),
         ):
             assert said in (found := await run(*words)), found
@@ -146,7 +146,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert "signed the order, not its owner" in await run(*again, seal(3, "order"))
         assert "no signature of the permit" in await run(*again, seal(OWNER, "order"))
         whole = (*again, seal(OWNER, "order"), "--permit", seal(OWNER, "permit"))
-        assert "the order stands" in await run(*whole)
+        assert "the order is valid until" in await run(*whole)
         assert "the unwind order cannot be used" not in await run("explain", owner)
         assert "no rescue was needed" in await run("history")
         copy = tmp_path / "copy"

@@ -36,4 +36,4 @@ async def test_four_lines_lead_to_a_first_decision(anvil_binary: Path, tmp_path:
         await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
         deploy = "keeper venue deploy-helper --home ~/keeper --chain 8453"
         assert "already" not in await types(deploy)
-        assert "already: it serves everybody" in await types(deploy)
+        assert "already; all keepers share it" in await types(deploy)

@@ -69,7 +69,7 @@ def test_the_test_notification_names_its_receivers(tmp_path: Path, receiver: Rec
     (tmp_path / "keeper.toml").write_text(base + f'[notify]\nurls = ["{receiver.url}"]\n')
     done = CliRunner().invoke(app, ["notify", "test", "--home", str(tmp_path)])
     assert (done.exit_code, receiver.got.get()["title"]) == (0, "Flowkeeper: a test")
-    assert "took it" in done.output
+    assert "accepted" in done.output
     receiver.status = 500
     done = CliRunner().invoke(app, ["notify", "test", "--home", str(tmp_path)])
     assert done.exit_code == 1

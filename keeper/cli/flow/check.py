@@ -43,10 +43,8 @@ def check(
     """Check the plan behind a flow before you pay a part of it; exit with 1 on any problem.
 
     The lanes come from the offers and this node's current state: the makers' balances, obligations
-    and
-    recent fees, and the circuit breakers. Funds that makers have already committed to this flow
-    count
-    as available. Legs outside the plan are listed for you to review.
+    and recent fees, and the circuit breakers. Funds that makers have already committed to this flow
+    count as available. Legs outside the plan are listed for you to review.
     """
     state = load_state(home)
     settings = config.load(home.resolve())
@@ -104,7 +102,7 @@ def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]]) -> None:
     for fault in value["faults"]:
         console().print(f"[red]wrong[/]: {fault}", soft_wrap=True)
     if not value["faults"]:
-        console().print("the plan is sound, and the flow carries it out")
+        console().print("the plan is valid, and the flow implements it")
 
 
 def _describe_leg(leg: dict[str, Any]) -> str:

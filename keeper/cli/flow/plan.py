@@ -90,7 +90,7 @@ def plan(
     quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
     if quote is None:
         raise ConfigError(
-            f"no lanes bring {required} to {target}" + (f" in {seconds} s" if seconds else ""),
+            f"no route delivers {required} to {target}" + (f" in {seconds} s" if seconds else ""),
             where=str(offers),
             remedy="ask for less, or find more makers: keeper route explain shows what is left out",
         )

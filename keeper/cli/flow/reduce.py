@@ -39,8 +39,7 @@ def reduce(
     """Plan to reduce an account's positions at all venues at once, each by the same share.
 
     The owner locks the legs with `keeper flow draft` and `keeper flow open`. Either all positions
-    are
-    reduced or none.
+    are reduced or none.
     """
     state = load_state(home)
     settings = config.load(home.resolve())

@@ -98,13 +98,15 @@ class GuardContext:
         kind = row.get("kind")
         if kind not in GUARDED_KINDS:
             raise ConfigError(
-                f"{section} is of kind {kind!r}, where nothing is guarded",
+                f"{section} is of kind {kind!r}, which the guard does not support",
                 where=self.where,
                 remedy=f"name a venue of kind {' or '.join(GUARDED_KINDS)}",
             )
         if kind == MORPHO and not IS_ID(market):
             problem = (
-                f"{market!r} is no market" if market else "a position is in one of the markets"
+                f"{market!r} is not a market id"
+                if market
+                else "a position is in one of the markets"
             )
             raise ConfigError(
                 f"{problem} of {section}",

@@ -47,7 +47,7 @@ def parse_millionths(text: str, where: str, minimum: str, maximum: str) -> int:
         value = Decimal("NaN")
     if not value.is_finite() or not Decimal(minimum) <= value <= Decimal(maximum):
         raise ConfigError(
-            f"{text!r} is not possible",
+            f"{text!r} is not a number in range",
             where=where,
             remedy=f"a number from {minimum} to {maximum}, with a point before its fraction",
         )

@@ -302,7 +302,7 @@ def _accept(
     with guard.open_database() as store:
         store.save_order(account, quote.signed)
     out, unwind_order = console(), quote.signed.order
-    out.print(f"the order stands until {_date(unwind_order.until)}")
+    out.print(f"the order is valid until {_date(unwind_order.until)}")
     out.print(
         f"it can {'sell collateral for' if unwind_order.max_sold else 'repay'}"
         f" {amount_text(quote.capacity, inputs.debt.decimals)} {inputs.debt.symbol} now,"

@@ -173,7 +173,7 @@ def _required_deposit(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
     """Return an order's output as the deposit that the receiving margin account requires."""
     if not any(order.vault):
         raise ConfigError(
-            "an address has no health", where="health_ppm", remedy="name a margin account"
+            "an address has no health factor", where="health_ppm", remedy="name a margin account"
         )
     return RequiredDeposit(
         account=order.recipient,

@@ -62,7 +62,7 @@ def convert(
         )
         opening_accounts = accounts_or_count(own or accounts, read_options.decimal)
         if not opening_accounts:
-            raise ValueError("a backtest needs an account at least")
+            raise ValueError("a backtest needs at least one account")
         path_seed = seed if path is CandlePath.RANDOM else None
         ticks = converter.write(
             merged, out, opening_accounts, seed, step_s * 1000, series.name, path_seed

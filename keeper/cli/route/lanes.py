@@ -1,6 +1,6 @@
 """`keeper route lanes`: the current on-chain state of the configured bridges' lanes.
 
-A lane is one direction of a bridge between two chains. It is shown as "cursed" if it has a fault.
+A lane is one direction of a bridge between two chains.
 """
 
 from pathlib import Path
@@ -75,7 +75,7 @@ async def _read(
 def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:
     capacity = "no limit" if lane.available >= UNBOUNDED else lane.available
     fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed}"
-    state = f"cursed: {terms.fault}" if terms.fault else "sound"
+    state = f"faulty: {terms.fault}" if terms.fault else "ok"
     return (
         symbol_text(lane.asset), lane.origin, lane.destination, fee, terms.value, capacity,
         f"{lane.p95_ms / 1000:g} s", state,

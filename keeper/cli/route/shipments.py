@@ -29,8 +29,7 @@ def shipments(
     """List this keeper's own bridge transfers, newest first.
 
     A "late" transfer is long overdue or inconsistent; `keeper status` shows which. Its bridge is
-    not
-    used until the transfer ends.
+    not used until the transfer ends.
     """
     selected = [shipment for shipment in reversed(_read(home)) if shipment.open or not going]
     rows = [_shipment_json(shipment) for shipment in selected]
@@ -122,7 +121,7 @@ def _read(home: Path) -> list[Shipment]:
             return ShipmentStore(store).all()
     except StoreError as error:
         raise ConfigError(
-            "no transfers are kept here",
+            "this home has no recorded transfers",
             where=str(settings.store_file),
             remedy='run the node with routing = "routing" in [policies] first',
         ) from error

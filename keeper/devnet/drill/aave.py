@@ -95,7 +95,7 @@ def target_of(
     """
     pool, data, oracle = (address_of(text) for text in contracts)
     if falls not in tokens:
-        raise ValueError(f"{falls} is none of {', '.join(tokens)}")
+        raise ValueError(f"{falls} is not one of {', '.join(tokens)}")
     return DrillTarget(
         url,
         ChainId(chain),
@@ -263,7 +263,8 @@ async def drill(
             users = await forked.borrowers()
             if not users:
                 raise LocalError(
-                    "nobody owes anything here", where=f"pool 0x{target.market.pool.hex()}",
+                    "the pool has no borrower with debt",
+                    where=f"pool 0x{target.market.pool.hex()}",
                     remedy="check --pool and --from-block",
                 )  # fmt: skip
             lines = await _lower_price_and_liquidate(forked, spec, users, anvil.key(9), progress)

@@ -58,7 +58,7 @@ def feed_code(price_e8: int) -> str:
 class ChainFork:
     """One forked chain.
 
-    The watcher indexes the contracts' events, with a client of its own (`followed`). A client that
+    The watcher indexes the contracts' events, with its own `watcher_client`. A client that
     follows a chain caches the head for as long as recent blocks took, and a fork's next block can
     come at any moment.
     """
@@ -102,9 +102,9 @@ class ChainFork:
                     return
                 await self.watcher.moved.wait()
         raise LocalError(
-            f"the copy of chain {self.spec.id} was not read within {INDEX_S:g} s",
+            f"the fork of chain {self.spec.id} was not read within {INDEX_S:g} s",
             where=self.watcher.last_error or self.anvil.url,
-            remedy="check that the endpoint that was copied still answers",
+            remedy="check that the endpoint that was forked still answers",
         )
 
 

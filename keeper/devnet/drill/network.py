@@ -384,9 +384,9 @@ async def _move_prices_down_and_up(session: DrillSession) -> None:
     session.find_accounts()
     if not session.results:
         raise LocalError(
-            "nobody holds a position here",
+            "no account holds a position",
             where="the venues of the network",
-            remedy="open some first",
+            remedy="open a position first",
         )
     for steps, factor in ((STEPS_DOWN, PPM - STEP_PPM), (STEPS_UP, PPM + STEP_PPM)):
         price_ppm = PPM

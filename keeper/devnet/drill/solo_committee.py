@@ -90,7 +90,7 @@ class SoloCommittee:
             self.setting, self, self.snapshot, header.view + 1, tick, observed, self.bodies
         )
         if isinstance(result, MissingInputs):
-            raise LocalError(f"the drill lacks {result}", where="copies of the chains")
+            raise LocalError(f"the drill lacks {result}", where="forks of the chains")
         self.snapshot = result[0]
         return self.snapshot
 

@@ -258,7 +258,7 @@ class _Scenario:
             "conserved": conserved(self.cluster, facts, best),
         }
         checks = {
-            "coins add up": moved.paid_in == withdrawn + moved.fees + moved.left,
+            "the coin balances add up": moved.paid_in == withdrawn + moved.fees + moved.left,
             "the daemons agree": moved.paid_out == withdrawn,
             "conserved over all ledgers": report["conserved"],
             "the position was liquidated": report["liquidated"] > 0,

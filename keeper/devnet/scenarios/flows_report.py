@@ -166,7 +166,7 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
     checks = {
         "the cheapest lane is taken": routes[0] == ["near"],
         "a lane without capacity is replaced by another": routes[1] == ["over", "on"],
-        "a cursed lane is left for another": routes[2] == ["far"],
+        "a faulty lane is replaced by another": routes[2] == ["far"],
         "a flow ran over three chains": len(report["outcomes"][record.committed[1].description])
         == 3,
         "every chain with a leg knows the one outcome": all(
@@ -179,8 +179,11 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
             for flow in flows
         ),
         "no keeper holds two outcomes of a flow": report["conflicting_outcomes"] == 0,
-        "what was planned arrived": report["delivered"]["planned"] == report["delivered"]["paid"],
-        "who did not lock paid who had": report["deposit_paid_to_who_had_locked"]
+        "the planned amounts arrived": report["delivered"]["planned"]
+        == report["delivered"]["paid"],
+        "the late payer's deposit went to the payer that locked": report[
+            "deposit_paid_to_who_had_locked"
+        ]
         == record.grief.flow.legs[0].deposit,
         "the order was delivered once, by a keeper, who was paid": report["order"]
         == {"delivered": 1, "paid": record.order.input_amount, "to_a_keeper": True},
@@ -191,7 +194,7 @@ def _failed(report: Mapping[str, Any], record: FlowScenarioRecord, facts: Facts)
             "left": [leg.size - _signed(leg, size) for leg, size in record.reduced.plan.closes],
             "net": 0,
         },
-        "everybody holds what the flows say": not report["off_by"],
+        "all balances match the flows": not report["off_by"],
         "nothing is left in escrows": not any(report["left_in_escrows"].values()),
         "conserved": report["conserved"] is True,
         "only the position without flows was liquidated": report["liquidated"] == ["twin"],

@@ -135,7 +135,7 @@ def _failed(report: Mapping[str, Any], record: RunRecord) -> list[str]:
         == report["withdrawn_uusd"]["asked"],
     }
     if record.shock_s:
-        checks["the shock made somebody liquidatable"] = report["liquidatable"] > 0
+        checks["the shock made an account liquidatable"] = report["liquidatable"] > 0
     else:
         checks["nothing was liquidated"] = report["tasks_executed"] == 0
     return [name for name, holds in checks.items() if not holds]

@@ -134,7 +134,9 @@ async def _play(
 def _failed(report: Mapping[str, Any]) -> list[str]:
     """Return the assertions about the change of vaults that do not hold."""
     checks = {
-        "everybody owns what they owned": report["owned_otherwise"] == 0 < report["owned_alike"],
+        "every account's holdings are unchanged": report["owned_otherwise"]
+        == 0
+        < report["owned_alike"],
         "the old vaults are empty": report["left_in_old_vaults"] == 0,
         "each unit counted once in every view": report["equities_while_moving"] == 1,
     }
@@ -185,7 +187,7 @@ async def _hand_over(cluster: Cluster, announce: Announce) -> dict[ChainId, byte
                 new_vaults[spec.id] = await _migrate_other_chain(cluster, spec, voters)
     await until("balances that move", partial(_balance_fell, cluster, hub, hub_balance), 60)
     halted = cluster.chains[cluster.contracts[-1].id]
-    announce(f"balances of the hub move, and chain {halted.chain} stands still")
+    announce(f"balances of the hub move, and chain {halted.chain} is halted")
     await halted.rpc.call("evm_setIntervalMining", [0])
     await trio.sleep(HALT_S)
     await halted.rpc.call("evm_setIntervalMining", [halted.spec.block_time_s])

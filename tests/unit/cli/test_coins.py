@@ -61,7 +61,7 @@ def _payee() -> str:
         ("0.000000001", _payee(), "not a valid amount"),
         ("-1", _payee(), "not a valid amount"),
         ("nan", _payee(), "not a valid amount"),
-        ("0.0009", _payee(), "not worth its fee"),
+        ("0.0009", _payee(), "too small to cover"),
         ("1", "bc1qw508d6qejxtdg4y5r3zarvary0c5xw7kv8f3t4", "not a litecoin-regtest address"),
         ("1", _payee()[:-1] + "q", "mistyped"),
         ("1", address(NETWORKS[LEDGER], pay_to_taproot(b"\x99" * 32)), "single key"),

@@ -44,7 +44,7 @@ def test_a_decimal_comma_is_never_accepted_or_dropped() -> None:
     for text in ("1,250.5", "1_250.5", "$1250.5"):
         assert parse_millionths(text, "--max", "1", "10000") == 1_250_500_000
     for text in ("1,5", "1,50", "0,500", "1,2,3", "12,34.5"):
-        with pytest.raises(ConfigError, match="is not possible"):
+        with pytest.raises(ConfigError, match="is not a number in range"):
             parse_millionths(text, "--target", "0", "10000")
 
 

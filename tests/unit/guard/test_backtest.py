@@ -97,7 +97,7 @@ def test_a_nodes_record_has_prices_too(tmp_path: Path) -> None:
         (["--scenario", "sample", "--market", "BTC"], "no prices of BTC, but of ETH-USD"),
         (["--scenario", "sample", "--floor", "1.6"], "the target 1.500 is not above the floor"),
         (["--scenario", "sample", "--floor", "1.3", "--health", "1.2"], "below the floor 1.300"),
-        (["--scenario", "sample", "--health", "high"], "'high' is not possible"),
+        (["--scenario", "sample", "--health", "high"], "'high' is not a number in range"),
     ],
 )
 def test_wrong_input_is_one_sentence(

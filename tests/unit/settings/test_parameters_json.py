@@ -112,7 +112,7 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     assert open_["changes"] == [["margin.leg_cost", 100_000, 100_001]]
     assert open_["refused"] is None
     assert 0 < open_["wait_s"] <= BASE.breakers.step_delay_s
-    assert "judged in" in runner.invoke(cli.app, ["show"]).output
+    assert "validated in" in runner.invoke(cli.app, ["show"]).output
     net.view(skip=2 * BASE.breakers.step_delay_s)
     found = run_command("show")
     assert (parse(found["set"]), found["proposed"]) == (step, None)

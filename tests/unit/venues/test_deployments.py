@@ -81,7 +81,7 @@ def test_a_wrong_word_says_what_is_wrong_and_what_to_do(
 def test_a_chain_that_does_not_answer_is_named(tmp_path: Path) -> None:
     done = RUN.invoke(app, ["add", "aave_v3@base", "--home", str(home_of(tmp_path))])
     assert isinstance(done.exception, UnreachableError)
-    assert "chain 8453 cannot be asked" in str(done.exception)
+    assert "chain 8453 cannot be read" in str(done.exception)
     assert "keeper doctor" in done.exception.remedy
 
 
