@@ -37,7 +37,7 @@ def parse_percent(text: str, option: str, lowest: int, highest: int) -> Decimal:
         number = None
     if number is None or not lowest <= number <= highest:
         remedy = f"give a percentage from {lowest}% to {highest}%"
-        raise ConfigError(f"{text!r} is not possible", where=option, remedy=remedy)
+        raise ConfigError(f"{text!r} is not a number in range", where=option, remedy=remedy)
     return number / 100
 
 

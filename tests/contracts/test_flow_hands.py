@@ -53,7 +53,7 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
     key = str(home.folder / "alice.key")
     listed = home.run("snapshot", "bring")
     assert [(row["kind"], row["sealed"]) for row in listed] == [("FlowOutcome", False)] * 2
-    assert "are here yet" in refused(home, "snapshot", "bring", listed[0]["leaf"], "--key", key)
+    assert "no seal or votes" in refused(home, "snapshot", "bring", listed[0]["leaf"], "--key", key)
     seal_all(home)
     assert {row["sealed"] for row in home.run("snapshot", "bring")} == {True}
     assert "0 pending decisions" in refused(home, "snapshot", "bring", "ffff", "--key", key)
@@ -77,7 +77,7 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
     home.view()
     log, decision = StoreLog(Store(home.store_file)), home.net.outstanding()[0]
     words = ("snapshot", "bring", decision.leaf.hex(), "--key", str(home.folder / "alice.key"))
-    assert "are here yet" in refused(home, *words, "--votes")
+    assert "no seal or votes" in refused(home, *words, "--votes")
 
     _, view, root, *_ = home.net.sealed[decision.leaf][0]
     block = Proposal(EPOCH, view, view - 1, keccak(b"parent"), 7, b"", root, (), (), 0, bytes(64))
@@ -88,7 +88,7 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
     log.write(
         [block, Certificate(EPOCH, Kind.FINALIZE, view, digest_of(block), 2**signers - 1, votes)]
     )
-    assert "are here yet" in refused(home, *words)
+    assert "no seal or votes" in refused(home, *words)
     home.run(*words, "--votes")
     del home.sent[2:]  # `run` repeats the command without --json
     if signers < 3:

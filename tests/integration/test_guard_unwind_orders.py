@@ -232,7 +232,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         assert (message["maxAmount"], message["allowFull"]) == (13_000 * USD, False)
         await env.aave.borrow(owner, env.weth, ETHER, env.usdc, 1_000 * USD)
         signatures = "--signature", hardware(typed["order"]), "--permit", hardware(typed["permit"])
-        assert "the order stands" in await run(*words, "--until", str(typed["until"]), *signatures)
+        assert "the order is valid until" in await run(*words, "--until", str(typed["until"]), *signatures)
         assert {stored(owner).signature[64], stored(owner).permit[64]} <= {27, 28}
         assert (await printed(*words))["order"]["message"]["nonce"] == message["nonce"] + 1
 
@@ -244,7 +244,7 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         assert "does not accept the order's signature" in await run(*again, half.hex())
         assert typed["approve"]["data"] in await run(*again, whole.hex())
         await harness.send(typed["approve"]["to"], typed["approve"]["data"], safe)
-        assert "the order stands" in await run(*again, whole.hex())
+        assert "the order is valid until" in await run(*again, whole.hex())
         assert stored(safe).signature == whole
 
 
