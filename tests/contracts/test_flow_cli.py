@@ -81,8 +81,8 @@ class Home:
         self.network_file.write_text(json.dumps(net.spec.to_json()))
         self.archive = Archive(Store(self.store_file))
         (folder / "legs.json").write_text(json.dumps(rows(net)))
-        for who in ("alice", "bob"):
-            (folder / f"{who}.key").write_text(ContractEnv.key(who).hex())
+        for payer in ("alice", "bob"):
+            (folder / f"{payer}.key").write_text(ContractEnv.key(payer).hex())
 
     @property
     def flow(self) -> Flow:
@@ -96,13 +96,13 @@ class Home:
         assert made["flow"] == hexed(self.flow.id)
         return out
 
-    def play(self, who: str) -> None:
+    def play(self, payer: str) -> None:
         """Execute the recorded transactions as an actor."""
         for chain, secret, sends in self.sent:
-            assert secret == ContractEnv.key(who)
+            assert secret == ContractEnv.key(payer)
             for one in sends:
                 assert one.to is not None
-                self.net.do(Call(ChainId(chain), one.to, one.data), who)
+                self.net.do(Call(ChainId(chain), one.to, one.data), payer)
         self.sent.clear()
 
     def view(self) -> None:
@@ -111,10 +111,10 @@ class Home:
             self.archive.add(self.net.snapshot.header.hash(), self.net.snapshot, 0)
         self.archive.add(self.net.snapshot.header.hash(), self.net.snapshot, 0)
 
-    def run(self, *words: str) -> Any:
-        result = CliRunner().invoke(app, [*words, "--home", str(self.folder), "--json"])
+    def run(self, *arguments: str) -> Any:
+        result = CliRunner().invoke(app, [*arguments, "--home", str(self.folder), "--json"])
         assert result.exit_code == 0, result.output or repr(result.exception)
-        plain = CliRunner().invoke(app, [*words, "--home", str(self.folder)])
+        plain = CliRunner().invoke(app, [*arguments, "--home", str(self.folder)])
         assert plain.exit_code == 0
         return json.loads(result.stdout)
 
@@ -170,8 +170,8 @@ def home(
 
 def prepare(home: Home) -> None:
     flow = home.flow
-    for index, who in enumerate(("alice", "bob")):
-        home.net.send(index, "Escrow", "prepare", *flow.entry(index), sender=who)
+    for index, payer in enumerate(("alice", "bob")):
+        home.net.send(index, "Escrow", "prepare", *flow.entry(index), sender=payer)
 
 
 def stages(home: Home) -> list[int]:
@@ -196,13 +196,13 @@ def test_open_locks_the_legs_of_one_payer(home: Home) -> None:
 
 def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> None:
     flow = home.draft(deposit=5)
-    keys = {who: str(home.folder / f"{who}.key") for who in ("alice", "bob")}
+    keys = {payer: str(home.folder / f"{payer}.key") for payer in ("alice", "bob")}
     home.run("flow", "open", flow, "--key", keys["alice"])
     del home.sent[1:]
     home.play("alice")
     assert stages(home) == [1, 0]
-    words = ["flow", "lock", flow, "--key", keys["alice"], "--home", str(home.folder)]
-    early = CliRunner().invoke(app, words)
+    arguments = ["flow", "lock", flow, "--key", keys["alice"], "--home", str(home.folder)]
+    early = CliRunner().invoke(app, arguments)
     assert isinstance(early.exception, ConfigError)
     assert "the deposit of leg 1 is not placed" in str(early.exception)
     home.run("flow", "open", flow, "--key", keys["bob"])
@@ -224,7 +224,7 @@ def test_deposits_come_first_and_a_lock_waits_for_all_of_them(home: Home) -> Non
     assert [chain for chain, _, _ in home.sent[:2]] == [FIRST, FIRST + 1]
     del home.sent[2:]
     home.play("alice")
-    assert [home.net.held(1, who) for who in ("alice", "bob")] == [
+    assert [home.net.held(1, payer) for payer in ("alice", "bob")] == [
         START_BALANCE + 5,
         START_BALANCE - 5,
     ]
@@ -238,7 +238,7 @@ def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     bad = home.folder / "bad.json"
     made = json.loads(Path(flow).read_text())
     first = rows(home.net)[0]
-    for words, text in (
+    for arguments, text in (
         (("flow", "open", flow, "--key", str(outsider)), ""),
         (("flow", "open", flow, "--key", str(bad)), ""),
         (("flow", "open", str(bad)), "{"),
@@ -269,8 +269,8 @@ def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     ):
         bad.write_text(text)
         home.view()
-        result = CliRunner().invoke(app, [*words, "--home", str(home.folder)])
-        assert isinstance(result.exception, ConfigError | KeyFileError), words
+        result = CliRunner().invoke(app, [*arguments, "--home", str(home.folder)])
+        assert isinstance(result.exception, ConfigError | KeyFileError), arguments
     assert home.sent == []
     assert not Path(out).exists()
 
@@ -301,7 +301,7 @@ def test_status_trace_and_pay_follow_a_flow(home: Home) -> None:
 
 def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     home.view()
-    near, far = (home.net.envs[0].actor(who) for who in ("bob", "carol"))
+    near, far = (home.net.envs[0].actor(payer) for payer in ("bob", "carol"))
     ends = {"origin": FIRST, "destination": FIRST + 1, "asset": "USDC"}
     rates = (
         {"fee_ppm": 1_000, "p50_ms": 1, "p95_ms": 2},
@@ -312,9 +312,17 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
     ]
     offers, out = home.folder / "offers.json", home.folder / "planned.json"
     offers.write_text(json.dumps(rows))
-    words = ["flow", "plan", str(offers), "--from", f"{FIRST}:USDC", "--to", f"{FIRST + 1}:USDC"]
-    words += ["--payer", hexed(home.net.envs[0].actor("alice")), "--out", str(out)]
-    words += ["--account", "11" * 32]
+    arguments = [
+        "flow",
+        "plan",
+        str(offers),
+        "--from",
+        f"{FIRST}:USDC",
+        "--to",
+        f"{FIRST + 1}:USDC",
+    ]
+    arguments += ["--payer", hexed(home.net.envs[0].actor("alice")), "--out", str(out)]
+    arguments += ["--account", "11" * 32]
     level = 0
 
     def state(folder: Path) -> Any:
@@ -344,19 +352,19 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         (["--amount", "100", "--account", "11"], "is not 32 bytes"),
         (["--amount", "100", "--payer", "11"], "not an address"),
     ):
-        result = CliRunner().invoke(app, [*words, *more, "--home", str(home.folder)])
+        result = CliRunner().invoke(app, [*arguments, *more, "--home", str(home.folder)])
         assert isinstance(result.exception, ConfigError), more
         assert text in str(result.exception), more
     monkeypatch.setattr(cli_plan, "load_state", state)
     monkeypatch.setattr(cli_plan, "call_view", ask)
-    home.run(*words, "--amount", "500")
+    home.run(*arguments, "--amount", "500")
     first, last = json.loads(out.read_text())
     assert (first["receiver"], last["payer"]) == (hexed(near),) * 2
     assert (first["amount"], last["amount"], last["receiver"]) == (501, 500, "0x" + "11" * 32)
     level = 2  # a breaker stops the cheaper maker
-    assert home.run(*words, "--amount", "500")["left_out"][0][1] == "cursed"
+    assert home.run(*arguments, "--amount", "500")["left_out"][0][1] == "cursed"
     assert json.loads(out.read_text())[0]["receiver"] == hexed(far)
-    result = CliRunner().invoke(app, [*words, "--amount", "1001", "--home", str(home.folder)])
+    result = CliRunner().invoke(app, [*arguments, "--amount", "1001", "--home", str(home.folder)])
     assert "no route delivers 1001" in str(result.exception)
 
 
@@ -365,8 +373,8 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     place = ["--chain", str(FIRST), "--key", key]
     account = account_id(net.envs[0].actor("alice"))
 
-    def does(*words: str) -> int:
-        home.run("account", *words, *place)
+    def does(*arguments: str) -> int:
+        home.run("account", *arguments, *place)
         del home.sent[1:]  # `run` executes each command twice
         home.play("alice")
         return int(net.envs[0].call("Perps", "position", account, ETH_USD).value[0])
@@ -384,11 +392,17 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     assert does("order", "ETH-USD", "0.5", "--close") == -150_000_000
     tell_again(net.envs[0])
     assert does("fill") == -E8
-    for words in (["1.5.1"], ["0"], ["1", "--short", "--close"], ["1e-9"], ["1", "--worst", "x"]):
+    for arguments in (
+        ["1.5.1"],
+        ["0"],
+        ["1", "--short", "--close"],
+        ["1e-9"],
+        ["1", "--worst", "x"],
+    ):
         result = CliRunner().invoke(
-            app, ["account", "order", "ETH-USD", *words, *place, "--home", str(home.folder)]
+            app, ["account", "order", "ETH-USD", *arguments, *place, "--home", str(home.folder)]
         )
-        assert isinstance(result.exception, ConfigError), words
+        assert isinstance(result.exception, ConfigError), arguments
     result = CliRunner().invoke(
         app, ["account", "order", "ETH–USD", "1", *place, "--home", str(home.folder)]
     )
@@ -397,8 +411,8 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
 
 def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> None:
     net, place = home.net, ["--chain", str(FIRST), "--key", str(home.folder / "alice.key")]
-    for words in (("lend", "1_250.5"), ("leave", "12.5%"), ("leave", " All ")):
-        home.run("house", *words, *place)
+    for arguments in (("lend", "1_250.5"), ("leave", "12.5%"), ("leave", " All ")):
+        home.run("house", *arguments, *place)
         del home.sent[1:]
         home.play("alice")
     home.view()
@@ -419,25 +433,25 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
     account = home.run("account", "show", hexed(net.envs[0].actor("alice")))
     assert account["lent"] == [{"chain": FIRST, "part_ppm": 250_000, "leaving_ppm": 100_000}]
     place[1] = "7"
-    for words in (
+    for arguments in (
         ("lend", "0"),
         ("lend", "ten"),
         ("leave", "half"),
         ("leave", "101%"),
         ("lend", "1"),
     ):
-        result = CliRunner().invoke(app, ["house", *words, *place, "--home", str(home.folder)])
-        assert isinstance(result.exception, ConfigError), words
+        result = CliRunner().invoke(app, ["house", *arguments, *place, "--home", str(home.folder)])
+        assert isinstance(result.exception, ConfigError), arguments
 
 
 def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     net, sizes = home.net, (10 * E8, -4 * E8)
     alice, key = net.envs[0].actor("alice"), str(home.folder / "alice.key")
     legs, out = home.folder / "reduce.json", str(home.folder / "flow.json")
-    words = ["flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
+    arguments = ["flow", "reduce", "--owner", hexed(alice), "--out", str(legs)]
 
     def refused(*more: str) -> str:
-        result = CliRunner().invoke(app, [*words, *more, "--home", str(home.folder)])
+        result = CliRunner().invoke(app, [*arguments, *more, "--home", str(home.folder)])
         assert isinstance(result.exception, ConfigError), more
         return str(result.exception)
 
@@ -456,7 +470,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     home.view()
     assert "not an address" in refused("--owner", "0x11")
     assert "has 0 positions" in refused("--market", "BTC-USD")
-    made = home.run(*words, "--health", "3000000")
+    made = home.run(*arguments, "--health", "3000000")
     assert made["health_ppm_before"] < 3_000_000 <= made["health_ppm_after"]
     assert [row["chain"] for row in made["legs"]] == [FIRST, FIRST + 1]
     assert [row["market"] for row in made["legs"]] == ["ETH-USD", "ETH-USD"]
@@ -574,8 +588,8 @@ def test_a_margin_deadline_needs_an_account_whose_health_holds(home: Home) -> No
         "health_ppm": 1_050_000,
     }
     path.write_text(json.dumps(row))
-    words = ["intent", "open", str(path), "--key", str(key), "--home", str(home.folder)]
-    result = CliRunner().invoke(app, words)
+    arguments = ["intent", "open", str(path), "--key", str(key), "--home", str(home.folder)]
+    result = CliRunner().invoke(app, arguments)
     assert isinstance(result.exception, ConfigError)
     assert "health" in str(result.exception)
     assert home.sent == []

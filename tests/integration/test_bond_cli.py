@@ -76,9 +76,9 @@ class Operator:
         assert result.exit_code == code, result.output or repr(result.exception)
         return json.loads(result.stdout) if code == 0 else result
 
-    async def refused(self, *words: str) -> str:
+    async def refused(self, *arguments: str) -> str:
         """Return the message of a command that must fail with a `FlowkeeperError`."""
-        result = await self.invoke(*words, code=1)
+        result = await self.invoke(*arguments, code=1)
         return str(result.exception)
 
 
@@ -135,9 +135,9 @@ async def test_a_pending_transaction_is_not_sent_twice(
         await anvil.rpc.call("evm_setAutomine", [False])
         monkeypatch.setattr(cli_sender, "WAIT_S", 0.5)
         for _ in range(2):
-            said = await operator.refused("post", "--amount", "2")
-            assert "not mined in" in said
-            assert "nothing is sent twice" in said
+            output = await operator.refused("post", "--amount", "2")
+            assert "not mined in" in output
+            assert "nothing is sent twice" in output
         monkeypatch.undo()
         await anvil.rpc.call("evm_setAutomine", [True])
         await anvil.mine()

@@ -53,17 +53,17 @@ def kept(folder: Path) -> Iterator[Control]:
         ensure_anvil(Path.home() / ".cache" / "flowkeeper")
     except FlowkeeperError as error:
         pytest.skip(f"no anvil: {error}")
-    said = folder.with_suffix(".out")
+    log = folder.with_suffix(".out")
     command = ["devnet", "up", "--json", "--scenario", "idle", "--keep", "--dir"]
-    with said.open("w") as out:
+    with log.open("w") as out:
         process = subprocess.Popen(
             [sys.executable, "-m", "keeper", *command, str(folder)], cwd=ROOT, stdout=out
         )
     try:
         deadline = time.monotonic() + scaled_timeout(UP_S)
-        while "running in" not in said.read_text():
+        while "running in" not in log.read_text():
             assert process.poll() is None, "the devnet ended"
-            assert time.monotonic() < deadline, said.read_text()
+            assert time.monotonic() < deadline, log.read_text()
             time.sleep(0.2)
         yield read(folder)
     finally:
@@ -71,7 +71,7 @@ def kept(folder: Path) -> Iterator[Control]:
         process.wait(30)
 
 
-async def until(what: str, ask: Callable[[], Awaitable[Any]], seconds: float) -> Any:
+async def until(description: str, ask: Callable[[], Awaitable[Any]], seconds: float) -> Any:
     """Ask again until the answer is true, for at most so many seconds."""
     deadline = time.monotonic() + scaled_timeout(seconds)
     while time.monotonic() < deadline:
@@ -79,7 +79,7 @@ async def until(what: str, ask: Callable[[], Awaitable[Any]], seconds: float) ->
         if answer:
             return answer
         await trio.sleep(0.2)
-    raise AssertionError(f"{what} did not come within {seconds} s")
+    raise AssertionError(f"{description} did not come within {seconds} s")
 
 
 @contextmanager
@@ -108,12 +108,12 @@ async def test_a_keeper_joins_and_follows_what_it_verified(tmp_path: Path) -> No
     with kept(tmp_path / "net") as control, joining(control.folder):
         value = await until("following", partial(follows, control.folder / "joiner"), 60)
         assert value["final_view"] > 0
-        await states_that_it_stands_well(control, tmp_path / "statement")
+        await prove_solvency(control, tmp_path / "statement")
         await seats(control)
         await slashes_a_byzantine_member(control)
 
 
-async def states_that_it_stands_well(control: Control, folder: Path) -> None:
+async def prove_solvency(control: Control, folder: Path) -> None:
     """Let one of many depositors show its standing, with a key that the tool never sees."""
     spec = network.load(control.folder / "network.json")
     hub = spec.chain(spec.hub)
@@ -138,25 +138,25 @@ async def states_that_it_stands_well(control: Control, folder: Path) -> None:
     claim = ("--equity", "1000", "--health", "1.3", "--reader", "A Lender", "--home", home)
 
     async def asked() -> bool:
-        made = await keeper("ask", str(folder), *claim, "--json")
-        return not made.returncode and json.loads(made.stdout)["stand so well"] >= MIN_OWNERS
+        result = await keeper("ask", str(folder), *claim, "--json")
+        return not result.returncode and json.loads(result.stdout)["stand so well"] >= MIN_OWNERS
 
     await until("the owners' keys", asked, 120)
     typed = json.loads((folder / "sign.json").read_text())
     signed = Account.sign_message(encode_typed_data(full_message=typed), secrets[5]).signature
     (folder / "signature").write_text(signed.hex())
     out = str(folder / "standing.json")
-    made = await keeper(
+    result = await keeper(
         "prove", str(folder), "--out", out, "--signature", str(folder / "signature"), "--json"
     )
-    check = shlex.split(json.loads(made.stdout)["to check"])[3:]
+    check = shlex.split(json.loads(result.stdout)["to check"])[3:]
     check[check.index("network.json")] = str(control.folder / "network.json")
     assert (await keeper("verify", *check)).returncode == 0
 
 
-async def keeper(*words: str) -> subprocess.CompletedProcess[str]:
+async def keeper(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run `keeper standing` as a user does."""
-    command = [sys.executable, "-m", "keeper", "standing", *words]
+    command = [sys.executable, "-m", "keeper", "standing", *arguments]
     return await trio.to_thread.run_sync(
         partial(subprocess.run, command, cwd=ROOT, capture_output=True, text=True, check=False)
     )
@@ -168,8 +168,8 @@ async def seats(control: Control) -> None:
 
     async def seated() -> list[dict[str, Any]] | None:
         values = [await follows(home) for home in homes]
-        found = [v for v in values if v and v["epoch"] == 2 and v["phase"] == "member"]
-        sealed = [v for v in found if v["members"] == 5 and v["sealed_view"] > v["began"] + 4]
+        members = [v for v in values if v and v["epoch"] == 2 and v["phase"] == "member"]
+        sealed = [v for v in members if v["members"] == 5 and v["sealed_view"] > v["began"] + 4]
         return sealed if len(sealed) == len(homes) else None
 
     values = await until("epoch 2", seated, 120)

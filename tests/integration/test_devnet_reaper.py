@@ -43,12 +43,12 @@ def parent(end: str, *commands: list[str]) -> Iterator[tuple[subprocess.Popen[st
     ) as process:
         assert process.stdout is not None
         pids = [int(text) for text in process.stdout.readline().split()]
-        held = [os.pidfd_open(pid) for pid in pids]
+        pidfds = [os.pidfd_open(pid) for pid in pids]
         try:
-            yield process, held
+            yield process, pidfds
         finally:
             process.kill()
-            for fd in held:
+            for fd in pidfds:
                 if not ended(fd, 0):
                     signal.pidfd_send_signal(fd, signal.SIGKILL)
                 os.close(fd)
@@ -60,9 +60,9 @@ def ended(fd: int, seconds: float = 30) -> bool:
 
 
 def test_the_children_of_a_killed_devnet_end() -> None:
-    with parent("await trio.sleep_forever()", SLEEPER, SLEEPER, SLEEPER) as (process, held):
-        outsider, *guarded = held
-        assert not any(ended(fd, 0) for fd in held)
+    with parent("await trio.sleep_forever()", SLEEPER, SLEEPER, SLEEPER) as (process, pidfds):
+        outsider, *guarded = pidfds
+        assert not any(ended(fd, 0) for fd in pidfds)
         process.kill()
         assert all(ended(fd) for fd in guarded)
         assert not ended(outsider, 0), "nobody named it"
@@ -78,8 +78,8 @@ def test_a_process_that_ignores_sigterm_is_killed() -> None:
 
 def test_a_clean_shutdown_does_not_wait() -> None:
     end = "sys.stdin.read(); [(child.kill(), child.wait()) for child in children]"
-    with parent(end, SLEEPER, SLEEPER) as (process, held):
+    with parent(end, SLEEPER, SLEEPER) as (process, pidfds):
         assert process.stdin is not None
         process.stdin.close()  # not before its children are held: they end at once
         assert process.wait(timeout=30) == 0
-        assert all(ended(fd, 0) for fd in held)
+        assert all(ended(fd, 0) for fd in pidfds)

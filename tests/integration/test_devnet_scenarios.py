@@ -60,7 +60,7 @@ def left_behind(folder: Path) -> list[str]:
     """Return command lines of processes that still work in the devnet's folder or its chains."""
     control = json.loads((folder / "devnet.json").read_text())
     ports = [url.rsplit(":", 1)[1] for url in control["chains"].values()]
-    found = []
+    processes = []
     for entry in Path("/proc").iterdir():
         try:
             line = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
@@ -68,8 +68,8 @@ def left_behind(folder: Path) -> list[str]:
             continue
         mine = entry.name == str(os.getpid())
         if not mine and (str(folder) in line or any(f"--port {port} " in line for port in ports)):
-            found.append(line)
-    return found
+            processes.append(line)
+    return processes
 
 
 async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_chain(

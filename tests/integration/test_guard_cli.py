@@ -28,15 +28,15 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER = 1
 
 
-def keeper(home: Path, *words: str) -> str:
+def keeper(home: Path, *arguments: str) -> str:
     """Run `keeper guard` and return what it prints, or the one paragraph of its refusal."""
-    options = ["guard", *words, "--home", str(home)]
+    options = ["guard", *arguments, "--home", str(home)]
     done = CliRunner().invoke(app, options, env={"KEEPER_PASSWORD": "guard", "COLUMNS": "400"})
     if isinstance(done.exception, LocalError):
-        said = done.exception
-        assert said.where
-        assert said.remedy
-        return f"error: {said}"
+        output = done.exception
+        assert output.where
+        assert output.remedy
+        return f"error: {output}"
     assert done.exit_code == 0, (done.output, done.exception)
     return done.output
 
@@ -87,12 +87,12 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
         home = made(env, tmp_path / "home")
 
-        async def run(*words: str) -> str:
-            return await trio.to_thread.run_sync(lambda: keeper(home, *words))
+        async def run(*arguments: str) -> str:
+            return await trio.to_thread.run_sync(lambda: keeper(home, *arguments))
 
         add = ("add", owner, "--venue")
         swapped = owner[:-1] + ("a" if owner[-1] != "a" else "b")
-        for words, said in (
+        for arguments, output in (
             ((*add, "aave_v3@moon"), "'aave_v3@moon' is no known deployment"),
             ((*add, "wrong"), "does not answer as an Aave v3 pool"),
             ((*add, "away"), "which this home has no endpoint for"),
@@ -110,17 +110,17 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             ((*add, "aave", "--max", "much"), "is not a number in range"),
             (("explain", owner), "is not under guard"),
         ):
-            assert said in (found := await run(*words)), found
-            assert found.startswith("error: ")
+            assert output in (printed := await run(*arguments)), printed
+            assert printed.startswith("error: ")
 
-        said = await run(*add, "aave", "--floor", "1.25", "--target", "1.6")
-        assert "1.383" in said
-        assert "−10 %" in said
-        assert "the health factor is 1.245" in said
-        assert "there are no funds" in said, "the keeper has no funds yet"
+        output = await run(*add, "aave", "--floor", "1.25", "--target", "1.6")
+        assert "1.383" in output
+        assert "−10 %" in output
+        assert "the health factor is 1.245" in output
+        assert "there are no funds" in output, "the keeper has no funds yet"
         (row,) = json.loads(await run("list", "--json"))
         assert (row["account"], row["floor"], row["target"]) == (owner, "1.250", "1.600")
-        assert "WETH at $1,445.78" in said
+        assert "WETH at $1,445.78" in output
         await env.fall(1_750)  # 1.21: the limit can be raised below the floor
         assert "$20,000 of $20,000 left" in await run(*add, "aave", "--max", "20000")
         (row,) = json.loads(await run("list", "--json"))

@@ -232,7 +232,9 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
         assert (message["maxAmount"], message["allowFull"]) == (13_000 * USD, False)
         await env.aave.borrow(owner, env.weth, ETHER, env.usdc, 1_000 * USD)
         signatures = "--signature", hardware(typed["order"]), "--permit", hardware(typed["permit"])
-        assert "the order is valid until" in await run(*words, "--until", str(typed["until"]), *signatures)
+        assert "the order is valid until" in await run(
+            *words, "--until", str(typed["until"]), *signatures
+        )
         assert {stored(owner).signature[64], stored(owner).permit[64]} <= {27, 28}
         assert (await printed(*words))["order"]["message"]["nonce"] == message["nonce"] + 1
 

@@ -32,9 +32,11 @@ pytestmark = pytest.mark.anvil
 HUB, VENUE = 31501, 31502
 
 
-async def invoke(*words: str, code: int = 0) -> str:
+async def invoke(*arguments: str, code: int = 0) -> str:
     """Run `keeper network WORDS` in a thread, as it runs its own loops; return what it said."""
-    result = await trio.to_thread.run_sync(partial(CliRunner().invoke, app, ["network", *words]))
+    result = await trio.to_thread.run_sync(
+        partial(CliRunner().invoke, app, ["network", *arguments])
+    )
     assert result.exit_code == code, result.output or repr(result.exception)
     return result.output if code == 0 else str(result.exception)
 
@@ -61,38 +63,38 @@ GENERATED = {
 }
 
 
-async def found_by_record(hub, spec, found, monkeypatch):
+async def found_by_record(hub, spec, outcome, monkeypatch):
     """The record is refused until it is whole and all its members are bonded."""
-    net, path = Ceremonies(3, 4), Path(found[1]).with_name("recovery-1.bin")
+    net, path = Ceremonies(3, 4), Path(outcome[1]).with_name("recovery-1.bin")
     wallets = [BatchSender(hub.rpc, hub.chain, hub.key(6 + seat)) for seat in range(4)]
     operators = [BatchSender.account(hub.key(6 + seat)) for seat in range(4)]
     committee = committee_of(spec, 1, tuple(map(Member, operators, net.terms.hosts)), spec.rule_set)
     path.write_bytes(Ceremonies(3, 4).run().recovery().encode())
-    words = (*found, "--record", str(path), "--yes")
-    assert "not of epoch 1 of" in await invoke(*words, code=1)
+    arguments = (*outcome, "--record", str(path), "--yes")
+    assert "not of epoch 1 of" in await invoke(*arguments, code=1)
     net.terms = terms_of(committee)
     net.members = [net._member(seat) for seat in range(4)]
     record = net.run().recovery()
     path.write_bytes(replace(record, confirms=record.confirms[::-1]).encode())
-    assert "is missing" in await invoke(*words, code=1)
+    assert "is missing" in await invoke(*arguments, code=1)
     path.write_bytes(record.encode())
     for wallet, peer in zip(wallets, net.terms.hosts, strict=True):
-        assert f"{peer_id_text(peer)} has no active bond" in await invoke(*words, code=1)
+        assert f"{peer_id_text(peer)} has no active bond" in await invoke(*arguments, code=1)
         data = encode_call("Bonds", "join", b"\1" * 20, peer)
         await wallet.send(BatchCall(spec.chain(spec.hub).contract("Bonds"), data, 10**20))
-    before = json.loads(await invoke("verify", found[1], "--json"))
+    before = json.loads(await invoke("verify", outcome[1], "--json"))
     assert before["a third of the seats"].startswith("100 in bonds")
-    await invoke(*words[:-1], code=1)  # it asks, and gets no answer
-    said = await invoke(*words)
+    await invoke(*arguments[:-1], code=1)  # it asks, and gets no answer
+    output = await invoke(*arguments)
     key = net.shares()[0].group.x_only.hex()
-    assert key in "".join(said.split())
-    assert f"chain {VENUE}: registered" in said
+    assert key in "".join(output.split())
+    assert f"chain {VENUE}: registered" in output
     made = {"group_key": "0x" + key, "config": "0x" + committee.config.hex()}
     made["members"] = ["0x" + operator.hex() for operator in operators]
     monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": made})
-    assert f"chain {VENUE}: registered" in await invoke(*found)
+    assert f"chain {VENUE}: registered" in await invoke(*outcome)
     made["group_key"] = GENERATED["group_key"]
-    assert "already has the first key" in await invoke(*found, code=1)
+    assert "already has the first key" in await invoke(*outcome, code=1)
 
 
 async def deploy_with_an_interruption(file, key, monkeypatch):
@@ -111,8 +113,8 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
         return await real(wallet, *args, **options)
 
     async def state(code):
-        words = ["network", "verify", str(file), "--strict", "--json"]
-        done = await trio.to_thread.run_sync(CliRunner().invoke, app, words)
+        arguments = ["network", "verify", str(file), "--strict", "--json"]
+        done = await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
         assert done.exit_code == code
         return json.loads(done.stdout)["deployment"]
 
@@ -139,8 +141,8 @@ async def old_contracts_are_unsafe(hub, spec, file):
     await hub.rpc.call("anvil_setCode", [intents, "0x" + released_code("Intents", 2).hex()])
     await hub.mine()
     assert (await invoke("verify", file)).splitlines()[-1].startswith("UNSAFE")
-    words = ["network", "verify", file, "--strict", "--json"]
-    strict = await trio.to_thread.run_sync(CliRunner().invoke, app, words)
+    arguments = ["network", "verify", file, "--strict", "--json"]
+    strict = await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
     assert (strict.exit_code, json.loads(strict.stdout)["unsafe_contracts"]) == (1, True)
     await hub.rpc.call("anvil_setCode", [intents, current])
     await hub.mine()
@@ -207,8 +209,8 @@ async def test_a_network_is_deployed_from_one_file(
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": GENERATED})
-        said = await invoke("found", str(file), "--key", str(key), code=1)
-        assert "members without an active bond" in said
+        output = await invoke("found", str(file), "--key", str(key), code=1)
+        assert "members without an active bond" in output
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
         after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
         assert "the 4 members have 400" in after["a third of the seats"]
@@ -225,11 +227,11 @@ async def test_a_network_is_deployed_from_one_file(
 
         file.write_text(text.replace('set = "main"', 'set = "devnet"'))
         await venue.rpc.call("anvil_mine", ["0x64", "0x258"])
-        said = await invoke("verify", str(file), code=1)
-        assert "state is old after 60 s, and its blocks are final after" in said
-        assert "the feed of ETH-USD said nothing for" in said
-        assert "the feed of USDC" not in said
+        output = await invoke("verify", str(file), code=1)
+        assert "state is old after 60 s, and its blocks are final after" in output
+        assert "the feed of ETH-USD said nothing for" in output
+        assert "the feed of USDC" not in output
         file.write_text(text.replace(f"[chains.{VENUE}", "[chains.1"))
-        said = await invoke("verify", str(file), code=1)
-        assert f"serves chain {VENUE}, not 1" in said
-        assert "KEY" not in said
+        output = await invoke("verify", str(file), code=1)
+        assert f"serves chain {VENUE}, not 1" in output
+        assert "KEY" not in output

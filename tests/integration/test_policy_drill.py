@@ -1,4 +1,4 @@
-"""A drill over a whole network: every position of a copy closed through a certified award."""
+"""A network drill closes every position on a fork through a certified award."""
 
 import itertools
 import json
@@ -120,7 +120,7 @@ async def test_a_slow_machine_gives_the_same_report(
         assert max(closed_at.values()) > 2, "the awards of one view needed several blocks"
 
 
-async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Snapshot:
+async def stored_snapshot(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Snapshot:
     """Return a node's newest snapshot, as its database gives it back."""
     assert newest_snapshot(file) is None
     rules = (TransferRule(), AwardRule())
@@ -128,15 +128,15 @@ async def kept(spec: NetworkSpec, urls: Mapping[ChainId, str], file: Path) -> Sn
     setting = EpochSetting(spec, parameters, b"d" * 32, 1, b"c" * 32, (b"m" * 20,), 0, 1, rules)
     async with fork_network(spec, urls, CACHE) as copies:
         committee = SoloCommittee(copies, setting, genesis(setting))
-        made = [await committee.derive() for _ in range(3)][-1]
+        derived = [await committee.derive() for _ in range(3)][-1]
     store = Store(file)
-    Archive(store).add(b"d" * 32, made, 1)
+    Archive(store).add(b"d" * 32, derived, 1)
     store.close()
-    found = newest_snapshot(file)
-    assert found is not None
-    assert (found.header, found.state) == (made.header, made.state)
-    assert found.header.view == 3
-    return found
+    loaded = newest_snapshot(file)
+    assert loaded is not None
+    assert (loaded.header, loaded.state) == (derived.header, derived.state)
+    assert loaded.header.view == 3
+    return loaded
 
 
 async def test_the_report_lists_accounts_that_the_policy_skipped(
@@ -150,7 +150,7 @@ async def test_the_report_lists_accounts_that_the_policy_skipped(
         spec = await deploy(anvils)
         await open_positions(spec, anvils, 2)
         urls = {chain: one.url for chain, one in anvils.items()}
-        parent = await kept(spec, urls, tmp_path / "keeper.db")
+        parent = await stored_snapshot(spec, urls, tmp_path / "keeper.db")
         observer = PolicySpec("x", "policies.observer:Observer")
         report = await drill(spec, urls, observer, CACHE, parent)
         assert not report.complete
@@ -170,8 +170,8 @@ async def test_a_moved_feed_answers_price_decimals_and_now(anvil_binary: Path) -
             return bytes.fromhex(answer[2:])
 
         assert int.from_bytes(await ask("decimals()"), "big") == 8
-        words = await ask("latestRoundData()")
-        numbers = [int.from_bytes(words[at : at + 32], "big") for at in range(0, 160, 32)]
+        arguments = await ask("latestRoundData()")
+        numbers = [int.from_bytes(arguments[at : at + 32], "big") for at in range(0, 160, 32)]
         block = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
         now = int(block["timestamp"], 16)
         assert numbers[:2] == [1, PRICE]

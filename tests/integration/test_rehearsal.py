@@ -38,12 +38,12 @@ def net(tmp_path, anvil_binary):
     assert process.returncode in (0, -signal.SIGTERM)
 
 
-def keeper(*words):
-    return CliRunner().invoke(app, [str(word) for word in words])
+def keeper(*arguments):
+    return CliRunner().invoke(app, [str(word) for word in arguments])
 
 
-def answer(*words):
-    done = keeper(*words, "--json")
+def answer(*arguments):
+    done = keeper(*arguments, "--json")
     assert done.exit_code == 0, done.exception
     return json.loads(done.stdout)
 
@@ -74,8 +74,8 @@ def test_the_chains_come_with_a_plan_a_faucet_prices_and_a_clock(net):
     for chain in ("chain 31501", "chain 31502"):
         skipped = datetime.fromisoformat(second[chain]) - datetime.fromisoformat(first[chain])
         assert round(skipped.total_seconds() / 86_400) == 14
-    for words in (("devnet", "status", net), ("join", net)):
-        assert "runs only chains" in str(keeper(*words).exception)
+    for arguments in (("devnet", "status", net), ("join", net)):
+        assert "runs only chains" in str(keeper(*arguments).exception)
 
 
 @pytest.mark.long

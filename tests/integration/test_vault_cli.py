@@ -98,9 +98,9 @@ class Member:
         assert result.exit_code == code, result.output or repr(result.exception)
         return result.stdout if code == 0 else str(result.exception)
 
-    async def run_json(self, *words: str) -> Any:
+    async def run_json(self, *arguments: str) -> Any:
         """Return the JSON output of a command."""
-        return json.loads(await self.run(*words, "--json"))
+        return json.loads(await self.run(*arguments, "--json"))
 
 
 async def test_a_vault_is_migrated_by_commands(

@@ -40,12 +40,12 @@ def run(tmp_path, monkeypatch):
     monkeypatch.setattr(cli_sender, "POLL_S", 0.05)
     env = {"KEEPER_HOME": str(tmp_path / "home"), "KEEPER_PASSWORD": "secret", "COLUMNS": "400"}
 
-    async def command(*words, typed=None):
-        done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(app, words, typed, env))
+    async def command(*arguments, typed=None):
+        done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(app, arguments, typed, env))
         if isinstance(done.exception, LocalError):
             return f"error: {done.exception}"
         assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
-        return json.loads(done.stdout) if "--json" in words else done.output
+        return json.loads(done.stdout) if "--json" in arguments else done.output
 
     return command
 
@@ -83,8 +83,8 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
             token = "0x" + known.tokens(chain)["USDC"].hex()
             usdc[chain] = await harness.copy_to(await harness.token("USDC", 6), token)
             domain = known.cctp_domain(chain)
-            made = await harness.deploy_own("DevCctp", domain, token, harness.accounts[ATTESTER])
-            places[domain] = await harness.copy_to(made, messenger)
+            cctp = await harness.deploy_own("DevCctp", domain, token, harness.accounts[ATTESTER])
+            places[domain] = await harness.copy_to(cctp, messenger)
             await places[domain].tx(
                 "addRemoteTokenMessenger", remote, bytes(12) + places[domain].raw
             )

@@ -63,8 +63,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def run(*words: str) -> str:
-    result = CliRunner().invoke(app, list(words))
+def run(*arguments: str) -> str:
+    result = CliRunner().invoke(app, list(arguments))
     assert result.exit_code == 0, result.output
     return result.stdout
 
@@ -169,7 +169,7 @@ def challenge_selector() -> bytes:
 
 def test_unknown_names_are_errors_with_a_remedy(home: Path) -> None:
     wrong = (("auction", "show", "ff" * 9), ("account", "show", "zz"), ("challenge", ""))
-    for words in wrong:
-        result = CliRunner().invoke(app, [*words, "--home", str(home)])
+    for arguments in wrong:
+        result = CliRunner().invoke(app, [*arguments, "--home", str(home)])
         assert result.exit_code != 0
         assert isinstance(result.exception, ConfigError)

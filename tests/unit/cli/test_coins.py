@@ -82,7 +82,7 @@ def test_an_invalid_key_is_not_registered(sent: list[tuple[object, ...]]) -> Non
     assert sent == []
 
 
-def test_a_network_without_coins_says_so(sent: list[tuple[object, ...]]) -> None:
+def test_a_network_without_a_utxo_chain_is_reported(sent: list[tuple[object, ...]]) -> None:
     with pytest.raises(ConfigError, match="no such Bitcoin chain"):
         coins._utxo_chain(NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB,)), 0)
 

@@ -13,8 +13,8 @@ from keeper.cli.main import app, main
 def test_a_dead_endpoint_gives_only_the_error(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("KEEPER_HOME", str(tmp_path / "home"))
     monkeypatch.setenv("KEEPER_PASSWORD", "secret")
-    words = ["guard", "add", "0x" + "12" * 20, "--venue", "aave_v3@base", "--json"]
-    monkeypatch.setattr(sys, "argv", ["keeper", *words])
+    arguments = ["guard", "add", "0x" + "12" * 20, "--venue", "aave_v3@base", "--json"]
+    monkeypatch.setattr(sys, "argv", ["keeper", *arguments])
     monkeypatch.setattr(sys, "excepthook", sys.excepthook)  # typer replaces it
     before = structlog.get_config()
     with socket.socket() as dead:

@@ -1,4 +1,4 @@
-"""`keeper committee recover`: a lost share comes back with all that lay beside it."""
+"""`keeper committee recover` restores a lost key share and its public files."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -16,8 +16,8 @@ from tests.support.frost_ceremony import Ceremonies
 NAMES = ("share-1.key", "recovery-1.bin", "group-1.bin")
 
 
-def run(*words: object) -> str:
-    result = CliRunner().invoke(committee.app, [str(word) for word in words])
+def run(*arguments: object) -> str:
+    result = CliRunner().invoke(committee.app, [str(word) for word in arguments])
     if result.exception:
         raise result.exception
     return result.output
@@ -29,20 +29,20 @@ def test_a_share_is_restored_with_its_public_files(
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     folder, given = tmp_path / "home", tmp_path / "given.bin"
     urls = {ChainId(1): ("http://127.0.0.1:1",)}
-    made = home.create(
+    created = home.create(
         folder, None, urls, "word", mode="off", p2p_port=None, http_port=1, work=TEST_KDF_COST
     )
     net = Ceremonies(2, 3).run()
-    member = replace(made, identity=net.seeds[0].reveal())
+    member = replace(created, identity=net.seeds[0].reveal())
     monkeypatch.setattr(committee, "_open_home", lambda _: (config.load(folder), member))
     given.write_bytes(net.recovery().encode())
-    words = ("recover", given, "--home", folder)
+    arguments = ("recover", given, "--home", folder)
     for lost in (NAMES, NAMES[1:], NAMES[:1]):  # all, all but the share, the share alone
         for name in lost:
             (folder / "keys" / name).unlink(missing_ok=True)
-        run(*words)
+        run(*arguments)
         assert {(folder / "keys" / name).stat().st_mode & 0o777 for name in NAMES} == {0o600}
         assert '"record": "sound"' in run("status", "--home", folder, "--json")
     (folder / "keys" / NAMES[0]).write_bytes(b"damaged")
     with pytest.raises(KeyFileError, match="never overwritten"):
-        run(*words)
+        run(*arguments)

@@ -10,8 +10,8 @@ from keeper.cli.main import app
 from keeper.devnet import control
 
 
-def up(*words):
-    return CliRunner().invoke(app, ["devnet", "up", *words])
+def up(*arguments):
+    return CliRunner().invoke(app, ["devnet", "up", *arguments])
 
 
 @pytest.fixture

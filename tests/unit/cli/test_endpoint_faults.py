@@ -86,12 +86,12 @@ def test_init_refuses_swapped_endpoints_and_accepts_a_failing_one(init, tmp_path
 def test_init_and_join_check_the_endpoints_of_a_network(tmp_path):
     file, (first, *others) = tmp_path / "network.json", NETWORK.chains
     file.write_text(json.dumps(NETWORK.to_json()))
-    words = ["init", "--quick-keys", f"--network={file}"]
-    words += [f"--rpc={chain.id}=http://127.0.0.1:1/b" for chain in others]
+    arguments = ["init", "--quick-keys", f"--network={file}"]
+    arguments += [f"--rpc={chain.id}=http://127.0.0.1:1/b" for chain in others]
     with endpoint(8453) as base:
-        error = CliRunner().invoke(app, [*words, f"--rpc={first.id}={base}"]).exception
+        error = CliRunner().invoke(app, [*arguments, f"--rpc={first.id}={base}"]).exception
         assert "serves base (8453), not" in str(error)
-        offline = CliRunner().invoke(app, [*words, f"--rpc={first.id}=http://127.0.0.1:1/a"])
+        offline = CliRunner().invoke(app, [*arguments, f"--rpc={first.id}=http://127.0.0.1:1/a"])
         assert offline.exit_code == 0
         swap(tmp_path, a=base)
         join = ["join", str(file), f"--home={tmp_path / 'home'}", "--bond=1", f"--admin={BORROWER}"]

@@ -17,8 +17,8 @@ from keeper.node.doctor.guard import grade_account
 
 def test_venues_and_assets_are_read_in_any_letter_case(tmp_path):
     rpc = [f"--rpc={name}=http://127.0.0.1:1" for name in ("base", "arbitrum")]
-    words = ["init", str(tmp_path / "home"), "--standalone", "--quick-keys", *rpc]
-    assert CliRunner().invoke(app, words, env={"KEEPER_PASSWORD": "secret"}).exit_code == 0
+    arguments = ["init", str(tmp_path / "home"), "--standalone", "--quick-keys", *rpc]
+    assert CliRunner().invoke(app, arguments, env={"KEEPER_PASSWORD": "secret"}).exit_code == 0
     guard = GuardContext(tmp_path / "home")
     assert guard.propose_venue("Aave_V3@Base") == guard.section("BASE") == "base"
     assert guard.bridged_sources([parse_source("Arbitrum:usdc")]) == (parse_source("42161:USDC"),)

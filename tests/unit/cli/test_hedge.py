@@ -1,4 +1,4 @@
-"""`keeper hedge` tells what a running node says of its hedging, or what to do first."""
+"""`keeper hedge` prints a running node's hedging status, or the step that is missing."""
 
 import json
 from pathlib import Path

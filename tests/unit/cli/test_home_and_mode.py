@@ -17,10 +17,12 @@ from keeper.settings import config
 INIT = ("init", "--standalone", "--quick-keys", "--rpc", "base=http://127.0.0.1:9")
 
 
-def keeper(*words):
-    done = CliRunner().invoke(app, words, env={"KEEPER_PASSWORD": "secret"}, catch_exceptions=False)
+def keeper(*arguments):
+    done = CliRunner().invoke(
+        app, arguments, env={"KEEPER_PASSWORD": "secret"}, catch_exceptions=False
+    )
     assert done.exit_code == 0, done.output
-    return json.loads(done.stdout) if "--json" in words else done.output
+    return json.loads(done.stdout) if "--json" in arguments else done.output
 
 
 @pytest.fixture

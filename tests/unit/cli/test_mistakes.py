@@ -1,4 +1,4 @@
-"""What people get wrong at a terminal is told in a line: the cause, the place, and what to do."""
+"""A user's mistake gives a one-line error with the cause, the place and a remedy."""
 
 import json
 import stat
@@ -52,8 +52,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return home
 
 
-def refused(*words: object) -> str:
-    result = CliRunner().invoke(main.app, [str(word) for word in words])
+def refused(*arguments: object) -> str:
+    result = CliRunner().invoke(main.app, [str(word) for word in arguments])
     assert isinstance(result.exception, LocalError), result.output or repr(result.exception)
     return str(result.exception)
 
@@ -62,18 +62,18 @@ def test_a_missing_file_gives_no_traceback(
     home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lost = home / "no" / "folder"
-    for words in (
+    for arguments in (
         ["committee", "recover", lost],
         ["committee", "join", "--address", "/ip4/203.0.113.7/tcp/4001", "--out", lost],
         ["network", "new", lost, "--chain", "1=" + URL],
         ["backup", "create", lost],
     ):
-        at = [] if words[0] == "network" else ["--home", home]
-        monkeypatch.setattr("sys.argv", ["keeper", *map(str, [*words, *at])])
+        at = [] if arguments[0] == "network" else ["--home", home]
+        monkeypatch.setattr("sys.argv", ["keeper", *map(str, [*arguments, *at])])
         with pytest.raises(SystemExit, match="1"):
             main.main()
-        said = capsys.readouterr().err
-        assert "No such file or directory; at " + str(lost) in said, words
+        output = capsys.readouterr().err
+        assert "No such file or directory; at " + str(lost) in output, arguments
 
 
 def test_files_that_may_hold_a_provider_key_are_private(home: Path, tmp_path: Path) -> None:
@@ -110,28 +110,28 @@ def test_an_interrupted_join_can_be_repeated(
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
     made = ["init", str(alone), "--alone", "--rpc", first, "--quick-keys"]
     assert CliRunner().invoke(main.app, made).exit_code == 0
-    rpc = [word for one in others for word in ("--rpc", one)]
-    words = ["join", str(file), "--home", str(alone), *rpc]
+    rpc = [word for endpoint in others for word in ("--rpc", endpoint)]
+    arguments = ["join", str(file), "--home", str(alone), *rpc]
 
     def stop(*_: object) -> None:
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
         patch.setattr("keeper.settings.home.shutil.copyfile", stop)
-        assert CliRunner().invoke(main.app, words).exit_code == 130
-    assert CliRunner().invoke(main.app, words).exit_code == 0
+        assert CliRunner().invoke(main.app, arguments).exit_code == 130
+    assert CliRunner().invoke(main.app, arguments).exit_code == 0
     settings = config.load(alone)
     assert settings.p2p.listen
     assert settings.endpoints.keys() == {chain.id for chain in NETWORK.chains}
     assert settings.network_file.read_text() == file.read_text()
-    assert "in a network already" in refused(*words)
+    assert "in a network already" in refused(*arguments)
 
 
 def test_a_chain_without_an_endpoint_gives_no_traceback(home: Path) -> None:
     first, file = NETWORK.chains[0].id, home / "keeper.toml"
     file.write_text(file.read_text().replace(f"[chains.{first}]", "[chains.7]"))
-    said = refused("vault", "show", "--chain", first, "--home", home)
-    assert f"no endpoint for chain {first}; at {file}; add [chains.{first}]" in said
+    output = refused("vault", "show", "--chain", first, "--home", home)
+    assert f"no endpoint for chain {first}; at {file}; add [chains.{first}]" in output
 
 
 def test_committee_setup_validates_its_input_and_uses_the_home(
@@ -183,11 +183,11 @@ def test_guard_funds_need_a_bridge_lane(home: Path) -> None:
 
 
 def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Path) -> None:
-    words = ["devnet", "up", "--report", tmp_path / "no" / "report.json"]
-    assert "no such folder" in refused(*words)
+    arguments = ["devnet", "up", "--report", tmp_path / "no" / "report.json"]
+    assert "no such folder" in refused(*arguments)
     # the devnet makes its own folder; what is refused next is the price
     assert "is not a valid price change" in refused(
-        *words, "--dir", tmp_path / "no", "--shock", "up"
+        *arguments, "--dir", tmp_path / "no", "--shock", "up"
     )
 
 
@@ -199,8 +199,17 @@ def test_the_address_of_a_member_has_a_port(tmp_path: Path) -> None:
 
 
 def test_a_unit_may_be_named_as_systemd_does(home: Path, tmp_path: Path) -> None:
-    words = ["service", "install", "--home", home, "--name", "mine.service", "--units", tmp_path]
-    CliRunner().invoke(main.app, [str(word) for word in words])
+    arguments = [
+        "service",
+        "install",
+        "--home",
+        home,
+        "--name",
+        "mine.service",
+        "--units",
+        tmp_path,
+    ]
+    CliRunner().invoke(main.app, [str(word) for word in arguments])
     assert (tmp_path / "mine.service").exists()
 
 
@@ -245,8 +254,8 @@ def test_a_missing_http_route_is_reported(port: int) -> None:
 
 
 def test_a_proof_needs_the_full_account_id(home: Path) -> None:
-    said = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
-    assert "or the 64 digits of an account" in said
+    output = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
+    assert "or the 64 digits of an account" in output
 
 
 def test_a_winter_date_uses_the_winter_utc_offset(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -306,11 +315,13 @@ def test_a_join_with_a_bond_can_be_repeated_with_the_same_options(
     monkeypatch.setattr(join, "run", lambda **_: None)
     init = ["init", str(home), "--alone", first, "--quick-keys"]
     assert CliRunner().invoke(main.app, init).exit_code == 0
-    words = ["join", str(file), f"--home={home}", "--bond=1", "--admin=0x" + "11" * 20]
+    arguments = ["join", str(file), f"--home={home}", "--bond=1", "--admin=0x" + "11" * 20]
     peer = "/ip4/127.0.0.1/tcp/4002/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
     options = [*others, "--address=127.0.0.1", f"--bootstrap={peer}"]
     for _ in range(2):
-        assert CliRunner().invoke(main.app, [*words, *options]).exception is None
-    assert "another --rpc" in refused(*words, first + "2")
-    assert "another --address" in refused(*words, "--address=127.0.0.2")
-    assert "another --bootstrap" in refused(*words, f"--bootstrap={peer.replace('4002', '4003')}")
+        assert CliRunner().invoke(main.app, [*arguments, *options]).exception is None
+    assert "another --rpc" in refused(*arguments, first + "2")
+    assert "another --address" in refused(*arguments, "--address=127.0.0.2")
+    assert "another --bootstrap" in refused(
+        *arguments, f"--bootstrap={peer.replace('4002', '4003')}"
+    )

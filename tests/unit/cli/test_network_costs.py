@@ -8,15 +8,15 @@ from typer.testing import CliRunner
 from keeper.cli.network import app
 
 
-def costs(*words):
-    return json.loads(CliRunner().invoke(app, ["costs", "--json", *words]).output)
+def costs(*arguments):
+    return json.loads(CliRunner().invoke(app, ["costs", "--json", *arguments]).output)
 
 
 def test_without_gas_a_member_earns_a_quarter_of_one_basis_point():
-    found = costs("--token-price", "0", "--server", "27.5")
-    assert found["total"] == pytest.approx(27.5 + 22.5)
-    assert found["income_per_million"] == pytest.approx(25)
-    assert found["break_even_volume"] == pytest.approx(2_000_000)
+    report = costs("--token-price", "0", "--server", "27.5")
+    assert report["total"] == pytest.approx(27.5 + 22.5)
+    assert report["income_per_million"] == pytest.approx(25)
+    assert report["break_even_volume"] == pytest.approx(2_000_000)
 
 
 def test_small_trades_on_an_expensive_hub_never_break_even():

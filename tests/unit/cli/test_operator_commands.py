@@ -1,4 +1,4 @@
-"""What operators do: paste addresses, keep secrets, pipe tables."""
+"""Operator commands accept pasted addresses, protect secrets and print tables to pipes."""
 
 import stat
 from pathlib import Path
@@ -55,8 +55,8 @@ def test_a_promotion_keeps_the_file_whole_and_private(tmp_path: Path, policies: 
     path.chmod(0o600)
     done = promote_home(tmp_path, "liquidation", "liquidation", "shadow", lambda: "")
     assert done["mode"] == "shadow"
-    found = config.load(tmp_path)
-    assert (found.node.mode, found.policies) == ("shadow", {"liquidation": "liquidation"})
+    settings = config.load(tmp_path)
+    assert (settings.node.mode, settings.policies) == ("shadow", {"liquidation": "liquidation"})
     assert "# mine" in path.read_text()
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
@@ -64,8 +64,12 @@ def test_a_promotion_keeps_the_file_whole_and_private(tmp_path: Path, policies: 
 def test_a_policy_is_promoted_separately(tmp_path: Path) -> None:
     def moved(kind: str, policy: str, to: str) -> tuple[str, str, dict[str, str]]:
         done = promote_home(tmp_path, kind, policy, to, lambda: "")
-        found = config.load(tmp_path)
-        return done["was"], found.node.mode, {k: v["mode"] for k, v in found.policy_modes.items()}
+        settings = config.load(tmp_path)
+        return (
+            done["was"],
+            settings.node.mode,
+            {k: v["mode"] for k, v in settings.policy_modes.items()},
+        )
 
     (tmp_path / "keeper.toml").write_text(FILE.replace("off", "live"))
     assert moved("liquidation", "closer", "shadow") == ("live", "live", {"liquidation": "shadow"})
@@ -106,8 +110,8 @@ def test_a_policy_is_checked_with_the_settings_it_will_run_with(tmp_path: Path) 
     """What an earlier policy left there would keep this one from starting."""
     text = FILE.replace("off", "shadow") + '[policies]\nliquidation = "closer"\n'
     (tmp_path / "keeper.toml").write_text(text + "[policy.liquidation]\nshare_ppm = 1\n")
-    words = ["policy", "promote", "closer", "--home", str(tmp_path), "--to", "dry"]
-    done = CliRunner().invoke(app, words)
+    arguments = ["policy", "promote", "closer", "--home", str(tmp_path), "--to", "dry"]
+    done = CliRunner().invoke(app, arguments)
     assert "contract: schema" in str(done.exception)
     assert "unknown field `share_ppm`" in str(done.exception)
 
@@ -130,8 +134,8 @@ def test_a_terminal_user_is_asked_for_the_password_once(
     (tmp_path / "keeper.toml").write_text(FILE)
     monkeypatch.delenv("KEEPER_PASSWORD", raising=False)
     monkeypatch.delenv("CREDENTIALS_DIRECTORY", raising=False)
-    asked: list[str] = []
-    monkeypatch.setattr(config, "getpass", lambda text: asked.append(text) or "open sesame")
+    prompts: list[str] = []
+    monkeypatch.setattr(config, "getpass", lambda text: prompts.append(text) or "open sesame")
     for there in (False, True):
         config._prompt_password.cache_clear()
         monkeypatch.setattr(config.sys, "stdin", SimpleNamespace(isatty=lambda there=there: there))
@@ -140,7 +144,7 @@ def test_a_terminal_user_is_asked_for_the_password_once(
         else:
             with pytest.raises(ConfigError, match="no password to open the keys"):
                 config.load(tmp_path).password()
-    assert asked == [f"Password for {tmp_path / 'keys'}: "]
+    assert prompts == [f"Password for {tmp_path / 'keys'}: "]
     config._prompt_password.cache_clear()
 
 

@@ -34,17 +34,17 @@ def run(tmp_path: Path, command: str, *options: str) -> str:
     path = tmp_path / "graph.json"
     path.write_text(json.dumps({"lanes": [LANE, cursed]}))
     ends = ["--from", "1:USDC", "--to", "10:USDC", "--amount", "1000000000"]
-    found = CliRunner().invoke(app, [command, "--graph", str(path), *ends, *options])
-    assert found.exit_code == 0, found.output
-    return found.output
+    result = CliRunner().invoke(app, [command, "--graph", str(path), *ends, *options])
+    assert result.exit_code == 0, result.output
+    return result.output
 
 
 def test_quote_and_explain(tmp_path: Path) -> None:
-    found = json.loads(run(tmp_path, "explain", "--json"))
-    assert found["check"] == "ok"
-    plan = found["plan"]
+    result = json.loads(run(tmp_path, "explain", "--json"))
+    assert result["check"] == "ok"
+    plan = result["plan"]
     assert plan["delivered"] == 999_500_000 <= plan["certificate"]["bound"]
-    assert [row["why"] for row in found["left_out"]] == ["cursed"]
+    assert [row["why"] for row in result["left_out"]] == ["cursed"]
     assert "999500000" in run(tmp_path, "quote")
     drawn = run(tmp_path, "explain")
     assert "└─ 1000000000 ─▶" in drawn
@@ -62,24 +62,24 @@ def balance(tmp_path: Path, *options: str) -> Result:
     ]
     path = tmp_path / "lanes.json"
     path.write_text(json.dumps({"lanes": lanes}))
-    words = ["rebalance", "--graph", str(path), "--asset", "USDC", "--gas", "1=1000"]
-    return CliRunner().invoke(app, [*words, "--surplus", "1=3000000", *options])
+    arguments = ["rebalance", "--graph", str(path), "--asset", "USDC", "--gas", "1=1000"]
+    return CliRunner().invoke(app, [*arguments, "--surplus", "1=3000000", *options])
 
 
 def test_rebalance_shows_moves_cost_and_bound(tmp_path: Path) -> None:
     need = ("--need", "10=1000000")
-    found = json.loads(balance(tmp_path, *need, "--json").output)
-    (move,) = found["moves"]
-    assert (found["status"], move["bridges"]) == ("optimal", ["0x" + "01" * 20])
+    result = json.loads(balance(tmp_path, *need, "--json").output)
+    (move,) = result["moves"]
+    assert (result["status"], move["bridges"]) == ("optimal", ["0x" + "01" * 20])
     assert move["arrives"] >= 1_000_000
-    assert found["bound"] <= found["cost"]
+    assert result["bound"] <= result["cost"]
     loss = 2  # a millionth of the amount, rounded up
-    assert found["cost"] == move["amount"] - move["arrives"] + 1000 + loss
+    assert result["cost"] == move["amount"] - move["arrives"] + 1000 + loss
     limited = (*need, "--limit", "0x" + "01" * 32 + "=400000", "--json")
     other = json.loads(balance(tmp_path, *limited).output)
     # a second send costs more gas than the cheaper lane saves on what its limit leaves
     assert [move["bridges"] for move in other["moves"]] == [["0x" + "02" * 20]]
-    assert other["cost"] > found["cost"]
+    assert other["cost"] > result["cost"]
     free = json.loads(balance(tmp_path, *limited, "--gas", "10=1").output)
     assert free == other, "gas is paid where a send starts"
     assert "no plan costs less than" in balance(tmp_path, *need).output
@@ -88,10 +88,10 @@ def test_rebalance_shows_moves_cost_and_bound(tmp_path: Path) -> None:
 
 
 def test_intents_are_netted_before_anything_moves(tmp_path: Path) -> None:
-    asked = ("--intent", "1:10=700000", "--intent", "10:1=300000", "--json")
-    found = json.loads(balance(tmp_path, *asked).output)
-    assert found["netted"] == 600_000
-    (move,) = found["moves"]
+    intents = ("--intent", "1:10=700000", "--intent", "10:1=300000", "--json")
+    result = json.loads(balance(tmp_path, *intents).output)
+    assert result["netted"] == 600_000
+    (move,) = result["moves"]
     assert 400_000 <= move["arrives"] < 400_100
     even = ("--intent", "1:10=5", "--intent", "10:1=5", "--json")
     nothing = json.loads(balance(tmp_path, *even).output)
@@ -100,7 +100,7 @@ def test_intents_are_netted_before_anything_moves(tmp_path: Path) -> None:
         assert isinstance(balance(tmp_path, "--intent", text).exception, ConfigError)
 
 
-def test_rebalance_says_what_is_wrong_with_an_amount(tmp_path: Path) -> None:
+def test_rebalance_explains_an_invalid_amount(tmp_path: Path) -> None:
     for options in (("--need", "10"), ("--need", "10=-1"), ("--need", "10=1", "--need", "10=2")):
         done = balance(tmp_path, *options)
         assert isinstance(done.exception, ConfigError), options

@@ -27,8 +27,8 @@ class HTTP:
     host, port = "127.0.0.1", 1
 
 
-def run(*words: object) -> Any:
-    return CliRunner().invoke(standing.app, [str(word) for word in words])
+def run(*arguments: object) -> Any:
+    return CliRunner().invoke(standing.app, [str(word) for word in arguments])
 
 
 def ask(folder: Path, *more: object) -> Any:
@@ -39,14 +39,14 @@ def ask(folder: Path, *more: object) -> Any:
 @pytest.mark.usefixtures("node")
 def test_from_the_question_to_the_auditor(tmp_path: Path) -> None:
     folder, out, signed = tmp_path / "s", tmp_path / "file.json", tmp_path / "signature"
-    asked = ask(folder)
-    assert json.loads(asked.stdout)["stand so well"] == 20
+    request = ask(folder)
+    assert json.loads(request.stdout)["stand so well"] == 20
     assert (folder / "sign.json").stat().st_mode & 0o077 == 0
     typed = json.loads((folder / "sign.json").read_text())
-    found = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
-    signed.write_text("0x" + found.signature.hex().removeprefix("0x") + "\r\n")
-    made = run("prove", folder, "--out", out, "--signature", signed, "--json")
-    assert json.loads(made.stdout)["one of"] == 20, made.output
+    result = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
+    signed.write_text("0x" + result.signature.hex().removeprefix("0x") + "\r\n")
+    proved = run("prove", folder, "--out", out, "--signature", signed, "--json")
+    assert json.loads(proved.stdout)["one of"] == 20, proved.output
     checked = run("verify", out, "--group-key", KEY, "--json")
     assert (checked.exit_code, json.loads(checked.stdout)["valid"]) == (0, True)
     opened = json.loads(run("open", out, "--signature", signed, "--json").stdout)
@@ -61,25 +61,25 @@ def test_from_the_question_to_the_auditor(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("node")
 def test_bad_input_is_named(tmp_path: Path) -> None:
-    for words, says in (
+    for arguments, says in (
         (("--equity", 251_000), "round equity"),
         (("--health", 1.33), "round health"),
         (("--health", "inf"), "not a health factor"),
         (("--reader", ""), "name the reader"),
     ):
-        found = ask(tmp_path / "s", *words)
-        assert says in str(found.exception)
+        result = ask(tmp_path / "s", *arguments)
+        assert says in str(result.exception)
     (tmp_path / "none").write_text("hello")
     assert "not a statement" in str(run("verify", tmp_path / "none", "--group-key", KEY).exception)
-    found = run("prove", tmp_path, "--out", tmp_path / "f", "--browser")
-    assert "cannot read what `ask` wrote" in str(found.exception)
+    result = run("prove", tmp_path, "--out", tmp_path / "f", "--browser")
+    assert "cannot read what `ask` wrote" in str(result.exception)
 
 
 def proven(folder: Path, *more: object) -> Path:
     assert ask(folder, *more).exit_code == 0
     typed = json.loads((folder / "sign.json").read_text())
-    found = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
-    (folder / "signature").write_text(found.signature.hex())
+    result = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
+    (folder / "signature").write_text(result.signature.hex())
     run("prove", folder, "--out", folder / "file.json", "--signature", folder / "signature")
     return folder / "file.json"
 
@@ -93,12 +93,12 @@ def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> No
 
     def verify(*options):
         done = run("verify", file, "--group-key", KEY, "--network", "n.json", *options, "--json")
-        found = json.loads(done.stdout)
-        assert done.exit_code == (not found["valid"])
-        return found
+        result = json.loads(done.stdout)
+        assert done.exit_code == (not result["valid"])
+        return result
 
-    found = verify("--holder", "A Fund", "--challenge", "7f3a", "--max-age", "2h")
-    assert (found["valid"], found["date"], found["lacks"]) == (
+    result = verify("--holder", "A Fund", "--challenge", "7f3a", "--max-age", "2h")
+    assert (result["valid"], result["date"], result["lacks"]) == (
         True,
         "2027-01-15T09:23:20+00:00",
         [],
@@ -113,8 +113,8 @@ def test_the_reader_checks_holder_challenge_and_age(tmp_path, monkeypatch) -> No
 @pytest.mark.usefixtures("node")
 def test_a_statement_without_holder_verifies_with_warnings(tmp_path: Path) -> None:
     file = proven(tmp_path)
-    found = json.loads(run("verify", file, "--group-key", KEY, "--json").stdout)
-    assert (found["valid"], found["lacks"]) == (True, ["holder", "challenge", "date"])
+    result = json.loads(run("verify", file, "--group-key", KEY, "--json").stdout)
+    assert (result["valid"], result["lacks"]) == (True, ["holder", "challenge", "date"])
     assert "names no holder" in run("verify", file, "--group-key", KEY).stderr
     assert run("verify", file, "--group-key", KEY, "--holder", "A Fund").exit_code == 1
 
@@ -143,13 +143,13 @@ def test_a_second_ask_keeps_the_statement_that_may_be_signed_already(tmp_path: P
     folder, signed = tmp_path / "s", tmp_path / "signature"
     assert "earlier" not in ask(folder).stdout
     typed = json.loads((folder / "sign.json").read_text())
-    found = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
-    signed.write_text(found.signature.hex())
+    result = Account.sign_message(encode_typed_data(full_message=typed), trader(7).secret)
+    signed.write_text(result.signature.hex())
     moved = [json.loads(ask(folder).stdout)["earlier statement moved to"] for _ in range(2)]
     assert moved == [str(folder / "earlier-1"), str(folder / "earlier-2")]
     assert json.loads((folder / "sign.json").read_text()) != typed
-    made = run("prove", moved[0], "--out", tmp_path / "file.json", "--signature", signed)
-    assert made.exit_code == 0, made.output
+    proved = run("prove", moved[0], "--out", tmp_path / "file.json", "--signature", signed)
+    assert proved.exit_code == 0, proved.output
 
 
 @pytest.mark.usefixtures("node")
@@ -174,20 +174,20 @@ def test_without_a_group_key_the_hub_provides_it(
     monkeypatch.setattr("keeper.cli.common.trader.open_client", lambda *_, **__: client)
     monkeypatch.setattr(standing, "_check_date", lambda *_: ("today", None))
     file = proven(tmp_path)
-    found = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)
-    assert found["valid"] if fault is None else fault in found["fault"]
+    result = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)
+    assert result["valid"] if fault is None else fault in result["fault"]
     assert "no key to trust" in str(run("verify", file).exception)
 
 
 @pytest.mark.usefixtures("node")
 def test_the_reader_sees_what_was_not_checked(tmp_path) -> None:
-    words = ("verify", proven(tmp_path), "--group-key", KEY, "--reader", "A Lender")
-    assert json.loads(run(*words, "--json").stdout)["not checked"] == [
+    arguments = ("verify", proven(tmp_path), "--group-key", KEY, "--reader", "A Lender")
+    assert json.loads(run(*arguments, "--json").stdout)["not checked"] == [
         "holder",
         "challenge",
         "max-age",
     ]
-    shown = run(*words)
+    shown = run(*arguments)
     assert "without --holder, --challenge, --max-age" in shown.stderr
     assert "locks no funds" in shown.stdout
     assert "None" not in shown.stdout

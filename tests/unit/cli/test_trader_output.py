@@ -16,8 +16,8 @@ def open_order(tmp_path, monkeypatch):
 
     def run(network):
         env = {"KEEPER_TRADER_KEY": "trader.key", "KEEPER_NETWORK": network}
-        words = ["intent", "open", "order.json", "--home", str(tmp_path)]
-        return str(CliRunner().invoke(app, words, env=env).exception)
+        arguments = ["intent", "open", "order.json", "--home", str(tmp_path)]
+        return str(CliRunner().invoke(app, arguments, env=env).exception)
 
     return run
 
@@ -36,6 +36,8 @@ def test_a_shock_is_shown_in_dollars_and_as_integers_in_json(tmp_path, monkeypat
 
     monkeypatch.setattr(devnet_control, "_shock", shock)
     monkeypatch.setattr(devnet_control.control, "read", lambda _: None)
-    words = ["devnet", "shock", str(tmp_path), "--move", "-12%"]
-    assert "$2,640.00" in CliRunner().invoke(app, words).output
-    assert json.loads(CliRunner().invoke(app, [*words, "--json"]).output)["to_e8"] == 2_640 * 10**8
+    arguments = ["devnet", "shock", str(tmp_path), "--move", "-12%"]
+    assert "$2,640.00" in CliRunner().invoke(app, arguments).output
+    assert (
+        json.loads(CliRunner().invoke(app, [*arguments, "--json"]).output)["to_e8"] == 2_640 * 10**8
+    )

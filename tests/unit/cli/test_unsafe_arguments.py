@@ -66,7 +66,7 @@ def test_copies_of_a_policy_are_named_by_their_files():
             "    def decide(self, view, state):\n"
             "        return [], state\n"
         )
-    words = ["policy", "backtest", "p.csv", "--policy", "a.py:It", "--vs", "b.py:It"]
-    output = CliRunner().invoke(app, words).output
+    arguments = ["policy", "backtest", "p.csv", "--policy", "a.py:It", "--vs", "b.py:It"]
+    output = CliRunner().invoke(app, arguments).output
     assert "a.py:it moved no funds" in output
     assert "b.py:it decided" in output

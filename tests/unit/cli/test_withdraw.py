@@ -16,8 +16,8 @@ from keeper.transactions.accounts import account_of
 def test_a_symbol_selects_the_gas_token_only_on_its_chains(token, chains):
     weth = ((WalletToken(bytes(20), "WETH", 18), 1),)
     holdings = [AccountBalances("guard", bytes(20), chain, 5, weth) for chain in (8453, 137, 31501)]
-    found = [(one.holding.chain, one.token) for one in withdraw.plan(holdings, token, "all")]
-    assert found == [(chain, withdraw.NATIVE) for chain in chains]
+    selected = [(step.holding.chain, step.token) for step in withdraw.plan(holdings, token, "all")]
+    assert selected == [(chain, withdraw.NATIVE) for chain in chains]
 
 
 @pytest.mark.parametrize("options", [[], ["--account", "guard"]])

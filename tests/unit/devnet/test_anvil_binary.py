@@ -20,28 +20,28 @@ def pinned(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def fetch(content: bytes, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    asked: list[str] = []
+    fetched_packages: list[str] = []
 
     def fetched(package: str, scratch: Path) -> Path:
-        asked.append(package)
+        fetched_packages.append(package)
         (scratch / "anvil").write_bytes(content)
         return scratch / "anvil"
 
     monkeypatch.setattr(chains, "_fetch", fetched)
-    return asked
+    return fetched_packages
 
 
 @pytest.mark.usefixtures("pinned")
 def test_it_is_fetched_once_and_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = fetch(CONTENT, monkeypatch)
+    fetched_packages = fetch(CONTENT, monkeypatch)
     binary = chains.ensure_anvil(tmp_path)
     assert binary.read_bytes() == CONTENT
     assert binary.stat().st_mode & 0o100
     assert chains.ensure_anvil(tmp_path) == binary
-    assert len(asked) == 1
+    assert len(fetched_packages) == 1
     binary.write_bytes(b"tampered")
     assert chains.ensure_anvil(tmp_path).read_bytes() == CONTENT
-    assert len(asked) == 2
+    assert len(fetched_packages) == 2
 
 
 @pytest.mark.usefixtures("pinned")

@@ -14,5 +14,5 @@ def test_a_creation_takes_addresses_as_bytes_or_lower_case_text_and_structs_as_t
 
 def test_a_call_keeps_its_value_and_gas():
     data = encode_call("Bonds", "join", TWO, b"peer")
-    made = transaction("Bonds", ONE, "join", TWO, b"peer", value=5, gas=7)
-    assert made == BatchCall(ONE, data, value=5, gas=7)
+    call = transaction("Bonds", ONE, "join", TWO, b"peer", value=5, gas=7)
+    assert call == BatchCall(ONE, data, value=5, gas=7)

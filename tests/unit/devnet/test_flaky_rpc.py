@@ -1,4 +1,4 @@
-"""The provider between keepers and local chains: its limits are met, and its moods survived."""
+"""The simulated RPC provider enforces its limits, and clients survive its faults."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""What operators reported of other people's keepers, tried on this one, with the right answer."""
+"""Faults that operators reported for other keeper software do not occur in this one."""
 
 import json
 from collections.abc import Iterator
@@ -46,10 +46,15 @@ class _Answer(BaseHTTPRequestHandler):
     server: Provider
 
     def do_POST(self) -> None:
-        asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        calls = asked if isinstance(asked, list) else [asked]
-        told = [{"jsonrpc": "2.0", "id": one["id"], "result": self.server.result} for one in calls]
-        raw = self.server.raw or json.dumps(told if isinstance(asked, list) else told[0]).encode()
+        requests = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        calls = requests if isinstance(requests, list) else [requests]
+        replies = [
+            {"jsonrpc": "2.0", "id": one["id"], "result": self.server.result} for one in calls
+        ]
+        raw = (
+            self.server.raw
+            or json.dumps(replies if isinstance(requests, list) else replies[0]).encode()
+        )
         self.send_response(self.server.status)
         self.send_header("content-length", str(len(raw)))
         self.end_headers()
@@ -82,17 +87,17 @@ async def test_startup_reports_a_providers_answer_but_never_its_key(
     providers: list[Provider], status: int, raw: bytes, said: str
 ) -> None:
     providers.append(Provider(None, status, raw))
-    told: list[str] = []
+    replies: list[str] = []
     with capture_logs() as lines, trio.move_on_after(5) as waited:
 
         def tell(text: str) -> None:
-            told.append(text)
+            replies.append(text)
             if said in text:
                 waited.cancel()
 
         await until_reached(ChainId(1), [providers[0].url], tell)
-    assert said in told[-1]
-    assert SECRET not in f"{told} {lines}"
+    assert said in replies[-1]
+    assert SECRET not in f"{replies} {lines}"
 
 
 async def test_an_endpoint_of_another_chain_is_named_without_its_key(
