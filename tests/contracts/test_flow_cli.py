@@ -158,10 +158,10 @@ def home(
         for module in (cli_flow, cli_intent, cli_signed, cli_bring, cli_house):
             monkeypatch.setattr(module, "send", send)
         for module in (cli_flow, cli_intent, cli_signed):
-            monkeypatch.setattr(module, "ask", ask)
+            monkeypatch.setattr(module, "call_view", ask)
             monkeypatch.setattr(module, "head_time", lambda *_: made.net.envs[0].now)
         for module in (cli_plan, cli_reduce):
-            monkeypatch.setattr(module, "ask", ask)
+            monkeypatch.setattr(module, "call_view", ask)
         monkeypatch.setattr(
             cli_plan, "recent_deliveries", lambda *_: {}
         )  # test_flow_seen.py reads logs
