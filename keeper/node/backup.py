@@ -87,7 +87,7 @@ def save(home: Path, target: Path) -> int:
     config.load(home)
     if target.exists():
         raise ConfigError(
-            "this file is there already", where=str(target), remedy="choose another name"
+            "the file already exists", where=str(target), remedy="choose another name"
         )
     target.touch(mode=0o600)
     try:
@@ -211,7 +211,7 @@ def _unpack(source: Path, home: Path) -> None:
         while stream.read(_MAX_HEADER):  # gzip verifies its checksum at the end of the file
             pass
     if not (home / f"{SETTINGS}.part").exists():
-        raise ValueError(f"this is no backup of a keeper: it has no {SETTINGS}")
+        raise ValueError(f"this is not a keeper backup: it has no {SETTINGS}")
 
 
 def _check(member: tarfile.TarInfo, count: int, total: int) -> None:
@@ -220,7 +220,7 @@ def _check(member: tarfile.TarInfo, count: int, total: int) -> None:
     is_regular_file = member.isfile() and not member.issparse() and member.size >= 0
     inside = member.name == (f"keys/{name}" if folder else name) and name not in ("", ".", "..")
     if not (is_regular_file and inside):
-        raise ValueError(f"this is no backup of a keeper: it contains {member.name[:80]}")
+        raise ValueError(f"this is not a keeper backup: it contains {member.name[:80]}")
     if member.size > MAX_FILE and not name.endswith(".db"):
         raise ValueError(f"{name} is larger than {MAX_FILE >> 20} MiB")
     if total > MAX_TOTAL or count > MAX_MEMBERS:

@@ -76,7 +76,7 @@ async def until_reached(
         try:
             served_chain = int(answer, 16)
         except (TypeError, ValueError) as error:
-            raise malformed(rpc.name, f"{str(answer)[:80]!r} is no chain id") from error
+            raise malformed(rpc.name, f"{str(answer)[:80]!r} is not a chain id") from error
         if served_chain != chain:
             raise ConfigError(
                 f"the endpoint serves chain {served_chain}, not {chain}",

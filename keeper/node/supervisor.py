@@ -58,10 +58,10 @@ def locked(home: Path) -> Iterator[None]:
         except BlockingIOError as error:
             other = os.read(file, 32).decode(errors="replace").strip()
             raise ConfigError(
-                f"a keeper lives in this home already (process {other})",
+                f"another keeper process is using this directory (process {other})",
                 where=str(home),
-                remedy="let that one run, or stop it first: two with one key lose their bond; "
-                "a second keeper needs a home of its own, made by `keeper init`",
+                remedy="stop it first, because two processes with one key lose their bond; "
+                "for a second keeper, run `keeper init` in a new directory",
             ) from error
         with suppress(OSError):  # on a full disk the lock still holds, and the node waits
             os.ftruncate(file, 0)

@@ -78,7 +78,7 @@ def render(home: Path, user: str, password: Path | None = None) -> str:
             character.isspace() or character in "%\\\"'$" for character in str(path)
         ):
             raise ConfigError(
-                "a unit cannot name this path",
+                "this path cannot be used in a systemd unit",
                 where=str(path),
                 remedy="choose one without blanks, quotes, backslashes, % and $",
             )

@@ -203,6 +203,6 @@ def test_a_key_of_an_epoch_is_not_made_twice(tmp_path: Path) -> None:
     files = committee_files.KeyFiles(tmp_path, 7)
     files.require_absent()
     files.share.write_bytes(b"there")
-    with pytest.raises(KeyFileError, match="key of that epoch"):
+    with pytest.raises(KeyFileError, match="key for that epoch"):
         files.require_absent()
     assert list(committee_files.KeyFiles.all(tmp_path)) == [files]

@@ -167,7 +167,7 @@ def test_a_keeper_waits_for_its_chains_and_locks_its_home(tmp_path: Path) -> Non
         while not any("0 of 1 endpoints answer" in reason["text"] for reason in reasons):
             reasons = readiness(port)["reasons"]
         error = run(home)
-        assert f"lives in this home already (process {first.pid})" in error
+        assert f"is using this directory (process {first.pid})" in error
         assert "port" not in error
     finally:
         first.terminate()

@@ -186,7 +186,7 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
         assert (digest(1) in taker.application.states) is held
-        named = f"the state after view 1 is missing here; {peer_id_text(peers[0])} cannot give it"
+        named = f"the state after view 1 is missing here; {peer_id_text(peers[0])} did not have it"
         assert taker.state.last_error.startswith(named) is not held
 
     trio.run(main, clock=MockClock(autojump_threshold=0))

@@ -178,7 +178,10 @@ def readiness(
         return Health(tuple(reasons))
     if phase == "member" and peers_connected < peers_needed:
         reasons.append(
-            ("peers", f"{peers_connected} members linked, {peers_needed} make a quorum with us")
+            (
+                "peers",
+                f"{peers_connected} other members are connected, and a quorum needs {peers_needed}",
+            )
         )
     if blocked_by:
         reasons.append(("held_back", blocked_by))

@@ -114,7 +114,7 @@ class StandaloneDashboard:
             )
             sentences.append(
                 f"In {mode} mode it sends nothing:"
-                f" {count(acts, 'liquidation')} would have brought {predicted}."
+                f" {count(acts, 'liquidation')} would have earned {predicted}."
             )
         sentences += [
             sentence(f"{venue_status['venue']}: {venue_status['notes']}")

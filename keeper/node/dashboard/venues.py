@@ -91,7 +91,7 @@ def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_C
         ahead, tied = dollars(summary["ahead_uusd"]), dollars(summary["contested_uusd"])
         parts.append(f"expected profit {ahead} where it was first and {tied} where it tied")
     if (profit := month["profit_a_month_uusd"]) is not None:
-        parts.append(f"being first would bring {dollars(profit)} a month")
+        parts.append(f"being first would earn {dollars(profit)} a month")
     if (cost := month["rpc_cost_a_month_uusd"]) is not None:
         calls = f"{summary['calls_a_day']:,} RPC calls a day on this chain"
         parts.append(f"{calls} cost about {dollars(cost)} a month")
@@ -108,7 +108,7 @@ def bids_summary(venue: Mapping[str, Any]) -> str:
         for outcome, label in BID_LABELS.items()
         if outcome in auction["bids"]
     ]
-    updates = f"{count(auction['updates'], 'auctioned price')} heard"
+    updates = f"{count(auction['updates'], 'auctioned price update')} seen"
     text = f"{updates}, bids: {', '.join(ended) or 'none yet'}"
     earned = auction["realised_uusd"]
     return text + (f", {dollars(earned)} earned by them" if earned else "")

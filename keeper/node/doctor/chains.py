@@ -159,7 +159,7 @@ def breakers(chain: ChainId, levels: Mapping[RestrictedAction, int], paused: boo
     text = "; ".join((["paused by governance"] if paused else []) + restrictions)
     if text:
         return warning(f"chain_{chain}_breaker", text, "see why: keeper breaker list HOME/tick")
-    return ok(f"chain_{chain}_breaker", "nothing is held back")
+    return ok(f"chain_{chain}_breaker", "no action is restricted")
 
 
 def gas(
@@ -214,7 +214,9 @@ def bond(status: BondStatus, amount: int, minimum: int, until: int = 0) -> Findi
             return warning("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
         case BondStatus.TOMBSTONED:
             return failure(
-                "bond", "this keeper equivocated and is permanently banned", "make a new home"
+                "bond",
+                "this keeper equivocated and is permanently banned",
+                "run `keeper init` in a new directory",
             )
 
 
@@ -321,7 +323,9 @@ async def _sample(url: str, rpc: RpcCall) -> EndpointSample:
     except RemoteFault as fault:
         return EndpointSample(url, error=str(fault))
     except _MALFORMED as error:
-        return EndpointSample(url, error=f"no answer of an EVM chain ({type(error).__name__})")
+        return EndpointSample(
+            url, error=f"the response is not that of an EVM chain ({type(error).__name__})"
+        )
 
 
 async def _hashes(responding: Sequence[EndpointSample], rpc: RpcCall) -> dict[str, str]:
@@ -344,9 +348,9 @@ def finality(chain: ChainId, name: str, lag_s: int, oldest_s: int) -> Finding:
     """Check that a chain finalizes blocks fast enough for its network."""
     check, text = f"chain_{chain}_final", f"{name}: blocks are final after {lag_s} s"
     if 0 < oldest_s < lag_s:
-        text += f", and the network takes state as old after {oldest_s} s"
+        text += f", and the network treats state as stale after {oldest_s} s"
         return failure(
-            check, text, "the network's parameters do not fit this chain: tell its governors"
+            check, text, "ask the network's governance to raise the parameter state_soft_age_s"
         )
     return ok(check, text)
 
@@ -366,11 +370,11 @@ async def _check_log_history(
             if _is_provider_limit(fault):
                 raise
             text = (
-                f"{redact_url(endpoint.url)} has block {endpoint.number}, and no logs of block"
-                f" {chain.start_block}, where the contracts begin: {fault}"
+                f"{redact_url(endpoint.url)} is at block {endpoint.number}, but has no logs of"
+                f" block {chain.start_block}, where the contracts were deployed: {fault}"
             )
             findings.append(
-                failure(f"chain_{chain.id}_history", text, "use one that keeps all logs")
+                failure(f"chain_{chain.id}_history", text, "use an endpoint that keeps all logs")
             )
     return findings
 
@@ -389,7 +393,7 @@ async def _check_finality_and_forks(
         findings += await check_pinned_call(chain, endpoint.url, rpc)
         final = await rpc(endpoint.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
-            text = f"{name} knows no final block"
+            text = f"{name} reports no finalized block"
             findings.append(failure(f"chain_{chain}_final", text, "use another endpoint, or wait"))
             continue
         lag = endpoint.timestamp - int(final["timestamp"], 16)
@@ -410,7 +414,7 @@ def no_state_proofs(chain: ChainId, name: str, reason: str) -> Finding:
     """Report that an endpoint has no state proofs, so an index cannot be verified against it."""
     return warning(
         f"chain_{chain}_proofs",
-        f"{name} proves no state of final blocks: {reason}",
+        f"{name} serves no state proofs for finalized blocks: {reason}",
         "reth: --rpc.eth-proof-window 100000; or use an endpoint with archive state",
     )
 
@@ -429,7 +433,7 @@ def forks(chain: ChainId, head: Any, config: Any, before_gloas: bool) -> Iterato
         return
     day = datetime.fromtimestamp(int(following["activationTime"]), UTC).date()
     if codec.NEWEST_FIELD in head:
-        text = f"a fork follows on {day}, after {codec.NEWEST_FORK}, the last one known here"
+        text = f"a fork follows on {day}, after {codec.NEWEST_FORK}, the newest known one"
         yield warning(check, text, newer)
     elif before_gloas:
         text = (

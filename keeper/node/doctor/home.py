@@ -162,7 +162,7 @@ def port(check: str, host: str, number: int, running: bool) -> Finding:
     if error is None:
         return ok(check, f"{host}:{number} is free")
     if running and error.errno == errno.EADDRINUSE:
-        return ok(check, f"{host}:{number} is held by the running node")
+        return ok(check, f"{host}:{number} is in use by the running node")
     return failure(
         check,
         f"cannot listen on {host}:{number}: {error.strerror}",

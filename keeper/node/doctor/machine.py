@@ -45,7 +45,7 @@ def engines(names: Sequence[str] | None = None) -> Finding:
         return ok("engines", text)
     return warning(
         "engines",
-        f"{text}; books of many thousand accounts are slower than with numba",
+        f"{text}; snapshots with many thousand accounts are slower than with numba",
         "pip install numba",
     )
 
@@ -100,9 +100,13 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
         now: the local time in unix seconds.
         heads: the latest block timestamp of each chain that responded.
     """
-    remedy = "let chrony or systemd-timesyncd keep the clock"
+    remedy = "synchronize the clock with chrony or systemd-timesyncd"
     if not heads:
-        return warning("clock", "no chain answered to compare it with", "fix the endpoints first")
+        return warning(
+            "clock",
+            "the clock was not checked, because no chain answered",
+            "fix the endpoints first",
+        )
     ahead = max(heads) - now
     if ahead > MAX_CLOCK_SKEW_S:
         return failure(

@@ -114,5 +114,5 @@ def _require_network_chains(
         raise ConfigError(
             f"[bridges] names chain {unknown[0]}, which the network does not have",
             where=config_path,
-            remedy="leave its route out",
+            remedy="remove that route from [bridges] in keeper.toml",
         )

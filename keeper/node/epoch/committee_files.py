@@ -124,12 +124,12 @@ class Card:
                 read_bytes(fields["by_identity"], 64),
             )
         except (KeyError, TypeError, ValueError) as error:
-            raise ConfigError(f"not a card: {error}", where=source) from error
+            raise ConfigError(f"not a valid member card: {error}", where=source) from error
         if not card.has_valid_signatures:
             raise ConfigError(
                 "the card is not signed by its operator and its peer",
                 where=source,
-                remedy="ask for it again: keeper committee join",
+                remedy="ask its operator for a new card from: keeper committee join",
             )
         return card
 
@@ -151,7 +151,10 @@ class CeremonyPlan:
         if self.epoch < 1:
             raise ConfigError(f"epoch {self.epoch} is below 1", where="--epoch")
         if any(card.network != self.network for card in self.cards):
-            raise ConfigError("a card belongs to another network", remedy="ask for it again")
+            raise ConfigError(
+                "a card belongs to another network",
+                remedy="ask its operator for a card for this network",
+            )
         for name, values in (
             ("operator", [card.address for card in self.cards]),
             ("peer", [card.peer_id for card in self.cards]),
@@ -278,7 +281,7 @@ class KeyFiles:
         for path in self.paths:
             if path.exists():
                 raise KeyFileError(
-                    "this home has a key of that epoch already",
+                    "this home already has a key for that epoch",
                     where=str(path),
                     remedy="keys are never overwritten: a new key is a new epoch",
                 )

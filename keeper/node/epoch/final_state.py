@@ -322,7 +322,7 @@ class FinalState:
 def _missing_text(view: int, without: Sequence[str], silent: Sequence[str]) -> str:
     reasons = [f"the state after view {view} is missing here"]
     if without:
-        reasons.append(f"{', '.join(without)} cannot give it either")
+        reasons.append(f"{', '.join(without)} did not have it either")
     if silent:
         reasons.append(f"{', '.join(silent)} did not answer")
     return "; ".join(reasons)

@@ -312,7 +312,7 @@ class EpochManager:
         committee = self.registry.committee(epoch) or await self._fetch_committee(epoch)
         if committee is None:
             raise ConfigError(
-                "the registered committee has another config than this node computes",
+                "the registered committee's config hash differs from the one this node computes",
                 where="network.json",
                 remedy="this node's descriptor or parameters differ from the network's: "
                 "copy network.json again from the network's deployer",

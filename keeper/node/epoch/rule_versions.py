@@ -15,7 +15,7 @@ def unsupported_rules_text(network: NetworkSpec, epochs: EpochManager) -> str:
     if epochs.phase != "outdated" or epochs.committee is None:
         return ""
     rule_set = rule_set_of(network, epochs.committee)
-    return f"the network decides by rules {rule_set}, which this release does not have: {REMEDY}"
+    return f"the network uses rule set {rule_set}, which this release does not have: {REMEDY}"
 
 
 def unsupported_upgrade_text(network: NetworkSpec, epochs: EpochManager) -> str:
@@ -30,6 +30,6 @@ def unsupported_upgrade_text(network: NetworkSpec, epochs: EpochManager) -> str:
         return ""
     due = datetime.fromtimestamp(announced.due, UTC)
     return (
-        f"from {due:%Y-%m-%d %H:%M} UTC on the network decides by rules {announced.rule_set},"
-        f" which this release does not have: {REMEDY} before, or this keeper gets no seat"
+        f"from {due:%Y-%m-%d %H:%M} UTC the network uses rule set {announced.rule_set},"
+        f" which this release does not have: {REMEDY} by then, or this keeper gets no seat"
     )

@@ -252,9 +252,9 @@ class Session:
         if not view:
             return self.state.last_error
         return (
-            f"this keeper's key voted in view {view}, and its database does not know: another"
-            " keeper runs with this home's keys, or the home is an old backup. It watches, and"
-            f" votes again {self.committee.size} views after the last such vote"
+            f"this keeper's key voted in view {view}, but its database has no record of that vote:"
+            " another keeper runs with this home's keys, or the home is an old backup. It watches,"
+            f" and votes again {self.committee.size} views after the last such vote"
         )
 
     def missing_votes(self) -> dict[int, str]:

@@ -93,14 +93,16 @@ def first_key_wait(
     """Return the one thing that a network without a registered key waits for."""
     if phase == "registering":
         step = "keeper network found PLAN --key KEY --record FILE"
-        return Wait("registration", f"the key is made: send {record} to the founder for `{step}`")
+        return Wait(
+            "registration", f"the key is generated: send {record} to the founder for `{step}`"
+        )
     if phase == "ceremony":
         return _ceremony("the first key ceremony waits for", missing, links)
     if bonds < network.committee_size:
         return Wait("bonds", f"{bonds} of the first {network.committee_size} bonds are final")
     return Wait(
         "registration",
-        "no first key is registered in the blocks read so far; keepers with larger bonds make it",
+        "no first key is registered in the blocks read so far; larger bondholders generate it",
     )
 
 

@@ -26,7 +26,7 @@ class Cooldown:
     def text(self) -> str:
         """The cooldown as a clause for status messages."""
         until = datetime.fromtimestamp(self.until, UTC)
-        return f"it comes behind the others until {until:%Y-%m-%d %H:%M} UTC: it {self.reason}"
+        return f"it ranks last in auctions until {until:%Y-%m-%d %H:%M} UTC: it {self.reason}"
 
 
 def cooldown_of(
@@ -50,4 +50,4 @@ def cooldown_of(
     if now >= until:
         return None
     times = "once" if record.count == 1 else f"{record.count} times"
-    return Cooldown(until, f"missed its turn {times}; it wins only what nobody else bids for")
+    return Cooldown(until, f"missed its turn {times}; it wins only tasks without other bids")

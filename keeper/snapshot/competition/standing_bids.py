@@ -1,7 +1,7 @@
 """Standing bids: hypothetical tasks for positions that are close to liquidation.
 
-    healthy, health < standing_health ─▶ assume equity equals the requirement
-                                         └─▶ smallest size that reaches the target ─▶ Task, bid now
+    healthy, health < standing_health_ppm ─▶ assume equity equals the requirement
+                                             └─▶ smallest size for the target ─▶ Task, bid now
 
 A bid names a position (its subject) and not a task, so a bid on such a task also applies to the
 real one, which is then awarded in the view in which the account becomes liquidatable. The

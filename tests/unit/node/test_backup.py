@@ -180,7 +180,7 @@ def test_another_archive_is_refused_and_writes_nothing(tmp_path: Path) -> None:
         with tarfile.open(file, "w:gz") as archive:
             for one in ("keeper.toml", name)[name == "notes.txt" :]:
                 archive.addfile(tarfile.TarInfo(one))
-        with pytest.raises(ConfigError, match="no backup"):
+        with pytest.raises(ConfigError, match="not a keeper backup"):
             restore(file, tmp_path / "home")
         assert not (tmp_path / "home").exists()
     (tmp_path / "text").write_text("x")
@@ -207,7 +207,7 @@ def test_a_backup_packs_known_files_only_and_names_the_others(home, tmp_path):
         ("network.json", bytes(2_000), "network.json is larger than"),
         ("guard.db", bytes(20_000), "it holds more than"),
         ("x" * 100_000, b"", "a header or trailer of more than 64 KiB"),
-        ("/absolute", b"", "no backup"),
+        ("/absolute", b"", "not a keeper backup"),
     ],
     ids=range(6),
 )

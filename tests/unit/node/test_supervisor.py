@@ -28,7 +28,7 @@ from tests.support.p2p_ports import free_ports
 
 def test_a_home_has_one_keeper_at_a_time(tmp_path: Path) -> None:
     with supervisor.locked(tmp_path):
-        with pytest.raises(ConfigError, match="lives in this home already") as refused:
+        with pytest.raises(ConfigError, match="is using this directory") as refused:
             supervisor.locked(tmp_path).__enter__()
         assert "port" not in str(refused.value)
     with supervisor.locked(tmp_path):
@@ -44,7 +44,7 @@ def test_a_home_is_locked_on_a_full_disk_too(
     monkeypatch.setattr(supervisor.os, "write", full)
     with (
         supervisor.locked(tmp_path),
-        pytest.raises(ConfigError, match="lives in this home already"),
+        pytest.raises(ConfigError, match="is using this directory"),
     ):
         supervisor.locked(tmp_path).__enter__()
 

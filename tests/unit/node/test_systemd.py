@@ -35,5 +35,5 @@ def test_systemd_accepts_the_unit_and_rates_it_as_sandboxed(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("name", ["a b", "a%h", 'a"b', "a\nExecStartPre=/bin/true"])
 def test_a_path_that_systemd_would_misread_is_refused(name: str) -> None:
-    with pytest.raises(ConfigError, match="cannot name this path"):
+    with pytest.raises(ConfigError, match="cannot be used in a systemd unit"):
         render(Path("/srv") / name, "keeper")

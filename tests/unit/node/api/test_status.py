@@ -59,8 +59,8 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: news.encode()})
     snapshot = type("Snapshot", (), {"state": agreed})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
-    assert "from 2027-01-15 08:00 UTC on" in unsupported_upgrade_text(SPEC, at_work)
-    assert f"rules {next_}" in unsupported_upgrade_text(SPEC, at_work)
+    assert "from 2027-01-15 08:00 UTC the" in unsupported_upgrade_text(SPEC, at_work)
+    assert f"rule set {next_}" in unsupported_upgrade_text(SPEC, at_work)
     assert unsupported_rules_text(SPEC, at_work) == ""
 
     known = replace(news, rule_set=last)
@@ -69,7 +69,7 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
 
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))
     why = unsupported_rules_text(SPEC, left)
-    assert f"rules {next_}, which this release does not have" in why
+    assert f"rule set {next_}, which this release does not have" in why
     assert readiness("outdated", {}, 0.0, None, None, 0, 0, why).reasons == (("outdated", why),)
 
 

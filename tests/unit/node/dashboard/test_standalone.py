@@ -26,12 +26,12 @@ DESK = {"venue": "here", "trouble": "", "notes": "", "predicted_uusd": 154_790_0
         ({"acts": {"succeeded": 1}}, ""),
         (
             {"acts": {"recorded": 1, "refused": 2}, "notes": "create the helper first"},
-            " In shadow mode it sends nothing: 1 liquidation would have brought $154.79."
+            " In shadow mode it sends nothing: 1 liquidation would have earned $154.79."
             " Here: create the helper first.",
         ),
         (
             {"acts": {}, "auction": {"updates": 41, "bids": {"told": 2}, "realised_uusd": 0}},
-            " Here: 41 auctioned prices heard, bids: 2 would have been sent.",
+            " Here: 41 auctioned price updates seen, bids: 2 would have been sent.",
         ),
     ],
 )
@@ -76,6 +76,6 @@ def test_a_venue_is_summarized_in_one_line() -> None:
     }  # fmt: skip
     assert venue_summary(desk) == (
         "1,200 borrowers known, 14 near liquidation; 2 succeeded; $150.00 earned of $154.79"
-        " expected; 9 auctioned prices heard, bids: 1 won, 2 lost, $12.00 earned by them"
+        " expected; 9 auctioned price updates seen, bids: 1 won, 2 lost, $12.00 earned by them"
     )
     assert venue_summary({"venue": "there", "trouble": "no pool"}) == "not opened yet: no pool"

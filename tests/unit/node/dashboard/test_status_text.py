@@ -31,7 +31,7 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
 ) -> None:
     value = {
         "mode": "live",
-        "health": {"ready": True, "reasons": [], "notes": [["behind", "it comes behind"]]},
+        "health": {"ready": True, "reasons": [], "notes": [["behind", "it ranks last"]]},
         "chains": {"8453": {"final": 1_200, "trouble": "", "calls_a_day": 9_000.4}},
         "desks": [DESK],
         "guards": [{"account": "0xab", "venue": "aave", "health": 1.31, "open": [], "trouble": "",
@@ -52,7 +52,7 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
     monkeypatch.setenv("COLUMNS", "200")
     said = CliRunner().invoke(app, ["status", "--home", str(tmp_path)]).output
     for part in (
-        "it comes behind", "Read, final up to block 1,200; 9,000 calls a day.", "$30.25 earned",
+        "it ranks last", "Read, final up to block 1,200; 9,000 calls a day.", "$30.25 earned",
         "aave: health 1.31. At 1.25 it repays.", "1 of 2 peers linked", "ETH-USD $3,000.00",
         "urgent account", "0xcd", "closer in shadow mode", "slow 2", "$5.00 for rebates",
         "USDC from chain 1 to 10: sent, 70 s old. It is overdue.",
@@ -73,7 +73,7 @@ async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
     shop.parts.network = network  # type: ignore[misc]
     told = json.loads(shop.status.health().response().body)
     assert [one["code"] for one in told["notes"]] == ["behind"]
-    assert "comes behind the others until 20" in told["notes"][0]["text"]
+    assert "ranks last in auctions until 20" in told["notes"][0]["text"]
 
 
 def test_nested_flags_are_words_and_unknown_values_are_left_out() -> None:

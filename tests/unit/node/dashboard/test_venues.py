@@ -15,7 +15,7 @@ def test_profit_and_rpc_cost_are_compared_per_month():
     assert scoreboard_text(SUMMARY) == (
         "42 liquidations on the chain in 72.0 hours (this keeper: 2 earlier, 40 later);"
         " expected profit $12.00 where it was first and $0.00 where it tied;"
-        " being first would bring $120.00 a month;"
+        " being first would earn $120.00 a month;"
         " 130,000 RPC calls a day on this chain cost about $45.63 a month"
     )
 
