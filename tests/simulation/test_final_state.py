@@ -51,9 +51,9 @@ def after(parent: bytes, view: int, tables: MemoryTables, block: int) -> Candida
 
 
 def proposed(application: SnapshotApplication, candidate: Candidate) -> Candidate:
-    made = application.propose(candidate)
-    assert made is not None
-    return replace(candidate, payload=made.payload)
+    proposal = application.propose(candidate)
+    assert proposal is not None
+    return replace(candidate, payload=proposal.payload)
 
 
 class Machine:
@@ -211,4 +211,4 @@ async def test_an_overloaded_peer_gets_one_request_at_a_time_with_growing_timeou
     with trio.move_on_after(60):
         await taker.state.run()
     assert [round(end - began) for began, end in requests[:5]] == [2, 4, 8, 16, 16]
-    assert all(one[1] <= following[0] for one, following in pairwise(requests))
+    assert all(request[1] <= following[0] for request, following in pairwise(requests))

@@ -89,7 +89,7 @@ class DashboardFixture:
         self.liquidated = b""
         """The account that this keeper liquidated."""
         self.active_alerts: dict[ChainId, str] = {}
-        members = tuple(Member(who, b"peer" + who) for who in KEEPERS)
+        members = tuple(Member(keeper, b"peer" + keeper) for keeper in KEEPERS)
         self.committee = Committee(NETWORK.id, 1, members, b"\0" * 32)
         self.log = StoreLog(self.store)
         self.peers = [
@@ -167,8 +167,8 @@ class DashboardFixture:
         )
         for chain in (A, B):
             self.dashboard._gas_balances.balances[chain] = {"urgent": GasBalance(ME, 10**18, 900)}
-        for who in KEEPERS:
-            self.env.bond(who)
+        for keeper in KEEPERS:
+            self.env.bond(keeper)
         self._open(traders)
 
     def _open(self, traders: int) -> None:
@@ -223,9 +223,11 @@ class DashboardFixture:
         env.prices[ETH] = 1_820 * 10**8
         self.view()
         self.poll()
-        who = min(env.snapshot.margins, key=lambda one: env.snapshot.margins[one].health_ppm)
-        subject = Target(B, who, address(B, "Perps"), ETH).subject
-        vectors = [env.commit(one, {subject: 9 * USD - at}) for at, one in enumerate(KEEPERS)]
+        account = min(
+            env.snapshot.margins, key=lambda candidate: env.snapshot.margins[candidate].health_ppm
+        )
+        subject = Target(B, account, address(B, "Perps"), ETH).subject
+        vectors = [env.commit(keeper, {subject: 9 * USD - at}) for at, keeper in enumerate(KEEPERS)]
         self.view()
         for vector in vectors:
             env.reveal(vector)
@@ -235,10 +237,10 @@ class DashboardFixture:
         self.parts.recorder.on_entry(
             ReceiptEntry(subject, "execute", B, b"\xab" * 32, 1, 210_000, 10**9, 30_000_000, earned)
         )
-        env.close(who, bonus=earned)
+        env.close(account, bonus=earned)
         self.view()
         self.poll()
-        self.liquidated = who
+        self.liquidated = account
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""A backup keeps what is a keeper's own, and none of its votes."""
+"""A backup contains a keeper's keys and records, and none of its votes."""
 
 import stat
 import tarfile
@@ -178,8 +178,8 @@ def test_another_archive_is_refused_and_writes_nothing(tmp_path: Path) -> None:
     for name in ("notes.txt", "../keeper.toml", "keys/deep/er"):
         file = tmp_path / f"{abs(hash(name))}.tar.gz"
         with tarfile.open(file, "w:gz") as archive:
-            for one in ("keeper.toml", name)[name == "notes.txt" :]:
-                archive.addfile(tarfile.TarInfo(one))
+            for note in ("keeper.toml", name)[name == "notes.txt" :]:
+                archive.addfile(tarfile.TarInfo(note))
         with pytest.raises(ConfigError, match="not a keeper backup"):
             restore(file, tmp_path / "home")
         assert not (tmp_path / "home").exists()

@@ -1,4 +1,4 @@
-"""A node of a network with coins has what pays them, and one without loads nothing of it."""
+"""Only a node with a Bitcoin chain loads the Bitcoin client and payer."""
 
 import json
 import subprocess
@@ -38,7 +38,7 @@ async def test_a_member_pays_coins_where_there_are_some(
 ) -> None:
     file = tmp_path / "network.json"
     file.write_text(json.dumps(spec.to_json()))
-    urls = {one.id: ("http://user:word@127.0.0.1:9",) for one in spec.chains}
+    urls = {chain.id: ("http://user:word@127.0.0.1:9",) for chain in spec.chains}
     keys = home.create(
         tmp_path / "home",
         file,

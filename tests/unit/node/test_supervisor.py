@@ -1,4 +1,4 @@
-"""One keeper a home, a keeper that waits where it cannot write, and a log that cannot end it."""
+"""The home's lock, waiting during a storage outage, log failures and endpoint checks at startup."""
 
 import errno
 import os
@@ -190,25 +190,25 @@ def endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def reached(*names: str) -> tuple[float, list[str]]:
     """Return how long a chain's endpoints were waited for, and what was said."""
-    said: list[str] = []
+    lines: list[str] = []
     began = trio.current_time()
-    await startup.until_reached(ChainId(5), [f"http://{name}" for name in names], said.append)
-    return trio.current_time() - began, said
+    await startup.until_reached(ChainId(5), [f"http://{name}" for name in names], lines.append)
+    return trio.current_time() - began, lines
 
 
 @pytest.mark.usefixtures("endpoints")
 async def test_a_quorum_of_endpoints_is_enough(autojump_clock: object) -> None:
-    took, said = await reached("good", "dead", "good")
+    took, lines = await reached("good", "dead", "good")
     assert took < 5
-    assert said == [""]
+    assert lines == [""]
 
 
 @pytest.mark.usefixtures("endpoints")
 async def test_chains_that_come_later_are_waited_for(autojump_clock: object) -> None:
-    took, said = await reached("late", "dead", "good")
+    took, lines = await reached("late", "dead", "good")
     assert 30 <= took < 40
-    assert said[0].startswith("1 of 3 endpoints answer: http://")
-    assert said[-1] == ""
+    assert lines[0].startswith("1 of 3 endpoints answer: http://")
+    assert lines[-1] == ""
 
 
 @pytest.mark.usefixtures("endpoints")

@@ -1,4 +1,4 @@
-"""The systemd unit: taken as it stands by systemd's own checker, and shut in."""
+"""systemd accepts the generated unit and rates it as sandboxed."""
 
 import shutil
 import subprocess

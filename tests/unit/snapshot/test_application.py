@@ -45,17 +45,17 @@ def proposal(tables: MemoryTables) -> tuple[Candidate, Valid]:
     """Return a leader's proposal and the verdict that every validator must reach."""
     heads = [tables.head(2), tables.head(3)]
     candidate = seen(*(signed(member, body(1, heads)) for member in range(3)))
-    made = application(tables, (EchoRule(),)).propose(candidate)
-    assert made is not None
-    return replace(candidate, payload=made.payload), Valid(made.root)
+    proposed = application(tables, (EchoRule(),)).propose(candidate)
+    assert proposed is not None
+    return replace(candidate, payload=proposed.payload), Valid(proposed.root)
 
 
 def test_a_payload_recomputed_by_another_keeper_is_byte_equal() -> None:
     tables = env()
     candidate, right = proposal(tables)
     other = application(tables, (EchoRule(),))
-    made = other.propose(replace(candidate, payload=b""))
-    assert made == Proposed(candidate.payload, right.root)
+    proposed = other.propose(replace(candidate, payload=b""))
+    assert proposed == Proposed(candidate.payload, right.root)
     assert other.validate(candidate) == right
 
 
@@ -222,11 +222,11 @@ def test_a_reveal_reported_by_enough_must_be_attached() -> None:
     leader = application(tables, (EchoRule(),))
     assert leader.propose(candidate) is None
     leader.add_body(reveal)
-    made = leader.propose(candidate)
-    assert made is not None
+    proposed = leader.propose(candidate)
+    assert proposed is not None
     other = application(tables, (EchoRule(),))
-    assert isinstance(other.validate(replace(candidate, payload=made.payload)), Valid)
-    header, decisions, _ = PAYLOAD_CODEC.decode(made.payload)
+    assert isinstance(other.validate(replace(candidate, payload=proposed.payload)), Valid)
+    header, decisions, _ = PAYLOAD_CODEC.decode(proposed.payload)
     stripped = PAYLOAD_CODEC.encode((header, decisions, ()))
     verdict = other.validate(replace(candidate, payload=stripped))
     assert isinstance(verdict, Wrong)

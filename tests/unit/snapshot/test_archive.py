@@ -53,8 +53,8 @@ def filled(views: int) -> tuple[Archive, list[tuple[bytes, Snapshot]]]:
 
 
 def test_a_view_comes_back_as_it_was_and_its_seal_is_kept_once() -> None:
-    archive, made = filled(3)
-    digest, snapshot = made[1]
+    archive, views = filled(3)
+    digest, snapshot = views[1]
     found = archive.get(2)
     assert found is not None
     assert (found.digest, found.header, found.root) == (digest, snapshot.header, snapshot.root)
@@ -65,20 +65,20 @@ def test_a_view_comes_back_as_it_was_and_its_seal_is_kept_once() -> None:
     sealed = archive.newest_sealed()
     assert sealed == replace(found, seal=(1, 2, 3), sealed_ms=1_500)
     assert archive.counts() == (3, 1)
-    assert [one.header.view for one in archive.since(1)] == [2, 3]
+    assert [archived.header.view for archived in archive.since(1)] == [2, 3]
 
 
 def test_only_the_newest_state_is_kept() -> None:
-    archive, made = filled(3)
-    assert archive.newest_state() == (3, made[-1][1].state)
+    archive, views = filled(3)
+    assert archive.newest_state() == (3, views[-1][1].state)
     assert Archive(Store(":memory:")).newest_state() is None
 
 
 def test_history_is_bounded() -> None:
-    archive, made = filled(2)
+    archive, views = filled(2)
     archive.add_seal(1, (1, 2, 3), 1)
     assert archive.counts() == (2, 1)
-    late = replace(made[-1][1], header=replace(made[-1][1].header, view=HISTORY_VIEWS + 2))
+    late = replace(views[-1][1], header=replace(views[-1][1].header, view=HISTORY_VIEWS + 2))
     archive.add(keccak(b"late"), late, 1)
     assert archive.get(1) is None
     assert archive.get(2) is not None
@@ -89,8 +89,8 @@ def test_history_is_bounded() -> None:
 
 
 def test_a_leaf_is_found_only_where_it_is_sealed() -> None:
-    archive, made = filled(2)
-    leaf = made[1][1].decisions[-1].leaf
+    archive, views = filled(2)
+    leaf = views[1][1].decisions[-1].leaf
     assert archive.find_leaf(leaf, 0) is None
     archive.add_seal(2, (1, 2, 3), 1)
     found = archive.find_leaf(leaf, 0)
@@ -100,8 +100,8 @@ def test_a_leaf_is_found_only_where_it_is_sealed() -> None:
 
 
 def test_an_account_is_proven_by_the_seal_and_a_changed_file_is_not() -> None:
-    archive, made = filled(1)
-    snapshot = made[0][1]
+    archive, views = filled(1)
+    snapshot = views[0][1]
     archive.add_seal(1, seal(1, snapshot.root), 1)
     archived = archive.get(1)
     assert archived is not None
@@ -121,15 +121,15 @@ def test_an_account_is_proven_by_the_seal_and_a_changed_file_is_not() -> None:
 
 
 def test_unsealed_views_and_unknown_accounts_have_no_proof() -> None:
-    archive, made = filled(1)
+    archive, views = filled(1)
     archived = archive.get(1)
     assert archived is not None
     with pytest.raises(ValueError, match="not sealed here"):
-        prove_account(setting(), made[0][1], archived, GROUP_KEY, ALICE)
-    assert account_of(made[0][1], keccak(b"nobody")) is None
+        prove_account(setting(), views[0][1], archived, GROUP_KEY, ALICE)
+    assert account_of(views[0][1], keccak(b"nobody")) is None
     sealed = replace(archived, seal=(1, 2, 3))
     with pytest.raises(ValueError, match="does not know the account"):
-        prove_account(setting(), made[0][1], sealed, GROUP_KEY, keccak(b"nobody"))
+        prove_account(setting(), views[0][1], sealed, GROUP_KEY, keccak(b"nobody"))
 
 
 def test_the_archive_of_the_first_release_opens_whole(tmp_path: Path) -> None:

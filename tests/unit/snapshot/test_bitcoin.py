@@ -23,9 +23,11 @@ def context(held: int, bonded: int):
     """Return a view with so many coins at 100 dollars, and four members that bonded so much."""
     bonds = [
         IndexedLog(
-            BONDS, (BOND_TOPIC, who.rjust(32, b"\0")), b"".join(n.to_bytes(32, "big") for n in row)
+            BONDS,
+            (BOND_TOPIC, member.rjust(32, b"\0")),
+            b"".join(n.to_bytes(32, "big") for n in row),
         )
-        for who in (*MEMBERS, b"\x99" * 20)  # a non-member's bond does not count
+        for member in (*MEMBERS, b"\x99" * 20)  # a non-member's bond does not count
         for row in ((bonded, 0, 1),)
     ]
     specs = {HUB: HUB_SPEC, CHAIN: COIN_SPEC}

@@ -26,8 +26,16 @@ def seen(*rows: list[SeenHead]) -> list[AttachedObservation]:
 def cut(observed: list[AttachedObservation], parent: int | None = None) -> int | None:
     before = {}
     if parent is not None:
-        one = head(parent)
-        before = {CHAIN: CutBlock(CHAIN, one.number, one.hash, one.account_root, one.timestamp)}
+        parent_head = head(parent)
+        before = {
+            CHAIN: CutBlock(
+                CHAIN,
+                parent_head.number,
+                parent_head.hash,
+                parent_head.account_root,
+                parent_head.timestamp,
+            )
+        }
     chosen = choose_cut([CHAIN], before, observed, faults=1, quorum=3)
     return chosen[CHAIN].number if CHAIN in chosen else None
 

@@ -31,4 +31,6 @@ def test_a_request_is_read_once_and_answered_when_its_account_is_funded(
     env.deposit(ALICE, A, 100 * USD)
     snapshot = env.view()
     assert not snapshot.failures
-    assert [(one.kind, fields(one)[0]) for one in snapshot.decisions] == [(kind, ALICE)]
+    assert [(decision.kind, fields(decision)[0]) for decision in snapshot.decisions] == [
+        (kind, ALICE)
+    ]

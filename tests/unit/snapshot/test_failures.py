@@ -39,7 +39,7 @@ def test_a_forged_nonce_is_answered_or_skipped(rule_set, nonce, answers):
     env = BreakerEnv(rules=rules(), parameters=patient(), rule_set=rule_set)
     graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
     set_credit(env, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
-    assert len([one for _ in range(5) for one in env.view().decisions]) == answers
+    assert len([decision for _ in range(5) for decision in env.view().decisions]) == answers
 
 
 @pytest.mark.parametrize("rule_set", [1, 2])
@@ -70,9 +70,11 @@ def test_revocations_for_many_chains_are_spread_over_views(chains, counts):
         given(env, "Breaker", bytes([epoch]) * 32, epoch=epoch)
     views = [env.view() for _ in counts]
     assert not any(view.failures for view in views)
-    made = [[one for one in view.decisions if one.kind == "Revocation"] for view in views]
-    assert [len(some) for some in made] == counts
-    revoked = sorted((one.chain, fields(one)[0]) for some in made for one in some)
+    decided = [
+        [decision for decision in view.decisions if decision.kind == "Revocation"] for view in views
+    ]
+    assert [len(some) for some in decided] == counts
+    revoked = sorted((decision.chain, fields(decision)[0]) for some in decided for decision in some)
     assert revoked == [(chain, epoch) for chain in ids for epoch in (1, 2)]
 
 
@@ -105,8 +107,8 @@ def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back)
     set_credit(env, ALICE, 10**9 * USD, 5, env.chains[B].now + life)
     if logged:
         given(env, "Perps", b"\1" * 32, ALICE)
-    made = [fields(one)[:3] for _ in range(3) for one in env.view().decisions]
-    assert made == [(ALICE, 0, 6)] * taken_back
+    decided = [fields(decision)[:3] for _ in range(3) for decision in env.view().decisions]
+    assert decided == [(ALICE, 0, 6)] * taken_back
 
 
 @pytest.mark.parametrize("honest", [True, False])
@@ -129,8 +131,8 @@ def test_a_pool_gets_a_credit_of_zero_during_a_curse_to_show_that_keepers_live(r
     env.deposit(ALICE, A, 1_000 * USD)
     env.chains[B].set_position(ALICE, next(iter(env.prices)), 10**8, -2_000 * USD)
     graded(env.chains[A], GLOBAL_SCOPE, RestrictedAction.SIGN, BreakerLevel.CURSED, 1, 0)
-    made = [fields(one)[:3] for _ in range(6) for one in env.view().decisions]
-    assert made == [(HOUSE, 0, 2)] * renewals
+    decided = [fields(decision)[:3] for _ in range(6) for decision in env.view().decisions]
+    assert decided == [(HOUSE, 0, 2)] * renewals
 
 
 @pytest.mark.parametrize(("filler", "paid"), [(ALICE, True), (bytes(32), False)])
@@ -139,5 +141,10 @@ def test_no_transfer_pays_the_zero_account_because_the_vault_rejects_it(filler, 
     env.deposit(HOUSE, B, 1_000 * USD)
     for account, total in ((filler, 5 * USD), (HOUSE, -5 * USD)):
         env.chains[B].log("Perps", "Realised(bytes32,int256)", [account], ["int256"], total)
-    made = [one for _ in range(8) for one in env.view().decisions if one.kind == "Transfer"]
-    assert [fields(one)[1] for one in made] == [filler] * paid
+    decided = [
+        decision
+        for _ in range(8)
+        for decision in env.view().decisions
+        if decision.kind == "Transfer"
+    ]
+    assert [fields(decision)[1] for decision in decided] == [filler] * paid

@@ -1,4 +1,4 @@
-"""Public keys of owners: read from the transactions they signed, believed only where they fit."""
+"""Owners' public keys are recovered from their transactions and checked against the account."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -114,16 +114,16 @@ class Vault:
 
 async def test_only_a_key_that_owns_the_account_is_kept(autojump_clock: Any) -> None:
     alice, bob = (trader(number).public_key.format() for number in (1, 2))
-    mine = account_of(SPEC.id, address_of(alice), 2)
+    own_account = account_of(SPEC.id, address_of(alice), 2)
     other = account_of(SPEC.id, address_of(bob), 0)
-    chain = Vault([(mine, address_of(alice), alice), (other, address_of(bob), alice)])
+    chain = Vault([(own_account, address_of(alice), alice), (other, address_of(bob), alice)])
     newest = SimpleNamespace(table=EMPTY_TABLE, number=9, hash=bytes(32))
     watcher: Any = SimpleNamespace(index=SimpleNamespace(newest=newest))
     store = Store(":memory:")
     book = OwnerKeyStore(SPEC, store, {ChainId(CHAIN): chain}, {ChainId(CHAIN): watcher})
     with trio.move_on_after(35):
         await book.run()
-    assert book.owners == {mine: AccountOwner(alice, 2)}
+    assert book.owners == {own_account: AccountOwner(alice, 2)}
     assert chain.asked == 1, "no block is read twice"
     again = OwnerKeyStore(SPEC, store, {}, {})
     assert again.owners == book.owners

@@ -1,4 +1,4 @@
-"""A keeper shows what it is handed: one without a committee or peers has the same routes."""
+"""The status routes, with and without a committee."""
 
 import json
 from dataclasses import dataclass, replace
@@ -20,7 +20,7 @@ from tests.support.snapshots import SPEC
 
 
 def test_a_keeper_without_a_network_has_the_same_routes():
-    ill = Health((("chain", "chain 1: no answer"),))
+    unready = Health((("chain", "chain 1: no answer"),))
     health = [Health(())]
     routes = StatusRoutes(
         "live", Metrics(), lambda: health[0], (lambda: {"guard": {"accounts": 2}},)
@@ -34,7 +34,7 @@ def test_a_keeper_without_a_network_has_the_same_routes():
     assert routes["/account"]("id=0x" + 32 * "ab").status == 404
     assert routes["/proof"]("id=nonsense").status == 404
 
-    health[0] = ill
+    health[0] = unready
     assert routes["/readyz"]("").status == 503
     assert b"chain 1: no answer" in routes["/readyz"]("").body
 
@@ -55,15 +55,15 @@ class Epochs:
 def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     members = (Member(b"a" * 20, b"peer"),)
     last, next_ = RULE_SETS[-1], RULE_SETS[-1] + 1
-    news = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
-    agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: news.encode()})
+    announced = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
+    agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: announced.encode()})
     snapshot = type("Snapshot", (), {"state": agreed})()
     at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
     assert "from 2027-01-15 08:00 UTC the" in unsupported_upgrade_text(SPEC, at_work)
     assert f"rule set {next_}" in unsupported_upgrade_text(SPEC, at_work)
     assert unsupported_rules_text(SPEC, at_work) == ""
 
-    known = replace(news, rule_set=last)
+    known = replace(announced, rule_set=last)
     snapshot.state = replace(agreed, rules={governance.STATE_KEY: known.encode()})
     assert unsupported_upgrade_text(SPEC, at_work) == "", "this release has them"
 
@@ -84,5 +84,5 @@ def test_a_follower_exports_its_final_and_sealed_views() -> None:
     follower._gauges, follower.state = ViewGauges(metrics), SimpleNamespace(sealed_view=8)
     follower._on_final(SimpleNamespace(header=SimpleNamespace(view=9)))
     follower._on_seal(8)
-    said = metrics.exposition().decode().splitlines()
-    assert {"keeper_final_view 9.0", "keeper_sealed_view 8.0"} <= set(said)
+    lines = metrics.exposition().decode().splitlines()
+    assert {"keeper_final_view 9.0", "keeper_sealed_view 8.0"} <= set(lines)

@@ -1,4 +1,4 @@
-"""What a keeper's history forgets, and what it never tells again."""
+"""The event log prunes old entries, keeps totals, and does not announce old events again."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -19,15 +19,17 @@ from keeper.node.monitoring.alerts import Urgency
 
 def test_totals_are_kept_forever_and_single_entries_for_a_while() -> None:
     store = Store(":memory:")
-    diary = EventLog(store)
+    event_log = EventLog(store)
     for number in range(MAX_EARNINGS + 100):
-        diary.record_earning(number.to_bytes(4, "big"), "Fines" if number % 2 else "Work", 3, 7, 10)
-    diary.record_earning(
+        event_log.record_earning(
+            number.to_bytes(4, "big"), "Fines" if number % 2 else "Work", 3, 7, 10
+        )
+    event_log.record_earning(
         (MAX_EARNINGS + 99).to_bytes(4, "big"), "Fines", 3, 7, 10
     )  # told again after a start
     half = MAX_EARNINGS // 2 + 50
-    assert sorted(diary.earned()) == [("Fines", half, 3 * half), ("Work", half, 3 * half)]
-    assert diary.gas_recorded() == {7: (2 * half, 20 * half)}
+    assert sorted(event_log.earned()) == [("Fines", half, 3 * half), ("Work", half, 3 * half)]
+    assert event_log.gas_recorded() == {7: (2 * half, 20 * half)}
     assert store.read("SELECT count(*) FROM earned") == [(MAX_EARNINGS,)]
 
 
@@ -41,11 +43,11 @@ def test_what_an_older_release_booked_still_counts() -> None:
         " chain INTEGER NOT NULL, gas_gwei INTEGER NOT NULL) WITHOUT ROWID",
         "INSERT INTO earned VALUES (X'01', 'Work', 5, 7, 1), (X'02', 'Work', 6, 8, 2)",
     )
-    diary = EventLog(store)
-    diary.record_earning(b"\x02", "Work", 6, 8, 2)
-    diary.record_earning(b"\x03", "Work", 1, 8, 3)
-    assert diary.earned() == [("Work", 3, 12)]
-    assert diary.gas_recorded() == {7: (1, 1), 8: (2, 5)}
+    event_log = EventLog(store)
+    event_log.record_earning(b"\x02", "Work", 6, 8, 2)
+    event_log.record_earning(b"\x03", "Work", 1, 8, 3)
+    assert event_log.earned() == [("Work", 3, 12)]
+    assert event_log.gas_recorded() == {7: (1, 1), 8: (2, 5)}
 
 
 def test_sums_stored_by_label_continue_under_their_codes(monkeypatch) -> None:
@@ -80,7 +82,7 @@ def test_every_earning_kind_has_a_label() -> None:
 
 
 def test_old_rescues_are_not_announced_at_startup() -> None:
-    diary = EventLog(Store(":memory:"))
+    event_log = EventLog(Store(":memory:"))
     old, new = (
         Rescue(at.to_bytes(32), b"ward", RescueMethod.REPAY, 10**6, 10**6, "", at, 2).ended(
             RescueState.DONE, at, ""
@@ -95,15 +97,15 @@ def test_old_rescues_are_not_announced_at_startup() -> None:
     )
 
     def life() -> None:
-        owner = GuardDashboard(cast(Any, guard), diary)
+        owner = GuardDashboard(cast(Any, guard), event_log)
         owner.poll(0.0)
         owner.poll(0.0)
 
     life()
-    first = diary.newest(9)
+    first = event_log.newest(9)
     assert len(first) == 2
     for number in range(MAX_EVENTS):
-        diary.add(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
+        event_log.add(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
     life()
-    told = [row["at"] for row in diary.newest(3)]
-    assert told == [300_000, 200_000, 200_000], "what was told last year is no news"
+    times = [row["at"] for row in event_log.newest(3)]
+    assert times == [300_000, 200_000, 200_000], "what was told last year is no news"

@@ -1,4 +1,4 @@
-"""Why something was, or was not, liquidated at a time: out of the node's own record."""
+"""The node's records explain why an account was or was not liquidated at a given time."""
 
 from pathlib import Path
 
@@ -38,7 +38,7 @@ def test_a_time_shows_the_last_record_before_it(tmp_path: Path, max_bytes: int) 
     busy = liquidations_at(folder, 31_000)
     assert busy["answer"].startswith("1 position could be liquidated")
     assert busy["positions"] == [{"account": "0x" + "01" * 32, "chain": 10, "health": "0.93"}]
-    assert [one["price_uusd"] for one in busy["awards"]] == [9_000_000]
+    assert [award["price_uusd"] for award in busy["awards"]] == [9_000_000]
     after = liquidations_at(folder, 55_000)
     assert after["answer"].endswith("1 award in the minute before.")
 

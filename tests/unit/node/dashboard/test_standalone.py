@@ -1,4 +1,4 @@
-"""What a keeper without a network says while all is well."""
+"""The dashboard of a standalone keeper without alerts."""
 
 from pathlib import Path
 from typing import Any
@@ -50,9 +50,9 @@ def test_unsent_liquidations_report_their_predicted_profit(desk: dict[str, Any],
 def test_liquidation_earnings_are_recorded_and_shown() -> None:
     store = Store(":memory:")
     config = Config(home=Path(), node=NodeSection("live"), http=Http(1), chains={})
-    diary = EventLog(store)
+    event_log = EventLog(store)
     owner = StandaloneDashboard(
-        config, bytes(20), {ChainId(8453): None}, lambda _: {**READ}, {}, list, diary,
+        config, bytes(20), {ChainId(8453): None}, lambda _: {**READ}, {}, list, event_log,
         TransactionLedger(store),
     )  # fmt: skip
     gas = (1, 200_000, 10**9)
@@ -64,8 +64,8 @@ def test_liquidation_earnings_are_recorded_and_shown() -> None:
         owner.on_record_entry(entry)  # as after a restart
     money = owner.sections(0.0)["money"]
     assert money["say"] == "Earned $85.00 after costs since the home was created."
-    (told,) = diary.newest(9)
-    assert (told["text"], told["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
+    (rows,) = event_log.newest(9)
+    assert (rows["text"], rows["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
 
 
 def test_a_venue_is_summarized_in_one_line() -> None:

@@ -1,4 +1,4 @@
-"""`keeper status` says what a keeper does in sentences, and who is held back until when."""
+"""`keeper status` prints sentences, including the end of a cooldown."""
 
 import json
 import time
@@ -50,30 +50,30 @@ def test_a_status_has_no_raw_amounts_and_no_nested_names(
     (tmp_path / "keeper.toml").write_text(FILE)
     monkeypatch.setattr(status, "fetch", lambda *_: json.loads(json.dumps(value)))
     monkeypatch.setenv("COLUMNS", "200")
-    said = CliRunner().invoke(app, ["status", "--home", str(tmp_path)]).output
+    result = CliRunner().invoke(app, ["status", "--home", str(tmp_path)]).output
     for part in (
         "it ranks last", "Read, final up to block 1,200; 9,000 calls a day.", "$30.25 earned",
         "aave: health 1.31. At 1.25 it repays.", "1 of 2 peers linked", "ETH-USD $3,000.00",
         "urgent account", "0xcd", "closer in shadow mode", "slow 2", "$5.00 for rebates",
         "USDC from chain 1 to 10: sent, 70 s old. It is overdue.",
     ):  # fmt: skip
-        assert part in said, part
-    assert "{" not in said
+        assert part in result, part
+    assert "{" not in result
     assert "evidence" not in dict(rows(value))
 
 
 async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    shop.work.session = SimpleNamespace(committee=shop.committee, last_error="", missing_votes=dict)
-    assert "behind" not in dict(shop.status.health().notes)
+    page = DashboardFixture(tmp_path)
+    page.work.session = SimpleNamespace(committee=page.committee, last_error="", missing_votes=dict)
+    assert "behind" not in dict(page.status.health().notes)
     state = AwardState(missed=(MissedTurns(ME, 2, int(time.time()), 100),))
     agreed = replace(EMPTY_STATE, rules={"award": state.encode()})
-    shop.epochs.snapshots = SimpleNamespace(newest=SimpleNamespace(state=agreed))
-    network = replace(shop.parts.network, parameters=Parameters.devnet((A, B)).encode())
-    shop.parts.network = network  # type: ignore[misc]
-    told = json.loads(shop.status.health().response().body)
-    assert [one["code"] for one in told["notes"]] == ["behind"]
-    assert "ranks last in auctions until 20" in told["notes"][0]["text"]
+    page.epochs.snapshots = SimpleNamespace(newest=SimpleNamespace(state=agreed))
+    network = replace(page.parts.network, parameters=Parameters.devnet((A, B)).encode())
+    page.parts.network = network  # type: ignore[misc]
+    body = json.loads(page.status.health().response().body)
+    assert [note["code"] for note in body["notes"]] == ["behind"]
+    assert "ranks last in auctions until 20" in body["notes"][0]["text"]
 
 
 def test_nested_flags_are_words_and_unknown_values_are_left_out() -> None:

@@ -1,4 +1,4 @@
-"""`keeper doctor` on a ledger of coins: each fault is named, with its remedy."""
+"""`keeper doctor` names each fault of a Bitcoin daemon, with its remedy."""
 
 from dataclasses import replace
 from typing import Any

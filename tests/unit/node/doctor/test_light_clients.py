@@ -58,9 +58,9 @@ async def test_the_gloas_settings_are_graded(nursery, served, epoch, version, gr
 
 @pytest.fixture(scope="module")
 def chain():
-    made = BeaconEnv(size=512)
-    made.grow(30)
-    return made
+    beacon = BeaconEnv(size=512)
+    beacon.grow(30)
+    return beacon
 
 
 @pytest.mark.parametrize(

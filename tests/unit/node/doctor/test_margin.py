@@ -1,4 +1,4 @@
-"""`keeper doctor`: every check has a grade on each side of its line, and a remedy."""
+"""`keeper doctor` grades each check on both sides of its threshold, and gives a remedy."""
 
 import json
 import socket
@@ -141,9 +141,9 @@ def folder(tmp_path: Path, spec: NetworkSpec) -> Path:
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             ports.append(probe.getsockname()[1])
-    made = tmp_path / "home"
+    home_dir = tmp_path / "home"
     home.create(
-        made,
+        home_dir,
         file,
         {A: ("http://127.0.0.1:1",)},
         "secret",
@@ -153,7 +153,7 @@ def folder(tmp_path: Path, spec: NetworkSpec) -> Path:
         password_file=password,
         work=TEST_KDF_COST,
     )
-    return made
+    return home_dir
 
 
 def checked(folder: Path, *options: str) -> tuple[int, dict[str, dict[str, str]]]:
@@ -175,8 +175,8 @@ def test_a_valid_home_passes(folder: Path) -> None:
     assert names | {"password", "policies", "p2p_port", "http_port"} <= rows.keys()
     assert not (folder / ".doctor").exists()
     assert not (folder / "keeper.db").exists()
-    told = runner.invoke(cli.app, ["--home", str(folder), "--offline"])
-    assert "0 bad" in told.output
+    result = runner.invoke(cli.app, ["--home", str(folder), "--offline"])
+    assert "0 bad" in result.output
 
 
 def _open_key(folder: Path) -> None:
@@ -269,10 +269,10 @@ def test_a_port_that_is_taken_is_found(folder: Path) -> None:
     with socket.socket() as held:
         held.bind((settings.http.host, settings.http.port))
         held.listen()
-        found = {one.check: one for one in homes.ports(settings, running=False)}
+        found = {finding.check: finding for finding in homes.ports(settings, running=False)}
         assert found["http_port"].grade is BAD
         assert found["p2p_port"].grade is FINE
-        found = {one.check: one for one in homes.ports(settings, running=True)}
+        found = {finding.check: finding for finding in homes.ports(settings, running=True)}
         assert found["http_port"].grade is FINE
 
 
@@ -296,20 +296,25 @@ def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
 
 def test_a_running_nodes_status_is_checked() -> None:
     good: dict[str, Any] = {"health": {"reasons": []}, "peers": [], "policy_faults": {}}
-    assert [one.grade for one in cli.check_status(good)] == [FINE]
+    assert [finding.grade for finding in cli.check_status(good)] == [FINE]
     sick = good | {"health": {"reasons": [["peers", "1 member linked"]]}}
-    assert [one.grade for one in cli.check_status(sick | {"policy_faults": {"slow": 2}})] == [
+    assert [
+        finding.grade for finding in cli.check_status(sick | {"policy_faults": {"slow": 2}})
+    ] == [
         ODD,
         ODD,
     ]
     for code in ("no_final_view", "no_sealed_view", "chain_behind"):
         halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
-        found = [(one.grade, one.message) for one in cli.check_status(good | {"health": halted})]
+        found = [
+            (finding.grade, finding.message)
+            for finding in cli.check_status(good | {"health": halted})
+        ]
         assert found == [(BAD, "why"), (ODD, "member 2")]
     starting = {"reasons": [["no_final_view", "no view became final here ever"]]}
-    assert [one.grade for one in cli.check_status(good | {"health": starting})] == [ODD]
+    assert [finding.grade for finding in cli.check_status(good | {"health": starting})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
-        assert [one.grade for one in cli.check_status(other)] == [BAD]
+        assert [finding.grade for finding in cli.check_status(other)] == [BAD]
 
 
 def test_a_pending_restart_is_reported(folder: Path) -> None:
@@ -330,7 +335,7 @@ def test_a_pending_restart_is_reported(folder: Path) -> None:
 class Endpoint:
     """One endpoint's answers; a test changes them."""
 
-    def __init__(self, spec: NetworkSpec, mine: keys.Keys) -> None:
+    def __init__(self, spec: NetworkSpec, own_keys: keys.Keys) -> None:
         self.answers: dict[str, Any] = {
             "eth_chainId": hex(A),
             "eth_getBlockByNumber": execution_block(32, bytes(32), 100),
@@ -348,11 +353,11 @@ class Endpoint:
         word = lambda *values: "0x" + b"".join(v.to_bytes(32, "big") for v in values).hex()  # noqa: E731  a table of one-liners
         self.calls = {
             encode_call("Vault", "successor"): word(0, 0, 0),
-            encode_call("Bonds", "stake", mine.address)[:4]: word(10**19, 0, 0, 0, 1),
+            encode_call("Bonds", "stake", own_keys.address)[:4]: word(10**19, 0, 0, 0, 1),
             encode_call("Bonds", "parameters")[:4]: word(10**18, 1, 1, 1, 1),
             encode_call("Committee", "current"): word(1),
             encode_call("Committee", "config", 1)[:4]: word(0),
-            encode_call("Bonds", "peer", mine.address)[:4]: word(32, 0),
+            encode_call("Bonds", "peer", own_keys.address)[:4]: word(32, 0),
             encode_call("Committee", "members", 1)[:4]: word(32, 4, 1, 2, 3, 4),
             encode_call("Breaker", "level", bytes(32), 0)[:4]: word(0),
             encode_call("Breaker", "paused", bytes(32))[:4]: word(0),
@@ -375,25 +380,25 @@ async def examined(
     folder: Path, spec: NetworkSpec, change: Callable[[Endpoint], None]
 ) -> dict[str, Finding]:
     settings = config.load(folder)
-    mine = keys.load(settings.keys, settings.password())
-    endpoint = Endpoint(spec, mine)
+    own_keys = keys.load(settings.keys, settings.password())
+    endpoint = Endpoint(spec, own_keys)
     change(endpoint)
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:
         return endpoint.answer(method, params)
 
-    seen = await chains.examine(settings, spec, mine, False, ask)
+    seen = await chains.examine(settings, spec, own_keys, False, ask)
     worst: dict[str, Finding] = {}
-    for one in seen.findings:
-        known = worst.get(one.check)
-        if known is None or list(Grade).index(one.grade) > list(Grade).index(known.grade):
-            worst[one.check] = one
+    for finding in seen.findings:
+        known = worst.get(finding.check)
+        if known is None or list(Grade).index(finding.grade) > list(Grade).index(known.grade):
+            worst[finding.check] = finding
     return worst
 
 
 async def test_a_healthy_chain_passes(folder: Path, spec: NetworkSpec) -> None:
     found = await examined(folder, spec, lambda _: None)
-    grades = {check.removeprefix(f"chain_{A}"): one.grade for check, one in found.items()}
+    grades = {check.removeprefix(f"chain_{A}"): finding.grade for check, finding in found.items()}
     fine = dict.fromkeys(("", "_contracts", "_release", "_breaker", "_gas", "_final", "bond"), FINE)
     assert grades == fine | {"_agreement": ODD}  # one endpoint alone
 
@@ -444,7 +449,7 @@ async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec
         return endpoint.answer(method, params)
 
     seen = await chains.examine(settings, spec, None, False, ask)
-    (failed,) = [one for one in seen.findings if one.grade is BAD]
+    (failed,) = [finding for finding in seen.findings if finding.grade is BAD]
     assert "checks were skipped" in failed.message
     assert "too many requests" in failed.message
 
@@ -464,7 +469,9 @@ async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
 
 async def test_unknown_code_is_reported(folder, with_vault):
     spec = with_vault
-    found = await examined(folder, spec, lambda one: one.codes.update({spec.chains[0].vault: b"1"}))
+    found = await examined(
+        folder, spec, lambda endpoint: endpoint.codes.update({spec.chains[0].vault: b"1"})
+    )
     assert "Vault belongs to no known release" in found[f"chain_{A}_code"].message
 
 
@@ -511,15 +518,15 @@ CHANGES: list[tuple[str, Any, str, Grade]] = [
 async def test_a_chains_fault_is_found_and_hostile_answers_are_survived(
     folder: Path, spec: NetworkSpec, method: str, answer: Any, check: str, grade: Grade
 ) -> None:
-    found = await examined(folder, spec, lambda one: one.answers.update({method: answer}))
+    found = await examined(folder, spec, lambda endpoint: endpoint.answers.update({method: answer}))
     assert found[check].grade is grade
 
 
 async def test_a_malformed_contract_response_does_not_crash(
     folder: Path, spec: NetworkSpec
 ) -> None:
-    def garbage(one: Endpoint) -> None:
-        one.calls = dict.fromkeys(one.calls, "0x1234")
+    def garbage(finding: Endpoint) -> None:
+        finding.calls = dict.fromkeys(finding.calls, "0x1234")
 
     found = await examined(folder, spec, garbage)
     assert found[f"chain_{A}"].grade is BAD
@@ -534,4 +541,4 @@ def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
 
 def test_a_light_client_makes_one_endpoint_enough() -> None:
     found = [chains.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
-    assert [one.grade for one in found] == [ODD, FINE]
+    assert [finding.grade for finding in found] == [ODD, FINE]

@@ -31,6 +31,6 @@ async def test_accounts_have_the_names_that_the_wallet_shows(monkeypatch):
     found = await chains._check_contracts_and_accounts(
         SimpleNamespace(hub=0), chain, "keys", roles, True, False, call, GasEstimates(), None
     )
-    assert [one.check for one in found] == ["chain_8453_gas", "chain_8453_nonces"] * 2
-    for one, name in zip(found, ("guard", "guard", "operator", "operator"), strict=True):
-        assert name in one.message.split()
+    assert [finding.check for finding in found] == ["chain_8453_gas", "chain_8453_nonces"] * 2
+    for finding, name in zip(found, ("guard", "guard", "operator", "operator"), strict=True):
+        assert name in finding.message.split()

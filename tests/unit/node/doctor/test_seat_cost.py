@@ -61,7 +61,7 @@ async def findings(statuses, posted=()):
 
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
     found = await seat_cost(replace(spec, committee_size=4), read, bonds, timeout_s=30)
-    return {one.check: one.message for one in found}
+    return {finding.check: finding.message for finding in found}
 
 
 @pytest.mark.parametrize(

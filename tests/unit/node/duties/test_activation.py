@@ -1,4 +1,4 @@
-"""Nobody begins a change of committee that one chain cannot follow."""
+"""A committee change starts only when every chain can follow it."""
 
 from eth_abi.abi import encode
 

@@ -22,14 +22,17 @@ async def splitters(pot, seconds):
         watchers[chain] = SimpleNamespace(index=index, time=1)
     executors = [AsyncMock() for _ in range(4)]
     duties = [
-        FeeDistributor(env.setting, watchers, one, me, lambda: clock.now)
-        for me, one in enumerate(executors)
+        FeeDistributor(env.setting, watchers, executor, me, lambda: clock.now)
+        for me, executor in enumerate(executors)
     ]
     for clock.now in range(seconds):
         for duty in duties:
             await duty.poll()
-    sent = [call.args[0] for one in executors for call in one.submit.call_args_list]
-    assert all((one.to, one.data) == (venue, encode_call("Perps", "distribute")) for one in sent)
+    sent = [call.args[0] for executor in executors for call in executor.submit.call_args_list]
+    assert all(
+        (executor.to, executor.data) == (venue, encode_call("Perps", "distribute"))
+        for executor in sent
+    )
     return len(sent)
 
 

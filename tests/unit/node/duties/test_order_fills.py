@@ -22,7 +22,7 @@ CHAIN, VENUE, PURSE, FEE = ChainId(7), b"\x07" * 20, b"\x01" * 32, 100_000
 SPEC = NetworkSpec(b"n" * 32, 0, 500, CHAIN, (ChainSpec(CHAIN, (("Perps", VENUE),)),))
 
 
-def who(number: int) -> bytes:
+def account_id(number: int) -> bytes:
     return number.to_bytes(4, "big") + bytes(28)
 
 
@@ -105,30 +105,30 @@ async def run(venue: Any, seconds: float, me: int = 0, size: int = 1) -> list[by
 async def test_an_order_is_filled_once_there_is_a_price(autojump_clock: object) -> None:
     venue = Venue()
     for account in (1, 2, 3):
-        venue.tell(ORDERED_TOPIC, who(account), 1)
-    venue.tell(FILLED_TOPIC, who(1), 1)
+        venue.tell(ORDERED_TOPIC, account_id(account), 1)
+    venue.tell(FILLED_TOPIC, account_id(1), 1)
     venue.final = 1  # it waited at the final block, and does no more
     assert await run(venue, 10) == []
-    venue.pays = {who(2): FEE, who(3): FEE - 1}
-    assert await run(venue, 3) == [who(2)]
+    venue.pays = {account_id(2): FEE, account_id(3): FEE - 1}
+    assert await run(venue, 3) == [account_id(2)]
 
 
 async def test_the_next_member_fills_what_the_first_does_not(autojump_clock: object) -> None:
-    venue = Venue(pays={who(0): FEE})
-    venue.tell(ORDERED_TOPIC, who(0), 4)  # the orders before are over
+    venue = Venue(pays={account_id(0): FEE})
+    venue.tell(ORDERED_TOPIC, account_id(0), 4)  # the orders before are over
     began = trio.current_time()
-    assert await run(venue, 3, me=0, size=4) == [who(0)]
+    assert await run(venue, 3, me=0, size=4) == [account_id(0)]
     assert await run(venue, 3, me=1, size=4) == []
     del venue.sent[:]
-    venue.tell(ORDERED_TOPIC, who(9), 1)  # blocks go on
+    venue.tell(ORDERED_TOPIC, account_id(9), 1)  # blocks go on
     assert await run(venue, 3, me=3, size=4) == []
     assert trio.current_time() - began < 20
 
 
 async def test_one_address_on_two_chains_is_two_venues(autojump_clock: object) -> None:
     """Their orders have the same account and number, and are filled in the same second."""
-    venue, other = Venue(pays={who(0): FEE}), ChainId(8)
-    venue.tell(ORDERED_TOPIC, who(0), 1)
+    venue, other = Venue(pays={account_id(0): FEE}), ChainId(8)
+    venue.tell(ORDERED_TOPIC, account_id(0), 1)
     both = (*SPEC.chains, ChainSpec(other, (("Perps", VENUE),)))
     watchers: Any = {CHAIN: venue.watcher(), other: venue.watcher()}
     executor: Any = venue
@@ -142,23 +142,23 @@ async def test_one_address_on_two_chains_is_two_venues(autojump_clock: object) -
 
 
 async def test_an_order_restored_by_a_reorg_is_found_again(autojump_clock: object) -> None:
-    venue = Venue(pays={who(0): FEE})
-    venue.tell(ORDERED_TOPIC, who(0), 1)
-    venue.tell(FILLED_TOPIC, who(0), 1)
+    venue = Venue(pays={account_id(0): FEE})
+    venue.tell(ORDERED_TOPIC, account_id(0), 1)
+    venue.tell(FILLED_TOPIC, account_id(0), 1)
 
     async def reorganise() -> None:
         await trio.sleep(10)
         venue.logs.pop()
         venue.final = 1
         await trio.sleep(REREAD_S)
-        venue.tell(ORDERED_TOPIC, who(5), 1)
+        venue.tell(ORDERED_TOPIC, account_id(5), 1)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reorganise)
-        assert who(0) in await run(venue, REREAD_S + 20)
+        assert account_id(0) in await run(venue, REREAD_S + 20)
 
 
 async def test_a_venue_of_the_first_release_has_no_orders(autojump_clock: object) -> None:
-    venue = Venue(fee=None, pays={who(0): FEE})
-    venue.tell(ORDERED_TOPIC, who(0), 1)
+    venue = Venue(fee=None, pays={account_id(0): FEE})
+    venue.tell(ORDERED_TOPIC, account_id(0), 1)
     assert await run(venue, 10) == []

@@ -1,4 +1,4 @@
-"""The carrier's work: each sealed view is read once, few things are tried at a time."""
+"""The relayer reads each sealed view once and limits its concurrent attempts."""
 
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -93,29 +93,29 @@ def carrier(archive: Archive, chain: Any) -> DecisionRelayer:
 async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: object) -> None:
     archive, snapshots = env(5, 60)
     chain = Chain()
-    mine = carrier(archive, chain)
+    relayer = carrier(archive, chain)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(mine.run)
+        nursery.start_soon(relayer.run)
         for snapshot in snapshots:
-            mine.on_final(snapshot)
+            relayer.on_final(snapshot)
         await trio.sleep(5)
         assert not chain.begun  # nothing is sealed
         assert not archive.reads
         for view in (1, 2, 4):
             archive.add_seal(view, (1, 2, 3), 0)
-            mine.on_seal(view)
+            relayer.on_seal(view)
         await trio.sleep(20)
         nursery.cancel_scope.cancel()
     assert archive.reads == {1: 1, 2: 1, 4: 1}
-    sealed = [one for view in (1, 2, 4) for one in made(view, 60)]
+    sealed = [decision for view in (1, 2, 4) for decision in made(view, 60)]
     first = archive.get(1)
     assert first is not None
     expected = SealedView(SPEC.id, first).prove(sealed[0].leaf)
     assert decision_call(sealed[0], expected.seal, expected.proof).data in {
-        one.data for one in chain.begun
+        intent.data for intent in chain.begun
     }
-    assert {one.key for one in chain.begun} == {
-        keccak(one.leaf + snapshots[0].root) for one in sealed
+    assert {intent.key for intent in chain.begun} == {
+        keccak(decision.leaf + snapshots[0].root) for decision in sealed
     }
     assert chain.most == MAX_IN_FLIGHT
 
@@ -126,8 +126,8 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
     """What was sent with the old seal, or has another deadline, is no other task of one name."""
     archive, (snapshot,) = env(1, 3)
     archive.add_seal(1, (1, 2, 3), 0)
-    one, two, three = made(1, 3)
-    waiting = [one, two, replace(three, expiry=901)]
+    decision, two, three = made(1, 3)
+    waiting = [decision, two, replace(three, expiry=901)]
     snapshot = replace(snapshot, decisions=tuple(waiting))
     snapshot = replace(snapshot, state=replace(snapshot.state, outstanding=tuple(waiting)))
     archive = CountingArchive()
@@ -154,12 +154,12 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
     chain: Any = Reverting()
     watchers: Any = {CHAIN: SimpleNamespace(index=SimpleNamespace(newest=Mock()))}
     words = Authorizations(spec, archive, MemoryLog(), watchers, chain)
-    mine = DecisionRelayer(spec, words, chain, 0, 1, Metrics(), trio.current_time)
-    mine.on_final(snapshot)
+    relayer = DecisionRelayer(spec, words, chain, 0, 1, Metrics(), trio.current_time)
+    relayer.on_final(snapshot)
     for revoked, known in (((), 3), ((snapshot.header.epoch,), 8)):  # a root a deadline, 3 brought
         shut.update(revoked)
         with trio.move_on_after(20):
-            await mine.run()
+            await relayer.run()
         assert len(ledger.recent()) == known
 
 
@@ -201,7 +201,7 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     relayer.on_final(snapshot)
     with trio.move_on_after(0.5):
         await relayer.run()
-    assert [one.to for one in intents] == [VAULT, b"\x44" * 20, VAULT][:sent]
+    assert [intent.to for intent in intents] == [VAULT, b"\x44" * 20, VAULT][:sent]
     (decision,) = snapshot.decisions
     stored = voted.prove(decision.leaf)
     assert stored.seal[5] == 0
@@ -223,7 +223,7 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
     for view in range(1, 6):
         archive.add_seal(view, (1, 2, 3), 0)
     last, submitted = snapshots[-1], Counter()
-    left = {keccak(one.leaf + last.root): one for one in last.state.outstanding}
+    left = {keccak(decision.leaf + last.root): decision for decision in last.state.outstanding}
 
     def sender():
         slots = trio.Semaphore(16)

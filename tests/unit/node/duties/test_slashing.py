@@ -1,4 +1,4 @@
-"""Reports of equivocation: one a culprit, however committees change while the node runs."""
+"""Each equivocating member is reported once per committee."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -16,7 +16,7 @@ from p2p.types import NO_DIGEST, Kind, Vote
 HUB = ChainId(7)
 
 
-class Sent:
+class RecordingExecutor:
     """An executor that remembers what it was given."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ def test_a_seat_is_reported_again_when_another_keeper_has_it() -> None:
         chain = SimpleNamespace(contract=lambda _name: b"\xb0" * 20)
         network = SimpleNamespace(hub=HUB, chain=lambda _chain: chain)
         hub = SimpleNamespace(index=SimpleNamespace(newest=object()), time=0)
-        sent = Sent()
+        sent = RecordingExecutor()
         slasher = Slasher(cast(Any, network), cast(Any, sent), cast(Any, hub))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(slasher.run)

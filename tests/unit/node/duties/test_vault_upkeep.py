@@ -1,4 +1,4 @@
-"""Members end what has waited in a vault, and move balances to the one that took over."""
+"""Members finish queued withdrawals, and move balances to a successor vault."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -31,15 +31,15 @@ LEAF = b"\x08" * 32
 
 
 def log(topic: bytes, word: bytes, *rest: bytes, data: tuple[int, ...]) -> IndexedLog:
-    topics = (topic, *(one.rjust(32, b"\0") for one in (word, *rest)))
+    topics = (topic, *(part.rjust(32, b"\0") for part in (word, *rest)))
     return IndexedLog(VAULT, topics, b"".join(n.to_bytes(32, "big") for n in data))
 
 
 def holding(*accounts: bytes, amount: int = 5 * USD) -> list[IndexedLog]:
-    return [log(BALANCE_TOPIC, one, TOKEN, data=(amount,)) for one in accounts]
+    return [log(BALANCE_TOPIC, account, TOKEN, data=(amount,)) for account in accounts]
 
 
-class Sent:
+class RecordingExecutor:
     """An executor that only notes what it is given."""
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class UpkeepFixture:
     def __init__(
         self, me: int, logs: list[IndexedLog], now: int = READY, made: bytes | None = None
     ) -> None:
-        self.now, self.sent = 0.0, Sent()
+        self.now, self.sent = 0.0, RecordingExecutor()
         table = EMPTY_TABLE.apply([log(SUCCESSOR_TOPIC, b"\7" * 20, data=(READY,)), *logs])
         newest = SimpleNamespace(number=9, timestamp=now, table=table)
         seen: Any = {

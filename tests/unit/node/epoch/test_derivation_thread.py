@@ -1,4 +1,4 @@
-"""A large view is derived beside the event loop, and gives the very same answers."""
+"""A large view is derived in a worker thread, with the same results."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -47,9 +47,9 @@ async def with_apart(
 ) -> set[int]:
     """Run a play with an application and a way to wait until something is derived."""
     apart, rule = DerivationThread(), Threads()
-    made, done = trio.open_memory_channel[None](9)
+    derived, done = trio.open_memory_channel[None](9)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(apart.run, lambda: made.send(None))
+        nursery.start_soon(apart.run, lambda: derived.send(None))
         await play(SnapshotApplication(setting((rule,)), tables, worker=apart), done.receive)
         nursery.cancel_scope.cancel()
     return rule.seen
@@ -118,9 +118,9 @@ async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> No
 
     for number in range(MAX_ENTRIES + 2):
         assert apart.submit(bytes([number]), partial(work, number)) is None
-    made, done = trio.open_memory_channel[None](0)
+    derived, done = trio.open_memory_channel[None](0)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(apart.run, lambda: made.send(None))
+        nursery.start_soon(apart.run, lambda: derived.send(None))
         for _ in range(MAX_ENTRIES):
             await done.receive()
         nursery.cancel_scope.cancel()

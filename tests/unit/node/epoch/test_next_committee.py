@@ -1,4 +1,4 @@
-"""Who is called to make the next key, and can."""
+"""The keepers that take part in generating the next committee's key."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -27,7 +27,9 @@ def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, ow
     parts = SimpleNamespace(keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None))
     calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
     named = MINE.peer_id if own else peer_id_of(b"\3" * 32)
-    others = [Member(bytes([one]) * 20, peer_id_of(bytes([one]) * 32)) for one in range(4, 7)]
+    others = [
+        Member(bytes([number]) * 20, peer_id_of(bytes([number]) * 32)) for number in range(4, 7)
+    ]
     members = (Member(MINE.address, named), *others)
     calling.selected = Committee(bytes(32), 2, members, bytes(32))
     calling._is_running = True
@@ -38,7 +40,9 @@ def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
     tmp_path: Path,
 ) -> None:
     store = Store(":memory:")
-    members = [Member(bytes([one]) * 20, peer_id_of(bytes([one]) * 32)) for one in range(4, 8)]
+    members = [
+        Member(bytes([number]) * 20, peer_id_of(bytes([number]) * 32)) for number in range(4, 8)
+    ]
     parts = SimpleNamespace(
         keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None), store=store, network=SPEC
     )

@@ -59,7 +59,7 @@ def test_the_wait_agrees_with_the_selection_rule(size, situation, code, selected
 
 
 def test_a_keeper_that_is_left_out_of_a_change_sees_its_own_reason_too():
-    called = tuple(Member(one, peer_of(one)) for one in keepers(5))
+    called = tuple(Member(keeper, peer_of(keeper)) for keeper in keepers(5))
     waits, _ = seen(4, bond=49, selected=called, begins=TICK + 5)
     assert [wait.code for wait in waits] == ["settling", "seat_price"]
 

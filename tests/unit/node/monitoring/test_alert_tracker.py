@@ -1,4 +1,4 @@
-"""From what is wrong to what is said: once, at once on the page, and never in a flicker."""
+"""Alerts appear on the page at once, are announced once, and do not flicker."""
 
 from keeper.node.monitoring.alert_tracker import (
     RESOLVE_AFTER_S,
@@ -13,14 +13,14 @@ CHAIN = Alert("chain", "1", "chain 1: no answer", (Remedy("Look:", "keeper docto
 GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
 
 
-def told(watch: AlertTracker, times: range, wrong: object) -> list[object]:
+def announcements(watch: AlertTracker, times: range, wrong: object) -> list[object]:
     """Return every change of a span of seconds in which `wrong(second)` is what is wrong."""
     return [change for now in times for change in watch.step(now, wrong(now))]  # type: ignore
 
 
 def test_a_fault_and_its_end_are_each_reported_once() -> None:
     watch = AlertTracker()
-    changes = told(watch, range(0, 200, 3), lambda now: [CHAIN] if 30 <= now < 90 else [])
+    changes = announcements(watch, range(0, 200, 3), lambda now: [CHAIN] if 30 <= now < 90 else [])
     assert changes == [AlertRaised(CHAIN), AlertResolved(CHAIN)]
 
 
@@ -32,19 +32,22 @@ def test_a_fault_is_reported_well_within_half_a_minute() -> None:
 
 
 def test_a_brief_fault_is_not_reported() -> None:
-    assert told(AlertTracker(), range(0, 60, 3), lambda now: [CHAIN] if now == 3 else []) == []
+    assert (
+        announcements(AlertTracker(), range(0, 60, 3), lambda now: [CHAIN] if now == 3 else [])
+        == []
+    )
 
 
 def test_a_flapping_fault_is_reported_less_and_less_often() -> None:
     watch = AlertTracker()
-    changes = told(watch, range(0, 3600, 3), lambda now: [CHAIN] if now % 60 < 30 else [])
-    assert sum(isinstance(one, AlertRaised) for one in changes) <= 3
+    changes = announcements(watch, range(0, 3600, 3), lambda now: [CHAIN] if now % 60 < 30 else [])
+    assert sum(isinstance(change, AlertRaised) for change in changes) <= 3
 
 
 def test_after_a_restart_only_the_end_of_a_fault_is_reported() -> None:
     watch = AlertTracker([CHAIN], now=100.0)
-    assert told(watch, range(100, 130, 3), lambda _: [CHAIN]) == []
-    assert told(watch, range(130, 200, 3), lambda _: []) == [AlertResolved(CHAIN)]
+    assert announcements(watch, range(100, 130, 3), lambda _: [CHAIN]) == []
+    assert announcements(watch, range(130, 200, 3), lambda _: []) == [AlertResolved(CHAIN)]
 
 
 def test_the_verdict_worsens_at_once_and_improves_later() -> None:

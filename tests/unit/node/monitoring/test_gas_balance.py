@@ -1,4 +1,4 @@
-"""What a keeper can pay with, and whether its clock is right, also where it sends nothing."""
+"""Alerts for low gas balances and for a slow clock."""
 
 import time
 from types import SimpleNamespace
@@ -29,20 +29,20 @@ class Chain:
     async def fees(self) -> Fees:
         return Fees(Wei(10**9), Wei(0))
 
-    async def balances(self, who: tuple[bytes, ...]) -> tuple[int, ...]:
-        return (self.wei,) * len(who)
+    async def balances(self, accounts: tuple[bytes, ...]) -> tuple[int, ...]:
+        return (self.wei,) * len(accounts)
 
 
-async def looked(purse: GasBalanceMonitor) -> list[tuple[str, str]]:
+async def alerts_after_a_poll(monitor: GasBalanceMonitor) -> list[tuple[str, str]]:
     with trio.move_on_after(1):
-        await purse.run()
-    return [(one.kind, one.cause) for one in purse.active_alerts()]
+        await monitor.run()
+    return [(alert.kind, alert.cause) for alert in monitor.active_alerts()]
 
 
 async def test_a_slow_clock_is_reported_in_every_mode(autojump_clock: object) -> None:
     chains: Any = {BASE: Chain()}
-    assert await looked(GasBalanceMonitor(chains, {}, lambda: 99.0)) == []
-    assert await looked(GasBalanceMonitor(chains, {}, lambda: 80.0)) == [
+    assert await alerts_after_a_poll(GasBalanceMonitor(chains, {}, lambda: 99.0)) == []
+    assert await alerts_after_a_poll(GasBalanceMonitor(chains, {}, lambda: 80.0)) == [
         ("clock", "the local clock is 20 s behind the newest block of Base")
     ]
 
@@ -54,7 +54,9 @@ async def test_a_single_chain_in_the_future_is_named_as_a_possible_cause(autojum
         async def head(self):
             return SimpleNamespace(timestamp=80, ref=SimpleNamespace(number=1), base_fee=0)
 
-    ((_, cause),) = await looked(GasBalanceMonitor({BASE: Chain(), 1: Earlier()}, {}, lambda: 80.0))
+    ((_, cause),) = await alerts_after_a_poll(
+        GasBalanceMonitor({BASE: Chain(), 1: Earlier()}, {}, lambda: 80.0)
+    )
     assert "Base; no other chain confirms this" in cause
 
 
@@ -70,8 +72,10 @@ async def test_gas_is_reported_in_the_chains_native_token(
     wei: int, found: list[tuple[str, str]], autojump_clock: object
 ) -> None:
     chains: Any = {BASE: Chain(wei)}
-    told = await looked(GasBalanceMonitor(chains, {"urgent": b"\1" * 20}, lambda: 100.0))
-    assert told == [(kind, f"the urgent account has {why}") for kind, why in found]
+    alerts = await alerts_after_a_poll(
+        GasBalanceMonitor(chains, {"urgent": b"\1" * 20}, lambda: 100.0)
+    )
+    assert alerts == [(kind, f"the urgent account has {why}") for kind, why in found]
 
 
 async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_clock):
@@ -94,7 +98,7 @@ async def test_a_balance_pays_for_fewer_transactions_under_amsterdam(autojump_cl
             return Fees(Wei(10**9), Wei(0), amsterdam=True)
 
     monitor = GasBalanceMonitor({BASE: Forked(10**16)}, {"urgent": b"\1" * 20}, lambda: 100.0)
-    ((_, why),) = await looked(monitor)
+    ((_, why),) = await alerts_after_a_poll(monitor)
     assert why.endswith("enough for 5 transactions")
 
 
@@ -102,5 +106,5 @@ async def test_a_balance_pays_for_fewer_transactions_after_an_expensive_one(auto
     estimates = GasEstimates(lambda: {(BASE, "osaka/liquidation/"): [(time.time(), 2_500_000)]})
     chains, senders = {BASE: Chain(10**16)}, {"urgent": b"\1" * 20}
     monitor = GasBalanceMonitor(chains, senders, lambda: 100.0, estimates=estimates)
-    ((_, why),) = await looked(monitor)
+    ((_, why),) = await alerts_after_a_poll(monitor)
     assert why.endswith("enough for 2 transactions")

@@ -1,4 +1,4 @@
-"""A step that holds the event loop is counted by task and cause, and its owner is told."""
+"""Steps that block the event loop are counted by task and cause, and raise an alert."""
 
 import pytest
 import structlog
@@ -45,7 +45,7 @@ async def test_long_steps_are_counted_by_cause_and_reported(
         assert not list(loop.active_alerts(0.0))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(takes, loop_lag.REPORT_INTERVAL_S, 1.0)
-    assert [(one["event"], one["task"]) for one in logs] == [("loop_held", "takes (machine)")]
+    assert [(entry["event"], entry["task"]) for entry in logs] == [("loop_held", "takes (machine)")]
     (alert,) = loop.active_alerts(0.0)
     assert alert.kind == "slow"
     assert "other programs" in alert.cause

@@ -1,4 +1,4 @@
-"""One incident is told as one thing: what follows from it is no second fault."""
+"""The alerts of a network node. The consequences of an incident raise no further alerts."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -13,98 +13,98 @@ from keeper.snapshot.rotation import Rotation
 from tests.support.page import DashboardFixture
 
 
-def kinds(shop: DashboardFixture, seconds: float) -> set[str]:
+def kinds(page: DashboardFixture, seconds: float) -> set[str]:
     """Return what is wrong after some seconds in which no view became final."""
-    shop.now += seconds
-    return {one.kind for one in shop.dashboard.active_alerts(shop.now)} - {"member"}
+    page.now += seconds
+    return {alert.kind for alert in page.dashboard.active_alerts(page.now)} - {"member"}
 
 
 def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    assert kinds(shop, 0) == set()
-    here = shop.peers
-    shop.peers = [replace(one, connected=False) for one in here]
-    assert kinds(shop, 60) == {"quorum"}
-    shop.peers = here
-    assert kinds(shop, STALE_VIEWS_S + 1) == set()
-    assert kinds(shop, CATCH_UP_S) == {"stuck"}
+    page = DashboardFixture(tmp_path)
+    assert kinds(page, 0) == set()
+    here = page.peers
+    page.peers = [replace(peer, connected=False) for peer in here]
+    assert kinds(page, 60) == {"quorum"}
+    page.peers = here
+    assert kinds(page, STALE_VIEWS_S + 1) == set()
+    assert kinds(page, CATCH_UP_S) == {"stuck"}
 
 
 def test_a_stolen_group_key_is_reported_until_it_is_replaced(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    newest = shop.snapshots.newest
+    page = DashboardFixture(tmp_path)
+    newest = page.snapshots.newest
     assert newest is not None
     for stolen in ((1,), ()):
         rules = {**newest.state.rules, "committee": Rotation(1, 0, stolen=stolen).encode()}
-        shop.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
-        assert ("stolen" in kinds(shop, 0)) is bool(stolen)
+        page.snapshots.newest = replace(newest, state=replace(newest.state, rules=rules))
+        assert ("stolen" in kinds(page, 0)) is bool(stolen)
 
 
 def test_a_failing_policy_is_reported_in_every_epoch(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
+    page = DashboardFixture(tmp_path)
 
     def told(faults: int) -> bool:
         host = SimpleNamespace(faults={"exit": faults}, last_fault="exit: it ended")
-        shop.work.auction.policy.host = host  # type: ignore[attr-defined]
-        shop.now += FAULT_S
-        shop.work.state.final_at = shop.now
-        return "policy" in kinds(shop, 0)
+        page.work.auction.policy.host = host  # type: ignore[attr-defined]
+        page.now += FAULT_S
+        page.work.state.final_at = page.now
+        return "policy" in kinds(page, 0)
 
     assert [told(faults) for faults in (0, 9, 9)] == [False, True, False]
     assert [told(faults) for faults in (1, 2, 2)] == [False, True, False], "a new one counts anew"
 
 
 def test_seals_that_keep_coming_but_fall_behind_raise_an_alert(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    assert kinds(shop, 0) == set()
-    shop.now += CATCH_UP_S
-    state = shop.work.state
-    state.final_at = state.sealed_at = shop.now
+    page = DashboardFixture(tmp_path)
+    assert kinds(page, 0) == set()
+    page.now += CATCH_UP_S
+    state = page.work.state
+    state.final_at = state.sealed_at = page.now
     state.view = state.sealed_view + SEAL_GAP
-    assert kinds(shop, 1) == set()
+    assert kinds(page, 1) == set()
     state.view += 1
-    assert kinds(shop, 1) == {"seal_gap"}
+    assert kinds(page, 1) == {"seal_gap"}
 
 
 def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    shop.work.auction.recent = [False, True] * 5
-    shop.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
-    shop.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
-    found = {one.kind: one.cause for one in shop.dashboard.active_alerts(shop.now)}
+    page = DashboardFixture(tmp_path)
+    page.work.auction.recent = [False, True] * 5
+    page.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
+    page.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
+    found = {alert.kind: alert.cause for alert in page.dashboard.active_alerts(page.now)}
     assert found.keys() == {"uncertified", "barred", "address"}
     assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")
 
 
 async def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    shop.work.session = Mock(committee=shop.committee, last_error="", missing_votes=dict)
-    chain, watcher = next(iter(shop.parts.watchers.items()))
+    page = DashboardFixture(tmp_path)
+    page.work.session = Mock(committee=page.committee, last_error="", missing_votes=dict)
+    chain, watcher = next(iter(page.parts.watchers.items()))
     watcher.behind = lag = "60 blocks (40 s) behind the agreed cut"
-    (alert,) = shop.dashboard.active_alerts(shop.now)
+    (alert,) = page.dashboard.active_alerts(page.now)
     assert (alert.kind, alert.about, alert.cause.endswith(lag)) == (
         "chain_behind",
         str(chain),
         True,
     )
-    assert shop.status.health().reasons[0] == ("chain_behind", f"chain {chain}: {lag}")
-    assert shop.dashboard.sections(shop.now)["network"]["chains"][0]["standing"] == "behind"
+    assert page.status.health().reasons[0] == ("chain_behind", f"chain {chain}: {lag}")
+    assert page.dashboard.sections(page.now)["network"]["chains"][0]["standing"] == "behind"
 
 
 async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> None:
-    shop, missing = DashboardFixture(tmp_path), {2: "member 2 does not vote"}
-    shop.work.session = Mock(committee=shop.committee, last_error="", missing_votes=missing.copy)
-    assert kinds(shop, 0) == {"votes"}
-    assert shop.status.health().notes == (("votes_missing", missing[2]),)
-    assert kinds(shop, CATCH_UP_S) == {"stuck", "votes"}, "the other three are a quorum"
+    page, missing = DashboardFixture(tmp_path), {2: "member 2 does not vote"}
+    page.work.session = Mock(committee=page.committee, last_error="", missing_votes=missing.copy)
+    assert kinds(page, 0) == {"votes"}
+    assert page.status.health().notes == (("votes_missing", missing[2]),)
+    assert kinds(page, CATCH_UP_S) == {"stuck", "votes"}, "the other three are a quorum"
     missing[3] = "member 3 does not vote"
-    halted = next(iter(shop.dashboard.active_alerts(shop.now)))
+    halted = next(iter(page.dashboard.active_alerts(page.now)))
     assert halted.kind == "halted"
     assert halted.cause.endswith(f"; {missing[2]}; {missing[3]}")
 
 
 def test_a_vault_that_holds_too_little_raises_an_alert(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    shop.work.risk.imbalances = ("chain 1: the vault holds 4 of 0xaa, accounts 5",)
-    (alert,) = shop.dashboard.active_alerts(shop.now)
-    assert (alert.kind, alert.cause) == ("conservation", shop.work.risk.imbalances[0])
+    page = DashboardFixture(tmp_path)
+    page.work.risk.imbalances = ("chain 1: the vault holds 4 of 0xaa, accounts 5",)
+    (alert,) = page.dashboard.active_alerts(page.now)
+    assert (alert.kind, alert.cause) == ("conservation", page.work.risk.imbalances[0])

@@ -1,4 +1,4 @@
-"""Messages to several receivers: each gets its own once, whatever becomes of the others."""
+"""Each receiver gets each notification once, even if another receiver fails."""
 
 from collections.abc import Callable, Sequence
 
@@ -16,11 +16,11 @@ from keeper.settings.sections import Notify
 async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_get(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
-    told: dict[str, list[str]] = {"good://": [], "dead://": []}
+    received: dict[str, list[str]] = {"good://": [], "dead://": []}
 
     def send(urls: Sequence[str], title: str, body: str, level: str) -> bool:
         for url in urls:
-            told[url].append(title)
+            received[url].append(title)
         return "dead://" not in urls
 
     async def here(work: Callable[..., object], *args: object, **_: object) -> object:
@@ -31,17 +31,17 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
     monkeypatch.setattr(notifier, "receivers_of", lambda _: None)
     monkeypatch.setattr(notifier, "send", send)
     metrics = Metrics()
-    messenger = Notifier(Notify(tuple(told)), metrics)
+    messenger = Notifier(Notify(tuple(received)), metrics)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(messenger.run)
         for kind in ("disk", "gas"):
             messenger.notify("K", AlertRaised(Alert(kind, "", "it is so")))
         await trio.sleep(1)
         good = ["K: The disk is full", "K: Your keeper lacks gas"]
-        assert told["good://"] == good
+        assert received["good://"] == good
         await trio.sleep(2 * 635)  # the retries of both messages, with no pause after the last
         nursery.cancel_scope.cancel()
-    assert told == {
+    assert received == {
         "good://": good,
         "dead://": [title for title in good for _ in range(MAX_ATTEMPTS)],
     }

@@ -1,4 +1,4 @@
-"""While the database cannot be written, the owner is told once; the next node tells the end."""
+"""A storage outage is announced once, and the restarted node announces its end."""
 
 from collections import namedtuple
 from contextlib import closing
@@ -18,14 +18,14 @@ from tests.unit.node.test_supervisor import Settings
 LOCKED = StoreBlockedError("database is locked", remedy="stop the program that writes to it")
 
 
-async def told(settings: Any, store: Store) -> list[str]:
+async def notifications(settings: Any, store: Store) -> list[str]:
     """Return the messages of half a minute in which nothing can be written."""
-    one, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
-    one._notifier.notify = lambda _, change: titles.append(change.alert.definition.title)  # type: ignore
+    outage, titles = StorageOutage(settings, "Keeper 0", LOCKED), list[str]()
+    outage._notifier.notify = lambda _, change: titles.append(change.alert.definition.title)  # type: ignore
     for _ in range(15):
-        one.poll()
+        outage.poll()
         await trio.sleep(2)
-    one.save_alerts(store)
+    outage.save_alerts(store)
     return titles
 
 
@@ -34,9 +34,9 @@ async def test_it_is_reported_once_and_not_again_after_a_restart(
 ) -> None:
     settings: Any = Settings(tmp_path, 0)
     with closing(Store(settings.store_file)) as store:
-        assert await told(settings, store) == ["Database writes fail."]
-        assert [one.kind for one in EventLog(store).announced_alerts()] == ["unwritten"]
-        assert await told(settings, store) == []
+        assert await notifications(settings, store) == ["Database writes fail."]
+        assert [alert.kind for alert in EventLog(store).announced_alerts()] == ["unwritten"]
+        assert await notifications(settings, store) == []
         free = namedtuple("Free", "free")(0)
         monkeypatch.setattr(network_checks.shutil, "disk_usage", lambda _: free)
-        assert await told(settings, store) == ["The disk is full."]
+        assert await notifications(settings, store) == ["The disk is full."]

@@ -78,11 +78,11 @@ def test_a_credit_can_be_given_back() -> None:
 def test_answers_in_flight_per_account_are_bounded() -> None:
     env = ClearingEnv()
     env.deposit(ALICE, A, 1_000 * USD)
-    made: list[Decision] = []
+    decided: list[Decision] = []
     for _ in range(3 * MAX_PER_ACCOUNT):
         env.request_credit(ALICE, USD)
-        made += env.view().decisions
-    assert len(made) == MAX_PER_ACCOUNT
+        decided += env.view().decisions
+    assert len(decided) == MAX_PER_ACCOUNT
 
 
 def test_a_busy_account_does_not_starve_the_settlement_of_others(

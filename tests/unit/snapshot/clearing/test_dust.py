@@ -1,4 +1,4 @@
-"""Accounts that hold next to nothing cost a view next to nothing, however many there are."""
+"""Dust accounts add almost no cost to a view, however many there are."""
 
 from dataclasses import replace
 from typing import Any
@@ -88,4 +88,4 @@ def test_a_dust_account_gets_no_release_from_rule_set_2(rule_set, amount, releas
     env = ClearingEnv(rule_set=rule_set)
     env.deposit(trader(1), A, amount)
     env.request_withdraw(trader(1), A, amount)
-    assert [one.kind for one in env.view().decisions] == ["Release"] * released
+    assert [decision.kind for decision in env.view().decisions] == ["Release"] * released

@@ -84,7 +84,7 @@ def test_without_a_pool_an_uninsured_loss_is_shared_by_the_winners():
     for chain in env.chains.values():
         chain.elapse(env.parameters.clearing.credit_blocks + 1)
     run(env, 30, ["Transfer"])
-    assert [wealth(env, who) for who in (ALICE, BOB, LENA)] == [0, 400 * USD, 1_200 * USD]
+    assert [wealth(env, account) for account in (ALICE, BOB, LENA)] == [0, 400 * USD, 1_200 * USD]
 
 
 def test_a_profit_is_paid_in_other_tokens_without_a_haircut():
@@ -123,11 +123,11 @@ def test_a_release_in_flight_reduces_what_the_next_one_may_take():
     env.deposit(ALICE, B, 1_000 * USD)
     opened(env, ALICE, 1_000, 1)
     env.request_withdraw(ALICE, A, 1_000 * USD)
-    assert [one.kind for one in env.view().decisions] == ["Release"]
+    assert [decision.kind for decision in env.view().decisions] == ["Release"]
     env.request_withdraw(ALICE, B, 950 * USD)
     assert not env.view().decisions
     env.request_withdraw(ALICE, B, 300 * USD)
-    assert [one.kind for one in env.view().decisions] == ["Release"]
+    assert [decision.kind for decision in env.view().decisions] == ["Release"]
 
 
 def test_the_clearing_sums_count_every_accounts_collateral():
@@ -153,7 +153,9 @@ def test_a_credit_that_is_being_revoked_is_not_also_renewed_in_the_same_view():
     env.chains[B].log("Perps", signature, [ALICE], types, 100 * USD, 1, too_late)
     env.chains[B].credit_nonce[ALICE] = 1
     env.request_credit(ALICE, 100 * USD)
-    assert [(one.kind, one.fields[1]) for one in env.view().decisions] == [("Credit", 0)]
+    assert [(decision.kind, decision.fields[1]) for decision in env.view().decisions] == [
+        ("Credit", 0)
+    ]
 
 
 def test_the_exposure_to_bridges_is_the_collateral_and_not_the_positions():
@@ -202,4 +204,6 @@ def test_an_account_without_collateral_can_give_an_expired_credit_back():
     env.chains[B].log("Perps", signature, [ALICE], types, 100 * USD, 1, env.chains[B].now - 600)
     env.chains[B].credit_nonce[ALICE] = 1
     env.request_credit(ALICE, 0)
-    assert [(one.kind, one.fields[:2]) for one in env.view().decisions] == [("Credit", (ALICE, 0))]
+    assert [(decision.kind, decision.fields[:2]) for decision in env.view().decisions] == [
+        ("Credit", (ALICE, 0))
+    ]

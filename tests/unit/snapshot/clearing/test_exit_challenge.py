@@ -19,7 +19,7 @@ def start_exit(env, account, ready=READY):
 
 
 def challenged(env):
-    return [one.fields[2] for one in env.view().decisions]
+    return [decision.fields[2] for decision in env.view().decisions]
 
 
 def test_a_position_on_another_chain_stops_an_exit_once(env):

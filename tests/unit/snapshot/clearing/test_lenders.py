@@ -77,8 +77,8 @@ def test_lenders_share_the_gains_and_losses_of_the_pool() -> None:
     env.prices[ETH] = 2_000 * 10**8
     env.close(ALICE)
     live(env)
-    for who in (LENA, LEO):
-        env.request_pool(who, part=ALL)
+    for account in (LENA, LEO):
+        env.request_pool(account, part=ALL)
     live(env, 30)
     assert abs(own(env, LEO) - 4_000 * USD * 1_000 // 3_600) < 9
     assert own(env, LENA) + own(env, LEO) <= 4_000 * USD <= own(env, LENA) + own(env, LEO) + 9
@@ -91,7 +91,9 @@ def test_a_request_waits_until_every_cut_has_passed_its_time() -> None:
     env.request_pool(LENA, lend=1_000 * USD)
     for _ in range(20):
         env.chains[B].mine()  # the other chain is stalled
-        assert not [one for one in env.view(mine=False).decisions if one.kind == "Transfer"]
+        assert not [
+            decision for decision in env.view(mine=False).decisions if decision.kind == "Transfer"
+        ]
     live(env)
     assert own(env, LENA) == 0
 
@@ -127,16 +129,16 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
 def test_money_that_is_asked_back_or_for_credit_is_not_lent_as_well() -> None:
     """Both would be granted in one view, on the same money."""
     env = ClearingEnv()
-    for who in (LENA, LEO):
-        env.deposit(who, A, 1_000 * USD)
-        env.request_pool(who, lend=900 * USD)
+    for account in (LENA, LEO):
+        env.deposit(account, A, 1_000 * USD)
+        env.request_pool(account, lend=900 * USD)
     for _ in range(3):  # no window yet
         env.view()
     env.request_credit(LENA, 500 * USD)
     env.request_withdraw(LEO, B, 1)
     live(env)
     assert env.chains[B].credits[LENA][0] == 500 * USD
-    assert {own(env, who) for who in (LENA, LEO)} == {1_000 * USD}
+    assert {own(env, account) for account in (LENA, LEO)} == {1_000 * USD}
 
 
 def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
@@ -246,8 +248,8 @@ def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
 def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() -> None:
     env = ClearingEnv()
     env.deposit(INSURANCE, A, 5_000 * USD)
-    for who in (LENA, LEO):
-        env.deposit(who, A, 4_000 * USD)
+    for account in (LENA, LEO):
+        env.deposit(account, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     live(env)
     with_position(env, 10 * UNIT)
@@ -277,4 +279,4 @@ def test_a_loan_request_is_served_only_once() -> None:
     live(env, 60)
     assert own(env, LENA) == 700 * USD
     with pytest.raises(Refused):
-        env.bring(next(one for one in env.sealed if one.kind == "Transfer"))
+        env.bring(next(decision for decision in env.sealed if decision.kind == "Transfer"))

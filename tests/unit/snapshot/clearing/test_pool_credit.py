@@ -26,13 +26,13 @@ ALICE = trader(1)
 
 def lend(env: ClearingEnv, views: int = 6) -> int:
     """Deliver the pool credits of some views, and return their number."""
-    made = 0
+    total = 0
     for _ in range(views):
         for decision in env.view().decisions:
             if decision.kind == "Credit" and decision.fields[0] == HOUSE:
                 env.bring(decision)
-                made += 1
-    return made
+                total += 1
+    return total
 
 
 def limit(env: ClearingEnv) -> int:
@@ -96,7 +96,7 @@ def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
 def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
     env = ClearingEnv()
     env.deposit(HOUSE, B, 1_000 * USD)
-    late = [one for _ in range(4) for one in env.view().decisions]
+    late = [decision for _ in range(4) for decision in env.view().decisions]
     env.deposit(HOUSE, B, 1_000 * USD)
     assert lend(env) == 1
     env.view()
@@ -125,11 +125,11 @@ def test_generation_1_venues_get_no_pool_credit() -> None:
 def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() -> None:
     env = ClearingEnv()
     env.deposit(HOUSE, B, 1_000 * USD)
-    (credit,) = [one for _ in range(4) for one in env.view().decisions]
+    (credit,) = [decision for _ in range(4) for decision in env.view().decisions]
     decoded = replace(credit, fields=(bytes(bytearray(HOUSE)), *credit.fields[1:]))
     context = SimpleNamespace(network=env.network, outstanding=[decoded])
     found = pool_credit._credits(context, env.network.chain(B), env.chains[B].table)
-    assert [one.limit for one in found] == [0, less(1_000 * USD)]
+    assert [decision.limit for decision in found] == [0, less(1_000 * USD)]
 
 
 @pytest.mark.parametrize(("rule_set", "slots", "limits"), [(2, 1, [0]), (2, 0, []), (1, 1, [])])
@@ -141,7 +141,7 @@ def test_a_pool_that_cannot_be_valued_loses_its_credit_from_rule_set_2(
     lend(env)
     monkeypatch.setattr(pool_credit, "MAX_PER_VIEW", slots)
     monkeypatch.setattr(pool_credit, "_holdings", lambda _: {B: PoolHoldings(B, has_unpriced=True)})
-    assert [one.fields[1] for _ in range(4) for one in env.view().decisions] == limits
+    assert [decision.fields[1] for _ in range(4) for decision in env.view().decisions] == limits
 
 
 def test_a_credit_that_expired_while_the_network_was_down_is_renewed() -> None:

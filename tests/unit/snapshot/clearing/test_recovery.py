@@ -57,7 +57,7 @@ def robbed(amount, asset=USDC):
 def test_a_forged_transfer_is_paid_back():
     env = robbed(1_000 * USD)
     run(env, 30)
-    assert [wealth(env, who) for who in (VICTIM, THIEF, HOUSE)] == [1_000 * USD, 0, 0]
+    assert [wealth(env, account) for account in (VICTIM, THIEF, HOUSE)] == [1_000 * USD, 0, 0]
 
 
 def test_insurance_replaces_tokens_that_are_gone_only_after_the_recovery_period():
@@ -95,5 +95,5 @@ def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(so
     env.deposit(THIEF, A, 7)
     effect = SealEffect(A, address(A, "Vault"), LEAF, THIEF, 1, source, env.token(A), 7)
     found = collateral_corrections(NETWORK, {A: env.chains[A].table}, Forgery((effect,)), {})
-    assert {who: leg.size for who, (leg,) in found.items()} == changes
+    assert {account: leg.size for account, (leg,) in found.items()} == changes
     assert all((leg.kind, leg.market) == (LegKind.COLLATERAL, USDC) for (leg,) in found.values())

@@ -170,7 +170,9 @@ def test_insurance_pays_when_the_collateral_is_gone_then_profits_share() -> None
     env.close(BOB)
     settle(env)
     assert env.balance(INSURANCE, A) == 30 * USD  # alice has credit still: she may win
-    (revoked,) = [one for one in env.sealed if one.kind == "Credit" and not one.fields[1]]
+    (revoked,) = [
+        decision for decision in env.sealed if decision.kind == "Credit" and not decision.fields[1]
+    ]
     assert revoked.fields[0] == ALICE
     env.bring(revoked)
     with pytest.raises(Refused, match="above the credit"):

@@ -29,7 +29,7 @@ ALICE, BOB = trader(1), trader(2)
 
 def run(env, views, seconds=0):
     """Decide views some seconds apart, deliver their decisions, and return them."""
-    made = []
+    decided = []
     for _ in range(views):
         for chain in env.chains.values():
             chain.elapse(seconds)
@@ -38,8 +38,8 @@ def run(env, views, seconds=0):
                 env.tell(decision)
             elif decision.kind in ("Transfer", "Release", "Credit"):
                 env.bring(decision)
-            made.append(decision)
-    return made
+            decided.append(decision)
+    return decided
 
 
 def bankrupt(rule_set, other_position=0):
@@ -96,8 +96,8 @@ def test_results_below_the_minimum_of_the_vaults_chain_wait(minimum, transfers):
         env.chains[B].add_realised(ALICE, -USD // 10)
         env.chains[B].add_realised(BOB, USD // 10)
         run(env, 4)
-    made = [fields(one)[3] for one in env.sealed if one.kind == "Transfer"]
-    assert made == [2 * USD // transfers] * transfers
+    decided = [fields(decision)[3] for decision in env.sealed if decision.kind == "Transfer"]
+    assert decided == [2 * USD // transfers] * transfers
 
 
 @pytest.mark.parametrize(("rule_set", "junk", "paid"), [(1, 0, 1), (1, 256, 0), (2, 256, 1)])

@@ -19,7 +19,7 @@ def queue(env, leaf, chain=A):
 
 
 def stops(env):
-    return [one for one in env.view().decisions if one.kind == "Stop"]
+    return [decision for decision in env.view().decisions if decision.kind == "Stop"]
 
 
 def test_a_forged_leaf_is_stopped_once_at_the_vault_that_queued_it():
@@ -38,7 +38,7 @@ def test_a_flood_of_forgeries_is_stopped_sixteen_in_each_view():
         queue(env, leaf)
     first, second = stops(env), stops(env)
     assert (len(first), len(second)) == (16, 4)
-    assert {one.fields[0] for one in (*first, *second)} == leaves
+    assert {decision.fields[0] for decision in (*first, *second)} == leaves
 
 
 def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
@@ -51,7 +51,7 @@ def test_a_release_of_the_network_waits_in_the_queue_for_as_long_as_it_takes():
     queue(env, FORGED)
     for chain in env.chains.values():
         chain.elapse(release.expiry - chain.now + 10)
-    stopped = {one.fields[0] for _ in range(4) for one in stops(env)}
+    stopped = {decision.fields[0] for _ in range(4) for decision in stops(env)}
     assert stopped == {FORGED}
     assert release.leaf in legitimate_leaves(env.snapshot.state.rules)
     assert legitimate_leaves({}) == frozenset()

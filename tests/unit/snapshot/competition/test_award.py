@@ -139,7 +139,7 @@ def test_early_rank_is_refused_and_fallback_costs_the_winner() -> None:
     env.bring(penalty)
     env.view()
     assert only(env, "Penalty") == []
-    assert [(one.keeper, one.count) for one in env.competition.missed] == [(K[0], 1)]
+    assert [(record.keeper, record.count) for record in env.competition.missed] == [(K[0], 1)]
 
 
 def test_late_bid_loses_by_certificate() -> None:
@@ -538,9 +538,9 @@ def test_contracts_of_each_generation_get_the_award_that_they_know(
     award = OpenAward(task, b"", (K[0],), 1, 1, 1, 2, 3, 4, 5)
     context: Any = SimpleNamespace(network=network, epoch=1)
     context.decide = partial(Context.decide, context)
-    made = award_decision(context, award)
-    assert made.fields[13:] == (() if selector else (7_000,))
-    call = execute(made, (1, 1, bytes(32), 0, 0, 0), (), 5, bytes(32))
+    decision = award_decision(context, award)
+    assert decision.fields[13:] == (() if selector else (7_000,))
+    call = execute(decision, (1, 1, bytes(32), 0, 0, 0), (), 5, bytes(32))
     assert call.data[:4].hex() == selector or not selector
 
 

@@ -50,15 +50,15 @@ def signed(commitment: bytes, view: int = 9, epoch: int = 1, config: bytes = CON
 
 def test_reveal_is_read_back_exactly() -> None:
     for count in (1, 2, MAX_BIDS):
-        one = vector(count)
-        assert decode_reveal(one.encode()) == one
-        assert one.commitment == keccak(one.encode())
+        bids = vector(count)
+        assert decode_reveal(bids.encode()) == bids
+        assert bids.commitment == keccak(bids.encode())
 
 
 def test_a_vector_keeps_its_best_bids() -> None:
-    one = vector(MAX_BIDS + 5)
-    assert len(one.bids) == MAX_BIDS
-    assert min(bid.price for bid in one.bids) == 5
+    bids = vector(MAX_BIDS + 5)
+    assert len(bids.bids) == MAX_BIDS
+    assert min(bid.price for bid in bids.bids) == 5
 
 
 @pytest.mark.parametrize("cut", [1, 31, 32, 64])
@@ -83,19 +83,19 @@ def test_unsorted_or_repeated_subjects_are_rejected() -> None:
 
 
 def test_commit_is_read_back_and_verified() -> None:
-    one = signed(vector().commitment)
-    assert decode_commit(one.encode()) == one
-    assert verify_commit(NETWORK, 1, CONFIG, one)
+    commit = signed(vector().commitment)
+    assert decode_commit(commit.encode()) == commit
+    assert verify_commit(NETWORK, 1, CONFIG, commit)
 
 
 def test_a_commit_of_another_epoch_config_network_or_view_is_refused() -> None:
-    one = signed(vector().commitment)
-    assert not verify_commit(NETWORK, 2, CONFIG, one)
-    assert not verify_commit(NETWORK, 1, keccak(b"x"), one)
-    assert not verify_commit(keccak(b"x"), 1, CONFIG, one)
-    moved = Commit(1, CONFIG, 10, one.bidder, one.commitment, one.signature)
+    commit = signed(vector().commitment)
+    assert not verify_commit(NETWORK, 2, CONFIG, commit)
+    assert not verify_commit(NETWORK, 1, keccak(b"x"), commit)
+    assert not verify_commit(keccak(b"x"), 1, CONFIG, commit)
+    moved = Commit(1, CONFIG, 10, commit.bidder, commit.commitment, commit.signature)
     assert not verify_commit(NETWORK, 1, CONFIG, moved)
-    stolen = Commit(1, CONFIG, 9, b"\1" * 20, one.commitment, one.signature)
+    stolen = Commit(1, CONFIG, 9, b"\1" * 20, commit.commitment, commit.signature)
     assert not verify_commit(NETWORK, 1, CONFIG, stolen)
 
 
@@ -115,27 +115,29 @@ def desired(number: int, price: int = 10 * USD, capital: int = 0) -> DesiredBid:
 
 
 def test_one_commitment_a_view() -> None:
-    one = bidder()
-    commit = one.commit(3, [desired(1)], PLENTY, SALT, SIGNER.sign)
+    book = bidder()
+    commit = book.commit(3, [desired(1)], PLENTY, SALT, SIGNER.sign)
     assert commit is not None
     assert verify_commit(NETWORK, 1, CONFIG, commit)
-    assert one.commit(3, [desired(2)], PLENTY, SALT, SIGNER.sign) is None
-    assert one.commit(2, [desired(2)], PLENTY, SALT, SIGNER.sign) is None
-    assert one.commit(4, [desired(2)], PLENTY, SALT, SIGNER.sign) is not None
+    assert book.commit(3, [desired(2)], PLENTY, SALT, SIGNER.sign) is None
+    assert book.commit(2, [desired(2)], PLENTY, SALT, SIGNER.sign) is None
+    assert book.commit(4, [desired(2)], PLENTY, SALT, SIGNER.sign) is not None
 
 
 def test_bids_beyond_bond_or_capital_are_left_out() -> None:
-    one = bidder()
+    book = bidder()
     lock = bond_lock(1_000 * USD, 10 * USD, PARAMETERS)
     assert (
-        one.commit(3, [desired(1), desired(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign) is None
+        book.commit(3, [desired(1), desired(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign)
+        is None
     )
     assert (
-        one.commit(3, [desired(1), desired(2)], Reservation(lock, 0), SALT, SIGNER.sign) is not None
+        book.commit(3, [desired(1), desired(2)], Reservation(lock, 0), SALT, SIGNER.sign)
+        is not None
     )
-    assert len(one.vectors[3].bids) == len(one.unfunded) == 1
-    assert one.reserved() == Reservation(lock, 0)
-    assert one.commit(4, [desired(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
+    assert len(book.vectors[3].bids) == len(book.unfunded) == 1
+    assert book.reserved() == Reservation(lock, 0)
+    assert book.commit(4, [desired(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
     other = bidder()
     rich = Reservation(lock * 9, 70 * USD)
     wanted = [
@@ -148,39 +150,39 @@ def test_bids_beyond_bond_or_capital_are_left_out() -> None:
 
 
 def test_rounds_that_overlap_cover_more_than_one_vector_holds() -> None:
-    one, wanted = bidder(), [desired(number) for number in range(2 * MAX_BIDS)]
+    book, wanted = bidder(), [desired(number) for number in range(2 * MAX_BIDS)]
     for view in (3, 4):
-        assert one.commit(view, wanted, PLENTY, SALT, SIGNER.sign) is not None
-    bids = [bid.subject for vector in one.vectors.values() for bid in vector.bids]
+        assert book.commit(view, wanted, PLENTY, SALT, SIGNER.sign) is not None
+    bids = [bid.subject for vector in book.vectors.values() for bid in vector.bids]
     assert sorted(bids) == sorted(desired.subject for desired in wanted)
 
 
 def test_reveal_when_frozen_then_free_or_held() -> None:
-    one = bidder()
-    commit = one.commit(3, [desired(1), desired(2)], PLENTY, SALT, SIGNER.sign)
+    book = bidder()
+    commit = book.commit(3, [desired(1), desired(2)], PLENTY, SALT, SIGNER.sign)
     assert commit is not None
-    assert one.follow(3, AwardState(collecting=3)) == ([], [])
+    assert book.follow(3, AwardState(collecting=3)) == ([], [])
     frozen = AwardState(collecting=4, revealing=(Round(3, ((SIGNER.address, commit.commitment),)),))
-    bodies, won = one.follow(4, frozen)
+    bodies, won = book.follow(4, frozen)
     assert [keccak(body) for body in bodies] == [commit.commitment]
     assert won == []
     target = Target(ChainId(1), b"\1" * 32, b"\2" * 20, b"\3" * 32)
     task = LiquidationTask(b"t" * 32, target, 3, 1, 1, 1, 1, 1)
     held = OpenAward(task, b"l" * 32, (SIGNER.address,), 5, 77, 1, 2, 3, 4, 5)
-    _, won = one.follow(5, AwardState(collecting=5, awards=(held,)))
+    _, won = book.follow(5, AwardState(collecting=5, awards=(held,)))
     assert won == [held]
-    assert one.reserved() == Reservation(77, 0)
-    one.follow(6, AwardState(collecting=6))
-    assert one.reserved() == Reservation()
+    assert book.reserved() == Reservation(77, 0)
+    book.follow(6, AwardState(collecting=6))
+    assert book.reserved() == Reservation()
 
 
 def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() -> None:
-    one = bidder()
+    book = bidder()
     for view in (3, 4, 5):
-        assert one.commit(view, [desired(view)], PLENTY, SALT, SIGNER.sign) is not None
-    assert one.certifications(AwardState(collecting=5, late=(3, 4))) == []
-    ours, rival = (SIGNER.address, one.vectors[4].commitment), (b"\1" * 20, bytes(32))
+        assert book.commit(view, [desired(view)], PLENTY, SALT, SIGNER.sign) is not None
+    assert book.certifications(AwardState(collecting=5, late=(3, 4))) == []
+    ours, rival = (SIGNER.address, book.vectors[4].commitment), (b"\1" * 20, bytes(32))
     state = AwardState(collecting=6, revealing=(Round(4, (rival, ours)), Round(5, (rival,))))
-    fates = {fate.vector.view: fate.refused for fate in one.certifications(state)}
+    fates = {fate.vector.view: fate.refused for fate in book.certifications(state)}
     assert fates == {3: ROUND_EXPIRED, 4: "", 5: COMMITMENT_LATE}
-    assert one.certifications(state) == []
+    assert book.certifications(state) == []

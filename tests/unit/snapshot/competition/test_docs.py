@@ -34,8 +34,8 @@ def names(path: Path) -> set[str]:
 def faults(text: str) -> list[str]:
     """Return what is wrong with a page's table."""
     table = rows(text)
-    said = " / ".join(row[0].lower() for row in table)
-    found = [f"no row about {attack}" for attack in WANTED if attack not in said]
+    attacks = " / ".join(row[0].lower() for row in table)
+    found = [f"no row about {attack}" for attack in WANTED if attack not in attacks]
     for attack, _, *tests in table:
         if tests[0] == tests[1]:
             found.append(f"{attack}: the twin is the test itself; say `same`")

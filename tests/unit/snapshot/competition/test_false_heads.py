@@ -29,8 +29,8 @@ def confirm(env: ClearingEnv, head: bytes = HEAD, who: bytes = CULPRIT) -> None:
 
 
 def penalties(env: ClearingEnv) -> list[Any]:
-    made = env.view().decisions
-    return [decision for decision in made if decision.kind == "Penalty"]
+    produced = env.view().decisions
+    return [decision for decision in produced if decision.kind == "Penalty"]
 
 
 def test_signing_a_false_head_slashes_the_full_bond_once() -> None:
@@ -94,7 +94,7 @@ def observed(member: int, chain: Any, block_hash: bytes) -> SignedObservation:
     return sign_observation(COMMITTEE, SIGNERS[member], 4, body.roots(), encode(body))
 
 
-class Sent:
+class RecordingExecutor:
     """An executor that only records its intents."""
 
     def __init__(self) -> None:
@@ -112,16 +112,16 @@ async def reported(*observations: SignedObservation) -> list[Any]:
         hash_at=lambda number: OURS if number == 9 else None, newest=SimpleNamespace(number=20)
     )
     watchers: Any = {chain: SimpleNamespace(index=index, time=20) for chain in (A, B)}
-    executor: Any = Sent()
+    executor: Any = RecordingExecutor()
     watch = FalseHeadReporter(NETWORK, executor, watchers, ME)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
-        for one in observations:
-            watch.on_observations([one])
+        for observation in observations:
+            watch.on_observations([observation])
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    made: list[Any] = executor.intents
-    return made
+    produced: list[Any] = executor.intents
+    return produced
 
 
 async def test_a_false_head_is_reported_once_on_its_own_chain() -> None:
@@ -142,9 +142,9 @@ def test_the_evidence_holds_the_one_head_that_is_false() -> None:
     heads = tuple(SeenHead(B, n, HEAD if n == 9 else OURS, bytes(32), 1) for n in (8, 9, 10))
     body = ObservationBody(4, heads)
     signed = sign_observation(COMMITTEE, SIGNERS[1], 4, body.roots(), encode(body))
-    (one,) = find_false_heads([signed], lambda chain, number: OURS)
-    assert isinstance(one, FalseHead)
-    assert one.head == heads[1]
+    (false_head,) = find_false_heads([signed], lambda chain, number: OURS)
+    assert isinstance(false_head, FalseHead)
+    assert false_head.head == heads[1]
 
 
 @pytest.mark.parametrize(

@@ -44,9 +44,9 @@ def commit_frame(signer: EcdsaSigner, view: int) -> bytes:
 def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
     """Return a bid pool that has received the commitments and reveals of these rounds."""
     pool = BidPool(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
-    who = tuple(signers)
+    bidders = tuple(signers)
     for view in views:
-        for signer in who:
+        for signer in bidders:
             assert pool.add(commit_frame(signer, view)) is None
             assert pool.add(REVEAL_TAG + vector_of(signer, view).encode()) is None
     return pool
@@ -61,11 +61,11 @@ def frozen(view: int, signers: Iterable[EcdsaSigner], opened: int = 0) -> Round:
 
 def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
     pool = heard((1, 2, 3), SIGNERS[:3])
-    assert {one.view for one in pool.report()[0]} == {1, 2, 3}
+    assert {commitment.view for commitment in pool.report()[0]} == {1, 2, 3}
     state = AwardState(collecting=3, revealing=(frozen(2, SIGNERS[:3], opened=1),))
     pool.advance(3, state)
     commitments, reveals = pool.report()
-    assert {one.view for one in commitments} == {3}
+    assert {commitment.view for commitment in commitments} == {3}
     unopened = {pair[1] for pair in state.revealing[0].frozen[1:]}
     newer = {vector_of(signer, 3).commitment for signer in SIGNERS[:3]}
     assert set(reveals) == unopened | newer
@@ -74,14 +74,14 @@ def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
 def test_a_round_that_waits_for_slow_keepers_is_still_reported() -> None:
     pool = heard((1, 2, 3), SIGNERS[:3])
     pool.advance(3, AwardState(collecting=3, late=(2,)))
-    assert {one.view for one in pool.report()[0]} == {2, 3}
+    assert {commitment.view for commitment in pool.report()[0]} == {2, 3}
 
 
 def test_of_one_round_the_bidders_with_most_at_stake_are_reported() -> None:
     pool = heard((1,), SIGNERS)
     commitments, _ = pool.report()
     largest = sorted(STAKES, key=lambda keeper: -STAKES[keeper])[:MAX_BIDDERS]
-    assert {one.bidder for one in commitments} == set(largest)
+    assert {commitment.bidder for commitment in commitments} == set(largest)
 
 
 def test_many_bids_and_chains_fit_in_one_observation() -> None:
@@ -115,7 +115,7 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
     assert body is not None
     assert len(body.heads) == len(heads)
     assert len(body.commitments) == len(body.reveals) > MAX_BIDDERS
-    assert {one.view for one in body.commitments[-MAX_BIDDERS:]} == {4}
+    assert {commitment.view for commitment in body.commitments[-MAX_BIDDERS:]} == {4}
 
 
 def test_an_older_state_that_comes_late_changes_nothing() -> None:
@@ -139,8 +139,8 @@ def crowded(bidders: int) -> tuple[ClearingEnv, list[BidVector]]:
 def test_a_crowd_of_small_bonds_does_not_freeze_and_is_not_fined() -> None:
     env, vectors = crowded(MAX_BIDDERS + 4)
     env.view()
-    (one,) = env.competition.revealing
-    assert [bidder for bidder, _ in one.frozen] == [v.bidder for v in vectors[4:]]
+    (round_,) = env.competition.revealing
+    assert [bidder for bidder, _ in round_.frozen] == [v.bidder for v in vectors[4:]]
     for vector in vectors:
         env.reveal(vector)
     env.view()
@@ -159,9 +159,9 @@ def test_reveals_that_do_not_fit_are_attached_later_without_a_fine() -> None:
     rounds = list(env.competition.revealing)
     assert len(rounds) == 3
     vectors = [
-        make_vector(one.view, bidder, [Bid(SUBJECT, 10 * USD)], SALT)
-        for one in rounds
-        for bidder, _ in one.frozen
+        make_vector(round_.view, bidder, [Bid(SUBJECT, 10 * USD)], SALT)
+        for round_ in rounds
+        for bidder, _ in round_.frozen
     ]
     for _ in rounds:
         for vector in vectors:

@@ -43,7 +43,7 @@ def test_missed_turns_stay_counted() -> None:
     before = env.competition.missed
     env.hand_over({A: LONG, B: LONG})
     env.view()
-    assert [one.keeper for one in before] == [K[0]]
+    assert [record.keeper for record in before] == [K[0]]
     assert env.competition.missed == before
 
 

@@ -59,17 +59,17 @@ def crowd(env: ClearingEnv, size: int) -> list[bytes]:
     """Let so many traders become liquidatable in one moment; return their subjects."""
     traders = [trader(10 + n) for n in range(size)]
     env.prices[ETH] = 2_000 * 10**8
-    for who in traders:
-        env.deposit(who, A, 1_000 * USD)
-        env.request_credit(who, 400 * USD)
+    for account in traders:
+        env.deposit(account, A, 1_000 * USD)
+        env.request_credit(account, 400 * USD)
     for credit in env.view().decisions:
         env.bring(credit)
-    for who in traders:
-        env.increase(who, 4 * UNIT)
+    for account in traders:
+        env.increase(account, 4 * UNIT)
     env.view()
     env.prices[ETH] = 1_820 * 10**8
     env.view()
-    return [Target(B, who, address(B, "Perps"), ETH).subject for who in traders]
+    return [Target(B, account, address(B, "Perps"), ETH).subject for account in traders]
 
 
 def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock() -> None:
@@ -81,8 +81,8 @@ def test_simultaneous_misses_are_one_incident_that_costs_the_largest_lock() -> N
     assert len(awards) == 9
     mine_to(env, max(award.expiry for award in awards) + 1)
     env.view()
-    ((one),) = env.competition.missed
-    assert (one.keeper, one.count) == (K[0], 1)
+    ((record),) = env.competition.missed
+    assert (record.keeper, record.count) == (K[0], 1)
     charged = sum(fields(penalty)[2] for penalty in only(env, "Penalty"))
     assert charged == max(fields(award)[12] for award in awards)
 
@@ -115,25 +115,25 @@ def test_an_award_executed_in_its_window_cancels_an_incident() -> None:
     mine_to(env, fields(award)[7])
     assert env.execute(award, K[0]) == 0
     env.view()
-    ((one),) = env.competition.missed
-    assert one.count == 0
-    assert one.cooldown_end(3) == 0
+    ((record),) = env.competition.missed
+    assert record.count == 0
+    assert record.cooldown_end(3) == 0
 
 
 def test_incidents_double_the_cooldown_and_expire() -> None:
-    one, first = MissedTurns(K[0], 0).after_miss(10, NOW)
-    assert (first, one.cooldown_end(3)) == (10, NOW + COOLDOWN_S)
-    one, more = one.after_miss(25, NOW + 1)
-    one, none = one.after_miss(20, NOW + 2)
-    assert (more, none, one.count, one.cost) == (15, 0, 1, 25)
+    record, first = MissedTurns(K[0], 0).after_miss(10, NOW)
+    assert (first, record.cooldown_end(3)) == (10, NOW + COOLDOWN_S)
+    record, more = record.after_miss(25, NOW + 1)
+    record, none = record.after_miss(20, NOW + 2)
+    assert (more, none, record.count, record.cost) == (15, 0, 1, 25)
     for count, doubled in ((2, 2), (3, 4), (4, 8), (5, 8)):
-        one, cost = one.after_miss(10, one.began + INCIDENT_S)
-        assert (cost, one.count) == (10, count)
-        assert one.cooldown_end(3) - one.began == COOLDOWN_S * doubled
-    assert keepers_in_cooldown({K[0]: one}, 3, one.began) == {K[0]}
-    assert unexpired_records([one], one.began + EXPIRY_S - 1) == {K[0]: one}
-    assert unexpired_records([one], one.began + EXPIRY_S) == {}
-    assert one.cooldown_end(10**9) < one.began + EXPIRY_S
+        record, cost = record.after_miss(10, record.began + INCIDENT_S)
+        assert (cost, record.count) == (10, count)
+        assert record.cooldown_end(3) - record.began == COOLDOWN_S * doubled
+    assert keepers_in_cooldown({K[0]: record}, 3, record.began) == {K[0]}
+    assert unexpired_records([record], record.began + EXPIRY_S - 1) == {K[0]: record}
+    assert unexpired_records([record], record.began + EXPIRY_S) == {}
+    assert record.cooldown_end(10**9) < record.began + EXPIRY_S
 
 
 def test_the_cooldown_report_gives_its_end_and_cause() -> None:
@@ -156,7 +156,7 @@ def test_an_old_state_without_incident_times_decodes_and_its_counts_expire() -> 
     row = msgpack.unpackb(now.encode())
     row[6] = [[K[0], 3], [K[1], 1]]
     old = decode(msgpack.packb(row))
-    assert (old.nonce, [one.count for one in old.missed]) == (7, [3, 1])
+    assert (old.nonce, [record.count for record in old.missed]) == (7, [3, 1])
     assert unexpired_records(old.missed, NOW) == {}
 
 

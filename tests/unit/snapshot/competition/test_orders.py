@@ -36,7 +36,7 @@ def test_the_best_rebate_wins_two_views_after_the_order_is_final(env):
     env.awarded(BIDS)
     (award,) = env.orders.awards
     assert award.view - award.task.view == 2
-    assert [(one.keeper, one.rebate) for one in award.ranks] == [
+    assert [(keeper.keeper, keeper.rebate) for keeper in award.ranks] == [
         (K0, 5 * USD),
         (K1, 2 * USD),
         (K2, 0),
@@ -51,7 +51,7 @@ def test_the_winner_delivers_and_the_user_receives_the_rebate_once(env):
     settle(env)
     env.view()
     assert (held(env, USER), held(env, K0)) == (5 * USD, FUNDS - 5 * USD)
-    assert [one.kind for one in env.sealed] == ["Transfer"]
+    assert [decision.kind for decision in env.sealed] == ["Transfer"]
     (row,) = describe(env.orders)
     assert (row["state"], row["rank"], row["rebate_uusd"]) == ("delivered", 0, 5 * USD)
     assert env.orders.locks() == {}
@@ -73,7 +73,7 @@ def test_after_the_last_rank_the_order_is_auctioned_again_and_the_winner_ranks_b
     order = env.awarded({K0: 8 * USD, K1: 5 * USD})
     env.pass_window()
     env.pass_window()
-    assert [fields(one)[1] for one in env.made("Penalty")] == [K0]
+    assert [fields(decision)[1] for decision in env.made("Penalty")] == [K0]
     assert [task.order for task in env.orders.tasks] == [order]
     env.bid([order], BIDS)
     assert [rank.keeper for rank in env.orders.awards[0].ranks] == [K1, K2, K0]
@@ -84,7 +84,7 @@ def test_a_fill_by_an_outsider_ends_the_award_without_rebate_or_penalty(env):
     env.fill(order, OUTSIDER)
     env.pass_window()
     assert env.sealed == []
-    assert [one.outcome for one in env.orders.results] == [AwardOutcome.OUTSIDER]
+    assert [result.outcome for result in env.orders.results] == [AwardOutcome.OUTSIDER]
     assert (env.orders.locks(), env.competition.missed) == ({}, ())
 
 
@@ -122,7 +122,7 @@ def test_a_shill_raises_the_rebate_only_to_the_winners_bid_or_must_deliver(env):
     env = OrderEnv()
     env.awarded({K0: 8 * USD, K1: 9 * USD}, user=K1)
     env.pass_window()
-    assert [fields(one)[1] for one in env.made("Penalty")] == [K1]
+    assert [fields(decision)[1] for decision in env.made("Penalty")] == [K1]
 
 
 def test_a_keeper_owes_no_rebate_to_its_own_account(env):
@@ -218,7 +218,7 @@ def test_a_rebate_in_flight_backs_no_credit(env):
     env.view()
     env.request_credit(NETWORK.account(K0), 400 * USD)
     env.view()
-    assert [one.kind for one in env.sealed] == ["Transfer"]
+    assert [decision.kind for decision in env.sealed] == ["Transfer"]
 
 
 def test_a_rebate_that_expires_undelivered_is_sent_again(env):

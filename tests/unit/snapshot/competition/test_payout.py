@@ -1,4 +1,4 @@
-"""The pools are paid by participation and by promises kept, never more than they hold."""
+"""Reward pools pay by participation and reliability, and never more than they hold."""
 
 from dataclasses import replace
 from types import SimpleNamespace

@@ -36,9 +36,9 @@ def near_env(traders: int = 1) -> ClearingEnv:
 
 
 def standing(env: ClearingEnv) -> list[LiquidationTask]:
-    one = env.snapshot
+    snapshot = env.snapshot
     return standing_tasks(
-        env.setting.network, env.parameters, one.state.prices, one.legs, one.margins
+        env.setting.network, env.parameters, snapshot.state.prices, snapshot.legs, snapshot.margins
     )
 
 

@@ -33,14 +33,14 @@ def tasks(env: ClearingEnv) -> list[bytes]:
 def award(env: ClearingEnv, account: bytes) -> None:
     subject = task.Target(B, account, address(B, "Perps"), ETH).subject
     env.auction({KEEPER: {subject: 20 * USD}})
-    assert [one.task.target.account for one in env.competition.awards] == [account]
+    assert [award.task.target.account for award in env.competition.awards] == [account]
 
 
 def test_a_tiny_position_does_not_displace_a_larger_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     env = fallen({SMALL: 1, LARGE: 4})
-    healths = {one: margin.health_ppm for one, margin in env.view().margins.items()}
+    healths = {account: margin.health_ppm for account, margin in env.view().margins.items()}
     assert healths[SMALL] < healths[LARGE]
     assert tasks(env) == [SMALL, LARGE], "riskiest first"
     monkeypatch.setattr(task, "MAX_TASKS", 1)
@@ -61,13 +61,13 @@ def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch
 def test_an_awarded_task_counts_once_against_the_window() -> None:
     env = fallen({LARGE: 4, OTHER: 3})
     env.view()
-    whole = {one.target.account: one.value for one in env.competition.tasks}
+    whole = {task.target.account: task.value for task in env.competition.tasks}
     liquidation = replace(env.parameters.liquidation, window_value=sum(whole.values()))
     env.parameters = replace(env.parameters, liquidation=liquidation)
     env.setting = replace(env.setting, parameters=env.parameters)
     award(env, OTHER)  # the riskier one
     env.view()
-    assert [(one.target.account, one.value) for one in env.competition.tasks] == [
+    assert [(task.target.account, task.value) for task in env.competition.tasks] == [
         (LARGE, whole[LARGE])
     ]
 
