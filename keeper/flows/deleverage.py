@@ -113,7 +113,7 @@ def reduction_legs(
     legs = []
     for leg, size in reduction.closes:
         escrow = network.chain(leg.chain).contract("Escrow")
-        assert escrow is not None, "a reducible position is beside an escrow"
+        assert escrow is not None, "a chain with a reducible position has an escrow"
         receiver = index.to_bytes(32, "big")
         legs.append(
             FlowLeg(

@@ -99,7 +99,7 @@ async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[
         try:
             logs += [_parse_log(row) for row in rows]
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise RemoteFault("endpoints", Reason.MALFORMED, f"a log without {error}") from error
+            raise RemoteFault("endpoints", Reason.MALFORMED, f"a malformed log: {error}") from error
     return logs
 
 
@@ -121,5 +121,5 @@ async def _block_times(rpc: Endpoints, chain: ChainId, numbers: list[int]) -> di
             for number, block in zip(part, await rpc.batch(calls), strict=True):
                 times[chain, number] = int(block["timestamp"], 16)
     except (KeyError, TypeError, ValueError) as error:
-        raise RemoteFault("endpoints", Reason.MALFORMED, f"a block without {error}") from error
+        raise RemoteFault("endpoints", Reason.MALFORMED, f"a malformed block: {error}") from error
     return times

@@ -83,9 +83,9 @@ def read_planned(value: object, source: str) -> PlannedFlow:
         row = exact_fields(value, "payer account deposit_ppm plan")
         plan = read_plan(row["plan"], source)
         if plan.request.exposure or plan.request.exclude:
-            raise ValueError("a plan of a flow limits no verifier and leaves out no lane")
+            raise ValueError("a flow's plan cannot set exposure or exclude")
         if not 0 < len(plan.steps) < MAX_LEGS or not plan.delivered:
-            raise ValueError(f"1 to {MAX_LEGS - 1} hops that deliver something")
+            raise ValueError(f"the plan needs 1 to {MAX_LEGS - 1} hops and a positive delivery")
         return PlannedFlow(
             plan,
             read_address(row["payer"]),
@@ -174,8 +174,8 @@ def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
         bridge, _, place = step.ends
         amounts_by_maker.setdefault((bridge, place), []).append(step.amount)
     return [
-        f"the lanes of 0x{bridge.hex()} to {place_text(place)} are to bring {sum(amounts)}, "
-        f"and it has enough for {capacity.get((bridge, place), 0)}"
+        f"the lanes of 0x{bridge.hex()} to {place_text(place)} must deliver {sum(amounts)}, "
+        f"but its capacity is {capacity.get((bridge, place), 0)}"
         for (bridge, place), amounts in amounts_by_maker.items()
         if len(amounts) > 1 and sum(amounts) > capacity.get((bridge, place), 0)
     ]
@@ -191,7 +191,7 @@ def _leg_text(leg: FlowLeg) -> str:
 
 
 def _deadline_faults(graph: Graph, plan: ClaimedPlan, deadline_ms: int) -> list[str]:
-    """Return a fault for every lane that the plan's deadline shuts out and this node's does not."""
+    """Return a fault for every lane that the plan's deadline excludes and this node's allows."""
     usable_here, _ = usable(graph, replace(plan.request, deadline_ms=deadline_ms))
     usable_in_plan, _ = usable(graph, plan.request)
     excluded = sorted(
@@ -199,7 +199,7 @@ def _deadline_faults(graph: Graph, plan: ClaimedPlan, deadline_ms: int) -> list[
         for lane in set(usable_here.lanes) - set(usable_in_plan.lanes)
     )
     return [
-        f"its deadline of {plan.request.deadline_ms} ms shuts out the lane of 0x{bridge.hex()}"
-        f" {origin}→{destination}, which is in time"
+        f"its deadline of {plan.request.deadline_ms} ms excludes the lane of 0x{bridge.hex()}"
+        f" {origin}→{destination}, which is fast enough"
         for bridge, origin, destination in excluded
     ]

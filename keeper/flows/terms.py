@@ -52,13 +52,13 @@ def make_flow(
         )
     if bool(terms.arm_by) != any(leg.deposit for leg in legs):
         raise ConfigError(
-            "deposits and the time for them come together",
+            "arm_by must be set exactly when a leg has a deposit",
             where="arm_by",
             remedy="give at least one leg a deposit, or leave arm_by 0",
         )
     if terms.arm_by and terms.lock_by - terms.arm_by < min_lock_s:
         raise ConfigError(
-            f"{terms.lock_by - terms.arm_by} s to lock after the last deposit are too few",
+            f"lock_by is only {terms.lock_by - terms.arm_by} s after arm_by",
             where="lock_by",
             remedy=f"at least {min_lock_s} s",
         )
@@ -164,7 +164,7 @@ def _parse_leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
             raise ValueError("account is the number of one of the payer's margin accounts")
         side = row.get("opens")
         if side is not None and not (supports_sides and side in SIDES.values()):
-            raise ValueError("opens is long or short, at venues that take orders")
+            raise ValueError("opens must be long or short, and needs a venue that accepts orders")
         account |= {None: 0, "long": 1, "short": 2}[side] << SIDE_BITS
         venue = _contract(chain, row.get("into", "Perps"))
         receiver, market = account.to_bytes(32, "big"), symbol(row["market"])
@@ -198,5 +198,5 @@ def read_token(chain: ChainSpec, text: str) -> bytes:
         return named[name]
     if len(name) <= 32:  # no longer than a symbol, shorter than an address
         known = ", ".join(named) or "none"
-        raise ValueError(f"{name!r} is no token of chain {chain.id}, which has {known}")
+        raise ValueError(f"{name!r} is not a token of chain {chain.id}, which has {known}")
     return read_address(name)

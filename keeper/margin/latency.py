@@ -24,7 +24,9 @@ def time_to_act(chain: ChainParameters, age_s: int) -> int:
         ValueError: the age is negative.
     """
     if age_s < 0:
-        raise ValueError(f"state of chain {chain.chain} is {age_s} s old: an age is not negative")
+        raise ValueError(
+            f"state of chain {chain.chain} is {age_s} s old: an age cannot be negative"
+        )
     return age_s + chain.finality_s + chain.bridge_p95_s + chain.execution_s
 
 

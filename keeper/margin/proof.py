@@ -89,7 +89,7 @@ class SealedFact:
         proof: siblings from the fact up to its tree's root.
         header, header_leaf, header_proof: absent for a decision.
         network: 32 bytes.
-        seal: the group signature over the decision root.
+        rx, s: the seal, which is the group signature over the decision root.
         group_key: x coordinate of the key it is checked against.
     """
 

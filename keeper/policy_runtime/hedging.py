@@ -387,7 +387,7 @@ class Hedger(PolicyLoop):
         if closes and not 0 < size <= abs(position):
             return f"cannot close {size} of a position of {position}"
         if not closes and (value > row.room or position * size < 0):
-            return f"opens {value} µUSD, more than the credit allows, or against a position"
+            return f"opens {value} µUSD: more than the credit allows, or against a position"
         args = (("index", index), ("market", market), ("size", size))
         kind = StepKind.REDUCE if closes else StepKind.OPEN
         change = (-size if position > 0 else size) if closes else size
@@ -506,7 +506,10 @@ def build_hedger(
     if KIND not in config.policies:
         return None
     if node.network.generation != GENERATION_2:
-        log.warning("hedging_needs_orders", remedy="a network whose venues take orders")
+        log.warning(
+            "hedging_needs_orders",
+            remedy="use a network whose venues accept orders (contract version 2)",
+        )
         return None
     settings = config.settings_of(KIND)
     owner = role_address(node.keys.operator, SenderRole.URGENT)

@@ -48,14 +48,14 @@ def section_of(name: str) -> dict[str, Any]:
     """Return the section of a known deployment.
 
     Raises:
-        ConfigError: there is none of that name.
+        ConfigError: no deployment has that name.
     """
     places = known_deployments()
     if name not in places:
         matches = get_close_matches(name, places, 1)
         hint = f"did you mean {matches[0]}? " if matches else ""
         raise ConfigError(
-            f"{name!r} is no known deployment",
+            f"{name!r} is not a known deployment",
             where="keeper venue add",
             remedy=f"{hint}`keeper venue list` shows them all; any other is written by hand into"
             " keeper.toml (docs/how-to/add-a-venue.md)",

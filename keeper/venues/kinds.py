@@ -30,7 +30,7 @@ def kind_of(name: str) -> Kind:
     """Return a kind; a package cannot replace a built-in one, and is loaded only when asked for.
 
     Raises:
-        ValueError: there is none of that name, or its package is broken.
+        ValueError: no kind has that name, or its package is broken.
     """
     built_in_kind = built_in().get(name)
     if built_in_kind is not None:
@@ -42,5 +42,5 @@ def kind_of(name: str) -> Kind:
             raise ValueError(f"the package of kind {name!r} cannot be used: {error}") from error
         if isinstance(loaded, Kind):
             return loaded
-        raise ValueError(f"{entry.value}, of kind {name!r}, is no Kind")
-    raise ValueError(f"kind {name!r} is none of {', '.join(names())}")
+        raise ValueError(f"{entry.value}, of kind {name!r}, is not a Kind")
+    raise ValueError(f"kind {name!r} is not one of {', '.join(names())}")

@@ -217,7 +217,7 @@ def counted(step: Step, name: str) -> int:
     """
     value = step.arg(name)
     if not isinstance(value, int):
-        raise ValueError(f"step {step.id!r}: {name} is no number")
+        raise ValueError(f"step {step.id!r}: {name} is not a number")
     return value
 
 

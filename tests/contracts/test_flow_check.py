@@ -207,7 +207,7 @@ CHANGES: list[tuple[Change, str]] = [
     (plan(lambda row: row["certificate"].update(bound=WANTED)), "claimed bound 500000 is below"),
     (plan(lambda row: row["certificate"].update(bound=WANTED + 600)), "ppb is above the"),
     (over_the_expensive_lane, "below"),
-    (with_a_slow_rival, "its deadline of 3000 ms shuts out the lane"),
+    (with_a_slow_rival, "its deadline of 3000 ms excludes the lane"),
     (stop, "cursed"),
     (spend, "is sent more than is there, or than it takes"),
     (plan(lambda row: row["hops"][0].update(amount=500_502)), "sent more than is there"),

@@ -318,7 +318,7 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
 
             runner.venue.call = stubborn
             await keeper.mine_until(lambda: bool(runner.ended))
-            assert "not sold after 1 tries" in waiting[0][0]
+            assert "unsold after 1 tries" in waiting[0][0]
             assert [realised for _, realised in waiting] == [0, 0]
             assert runner.ended == {"succeeded": 1}
             assert runner.realised > 0
@@ -389,7 +389,7 @@ async def test_an_allowance_is_asked_for_once(anvil_binary: Path) -> None:
             await keeper.mine_until(lambda: runner.near > 0)
             seen = len(looks)
             await keeper.mine_until(lambda: len(looks) > seen + 12)
-            assert "allow less" not in runner.status()["trouble"]
+            assert "allowance of these tokens" not in runner.status()["trouble"]
         sent = await harness.anvil.rpc.call("eth_getTransactionCount", [me, "latest"])
         assert int(sent, 16) == 2, "one for the pool, one for the router"
 

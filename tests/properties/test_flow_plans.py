@@ -144,7 +144,7 @@ def test_a_plan_that_excludes_a_better_lane_never_passes(
     too_tight = within(
         plan, lambda plan, _: replace(plan, request=replace(plan.request, deadline_ms=19_999))
     )
-    assert any("shuts out" in fault for fault in checked(graph, too_tight, legs).faults)
+    assert any("excludes the lane" in fault for fault in checked(graph, too_tight, legs).faults)
 
 
 def test_a_maker_with_two_lanes_to_one_place_cannot_pay_twice() -> None:

@@ -105,7 +105,7 @@ def prove(
     if any(
         candidate.owner.account(statement.network) != candidate.row.account for candidate in chosen
     ):
-        raise ValueError("the node names keys that do not own their accounts: ask another one")
+        raise ValueError("the node returned keys that do not own their accounts; use another node")
     keys = [candidate.owner.key for candidate in chosen]
     return AccountStatement(
         statement,
@@ -135,7 +135,7 @@ def _fault(file: AccountStatement, group_key: int) -> str | None:
     if (claim.network, claim.view) != (sealed.network, sealed.view):
         return "the statement is about another network or view"
     if len(set(file.keys)) < MIN_OWNERS:
-        return f"fewer than {MIN_OWNERS} owners are candidates: it could name one of them"
+        return f"fewer than {MIN_OWNERS} owners are candidates, so the signer could be identified"
     leaves = {candidate.place: candidate.row.leaf(sealed.epoch) for candidate in ring_members}
     if len(leaves) != len(ring_members) or len(
         {candidate.row.account for candidate in ring_members}
@@ -210,9 +210,9 @@ def read_file(text: str) -> AccountStatement:
             raise ValueError("another format or version")
         rows, keys = body["candidates"], _from_base64(body["keys"], WORD_BYTES + 1)
         if not len(rows) == len(keys) <= MAX_CANDIDATES:
-            raise ValueError("candidates and keys do not fit")
+            raise ValueError("each candidate needs one key, and their number is limited")
         if not 0 < body["accounts"] <= MAX_ACCOUNTS:
-            raise ValueError("no view has so many accounts")
+            raise ValueError("the number of accounts is out of range")
         claim = body["statement"]
         return AccountStatement(
             Statement(
@@ -244,7 +244,7 @@ def read_file(text: str) -> AccountStatement:
 def _candidate(row: list[Any], key: bytes) -> RingCandidate:
     place, *values, index = row
     if type(place) is not int or type(index) is not int:
-        raise TypeError("a place is a whole number")
+        raise TypeError("a candidate's position and index must be integers")
     return RingCandidate(place, parse_row(values), AccountOwner(key, index))
 
 
@@ -255,5 +255,5 @@ def _to_base64(parts: "list[bytes] | tuple[bytes, ...]") -> str:
 def _from_base64(text: str, size: int) -> list[bytes]:
     raw = base64.b64decode(text, validate=True)
     if len(raw) % size:
-        raise ValueError("bytes are cut off")
+        raise ValueError("the data is truncated")
     return [raw[at : at + size] for at in range(0, len(raw), size)]

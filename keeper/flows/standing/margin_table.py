@@ -155,7 +155,7 @@ def parse_row(values: Sequence[Any]) -> MarginRow:
 def header_fault(sealed: SealedFact) -> str | None:
     """Return why a fact does not show the sealed header of a view's margins, or None."""
     if sealed.tree != "watch" or sealed.fact.type != WATCH_TYPE:
-        return "it is not about margins"
+        return "the sealed fact is not the header of the margin table"
     return fault(sealed, is_sealed)
 
 
@@ -185,7 +185,7 @@ def candidates(table: MarginTable, statement: Statement, signer: bytes) -> list[
     if len(owners) < MIN_OWNERS:
         raise ValueError(
             f"only {len(owners)} owners have accounts that meet the claim, "
-            f"and {MIN_OWNERS} are needed to hide among: claim less"
+            f"and {MIN_OWNERS} are needed for anonymity; claim less"
         )
     return [first_row[owner] for owner in owners]
 

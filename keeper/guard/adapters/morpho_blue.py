@@ -74,7 +74,7 @@ class MorphoMarket:
         params = calls.decode_market_params(self._id, output) if output else None
         if params is None or not any(params.loan):
             raise ValueError(
-                f"0x{self._id.hex()} is no market of Morpho Blue at 0x{self.contract.hex()}"
+                f"0x{self._id.hex()} is not a market of Morpho Blue at 0x{self.contract.hex()}"
             )
         await self._names.load((params.loan, params.collateral), at)
         self._totals, _ = await outputs_at(self.chain, calls.state_reads(self.contract, params), at)

@@ -80,7 +80,7 @@ class ExecutionCosts:
     Args:
         network: the descriptor.
         chains: queried for fees and bonuses.
-        coins: the market that prices each chain's native token.
+        native_markets: the market that prices each chain's native token.
         markets: the markets whose bonuses are read.
         estimates: receives each chain's gas schedule.
     """

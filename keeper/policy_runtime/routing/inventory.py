@@ -36,9 +36,11 @@ def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bri
             ends = [tokens.get((chain, crossing.asset)) for chain in _chains_of(crossing)]
             origin, destination = ends
             if origin is None or destination is None or origin.decimals != destination.decimals:
-                reason = "the network does not name its asset at both ends, in the same units"
+                reason = (
+                    "network.json does not list its asset with the same decimals on both chains"
+                )
             elif (origin.address, destination.address) != bridge.tokens(crossing):
-                reason = "its token is not the network's"
+                reason = "its token address differs from the one in network.json"
             else:
                 lanes.append((bridge, crossing))
                 continue

@@ -271,7 +271,7 @@ class RoutingRunner(PolicyLoop):
         try:
             steps = plan_of(view, act).steps
         except ValueError as error:
-            return f"its steps are no plan: {error}"
+            return f"its steps are not a valid plan: {error}"
         return approve_shipment(state, act.task, steps, act.ttl_ms, act.why)
 
     def status(self) -> dict[str, Any]:

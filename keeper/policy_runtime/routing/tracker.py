@@ -164,7 +164,9 @@ class ShipmentTracker:
         """
         for shipment in self._shipments.values():
             if shipment.open and shipment.warned and self._bridge(shipment) is bridge:
-                return f"shipment {shipment.id.hex()[:16]} over it is late, or not as it should be"
+                return (
+                    f"shipment {shipment.id.hex()[:16]} over this bridge is overdue or inconsistent"
+                )
         return ""
 
     def balance_changes_since(self, poll: PollResult) -> dict[ChainAsset, int] | None:

@@ -285,7 +285,9 @@ class ActDispatcher:
                 (result,) = await self._read_allowances([(token, spender, amount)])
                 self._approved.add((token, spender, result))
         if short:
-            self._report("allowance", f"these tokens allow less than is needed: {', '.join(short)}")
+            self._report(
+                "allowance", f"the allowance of these tokens is too low: {', '.join(short)}"
+            )
 
     async def _read_allowances(self, pairs: Sequence[tuple[bytes, bytes, int]]) -> list[int]:
         if not pairs:

@@ -313,7 +313,7 @@ class _ActExecution:
                     if not receipts:
                         raise
                     raise UnsoldCollateral(
-                        f"{_task_label(plan)} holds what it seized: {fault}"
+                        f"{_task_label(plan)} could not sell the seized collateral: {fault}"
                     ) from fault
 
             outcomes.append(await self._submit(plan, step.id, call))
@@ -387,8 +387,8 @@ class _ActExecution:
         tries = 1 if stored is None else stored.tries + 1
         self.acts.store_call(plan.task, step.id, StoredCall(b"", b"", 0, tries))
         raise UnsoldCollateral(
-            f"what {_task_label(plan)} seized is not sold after {tries} tries:"
-            f" {outcome.detail or outcome.status.value}; the next one asks for less"
+            f"the collateral of {_task_label(plan)} is unsold after {tries} tries:"
+            f" {outcome.detail or outcome.status.value}; the next try accepts a lower price"
         )
 
     async def _receipt(self, outcome: TaskOutcome) -> Receipt:

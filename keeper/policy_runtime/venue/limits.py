@@ -26,7 +26,9 @@ def check_acts(view: MarketView, decisions: Iterable[Decision]) -> list[tuple[Ac
         if not isinstance(act, Act):
             continue
         fault = (
-            "a second act on one task" if act.task in seen_tasks else act_fault(view, act, spent)
+            "the policy returned a second act for the same task"
+            if act.task in seen_tasks
+            else act_fault(view, act, spent)
         )
         seen_tasks.add(act.task)
         checked.append((act, fault))
@@ -44,9 +46,9 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
     spent = {} if spent is None else spent
     task = next((task for task in view.tasks if task.task == act.task), None)
     if task is None:
-        return "there is no such task"
+        return f"task 0x{act.task.hex()[:16]} is not in the view"
     if not act.steps or len(act.steps) > 1 + MAX_SWAPS:
-        return f"an act here has 1 to {1 + MAX_SWAPS} steps, this one {len(act.steps)}"
+        return f"an act must have 1 to {1 + MAX_SWAPS} steps, but has {len(act.steps)}"
     first, *sales = act.steps
     numbers, blobs = dict(first.numbers), dict(first.blobs)
     expected = ("liquidate", task.chain, task.venue, task.account, task.market)
@@ -55,9 +57,9 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         return f"step {first.id!r} is not the task's liquidation"
     size = int(numbers.get("size", 0))
     if not 0 < size <= task.max_size or size != act.size:
-        return f"a size of {size}"
+        return f"the size {size} must be from 1 to {task.max_size} and equal the act's, {act.size}"
     if "collateral" not in blobs:
-        return "a sale without seized collateral" if sales else ""
+        return "the act has a sale, but its liquidation names no collateral" if sales else ""
     balance_key = (task.chain, task.market)
     funds = {(holding.chain, holding.asset): holding for holding in view.inventory}.get(balance_key)
     uses_loan = task.loan >= size
@@ -67,7 +69,7 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         return f"repays {size}, more than this keeper has"
     prices = {price.market: price for price in view.prices}
     if blobs["collateral"] not in {term.asset for term in task.terms}:
-        return "seizes what the venue does not give"
+        return "the task does not offer this collateral"
     for step in sales:
         fault = _sale_fault(task, step, blobs["collateral"], prices)
         if fault:
@@ -80,16 +82,16 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
 def _sale_fault(task: Task, step: PlanStep, seized: bytes, prices: Mapping[bytes, Price]) -> str:
     numbers, blobs = dict(step.numbers), dict(step.blobs)
     if (step.kind, step.chain) != ("swap", task.chain):
-        return f"step {step.id!r} is no sale on chain {task.chain}"
+        return f"step {step.id!r} is not a swap on chain {task.chain}"
     if (blobs.get("asset_in"), blobs.get("asset_out")) != (seized, task.market):
         return f"step {step.id!r} does not sell what was seized for what was repaid"
     amount, min_out = int(numbers.get("amount", 0)), int(numbers.get("least_out", 0))
     sold, bought = prices.get(seized), prices.get(task.market)
     if amount <= 0 or sold is None or bought is None:
-        return f"step {step.id!r} sells nothing that has a price"
+        return f"step {step.id!r} needs a positive amount and a price for both assets"
     value = amount * sold.price * 10**bought.decimals * (PPM - MAX_LOSS_PPM)
     if min_out * bought.price * 10**sold.decimals * PPM < value:
-        return f"step {step.id!r} would sell below the price"
+        return f"least_out of step {step.id!r} is over {MAX_LOSS_PPM / PPM:.0%} less than the price"
     return ""
 
 

@@ -59,7 +59,7 @@ class VenueManager:
         `guarded` returns the addresses that must not be liquidated. It is called for every block.
 
         Raises:
-            ConfigError: a section is wrong, its chain is none of the node's, or there is no such
+            ConfigError: a section is wrong, its chain is not configured, or there is no such
                 policy.
         """
         config_path = str(config.home / "keeper.toml")

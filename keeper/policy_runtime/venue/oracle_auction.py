@@ -98,8 +98,8 @@ def bidding_signer(executor: Executor, account: Account, key: KeySource) -> Sign
     assert isinstance(signer, Signer), "the bidding account also signs relay requests"
     if signer.address in {executor.address(account[0], role) for role in SenderRole}:
         raise ConfigError(
-            "the key that bids is one that this keeper sends from",
-            remedy="give it an account of its own: a nonce has one owner",
+            "the bidding key is also one of this keeper's sending keys",
+            remedy="use a separate account for bids, because two senders would use the same nonces",
         )
     return signer
 

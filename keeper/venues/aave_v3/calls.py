@@ -137,11 +137,11 @@ def decode_reserve(asset: bytes, token: bytes, data: bytes) -> AaveReserve:
     """Return the reserve that the answer to a `reserve_data_read` describes.
 
     Raises:
-        ValueError: the token is no reserve of the pool.
+        ValueError: the token is not a reserve of the pool.
     """
     stored = decode_output(_RESERVE_DATA, data)
     if not stored[0]:
-        raise ValueError(f"0x{token.hex()} is no reserve of this pool")
+        raise ValueError(f"0x{token.hex()} is not a reserve of this pool")
     reserve = AaveReserve(asset, token, 0, 0, 0, reserve_id=stored[7], a_token=address(stored[8]))
     return _with_configuration(reserve, stored[0])
 

@@ -32,7 +32,7 @@ async def read_reserves(
     for asset, token in tokens:
         if token not in addresses:
             name = asset.rstrip(b"\0").decode()
-            raise ValueError(f"{name}, 0x{token.hex()}, is no reserve of this pool")
+            raise ValueError(f"{name}, 0x{token.hex()}, is not a reserve of this pool")
     reads = [aave_v3.reserve_data_read(market, token) for token in addresses]
     reads += [symbol_read(token) for token in addresses]
     reads += aave_v3.rules_reads(market, addresses[0]) if addresses else ()

@@ -101,7 +101,7 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
     )
     coin = symbol(section.coin)
     if tokens and coin not in tokens:
-        raise ValueError(f"coin {section.coin!r} is none of the tokens")
+        raise ValueError(f"coin {section.coin!r} is not listed in tokens")
     dex = None
     if configured_sales:
         if section.router is None or section.quoter is None:
@@ -113,7 +113,7 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
     if auction is not None and dex is None:
         raise ValueError("an auction needs sales: a bid is paid from the proceeds of a sale")
     if min_bonus_ppm is not None and not 0 <= min_bonus_ppm < PPM:
-        raise ValueError(f"shares_ppm = {min_bonus_ppm!r} is no bonus in ppm: 30_000 are 3 %")
+        raise ValueError(f"shares_ppm = {min_bonus_ppm!r} must be from 0 to 999_999; 30_000 is 3 %")
     if min_bonus_ppm is not None and dex is None:
         raise ValueError("shares_ppm needs sales: aTokens are taken to be sold")
     if routes and dex is None:
@@ -137,7 +137,7 @@ def _parse_sale(text: str, tokens: Mapping[bytes, bytes]) -> tuple[bytes, bytes,
         raise ValueError(f'sale {text!r} is not "SOLD BOUGHT FEE", as in "WETH USDC 500"')
     pair = symbol(parts[0]), symbol(parts[1])
     if not set(pair) <= set(tokens):
-        raise ValueError(f"sale {text!r} names none of the tokens")
+        raise ValueError(f"sale {text!r} names a token that is not listed in tokens")
     return *pair, int(parts[2])
 
 
@@ -151,7 +151,9 @@ async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
     market = await read_reserves(chain, spec.market, spec.tokens)
     tokens = {reserve.asset: reserve.token for reserve in market.reserves}
     if spec.coin not in tokens:
-        raise ValueError(f"coin {spec.coin.rstrip(bytes(1)).decode()!r} is no reserve of this pool")
+        raise ValueError(
+            f"coin {spec.coin.rstrip(bytes(1)).decode()!r} is not a reserve of this pool"
+        )
     sales = None
     if spec.dex is not None:
         dollars = [tokens[name] for text in STABLECOINS if (name := symbol(text)) in tokens]

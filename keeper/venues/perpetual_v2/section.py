@@ -58,7 +58,7 @@ async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
     (decimals,) = await outputs(chain, reads, (await chain.head()).ref)
     if int.from_bytes(decimals, "big") != DECIMALS:
         raise ValueError(
-            f"coin_feed 0x{spec.coin_feed.hex()} is no feed of dollars with 8 decimals"
+            f"coin_feed 0x{spec.coin_feed.hex()} is not a USD price feed with 8 decimals"
         )
     return PerpVenue(chain, spec.market, keeper, spec.coin_feed)
 

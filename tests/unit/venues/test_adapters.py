@@ -71,7 +71,7 @@ def test_aave_reads_legs_and_terms() -> None:
 
     assert aave_v3.decode_reserve(WETH, TOKEN, stored(bits)) == AAVE.reserves[1]
     assert aave_v3.decode_reserve(WETH, TOKEN, stored(bits | 1 << 60)).blocked_reason == "is paused"
-    with pytest.raises(ValueError, match="no reserve"):
+    with pytest.raises(ValueError, match="not a reserve"):
         aave_v3.decode_reserve(WETH, TOKEN, stored(0))
     holds = ["uint256"] * 7 + ["uint40", "bool"]
     data = [

@@ -164,5 +164,5 @@ def test_who_bids_sends_nothing_else_and_has_a_key_in_live_mode_only() -> None:
     found = bidding_signer(executor(Mode.LIVE), place, lambda: b"\x08" * 32)
     assert found is not None
     assert found.address == Signer(b"\x08" * 32).address
-    with pytest.raises(ConfigError, match="sends from"):
+    with pytest.raises(ConfigError, match="sending keys"):
         bidding_signer(executor(Mode.LIVE), place, lambda: key)

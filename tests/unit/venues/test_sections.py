@@ -59,12 +59,12 @@ def chain():
         ({"sales": "some"}, "neither"),
         ({"router": None}, "router is missing"),
         ({"quoter": None}, "quoter is missing"),
-        ({"shares_ppm": 10**6}, "no bonus in ppm"),
-        ({"shares_ppm": -1}, "no bonus in ppm"),
+        ({"shares_ppm": 10**6}, "must be from 0 to"),
+        ({"shares_ppm": -1}, "must be from 0 to"),
         ({"shares_ppm": 0, "sales": []}, "shares_ppm needs sales"),
         ({"routes": {"zerox": {}}, "sales": []}, "routes needs sales"),
-        ({"tokens": TOKENS, "coin": "DAI"}, "none of the tokens"),
-        ({"tokens": TOKENS, "sales": ["WETH DAI 500"]}, "names none of the tokens"),
+        ({"tokens": TOKENS, "coin": "DAI"}, "not listed in tokens"),
+        ({"tokens": TOKENS, "sales": ["WETH DAI 500"]}, "names a token that is not listed"),
         ({"tokens": TOKENS, "sales": ["WETH USDC"]}, "SOLD BOUGHT FEE"),
         ({"tokens": TOKENS, "sales": ["WETH USDC 500 1"]}, "SOLD BOUGHT FEE"),
     ],
@@ -82,7 +82,7 @@ async def test_an_aave_venue_sells_along_the_pool_that_the_operator_chose(chain)
     assert sales.path((symbol("WETH"), symbol("USDC"))) == path
     assert (sales.hubs, sales.dex.is_router02) == ((WETH_TOKEN, USDC_TOKEN), True)
     assert (await aave.open_aave(aave_spec(sales=[]), chain, KEEPER))._sales is None
-    with pytest.raises(ValueError, match="coin 'DAI' is no reserve"):
+    with pytest.raises(ValueError, match="coin 'DAI' is not a reserve"):
         await aave.open_aave(aave_spec(coin="DAI"), chain, KEEPER)
 
 

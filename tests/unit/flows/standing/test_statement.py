@@ -120,7 +120,10 @@ def _row(**changes: int) -> AccountStatement:
         (replace(FILE, ring=replace(FILE.ring, point=FILE.keys[0])), "none of the"),
         (replace(FILE, ring=replace(FILE.ring, answers=FILE.ring.answers[::-1])), "none of the"),
         (replace(FILE, sealed=replace(FILE.sealed, s=FILE.sealed.s ^ 1)), "group's signature"),
-        (replace(FILE, sealed=replace(FILE.sealed, tree="state")), "not about margins"),
+        (
+            replace(FILE, sealed=replace(FILE.sealed, tree="state")),
+            "not the header of the margin table",
+        ),
     ],
 )
 def test_every_change_is_refused(changed: AccountStatement, message: str) -> None:

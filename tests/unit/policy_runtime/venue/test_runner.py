@@ -82,25 +82,25 @@ def test_an_honest_act_passes() -> None:
 
 
 BAD = {
-    "no such task": change(ACT, task=b"x" * 32),
-    "steps, this one 0": change(ACT, steps=()),
-    "steps, this one 4": change(ACT, steps=(CLOSE, SALE, SALE, SALE)),
+    "is not in the view": change(ACT, task=b"x" * 32),
+    "steps, but has 0": change(ACT, steps=()),
+    "steps, but has 4": change(ACT, steps=(CLOSE, SALE, SALE, SALE)),
     "not the task's liquidation": change(ACT, steps=(SALE, CLOSE)),
     "is not the task's": change(ACT, steps=(blobs(CLOSE, account=b"\0" * 32), SALE)),
     "the task's liq": change(ACT, steps=(step(CLOSE, venue=ROUTER), SALE)),
     "the task's liqu": change(ACT, steps=(step(CLOSE, chain=1), SALE)),
-    "a size of -5": change(ACT, size=Wide(-5), steps=(numbers(CLOSE, size=-5),)),
-    "a size of 7": change(ACT, steps=(numbers(CLOSE, size=7), SALE)),
+    "the size -5": change(ACT, size=Wide(-5), steps=(numbers(CLOSE, size=-5),)),
+    "the size 7": change(ACT, steps=(numbers(CLOSE, size=7), SALE)),
     "more than this keeper has": change(
         ACT, size=Wide(6_000 * 10**6), steps=(numbers(CLOSE, size=6_000 * 10**6),)
     ),
-    "seizes what": change(ACT, steps=(blobs(CLOSE, collateral=symbol("DAI")),)),
+    "does not offer": change(ACT, steps=(blobs(CLOSE, collateral=symbol("DAI")),)),
     "is no sale": change(ACT, steps=(CLOSE, step(SALE, kind="transfer"))),
-    "is no sale on chain": change(ACT, steps=(CLOSE, step(SALE, chain=1))),
+    "is not a swap on chain": change(ACT, steps=(CLOSE, step(SALE, chain=1))),
     "does not sell what was seized": change(ACT, steps=(CLOSE, blobs(SALE, asset_in=USDC))),
     "for what was repaid": change(ACT, steps=(CLOSE, blobs(SALE, asset_out=WETH))),
-    "sells nothing": change(ACT, steps=(CLOSE, numbers(SALE, amount=0))),
-    "below the price": change(ACT, steps=(CLOSE, numbers(SALE, least_out=900 * 10**6))),
+    "needs a positive amount": change(ACT, steps=(CLOSE, numbers(SALE, amount=0))),
+    "5% less than the price": change(ACT, steps=(CLOSE, numbers(SALE, least_out=900 * 10**6))),
 }
 
 
@@ -114,7 +114,7 @@ def test_a_sale_may_ask_for_no_less_than_the_limit_below_the_price() -> None:
     edge = worth * (PPM - MAX_LOSS_PPM) // PPM
     assert act_fault(VIEW, change(ACT, steps=(CLOSE, numbers(SALE, least_out=edge)))) == ""
     below = change(ACT, steps=(CLOSE, numbers(SALE, least_out=edge - 1)))
-    assert "below the price" in act_fault(VIEW, below)
+    assert "5% less than the price" in act_fault(VIEW, below)
     priceless = change(VIEW, prices=VIEW.prices[1:])
     assert "has a price" in act_fault(priceless, ACT)
 
@@ -164,7 +164,7 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
 def test_a_sale_without_a_seizure_is_refused() -> None:
     plain = change(CLOSE, blobs=tuple(x for x in CLOSE.blobs if x[0] != "collateral"))
     assert act_fault(VIEW, change(ACT, steps=(plain,))) == ""
-    assert "without seized collateral" in act_fault(VIEW, change(ACT, steps=(plain, SALE)))
+    assert "names no collateral" in act_fault(VIEW, change(ACT, steps=(plain, SALE)))
 
 
 def test_gas_is_bounded_by_the_bonus_and_not_by_the_policys_estimate() -> None:
@@ -258,14 +258,14 @@ def test_venues_are_read_from_the_configuration() -> None:
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        ({"kind": "compound"}, "is none of aave_v3"),
+        ({"kind": "compound"}, "is not one of aave_v3"),
         ({"sales": "WETH"}, 'neither "all" nor a list'),
         ({"sales": ["WETH USDC"]}, 'is not "SOLD BOUGHT FEE"'),
         ({"pool": "0x12"}, "is not an address"),
         ({"poool": 1}, "unknown key 'poool'"),
         ({"oracle": None}, "oracle is missing"),
-        ({"coin": "ETH"}, "coin 'ETH' is none of the tokens"),
-        ({"sales": ["WETH DAI 500"]}, "names none of the tokens"),
+        ({"coin": "ETH"}, "coin 'ETH' is not listed in tokens"),
+        ({"sales": ["WETH DAI 500"]}, "names a token that is not listed"),
         ({"router": None}, "router is missing"),
         ({"chain": "x"}, "chain: expected `int`"),
     ],
