@@ -59,3 +59,8 @@ def decode_output(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
 def address(value: object) -> bytes:
     """Return the 20 bytes of an address that eth-abi decoded to text."""
     return bytes.fromhex(str(value).removeprefix("0x"))
+
+
+def typed_members(members: str) -> list[dict[str, str]]:
+    """Return struct members such as "address owner,uint256 nonce" as EIP-712's JSON lists them."""
+    return [{"name": name, "type": kind} for kind, name in map(str.split, members.split(","))]

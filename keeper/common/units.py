@@ -26,6 +26,8 @@ Wei = NewType("Wei", int)
 PPM = 1_000_000
 PRICE_DECIMALS = 8
 QUOTE_DECIMALS = 6
+WEI_PRICE_PER_MICRO_USD = 10**20
+"""Wei times a price in 10**-8 USD, per µUSD: 10**18 · 10**8 / 10**6."""
 
 
 def ceil_div(numerator: int, denominator: int) -> int:

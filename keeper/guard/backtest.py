@@ -17,7 +17,7 @@ from itertools import chain
 
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT, USD
-from keeper.guard.history import DAY_S, route_record, usage_of
+from keeper.guard.history import DAY_S, route_health, usage_of
 from keeper.guard.planner import REACTION_S, Action, PlannedAccount, plan
 from keeper.guard.port import FundingSource, Phase, RescueProgress
 from keeper.guard.position import Position, TokenPosition
@@ -163,7 +163,7 @@ class _Loan:
             fixed_rule=self._rule,
         )  # fmt: skip
         # The guard avoids a bridge route that is overdue, or that refunds or loses transfers.
-        blocked = route_record(self._rescues, progress, now).blocked.get("far", "")
+        blocked = route_health(self._rescues, progress, now).blocked.get("far", "")
         usage = usage_of(self._rescues, progress, now)
         account = PlannedAccount(self._settings, position, self._sources(position, blocked), usage)
         (decision,) = plan([account], {"here": self._local_funds, "far": self._remote_funds})

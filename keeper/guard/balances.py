@@ -14,13 +14,11 @@ from keeper.chain.port import Call, Chain, Fees
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
-from keeper.common.units import ChainId, ceil_div
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 
 IDLE_S, URGENT_S, RETRY_S = 150, 6, 20
 FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
 TIMEOUT_S = 20
-WEI_PRICE_PER_MICRO_USD = 10**20
-"""Wei times a price in 10**-8 USD, per µUSD."""
 DEFAULT_NATIVE_PRICE = 3_000 * 10**8
 """The price of a native token while no market reports one."""
 NEVER = float("-inf")

@@ -24,7 +24,7 @@ from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import FundingSource, Reserve
-from keeper.guard.position import Position, TokenPosition
+from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.quotes import BridgeRoute, RouteQuotes
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
 from keeper.guard.unwind_quote import UnwindQuote
@@ -189,11 +189,6 @@ class SourceFinder:
             whole=quote.whole_only,
             underlying=underlying_of(sold.symbol)[0] or sold.symbol,
         )
-
-
-def find_token(parts: tuple[TokenPosition, ...], token: bytes) -> TokenPosition | None:
-    """Return the part of a position that is in a token."""
-    return next((part for part in parts if part.token == token), None)
 
 
 def _blocked_text(part: TokenPosition) -> str:

@@ -115,7 +115,7 @@ def paused_sources(
 
 
 @dataclass(frozen=True, slots=True)
-class RouteRecord:
+class RouteHealth:
     """What the transfers of all accounts show about the bridge routes, by source id.
 
     Args:
@@ -127,9 +127,9 @@ class RouteRecord:
     seconds: Mapping[str, int]
 
 
-def route_record(
+def route_health(
     rescues: Iterable[Rescue], progress: Mapping[bytes, RescueProgress], now_s: int
-) -> RouteRecord:
+) -> RouteHealth:
     """Find the routes that are overdue, refund transfers or lose them, and their observed times."""
     blocked: dict[str, str] = {}
     times: dict[str, list[int]] = {}
@@ -155,4 +155,4 @@ def route_record(
             )
             blocked[rescue.source] = f"a transfer has not arrived after {duration(age)}{cause}"
     seconds = {source: quantile(seen[-RETAINED_DELIVERIES:], P95) for source, seen in times.items()}
-    return RouteRecord(blocked, seconds)
+    return RouteHealth(blocked, seconds)

@@ -38,7 +38,7 @@ from keeper.guard.port import (
     RescueProgress,
     VenueReading,
 )
-from keeper.guard.position import Position, TokenPosition
+from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.quotes import OrderQuotes, RouteQuotes
 from keeper.guard.rehearsal import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
@@ -403,7 +403,7 @@ class LendingChain:
             if draft.method is RescueMethod.TRANSFER:
                 route = routes.by_id[draft.source]
                 token = route.bridge.tokens(route.crossing)[1]
-                debt = funding.find_token(self._positions[draft.account][1].debts, token)
+                debt = find_token(self._positions[draft.account][1].debts, token)
                 units = debt.units(draft.amount) if debt else 0
                 largest[draft.source] = max(largest.get(draft.source, 0), units)
         if not largest:

@@ -9,6 +9,7 @@ Values are µUSD and ratios are ppm. Needed amounts are rounded up. A repayment 
 is an unwind. The `rule` holds the trigger levels: the health factors at which the guard acts.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from keeper.bridges.known import chain_name
@@ -186,3 +187,8 @@ def to_unwind(
     if target_ppm <= lost:
         return debt
     return min(debt, ceil_div(debt * (target_ppm - health_ppm), target_ppm - lost))
+
+
+def find_token(parts: Sequence[TokenPosition], token: bytes) -> TokenPosition | None:
+    """Return the part of a position that is in a token."""
+    return next((part for part in parts if part.token == token), None)

@@ -9,10 +9,9 @@ from functools import cache
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call
-from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import artifact, encode_call
-from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT
+from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT, create2_address
 
 NAME = "ConditionalRepay"
 NOT_NEEDED = "repay: health factor not below bound"
@@ -22,7 +21,7 @@ _WAD_PER_PPM = 10**18 // PPM
 @cache
 def helper_address() -> bytes:
     """Return the contract's address."""
-    return keccak(b"\xff" + CREATE2_DEPLOYER + SALT + keccak(artifact(NAME).bytecode))[12:]
+    return create2_address(artifact(NAME).bytecode)
 
 
 def deployed_read() -> Call:

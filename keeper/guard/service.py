@@ -23,7 +23,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
 from keeper.guard.formatting import dollars
-from keeper.guard.history import paused_sources, phase_of, route_record, usage_of
+from keeper.guard.history import paused_sources, phase_of, route_health, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.pairs import HedgeInputs
@@ -297,7 +297,7 @@ class Guard:
         by_account: dict[bytes, list[Rescue]] = defaultdict(list)
         for rescue in self.journal.rescues.values():
             by_account[rescue.account].append(rescue)
-        routes = route_record(self.journal.rescues.values(), self.progress, now_s)
+        routes = route_health(self.journal.rescues.values(), self.progress, now_s)
         readings, inputs = {}, {}
         for key, record in self._records.items():
             if record.reading is None:

@@ -14,12 +14,11 @@ of each version, without an owner, at an address derived from its code.
 from dataclasses import dataclass
 from typing import Any
 
-from keeper.common.abi import calldata
-from keeper.common.hashing import keccak
+from keeper.common.abi import calldata, typed_members
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import deploy_data, encode_call
 from keeper.guard.formatting import NO_DEBT
-from keeper.venues.close_contract import CREATE2_DEPLOYER, SALT
+from keeper.venues.close_contract import SALT, create2_address
 
 UNLIMITED = 2**256 - 1
 CURRENT_VERSION = 2
@@ -110,7 +109,7 @@ def helper_data(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
 
 def helper_of(pool: bytes, version: int = CURRENT_VERSION) -> bytes:
     """Return the address of a pool's helper (EIP-1014)."""
-    return keccak(b"\xff" + CREATE2_DEPLOYER + SALT + keccak(helper_data(pool, version)[32:]))[12:]
+    return create2_address(helper_data(pool, version)[32:])
 
 
 def order_data(order: UnwindOrder, helper: bytes, chain: ChainId) -> dict[str, Any]:
@@ -130,10 +129,7 @@ def permit_data(
 def _typed_data(
     domain: tuple[Any, ...], kind: str, members: str, values: tuple[Any, ...]
 ) -> dict[str, Any]:
-    types = {
-        name: [{"name": part.split()[1], "type": part.split()[0]} for part in text.split(",")]
-        for name, text in (("EIP712Domain", _DOMAIN), (kind, members))
-    }
+    types = {"EIP712Domain": typed_members(_DOMAIN), kind: typed_members(members)}
 
     def named(name: str, row: tuple[Any, ...]) -> dict[str, Any]:
         return dict(zip((member["name"] for member in types[name]), row, strict=True))

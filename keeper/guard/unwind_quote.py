@@ -22,7 +22,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts import encode_call
 from keeper.guard.formatting import NO_DEBT
-from keeper.guard.position import Position, TokenPosition, to_unwind
+from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.unwind_order import (
     UNLIMITED,
     SignedOrder,
@@ -102,7 +102,7 @@ class UnwindQuote:
 
     def debt_of(self, position: Position) -> TokenPosition | None:
         """Return the position's debt in the order's token. For a hedge order it may be zero."""
-        return _find(position.debts, self.signed.order.debt) or self.proceeds
+        return find_token(position.debts, self.signed.order.debt) or self.proceeds
 
     def value(self, position: Position) -> int:
         """Return the µUSD that one unwind can raise now, apart from the health factor limits."""
@@ -116,7 +116,7 @@ class UnwindQuote:
     def max_repay(self, position: Position) -> int:
         """Return the units that can be raised now without exceeding the order's limits."""
         order = self.signed.order
-        debt, sold = self.debt_of(position), _find(position.collaterals, order.collateral)
+        debt, sold = self.debt_of(position), find_token(position.collaterals, order.collateral)
         if debt is None or sold is None or not self.capacity:
             return 0
         if _sells_beyond_debt(order, position):
@@ -176,7 +176,7 @@ class UnwindQuote:
         data, debt = self.call_data(signed, amount), self.debt_of(position)
         route, sold = (
             self._offer(amount).route,
-            _find(position.collaterals, signed.order.collateral),
+            find_token(position.collaterals, signed.order.collateral),
         )
         if route is None:
             return data
@@ -230,7 +230,10 @@ async def _quote(
     routes: Mapping[str, Any],
 ) -> UnwindQuote:
     order = signed.order
-    debt, sold = _find(position.debts, order.debt), _find(position.collaterals, order.collateral)
+    debt, sold = (
+        find_token(position.debts, order.debt),
+        find_token(position.collaterals, order.collateral),
+    )
     quote = UnwindQuote(chain.id, signed, sender=sender)
     if sold is not None and _sells_beyond_debt(order, position):
         debt = debt or await _debt_token(chain, signed)
@@ -464,7 +467,3 @@ async def _simulated(
 
 def _hops(path: bytes) -> list[bytes]:
     return [path[start : start + _HOP_BYTES + 20] for start in range(0, len(path) - 20, _HOP_BYTES)]
-
-
-def _find(parts: Sequence[TokenPosition], token: bytes) -> TokenPosition | None:
-    return next((part for part in parts if part.token == token), None)

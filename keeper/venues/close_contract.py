@@ -62,11 +62,15 @@ class LiquidationJob:
     cover: int
 
 
+def create2_address(code: bytes, deployer: bytes = CREATE2_DEPLOYER, salt: bytes = SALT) -> bytes:
+    """Return the address at which CREATE2 (EIP-1014) deploys some creation code."""
+    return keccak(b"\xff" + deployer + salt + keccak(code))[12:]
+
+
 @cache
 def helper_address() -> bytes:
     """Return the address of the current `Close` on every chain that has it (EIP-1014)."""
-    code = keccak(artifact(NAME).bytecode)
-    return keccak(b"\xff" + CREATE2_DEPLOYER + SALT + code)[12:]
+    return create2_address(artifact(NAME).bytecode)
 
 
 @cache
@@ -88,8 +92,8 @@ def helper_read() -> Read:
 def sandbox_address(caller: bytes, helper: bytes = b"") -> bytes:
     """Return the contract in which a caller's swaps run at a helper, by default at `Close`."""
     helper = helper or helper_address()
-    code = keccak(bytes.fromhex(_PROXY.format(helper.hex())))
-    return keccak(b"\xff" + helper + caller.rjust(32, b"\0") + code)[12:]
+    code = bytes.fromhex(_PROXY.format(helper.hex()))
+    return create2_address(code, helper, caller.rjust(32, b"\0"))
 
 
 def with_swaps(swaps: Sequence[Swap], action: bytes) -> bytes:

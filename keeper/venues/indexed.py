@@ -23,7 +23,7 @@ from keeper.chain.concurrent import gather
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import BlockRef, Chain, Header, Log, Receipt
 from keeper.common.plan import Step
-from keeper.common.units import PPM
+from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD
 from keeper.contracts.port import Call
 from keeper.transactions.profit import Coin, Price
 from keeper.venues import close_contract
@@ -40,7 +40,7 @@ from policies.api import MarketView
 
 MAINTAIN_S = 60
 """How often slowly changing terms, the tip and the quotes of positions at risk are refreshed."""
-AT_RISK, AT_RISK_HEALTH, AT_RISK_PAIRS = 256, 2.0, 16
+MAX_AT_RISK, AT_RISK_HEALTH, AT_RISK_PAIRS = 256, 2.0, 16
 """Quotes are prepared for this many positions below this health factor, and this many pairs."""
 
 
@@ -173,7 +173,9 @@ class IndexedVenue(ABC):
             await self._read_fees_and_terms(reader)
         await self._read_prices_once(reader)
         gas = self.gas_at(head)
-        self.gas_cost_uusd = self.gas_units * gas.price_wei * gas.coin_price // 10**20
+        self.gas_cost_uusd = (
+            self.gas_units * gas.price_wei * gas.coin_price // WEI_PRICE_PER_MICRO_USD
+        )
         selection = self._selector.select(self._rescore(), self.gas_cost_uusd / 1e6, head.timestamp)
         self._dust = selection.dust
         new = [self.book.keys[row] for row in selection.new]
@@ -310,7 +312,7 @@ class IndexedVenue(ABC):
         rows = np.flatnonzero((health >= 1) & (health < AT_RISK_HEALTH))
         with np.errstate(all="ignore"):
             urgency = np.log1p(profit) / (health - 0.9)  # size counts little, so loops do not win
-        self._at_risk = [self.book.keys[row] for row in top_rows(rows, urgency, AT_RISK)]
+        self._at_risk = [self.book.keys[row] for row in top_rows(rows, urgency, MAX_AT_RISK)]
         if self._sales is not None and not self.shadow:
             largest, assets = self._needed_sales(self._at_risk)
             pairs = {pair: 2 * size for pair, size in list(largest.items())[:AT_RISK_PAIRS]}

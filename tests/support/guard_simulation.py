@@ -249,7 +249,7 @@ FORMER_FAULTS: dict[str, tuple[str, Callable[[], AbstractContextManager[Any]]]] 
     ),
     "stuck_bridge_gets_more": (
         "paid twice",
-        partial(patch.object, service, "route_record", lambda *_: history.RouteRecord({}, {})),
+        partial(patch.object, service, "route_health", lambda *_: history.RouteHealth({}, {})),
     ),
     "limit_ignores_spending": (
         "limit exceeded",

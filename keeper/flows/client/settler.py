@@ -10,7 +10,7 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
-from keeper.common.units import ceil_div, ppm_ceil, symbol
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ceil_div, ppm_ceil, symbol
 from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
@@ -56,7 +56,10 @@ def gas_cost(
     amsterdam = connection.head(chain.id).amsterdam
     gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
     native_e8 = next((prices[name] for name in _NATIVE_MARKETS if name in prices), 0)
-    return ceil_div(gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * native_e8, 10**20)
+    return ceil_div(
+        gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * native_e8,
+        WEI_PRICE_PER_MICRO_USD,
+    )
 
 
 def default_fee(amount: int, token: Token, price_e8: int, gas_uusd: int) -> int:

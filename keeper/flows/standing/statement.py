@@ -7,6 +7,7 @@ Claimed figures are round, so that several statements of one owner reveal little
 from dataclasses import dataclass
 from typing import Any
 
+from keeper.common.abi import typed_members
 from keeper.common.hashing import abi_hash, keccak, type_hash
 from keeper.common.units import PPM
 
@@ -124,8 +125,7 @@ def typed_data(statement: Statement, secret: bytes) -> dict[str, Any]:
     """Return the JSON that `eth_signTypedData_v4` takes."""
 
     def fields(struct: str) -> list[dict[str, str]]:
-        pairs = (part.split(" ") for part in struct.partition("(")[2].removesuffix(")").split(","))
-        return [{"name": name, "type": kind} for kind, name in pairs]
+        return typed_members(struct.partition("(")[2].removesuffix(")"))
 
     primary = statement.struct.partition("(")[0]
     return {

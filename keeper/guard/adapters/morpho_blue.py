@@ -11,12 +11,12 @@ from types import MappingProxyType
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
 from keeper.common.abi import calldata
-from keeper.common.hashing import type_hash
 from keeper.common.units import PPM
 from keeper.guard import repay_helper
 from keeper.guard.formatting import NO_DEBT
 from keeper.guard.position import Position, TokenPosition
 from keeper.venues.morpho_blue import calls
+from keeper.venues.morpho_blue.events import LIQUIDATE_TOPIC
 from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.port import outputs as outputs_at
 from keeper.venues.pricing import usd_prices
@@ -38,9 +38,7 @@ class MorphoMarket:
 
     dex = None
     routes = MappingProxyType[str, object]({})
-    liquidation_topic = type_hash(
-        "Liquidate(bytes32,address,address,uint256,uint256,uint256,uint256,uint256)"
-    )
+    liquidation_topic = LIQUIDATE_TOPIC
 
     def __init__(self, chain: Chain, spec: MorphoSpec, market_id: bytes) -> None:
         self.chain, self.contract, self.native_price = chain, spec.blue, 0

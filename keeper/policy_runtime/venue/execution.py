@@ -27,7 +27,7 @@ from keeper.common.hashing import keccak
 from keeper.common.plan import Plan, Step, StepKind, check_plan
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.common.units import Wei
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, Wei
 from keeper.contracts.port import Call
 from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import LIQUIDATION_PROFILE
@@ -42,8 +42,6 @@ T = TypeVar("T")
 
 SINGLE_CALL_STEP = "whole"
 """The step name under which an act's single call is stored."""
-WEI_PRICE_PER_MICRO_USD = 10**20
-"""wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
 CANNOT_SIMULATE = "the endpoints cannot simulate a contract that is not deployed yet"
 ESTIMATED = "the profit is the policy's estimate"
 

@@ -23,10 +23,9 @@ import trio
 from keeper.chain.port import Receipt
 from keeper.chain.sse import EventStream
 from keeper.common.errors import ConfigError, RemoteFault
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, ceil_div
 from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.venue.execution import (
-    WEI_PRICE_PER_MICRO_USD,
     StartedAct,
     fee_cap_of,
     native_price_of,

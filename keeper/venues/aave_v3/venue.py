@@ -19,7 +19,7 @@ from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Chain, Header, Log, Receipt
 from keeper.common.legs import LegKind
 from keeper.common.plan import Step, StepKind
-from keeper.common.units import PPM, symbol_text
+from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, symbol_text
 from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
@@ -369,7 +369,7 @@ class AaveVenue(IndexedVenue):
         if not premium and state.morpho_liquidity.get(debt, 0) >= cover:
             lender = FlashLoanSource.MORPHO, self._morpho
         gas = self.gas_at(self._head)
-        cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // 10**20
+        cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // WEI_PRICE_PER_MICRO_USD
         min_out = cost * 10 ** (paid.decimals + 2) // state.lower_price(debt)
         if sales:
             owed = size + cover * premium // PPM + 1

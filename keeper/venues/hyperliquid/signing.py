@@ -14,6 +14,7 @@ import msgpack
 from coincurve import PrivateKey
 
 from keeper.common import ecdsa
+from keeper.common.abi import typed_members
 from keeper.common.hashing import keccak
 from keeper.venues.hyperliquid.markets import wire
 
@@ -77,12 +78,8 @@ def user_digest(action: Mapping[str, Any]) -> bytes:
 def typed_data(action: Mapping[str, Any]) -> dict[str, Any]:
     """Return a user action as the EIP-712 message that a wallet signs."""
     name, fields = _user_type(action)
-    types = {"EIP712Domain": _DOMAIN, name: fields}
     return {
-        "types": {
-            key: [{"name": field, "type": kind} for kind, field in _fields(text)]
-            for key, text in types.items()
-        },
+        "types": {"EIP712Domain": typed_members(_DOMAIN), name: typed_members(fields)},
         "primaryType": name,
         "domain": {
             "name": _USER_DOMAIN,

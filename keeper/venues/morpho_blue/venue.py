@@ -17,7 +17,7 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.plan import Step
-from keeper.common.units import PPM, symbol
+from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, symbol
 from keeper.contracts.port import Call
 from keeper.transactions.profit import NATIVE, Coin, Price
 from keeper.venues import close_contract
@@ -340,7 +340,7 @@ class MorphoVenue(IndexedVenue):
         shares = position.shares if size >= borrower.owed else borrower.pool.shares_of(size)
         shares = min(shares, position.shares * terms[0] // WAD)
         gas = self.gas_at(self._head)
-        cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // 10**20
+        cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // WEI_PRICE_PER_MICRO_USD
         min_out = cost * 10 ** (loan.decimals + 2) // loan.price
         if len(steps) > 1:
             min_out = max(min_out, counted(steps[1], "least_out") - size)

@@ -5,7 +5,7 @@ import pytest
 
 from keeper.common.store import Store
 from keeper.guard import journal
-from keeper.guard.history import DAY_S, Usage, paused_sources, route_record, usage_of
+from keeper.guard.history import DAY_S, Usage, paused_sources, route_health, usage_of
 from keeper.guard.port import Phase, RescueProgress
 from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.store import GuardStore
@@ -50,13 +50,13 @@ def test_what_left_the_keeper_counts_until_it_is_back(made, acting, incoming, sp
 @pytest.mark.parametrize("age_s", range(28, 34))
 def test_a_transfer_is_always_either_incoming_or_blocks_its_route(age_s):
     made, progress = rescue(TRANSFER, Phase.IN_TRANSIT, age_s)
-    blocked = route_record([made], progress, NOW).blocked
+    blocked = route_health([made], progress, NOW).blocked
     assert bool(usage_of([made], progress, NOW).incoming) != bool(blocked)
 
 
 def test_a_route_takes_as_long_as_its_transfers_took():
     made, _ = rescue(TRANSFER, Phase.DONE, 500, arrived_s=NOW - 300)
-    assert route_record([made], {}, NOW).seconds == {"source": 200}
+    assert route_health([made], {}, NOW).seconds == {"source": 200}
 
 
 def test_the_pause_after_failures_doubles_and_is_bounded():

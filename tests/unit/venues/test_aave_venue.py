@@ -292,7 +292,7 @@ async def test_observed_liquidations_are_valued_unless_a_token_is_unknown(aave):
 
 async def test_quotes_are_prepared_for_closeness_to_liquidation_before_size(aave, monkeypatch):
     """Bob is at 1.01 with 1 WETH, and Carol at 1.6 with a thousand."""
-    monkeypatch.setattr(indexed, "AT_RISK", 1)
+    monkeypatch.setattr(indexed, "MAX_AT_RISK", 1)
     aave.borrow(BOB, 1, 1_584)
     aave.borrow(CAROL, 1_000, 1_000_000)
     venue = await venue_of(aave)
