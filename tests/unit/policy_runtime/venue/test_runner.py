@@ -95,7 +95,7 @@ BAD = {
         ACT, size=Wide(6_000 * 10**6), steps=(numbers(CLOSE, size=6_000 * 10**6),)
     ),
     "does not offer": change(ACT, steps=(blobs(CLOSE, collateral=symbol("DAI")),)),
-    "is no sale": change(ACT, steps=(CLOSE, step(SALE, kind="transfer"))),
+    "is not a swap": change(ACT, steps=(CLOSE, step(SALE, kind="transfer"))),
     "is not a swap on chain": change(ACT, steps=(CLOSE, step(SALE, chain=1))),
     "does not sell what was seized": change(ACT, steps=(CLOSE, blobs(SALE, asset_in=USDC))),
     "for what was repaid": change(ACT, steps=(CLOSE, blobs(SALE, asset_out=WETH))),
@@ -116,7 +116,7 @@ def test_a_sale_may_ask_for_no_less_than_the_limit_below_the_price() -> None:
     below = change(ACT, steps=(CLOSE, numbers(SALE, least_out=edge - 1)))
     assert "5% less than the price" in act_fault(VIEW, below)
     priceless = change(VIEW, prices=VIEW.prices[1:])
-    assert "has a price" in act_fault(priceless, ACT)
+    assert "a price for both assets" in act_fault(priceless, ACT)
 
 
 def test_acts_of_one_view_are_one_a_task_and_together_within_the_funds() -> None:
