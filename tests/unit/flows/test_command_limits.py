@@ -62,8 +62,10 @@ def clock(monkeypatch):
 
 def client(*answers):
     """Return the traders' provider; each endpoint gives its answers in turn, and then results."""
-    made = provider.FailoverProvider(1, [f"http://127.0.0.1:1/{at}" for at in range(len(answers))])
-    for url, errors in zip(made._http, answers, strict=True):
+    failover = provider.FailoverProvider(
+        1, [f"http://127.0.0.1:1/{at}" for at in range(len(answers))]
+    )
+    for url, errors in zip(failover._http, answers, strict=True):
 
         def make_request(method, params, errors=errors):
             answer = errors.pop(0) if errors else {"result": "0x1"}
@@ -71,8 +73,8 @@ def client(*answers):
                 raise answer
             return answer
 
-        made._http[url] = SimpleNamespace(make_request=make_request)
-    return made
+        failover._http[url] = SimpleNamespace(make_request=make_request)
+    return failover
 
 
 def http_429(message="Too Many Requests", **headers):
@@ -136,10 +138,10 @@ async def test_only_logs_that_the_index_lacks_are_read(
 
     async def read_logs(rpc, contracts, first, last):
         read.append(first)
-        return tuple(one for one in events if one.block.number >= first)
+        return tuple(event for event in events if event.block.number >= first)
 
     monkeypatch.setattr(certified_state, "_read_logs", read_logs)
-    logs = [IndexedLog(VAULT, one.topics, one.data) for one in events]
+    logs = [IndexedLog(VAULT, event.topics, event.data) for event in events]
     root = initial_table(folds=SPEC.folds).apply(logs).root
     settings = SimpleNamespace(store_file=tmp_path / "keeper.db", endpoints={1: [ClockedNode()]})
     network, cut = SimpleNamespace(chain=lambda _: SPEC), CutBlock(1, 100, bytes(32), root, 0)

@@ -75,36 +75,36 @@ def test_the_smallest_share_of_every_position_reaches_the_target(
 ) -> None:
     unique = {(chain, market): size for chain, market, size in rows}
     legs = [cash(dollars), *(perp(*key, size) for key, size in unique.items())]
-    found = planned(legs, health_ppm)
+    reduction = planned(legs, health_ppm)
     positions = reducible_positions(NETWORK, legs)
-    if found is None:
+    if reduction is None:
         closed = [without(leg, abs(leg.size)) if leg in positions else leg for leg in legs]
         margin = ENGINE.margin(ENGINE.rows(closed))
         assert not margin.healthy or margin.health_ppm < health_ppm
         return
-    assert found.after.health_ppm >= health_ppm
-    assert found.after.healthy
-    for leg, size in found.closes:
+    assert reduction.after.health_ppm >= health_ppm
+    assert reduction.after.healthy
+    for leg, size in reduction.closes:
         assert 0 < size <= abs(leg.size)
-    if found.closes:
-        assert found.before.health_ppm < health_ppm or not found.before.healthy
+    if reduction.closes:
+        assert reduction.before.health_ppm < health_ppm or not reduction.before.healthy
         # the same share of each: what one share more would close is within one unit of the largest
-        shares = [(size - 1) * PPM // abs(leg.size) for leg, size in found.closes]
+        shares = [(size - 1) * PPM // abs(leg.size) for leg, size in reduction.closes]
         assert all(
-            (size - 1) * PPM < (max(shares) + 1) * abs(leg.size) for leg, size in found.closes
+            (size - 1) * PPM < (max(shares) + 1) * abs(leg.size) for leg, size in reduction.closes
         )
 
 
 def test_a_hedged_pair_stays_hedged() -> None:
     legs = [cash(1_500), perp(1, ETH, 100 * E8), perp(2, ETH, -100 * E8)]
-    found = planned(legs, 2 * PPM)
-    assert found is not None
-    (long, closes_long), (short, closes_short) = found.closes
+    reduction = planned(legs, 2 * PPM)
+    assert reduction is not None
+    (long, closes_long), (short, closes_short) = reduction.closes
     assert (long.chain, short.chain) == (1, 2)
     assert 0 < closes_long == closes_short < 100 * E8
     less = closes_long - 100 * E8 // PPM  # a smaller share would not do
     margin = ENGINE.margin(ENGINE.rows([legs[0], *(without(leg, less) for leg in legs[1:])]))
-    assert margin.health_ppm < 2 * PPM <= found.after.health_ppm
+    assert margin.health_ppm < 2 * PPM <= reduction.after.health_ppm
 
 
 def test_an_unreachable_target_gives_no_plan() -> None:
@@ -113,10 +113,10 @@ def test_an_unreachable_target_gives_no_plan() -> None:
 
 
 def test_an_account_that_is_healthy_closes_nothing() -> None:
-    found = planned([cash(100_000), perp(1, ETH, E8)], PPM)
-    assert found is not None
-    assert found.closes == ()
-    assert found.before == found.after
+    reduction = planned([cash(100_000), perp(1, ETH, E8)], PPM)
+    assert reduction is not None
+    assert reduction.closes == ()
+    assert reduction.before == reduction.after
 
 
 def test_only_venues_beside_an_escrow_are_reduced() -> None:
@@ -129,15 +129,15 @@ def test_only_venues_beside_an_escrow_are_reduced() -> None:
 
 def test_the_flow_has_a_leg_for_every_reduction() -> None:
     legs = [cash(10_000), perp(1, ETH, 100 * E8), perp(2, ETH, -90 * E8), perp(3, BTC, 2 * E8)]
-    found = planned(legs, 2 * PPM)
-    assert found is not None
-    made = reduction_legs(NETWORK, found, OWNER, 3)
-    assert [(leg.chain, leg.market, leg.amount) for leg in made] == [
-        (leg.chain, leg.market, size) for leg, size in found.closes
+    reduction = planned(legs, 2 * PPM)
+    assert reduction is not None
+    flow_legs = reduction_legs(NETWORK, reduction, OWNER, 3)
+    assert [(leg.chain, leg.market, leg.amount) for leg in flow_legs] == [
+        (leg.chain, leg.market, size) for leg, size in reduction.closes
     ]
-    assert {(leg.payer, leg.token, leg.receiver, leg.due) for leg in made} == {
+    assert {(leg.payer, leg.token, leg.receiver, leg.due) for leg in flow_legs} == {
         (OWNER, ZERO_ADDRESS, (3).to_bytes(32, "big"), 0)
     }
-    values = found.values(ENGINE)
-    (leg, size) = found.closes[0]
+    values = reduction.values(ENGINE)
+    (leg, size) = reduction.closes[0]
     assert values[leg.chain, leg.market] == ceil_div(size * PRICES[leg.market], 10**10)

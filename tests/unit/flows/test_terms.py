@@ -1,4 +1,4 @@
-"""Legs and flows as JSON: what a file of somebody else's says wrongly is said, never a crash."""
+"""Legs and flows as JSON. A malformed file gives an error message and never a crash."""
 
 import json
 from typing import Any

@@ -47,10 +47,10 @@ async def position(market):
 
 async def test_a_position_has_the_pools_health_factor_and_its_tokens(aave, market):
     aave.borrow(ALICE, 10, 8_000)
-    found = await position(market)
-    assert (found.health_ppm, found.penalty_ppm, found.debts) == (2_000_000, 50_000, (DEBT,))
+    loan = await position(market)
+    assert (loan.health_ppm, loan.penalty_ppm, loan.debts) == (2_000_000, 50_000, (DEBT,))
     weth = TokenPosition(WETH_TOKEN, "WETH", 18, 10 * WAD, 2_000 * DOLLAR, 800_000)
-    assert found.collaterals == (weth,)
+    assert loan.collaterals == (weth,)
 
 
 async def test_the_native_token_is_priced_although_no_account_holds_it(market):

@@ -35,7 +35,7 @@ class Executor:
 
     async def submit_together(self, intents, *, settled):
         self.submitted += intents
-        return [TaskOutcome(one.key, Status.REFUSED, detail="no funds") for one in intents]
+        return [TaskOutcome(intent.key, Status.REFUSED, detail="no funds") for intent in intents]
 
 
 def balances_of(*chains):

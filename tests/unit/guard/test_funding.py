@@ -24,16 +24,16 @@ DEBT = TokenPosition(USDC, "USDC", 6, 10**9, 10**8)
 
 @pytest.fixture
 def balances():
-    made = Balances(dict.fromkeys((HOME, AWAY)), KEEPER, float)
-    made.funds = dict.fromkeys(made.funds, ChainFunds(base_fee=GWEI, native=10**18, error=""))
-    return made
+    funds = Balances(dict.fromkeys((HOME, AWAY)), KEEPER, float)
+    funds.funds = dict.fromkeys(funds.funds, ChainFunds(base_fee=GWEI, native=10**18, error=""))
+    return funds
 
 
 def transfers(balances, account=ACCOUNT, debt=DEBT):
     routes = RouteQuotes([MemoryBridge()], balances, float, None)
     finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
     sources = finder.sources_for(account, Position(account.owner, HOME, 1_200_000, (debt,), ()))
-    return [one for one in sources if one.method is RescueMethod.TRANSFER]
+    return [source for source in sources if source.method is RescueMethod.TRANSFER]
 
 
 def test_a_route_is_unusable_until_it_was_checked(balances):
@@ -107,5 +107,5 @@ def test_a_transfer_takes_the_time_of_a_repayment_too_unless_it_repays_on_arriva
     )
     finder = SourceFinder(HOME, balances.funds[HOME], balances, routes, 4)
     sources = finder.sources_for(ACCOUNT, Position(ACCOUNT.owner, HOME, 1_200_000, (DEBT,), ()))
-    (source,) = (one for one in sources if one.method is RescueMethod.TRANSFER)
+    (source,) = (source for source in sources if source.method is RescueMethod.TRANSFER)
     assert (source.seconds, source.repays_on_arrival) == (seconds, can_call)

@@ -26,9 +26,9 @@ async def position(market):
 
 
 async def test_a_position_has_the_markets_health_factor_and_penalty(market):
-    found = await position(market)
-    assert (found.health_ppm, found.debt, found.penalty_ppm) == (2_000_000, 8_600 * 10**6, 43_841)
-    assert found.collaterals[0].value == 20_000 * 10**6
+    loan = await position(market)
+    assert (loan.health_ppm, loan.debt, loan.penalty_ppm) == (2_000_000, 8_600 * 10**6, 43_841)
+    assert loan.collaterals[0].value == 20_000 * 10**6
 
 
 async def test_a_loan_token_that_the_oracle_lacks_has_no_price_until_uniswap_gives_one(market):

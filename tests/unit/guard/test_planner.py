@@ -190,9 +190,9 @@ def test_the_liquidation_price_is_where_the_health_factor_reaches_one():
 def test_protection(health, sources, usage, facts, state, reason):
     account = PlannedAccount(FLOOR, loan(health), sources, usage)
     facts = {"age_s": 0, "now_s": 1_005, "live": True} | facts
-    found = assess(account, plan([account], RICH)[0], {}, **facts)
-    assert found.state is ProtectionState(state), found.reason
-    assert reason in found.reason
+    protection = assess(account, plan([account], RICH)[0], {}, **facts)
+    assert protection.state is ProtectionState(state), protection.reason
+    assert reason in protection.reason
 
 
 def test_the_shortage_names_what_the_owner_can_change():

@@ -1,4 +1,4 @@
-"""What the guard reads of a position at Aave: also which part of it the pool takes nothing of."""
+"""The guard reads an Aave position, including debts that cannot be repaid at the moment."""
 
 from typing import Any
 
@@ -42,9 +42,9 @@ class Chain:
 
     async def calls(self, calls: list[Call], at: BlockRef) -> tuple[Simulation, ...]:
         self.requests += 1
-        return tuple(Simulation(bool(told := self._told(call)), told) for call in calls)
+        return tuple(Simulation(bool(outputs := self._output(call)), outputs) for call in calls)
 
-    def _told(self, call: Call) -> bytes:
+    def _output(self, call: Call) -> bytes:
         token = call.data[16:36]
         place = int(token == WETH)
         if call.data[:4] == name_of("getReservesList()"):
@@ -59,7 +59,7 @@ class Chain:
         if call.data[:4] == name_of("getUserReserveData(address,address)"):
             held, owed = (5 * 10**6, 0) if place else (0, self.debt * 10**6)
             return encode(["uint256"] * 9, [held, 0, owed, 0, 0, 0, 0, 0, place])
-        told = {
+        outputs = {
             name_of("getUserConfiguration(address)"): 0b1001,
             name_of("getUserEMode(address)"): 0,
             name_of("getAssetPrice(address)"): 10**8,
@@ -67,7 +67,7 @@ class Chain:
             name_of("getLiquidationGracePeriod(address)"): self.grace_s,
             name_of("balanceOf(address)"): 10**12,
         }
-        number = told.get(call.data[:4])
+        number = outputs.get(call.data[:4])
         return b"" if number is None else number.to_bytes(32, "big")
 
 
@@ -80,12 +80,12 @@ class Chain:
         (ACTIVE, NOW_S + 60, ""),  # nobody is liquidated, and all can repay
     ],
 )
-async def test_a_debt_that_the_pool_takes_nothing_of(bits: int, grace_s: int, shut: str) -> None:
+async def test_a_debt_that_cannot_be_repaid_is_marked(bits: int, grace_s: int, shut: str) -> None:
     chain: Any = Chain(bits, grace_s)
     market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
-    found = await read_position(market, OWNER)
-    assert found.health_ppm == 1_100_000
-    (debt,), (held,) = found.debts, found.collaterals
+    loan = await read_position(market, OWNER)
+    assert loan.health_ppm == 1_100_000
+    (debt,), (held,) = loan.debts, loan.collaterals
     assert (debt.symbol, debt.amount, debt.blocked_reason) == ("USDC", 3 * 10**6, shut)
     assert (held.symbol, held.threshold_ppm, held.blocked_reason) == ("WETH", 830_000, "")
 

@@ -57,11 +57,11 @@ def repaid(calls):
 
 
 async def test_a_sound_order_can_repay_the_debt_through_the_direct_pool(uniswap):
-    found = await quote(uniswap)
-    assert (found.reason, found.warning, found.gas) == ("", "", 555_000)
-    assert (found.capacity, found.cost_ppm) == (DEBT.amount, 2_000)
+    quoted = await quote(uniswap)
+    assert (quoted.reason, quoted.warning, quoted.gas) == ("", "", 555_000)
+    assert (quoted.capacity, quoted.cost_ppm) == (DEBT.amount, 2_000)
     pool = uniswap.pool(USDC_TOKEN, WETH_TOKEN, 500)
-    assert {(offer.venue, offer.path) for offer in found.offers} == {(pool, b"")}
+    assert {(offer.venue, offer.path) for offer in quoted.offers} == {(pool, b"")}
 
 
 async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(uniswap):
@@ -74,11 +74,11 @@ async def test_the_simulation_comes_from_the_owner_without_health_factor_limits(
 
 async def test_a_sale_stops_below_the_orders_highest_health_factor(uniswap):
     """Repaying x at 0.3 % below the oracle gives (16,000 − 0.7976 x) / (15,000 − x) = 1.3."""
-    found = await quote(uniswap)
-    assert found.max_repay(POSITION) == pytest.approx(3_500e6 / 0.5024, rel=1e-5)
-    assert repaid(await found.calls(POSITION, DEBT.amount)) == [found.max_repay(POSITION)]
-    assert repaid(await found.calls(POSITION, 77)) == [77]
-    assert await found.calls(replace(POSITION, health_ppm=1_300_000), 77) == ()
+    quoted = await quote(uniswap)
+    assert quoted.max_repay(POSITION) == pytest.approx(3_500e6 / 0.5024, rel=1e-5)
+    assert repaid(await quoted.calls(POSITION, DEBT.amount)) == [quoted.max_repay(POSITION)]
+    assert repaid(await quoted.calls(POSITION, 77)) == [77]
+    assert await quoted.calls(replace(POSITION, health_ppm=1_300_000), 77) == ()
 
 
 @pytest.mark.parametrize("gone", ["debts", "collaterals"])
@@ -89,11 +89,11 @@ async def test_nothing_is_sold_once_a_token_of_the_order_has_left_the_position(u
 
 
 async def test_only_an_order_that_allows_it_closes_a_single_debt(uniswap):
-    found = await quote(uniswap, allow_full=True)
-    assert repaid(await found.calls(POSITION, DEBT.amount)) == [UNLIMITED]
-    assert repaid(await found.calls(POSITION, DEBT.amount - 1)) == [found.max_repay(POSITION)]
-    assert not found.can_close(replace(POSITION, debts=(DEBT, replace(DEBT, token=BOB))))
-    assert not found.can_close(replace(POSITION, debts=()))
+    quoted = await quote(uniswap, allow_full=True)
+    assert repaid(await quoted.calls(POSITION, DEBT.amount)) == [UNLIMITED]
+    assert repaid(await quoted.calls(POSITION, DEBT.amount - 1)) == [quoted.max_repay(POSITION)]
+    assert not quoted.can_close(replace(POSITION, debts=(DEBT, replace(DEBT, token=BOB))))
+    assert not quoted.can_close(replace(POSITION, debts=()))
     assert not (await quote(uniswap)).can_close(POSITION)
 
 
@@ -104,9 +104,9 @@ async def test_the_approved_collateral_less_the_slippage_limits_the_capacity(uni
 
 async def test_a_thin_pool_limits_the_capacity_with_a_warning(uniswap):
     uniswap.max_output = 5_000 * 10**6
-    found = await quote(uniswap)
-    assert (found.capacity, found.reason) == (3_750 * 10**6, "")
-    assert found.warning == "only $3,750 sell at once within the order's slippage"
+    quoted = await quote(uniswap)
+    assert (quoted.capacity, quoted.reason) == (3_750 * 10**6, "")
+    assert quoted.warning == "only $3,750 sell at once within the order's slippage"
 
 
 @pytest.mark.parametrize(
@@ -121,21 +121,21 @@ async def test_a_thin_pool_limits_the_capacity_with_a_warning(uniswap):
 )
 async def test_an_unusable_order_names_its_cause(uniswap, contract, signature, result, reason):
     uniswap.chain.on(contract, signature, result)
-    found = await quote(uniswap)
-    assert found.reason.endswith(reason)
-    assert (found.capacity, await found.calls(POSITION, 77)) == (0, ())
+    quoted = await quote(uniswap)
+    assert quoted.reason.endswith(reason)
+    assert (quoted.capacity, await quoted.calls(POSITION, 77)) == (0, ())
 
 
 async def test_an_order_is_unusable_beyond_its_slippage_or_for_another_executor(uniswap):
     assert (await quote(uniswap, executor=BOB)).reason == f"only 0x{BOB.hex()} may use the order"
-    found = await quote(uniswap, slip_bps=20)
-    assert found.reason == "selling WETH costs at least 0.20 %, and the order allows 0.2 %"
+    quoted = await quote(uniswap, slip_bps=20)
+    assert quoted.reason == "selling WETH costs at least 0.20 %, and the order allows 0.2 %"
 
 
 async def test_a_hedge_order_sells_no_more_than_the_helper_has_left_for_it(uniswap):
     uniswap.chain.on(HELPER, f"sellable({ORDER_TYPE})", 101 * WAD // 100)
-    found = await quote(uniswap, max_sold=5 * WAD)
-    assert found.capacity == pytest.approx(2_000 * 10**6, abs=1)
+    quoted = await quote(uniswap, max_sold=5 * WAD)
+    assert quoted.capacity == pytest.approx(2_000 * 10**6, abs=1)
 
 
 async def test_a_route_that_fails_before_the_simulation_is_the_quotes_reason(uniswap, monkeypatch):
@@ -162,8 +162,8 @@ async def test_a_sale_is_also_quoted_through_the_wrapped_native_token(uniswap):
 async def test_one_unwind_is_worth_its_capacity_or_the_debt_that_it_can_close(uniswap):
     assert (await quote(uniswap, allow_full=True)).value(POSITION) == DEBT.value
     uniswap.max_output = 5_000 * 10**6
-    found = await quote(uniswap, allow_full=True)
-    assert (found.value(POSITION), found.value(replace(POSITION, debts=()))) == (3_750 * 10**6, 0)
+    quoted = await quote(uniswap, allow_full=True)
+    assert (quoted.value(POSITION), quoted.value(replace(POSITION, debts=()))) == (3_750 * 10**6, 0)
 
 
 async def test_a_hedge_order_sells_collateral_after_the_loan_is_repaid(uniswap):
@@ -171,11 +171,11 @@ async def test_a_hedge_order_sells_collateral_after_the_loan_is_repaid(uniswap):
     uniswap.chain.on(HELPER, f"sellable({ORDER_TYPE})", 101 * WAD // 100)
     assert "no longer has" in (await quote(uniswap, repaid_loan, max_sold=WAD)).reason
     uniswap.chain.on(HELPER, "price(address)", DOLLAR)
-    found = await quote(uniswap, repaid_loan, max_sold=WAD)
-    assert found.proceeds == replace(DEBT, amount=0)
-    assert found.value(repaid_loan) == pytest.approx(2_000 * 10**6, abs=1)
-    assert repaid(await found.calls(repaid_loan, 10**12)) == [found.capacity]
-    assert repaid(await found.calls(repaid_loan, 77)) == [77]
+    quoted = await quote(uniswap, repaid_loan, max_sold=WAD)
+    assert quoted.proceeds == replace(DEBT, amount=0)
+    assert quoted.value(repaid_loan) == pytest.approx(2_000 * 10**6, abs=1)
+    assert repaid(await quoted.calls(repaid_loan, 10**12)) == [quoted.capacity]
+    assert repaid(await quoted.calls(repaid_loan, 77)) == [77]
 
 
 VAULT = b"\x54" * 20
@@ -194,11 +194,11 @@ def vault(uniswap):
 
 
 async def test_collateral_without_a_pool_is_redeemed_and_sold_in_the_senders_sandbox(vault):
-    found = await quote(vault, IN_VAULT, collateral=VAULT)
-    assert (found.reason, found.gas, found.capacity) == ("", 777, DEBT.amount)
-    assert found.cost_ppm == 2_506, "1.0005 / 0.998 - 1, rounded up"
-    assert found.sale.collateral_for(2_000 * 10**6) == 101 * WAD // 100
-    (call,) = await found.calls(IN_VAULT, 10**9)
+    quoted = await quote(vault, IN_VAULT, collateral=VAULT)
+    assert (quoted.reason, quoted.gas, quoted.capacity) == ("", 777, DEBT.amount)
+    assert quoted.cost_ppm == 2_506, "1.0005 / 0.998 - 1, rounded up"
+    assert quoted.sale.collateral_for(2_000 * 10**6) == 101 * WAD // 100
+    (call,) = await quoted.calls(IN_VAULT, 10**9)
     (redeem, sale), action = decode_output(WITH_SWAPS, call.data[4:])
     assert [redeem[2], sale[2]] == ["0x" + VAULT.hex(), "0x" + DEX.router.hex()]
     assert sandbox_address(KEEPER, HELPER) in redeem[4]
@@ -208,21 +208,21 @@ async def test_collateral_without_a_pool_is_redeemed_and_sold_in_the_senders_san
 async def test_a_route_whose_simulation_fails_is_named_and_not_used(vault):
     failure = Simulation(False, b"", reason="cooldown")
     vault.chain.on(HELPER, f"with_swaps({','.join(WITH_SWAPS)})", failure)
-    found = await quote(vault, IN_VAULT, collateral=VAULT)
-    assert found.reason.endswith("route erc4626: the simulated unwind failed: cooldown")
-    assert found.capacity == 0
+    quoted = await quote(vault, IN_VAULT, collateral=VAULT)
+    assert quoted.reason.endswith("route erc4626: the simulated unwind failed: cooldown")
+    assert quoted.capacity == 0
 
 
 async def test_outside_services_are_loaded_only_if_the_chains_routes_are_not_enough(vault):
     signed = SignedOrder(replace(ORDER, collateral=VAULT), bytes(64) + b"\x1b", HELPER, SHARE)
     for loss_ppm, asked in ((2_000, False), (20_000, True)):
         vault.loss_ppm = loss_ppm
-        found = await quote_unwind(vault.chain, signed, IN_VAULT, DEX, KEEPER, {"unknown": {}})
-        assert ("route unknown" in found.reason + found.warning) is asked
+        quoted = await quote_unwind(vault.chain, signed, IN_VAULT, DEX, KEEPER, {"unknown": {}})
+        assert ("route unknown" in quoted.reason + quoted.warning) is asked
 
 
 @pytest.mark.parametrize(("needs_permit", "targets"), [(True, [SHARE, HELPER]), (False, [HELPER])])
 async def test_a_version_1_order_submits_its_permit_first_if_needed(uniswap, needs_permit, targets):
     signed = SignedOrder(replace(ORDER, version=1), bytes(65), HELPER, SHARE, bytes(65))
-    found = replace(await quote(uniswap), signed=signed, needs_permit=needs_permit)
-    assert [call.to for call in await found.calls(POSITION, 77)] == targets
+    quoted = replace(await quote(uniswap), signed=signed, needs_permit=needs_permit)
+    assert [call.to for call in await quoted.calls(POSITION, 77)] == targets

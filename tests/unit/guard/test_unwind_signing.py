@@ -54,13 +54,13 @@ def sign(typed, key=KEY):
 
 @pytest.mark.parametrize(("versions", "newest"), [((1, 2), 2), ((1,), 1)])
 async def test_an_order_is_for_the_newest_helper_that_is_deployed(versions, newest):
-    found = await facts(versions, allowance=7)
-    assert (found.helper, found.version) == (helper_of(POOL, newest), newest)
-    assert (found.collateral, found.debt, found.a_token) == (HELD, DEBT, SHARE)
-    assert (found.permit_nonce, found.allowance, found.order_nonce) == (3, 7, 10 * newest)
-    permit = found.permit_data(ORDER)
+    signing = await facts(versions, allowance=7)
+    assert (signing.helper, signing.version) == (helper_of(POOL, newest), newest)
+    assert (signing.collateral, signing.debt, signing.a_token) == (HELD, DEBT, SHARE)
+    assert (signing.permit_nonce, signing.allowance, signing.order_nonce) == (3, 7, 10 * newest)
+    permit = signing.permit_data(ORDER)
     assert list(permit["domain"].values()) == ["Aave WETH", "1", CHAIN, "0x" + SHARE.hex()]
-    parties = ["0x" + OWNER.hex(), "0x" + found.helper.hex()]
+    parties = ["0x" + OWNER.hex(), "0x" + signing.helper.hex()]
     assert list(permit["message"].values()) == [*parties, UNLIMITED, 3, ORDER.until]
 
 
@@ -72,45 +72,47 @@ async def test_a_missing_helper_or_token_is_named():
 
 
 async def test_a_hardware_wallets_signatures_are_normalized_for_the_contracts():
-    found = await facts(code="0xef0100" + "11" * 20)  # an EIP-7702 account signs with its key
-    order, permit = sign(found.order_data(ORDER)), sign(found.permit_data(ORDER))
-    signed = found.signed(ORDER, *(one[:64] + bytes([one[64] - 27]) for one in (order, permit)))
-    assert signed == SignedOrder(ORDER, order, found.helper, SHARE, permit)
+    signing = await facts(code="0xef0100" + "11" * 20)  # an EIP-7702 account signs with its key
+    order, permit = sign(signing.order_data(ORDER)), sign(signing.permit_data(ORDER))
+    signed = signing.signed(
+        ORDER, *(signature[:64] + bytes([signature[64] - 27]) for signature in (order, permit))
+    )
+    assert signed == SignedOrder(ORDER, order, signing.helper, SHARE, permit)
     types = ("address", "address", "uint256", "uint256", "uint8", "bytes32", "bytes32")
     *_, value, until, v, r, s = decode_output(types, permit_call(signed)[4:])
     assert (value, until, r + s + bytes([v])) == (UNLIMITED, ORDER.until, permit)
 
 
 async def test_a_permit_is_needed_unless_the_helper_has_an_allowance():
-    found = await facts(allowance=1)
-    order = sign(found.order_data(ORDER))
-    assert found.signed(ORDER, order, b"").permit == b""
+    signing = await facts(allowance=1)
+    order = sign(signing.order_data(ORDER))
+    assert signing.signed(ORDER, order, b"").permit == b""
     with pytest.raises(ValueError, match="no signature of the permit"):
-        replace(found, allowance=0).signed(ORDER, order, b"")
+        replace(signing, allowance=0).signed(ORDER, order, b"")
     with pytest.raises(ValueError, match="signed the permit, not its owner"):
-        found.signed(ORDER, order, order)
+        signing.signed(ORDER, order, order)
 
 
 async def test_only_the_owners_signature_of_exactly_this_order_is_accepted():
-    found = await facts(allowance=1)
-    good = sign(found.order_data(ORDER))
+    signing = await facts(allowance=1)
+    good = sign(signing.order_data(ORDER))
     for signature, error in (
-        (sign(found.order_data(ORDER), OTHER_KEY), "not its owner"),
-        (sign(found.order_data(replace(ORDER, slip_bps=101))), "another order was signed"),
+        (sign(signing.order_data(ORDER), OTHER_KEY), "not its owner"),
+        (sign(signing.order_data(replace(ORDER, slip_bps=101))), "another order was signed"),
         (good[:64], "65 bytes"),
         (good + b"\x00", "65 bytes"),
         (good[:64] + b"\x1d", "65 bytes"),
         (b"\xff" * 64 + b"\x1b", "malformed"),
     ):
         with pytest.raises(ValueError, match=error):
-            found.signed(ORDER, signature, b"")
+            signing.signed(ORDER, signature, b"")
 
 
 async def test_a_contract_wallets_signature_is_kept_as_it_is():
-    found = await facts(code="0x6080")
+    signing = await facts(code="0x6080")
     for signature in (bytes(65), bytes(2_048)):
-        assert found.signed(ORDER, signature, b"").signature == signature
+        assert signing.signed(ORDER, signature, b"").signature == signature
     with pytest.raises(ValueError, match="more than 2048 bytes"):
-        found.signed(ORDER, bytes(2_049), b"")
+        signing.signed(ORDER, bytes(2_049), b"")
     with pytest.raises(ValueError, match="cannot sign a permit"):
-        found.signed(ORDER, bytes(65), bytes(65))
+        signing.signed(ORDER, bytes(65), bytes(65))

@@ -50,10 +50,10 @@ def test_a_perp_owes_margin_and_funding() -> None:
 
 def test_a_debt_weighs_more_than_its_value() -> None:
     debt = Leg(A, VAULT, WETH, LegKind.DEBT, 10**18)
-    found = margin(usdc(4_000_000_000), debt)
-    assert found.equity == 3_995_600_000 - 2_164_000_000
-    assert found.mmr == 100_000
-    assert found.requirement == 100_000  # the premium of 8.2 % covers the worst scenario of 6 %
+    result = margin(usdc(4_000_000_000), debt)
+    assert result.equity == 3_995_600_000 - 2_164_000_000
+    assert result.mmr == 100_000
+    assert result.requirement == 100_000  # the premium of 8.2 % covers the worst scenario of 6 %
 
 
 def test_opposite_positions_net_over_chains_but_pay_basis_and_bridge() -> None:

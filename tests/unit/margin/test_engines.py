@@ -49,12 +49,12 @@ def test_the_reference_equals_evaluate() -> None:
     margins = evaluate_book(book, marks, "python")
     for index, (_, _, _, legs) in enumerate(rows):
         assert book.legs(index) == legs
-        one = evaluate(legs, marks.prices, marks.funding, marks.parameters, marks.ages)
-        assert margins.row(index)[0] == one.equity
+        expected = evaluate(legs, marks.prices, marks.funding, marks.parameters, marks.ages)
+        assert margins.row(index)[0] == expected.equity
         assert margins.row(index)[4:7] == (
-            one.requirement,
-            one.initial_requirement,
-            one.health_ppm,
+            expected.requirement,
+            expected.initial_requirement,
+            expected.health_ppm,
         )
 
 
@@ -78,7 +78,7 @@ def test_a_quote_or_funding_index_beyond_the_fast_range_stays_exact(engine):
         replace(leg, funding=1 - 2**62),
         replace(leg, size=10**8),
     ]
-    book = positions.build([(bytes([n]) * 32, 0, 0, [one]) for n, one in enumerate(legs)])
+    book = positions.build([(bytes([n]) * 32, 0, 0, [expected]) for n, expected in enumerate(legs)])
     marks = support.marks()
     fast, exact = evaluate_book(book, marks, engine), evaluate_book(book, marks, "python")
     assert [fast.row(at) for at in range(3)] == [exact.row(at) for at in range(3)]

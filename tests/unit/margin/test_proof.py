@@ -100,9 +100,9 @@ def test_every_broken_link_is_named() -> None:
         "watch root": replace(fact, tree="watch"),
     }
     for words, broken in wrong.items():
-        found = fault(broken, signed)
-        assert found is not None
-        assert words in found
+        error = fault(broken, signed)
+        assert error is not None
+        assert words in error
     decision = decision_fact()
     swapped = replace(decision, fact=Struct(RANKS, (NETWORK, 3, 10, 5)))
     assert "not under the sealed root" in str(fault(swapped, signed))

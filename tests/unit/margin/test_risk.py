@@ -50,36 +50,38 @@ def tick(count: int = 200, age: int = 5) -> dump.TickFile:
 
 
 def found(count: int = 200) -> Report:
-    one = tick(count)
-    return report(one.book, one.marks, PARAMETERS.breakers, DEPTH, returns=[-0.3, 0.2, -0.01] * 50)
+    sample = tick(count)
+    return report(
+        sample.book, sample.marks, PARAMETERS.breakers, DEPTH, returns=[-0.3, 0.2, -0.01] * 50
+    )
 
 
 def test_a_report_is_recomputed_when_its_inputs_change() -> None:
-    one = tick()
-    assert is_same(tick(age=5 + AGE_TOLERANCE_S - 1), one)
-    dearer = replace(one, marks=Marks({ETH: 1, USDC: 10**8}, {}, PARAMETERS.margin, {A: 5}))
+    sample = tick()
+    assert is_same(tick(age=5 + AGE_TOLERANCE_S - 1), sample)
+    dearer = replace(sample, marks=Marks({ETH: 1, USDC: 10**8}, {}, PARAMETERS.margin, {A: 5}))
     for other in (tick(age=5 + AGE_TOLERANCE_S), tick(199), dearer):
-        assert not is_same(other, one)
+        assert not is_same(other, sample)
 
 
 @pytest.mark.parametrize("falling", [True, False])
 def test_the_curve_matches_full_repricing(falling: bool) -> None:
-    one = tick()
-    margins = evaluate_book(one.book, one.marks)
+    sample = tick()
+    margins = evaluate_book(sample.book, sample.marks)
     curve = stress.curve(margins, falling)
     for move in (0, 10_000, 50_000, 100_000, 300_000, 450_000):
         signed = -move if falling else move
-        again = evaluate_book(one.book, stress.shocked(one.marks, {0: signed, 1: signed}))
+        again = evaluate_book(sample.book, stress.shocked(sample.marks, {0: signed, 1: signed}))
         liquidatable = again.equity < again.requirement
         exact = int(margins.gross[liquidatable].sum())
         assert abs(curve.liquidated(move) - exact) <= 3 * 2_000 * PPM  # accounts at the threshold
         debt = -int(np.minimum(again.equity, 0).sum())
-        assert abs(curve.bad_debt(move) - debt) <= 2 + len(one.book) * 20
+        assert abs(curve.bad_debt(move) - debt) <= 2 + len(sample.book) * 20
 
 
 def test_a_cascade_goes_further_in_a_thin_market() -> None:
-    one = tick()
-    curve = stress.curve(evaluate_book(one.book, one.marks))
+    sample = tick()
+    curve = stress.curve(evaluate_book(sample.book, sample.marks))
     deep, thin = curve.cascade_ppm(100_000, 10**15), curve.cascade_ppm(100_000, 10**11)
     assert 100_000 <= deep < thin <= PPM
     assert curve.multiplier_ppm(100_000, 10**11) > PPM > curve.multiplier_ppm(100_000, 10**15)
@@ -103,8 +105,8 @@ def test_concentration_is_the_herfindahl_index() -> None:
 
 
 def test_the_report_adds_up() -> None:
-    one, of = tick(), found()
-    margins = evaluate_book(one.book, one.marks)
+    sample, of = tick(), found()
+    margins = evaluate_book(sample.book, sample.marks)
     assert (of.equity, of.imr, of.mmr) == margins.totals()
     assert sum(of.histogram) == of.count == 200
     assert sum(of.histogram[:4]) == of.unhealthy
@@ -116,7 +118,7 @@ def test_the_report_adds_up() -> None:
     reading = cascade_reading(of, 5)
     assert (reading.bad_debt, reading.insurance) == (of.probe_bad_debt, 5)
     with pytest.raises(ValueError, match="depth"):
-        report(one.book, one.marks, PARAMETERS.breakers, -1)
+        report(sample.book, sample.marks, PARAMETERS.breakers, -1)
 
 
 def test_an_empty_book_has_a_report_and_a_plot() -> None:
@@ -159,9 +161,9 @@ def test_dollars_are_short(amount: int, text: str) -> None:
 
 
 def test_a_tick_round_trips_through_its_file(tmp_path: Path) -> None:
-    one = tick(20)
+    sample = tick(20)
     board = next_board((), [ScopePaused(ETH)], 7, PARAMETERS.breakers)
-    raw = dump.dump(dump.TickFile(one.parameters, one.marks, one.book, board))
+    raw = dump.dump(dump.TickFile(sample.parameters, sample.marks, sample.book, board))
     again = dump.load(raw)
     assert again.board == board
     assert dump.dump(again) == raw
@@ -247,21 +249,21 @@ def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
 
 
 def test_a_book_of_numbers_beyond_the_guards_is_refused() -> None:
-    one = tick(3)
-    one.book.size[1] = 2**62
+    sample = tick(3)
+    sample.book.size[1] = 2**62
     with pytest.raises(ValueError, match="62 bits"):
-        positions.load(positions.dump(one.book))
-    one = tick(3)
-    one.book.scales[0] = 7
+        positions.load(positions.dump(sample.book))
+    sample = tick(3)
+    sample.book.scales[0] = 7
     with pytest.raises(ValueError, match="scale"):
-        positions.load(positions.dump(one.book))
+        positions.load(positions.dump(sample.book))
 
 
 def test_a_leg_without_a_price_is_reported(tmp_path: Path) -> None:
-    one = tick(3)
+    sample = tick(3)
     bare = Marks({USDC: 10**8}, {}, PARAMETERS.margin, {A: 5})
     path = tmp_path / "tick"
-    path.write_bytes(dump.dump(dump.TickFile(PARAMETERS, bare, one.book)))
+    path.write_bytes(dump.dump(dump.TickFile(PARAMETERS, bare, sample.book)))
     for app, arguments in ((risk_cli.app, [str(path)]), (breaker_cli.app, ["list", str(path)])):
         done = runner.invoke(app, arguments)
         assert isinstance(done.exception, LocalError)

@@ -23,7 +23,7 @@ def test_every_engine_gives_the_same_tick(seed: int, extreme: float, local: bool
     margins = evaluate_book(book, marks, "python")
     line = marks.parameters.near_ppm
     expected = {i for i in range(len(book)) if margins.row(i)[6] < line or not margins.row(i)[7]}
-    assert {one.index for one in ticks[0].watched} == expected
+    assert {account.index for account in ticks[0].watched} == expected
     assert (ticks[0].equity, ticks[0].imr, ticks[0].mmr) == margins.totals()
     assert 0 < len(expected) < len(book)
 

@@ -1,4 +1,4 @@
-"""Own positions: what a node remembers of a policy that names every task anew."""
+"""The deleverage runner bounds its memory of tasks, and repeats a cancelled reduction."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -23,7 +23,7 @@ LEG = Leg(CHAIN, VENUE, MARKET, LegKind.PERP, 100, 0, 0)
 
 
 class Silent:
-    """A chain that does not answer: every try is in vain."""
+    """A chain whose every request fails."""
 
     async def head(self) -> None:
         raise RemoteFault("chain 7", Reason.ENDPOINT_DOWN)

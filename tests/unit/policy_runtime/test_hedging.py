@@ -1,4 +1,4 @@
-"""A node's hedging between its chains: what a policy is shown, and when an order is asked again."""
+"""The hedging runner: the policy's view, and when an order is placed again."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -42,7 +42,7 @@ SELECTORS = {
 
 
 class Venue:
-    """A chain with a reference venue that answers as its ABI says."""
+    """A chain with a reference venue that follows its ABI."""
 
     def __init__(self, chain: ChainId) -> None:
         self.id, self.silent, self.waiting, self.limit = chain, False, 0, 10_000 * USD
@@ -56,7 +56,7 @@ class Venue:
         ref = SimpleNamespace(number=self.block, hash=b"h" * 32)
         return SimpleNamespace(ref=ref, timestamp=NOW)
 
-    def _says(self, data: bytes) -> bytes:
+    def _output(self, data: bytes) -> bytes:
         if data == balance_of(FUNDS_ACCOUNT):
             return encode(["uint256"], [self.balance])
         name, own = SELECTORS[data[:4]], data[4:36] == ACCOUNT
@@ -69,14 +69,14 @@ class Venue:
             "exposure": ((0, 0, 0),),
             "waiting": (self.waiting if own else 0,),
         }[name]
-        entry = next(one for one in artifact("Perps").abi if one.get("name") == name)
+        entry = next(item for item in artifact("Perps").abi if item.get("name") == name)
         if name == "market":
             fields = len(entry["outputs"][0]["components"])
             values = ((*values[0], *[0] * (fields - len(values[0]))),)
-        return encode([_type(one) for one in entry["outputs"]], values)
+        return encode([_type(item) for item in entry["outputs"]], values)
 
     async def calls(self, reads: list[Call], at: object) -> tuple[Simulation, ...]:
-        return tuple(Simulation(True, self._says(one.data)) for one in reads)
+        return tuple(Simulation(True, self._output(read.data)) for read in reads)
 
     async def history(self, *_: object) -> list[Any]:
         """Return the events of another order of the account, which is cancelled, and of ours."""
@@ -95,16 +95,16 @@ class Venue:
         ]
 
     async def call(self, to: bytes, data: bytes, at: object) -> bytes:
-        return self._says(data)
+        return self._output(data)
 
 
 def _type(output: dict[str, Any]) -> str:
     if output["type"] == "tuple":
-        return f"({','.join(_type(one) for one in output['components'])})"
+        return f"({','.join(_type(component) for component in output['components'])})"
     return str(output["type"])
 
 
-class Seat:
+class InlinePolicy:
     """The built-in policy, without a process of its own."""
 
     def __init__(self) -> None:
@@ -120,7 +120,7 @@ class Seat:
 
 
 class Executor:
-    """Takes every order; the venue has it at once."""
+    """Accepts every order, which is pending at the venue at once."""
 
     mode = Mode.LIVE
 
@@ -141,7 +141,7 @@ ORDER = encode_call("Perps", "order", 0, ETH, 1, False, 0)[:4]
 def snapshot(number: int = 1, cut: int = 7) -> Any:
     """A basis that is four ether long on the first chain, and one short on the second."""
     return SimpleNamespace(
-        number=number, cut={one: SimpleNamespace(number=cut) for one in (FIRST, SECOND)}
+        number=number, cut={chain: SimpleNamespace(number=cut) for chain in (FIRST, SECOND)}
     )
 
 
@@ -162,83 +162,83 @@ def shown(seen: Any) -> MarketView:
 
 def hedger(
     credit: int = 0, network: NetworkSpec = NETWORK
-) -> tuple[Hedger, dict[ChainId, Venue], Executor, Seat]:
+) -> tuple[Hedger, dict[ChainId, Venue], Executor, InlinePolicy]:
     chains = {chain: Venue(chain) for chain in (FIRST, SECOND)}
-    executor, seat = Executor(chains), Seat()
-    made: Any = Hedger
+    executor, policy = Executor(chains), InlinePolicy()
+    untyped: Any = Hedger
     return (
-        made(network, OWNER, FUNDS_ACCOUNT, seat, executor, chains, shown, credit),
+        untyped(network, OWNER, FUNDS_ACCOUNT, policy, executor, chains, shown, credit),
         chains,
         executor,
-        seat,
+        policy,
     )
 
 
 def orders(executor: Executor) -> list[ChainId]:
-    return [one.chain for one in executor.sent if one.data[:4] == ORDER]
+    return [intent.chain for intent in executor.sent if intent.data[:4] == ORDER]
 
 
 async def test_an_order_is_placed_once_until_a_cut_shows_it(autojump_clock: object) -> None:
-    one, chains, executor, seat = hedger()
+    runner, chains, executor, policy = hedger()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
+        nursery.start_soon(runner.run)
         for number in range(5):
-            one.on_final(snapshot(number))
+            runner.on_final(snapshot(number))
             await trio.sleep(5)
         assert orders(executor) == [SECOND]
-        waits = {row.chain: int(row.waiting) for row in seat.views[-1].venues}
+        waits = {row.chain: int(row.waiting) for row in policy.views[-1].venues}
         assert waits[SECOND] < 0 == waits[FIRST]
-        assert "within its band" in one.status()["coins"][0]["says"]
+        assert "within its band" in runner.status()["coins"][0]["says"]
         chains[SECOND].waiting, chains[SECOND].block = 0, 9  # filled, and the cut is not there yet
         await trio.sleep(5)
-        one.on_final(snapshot(6, cut=8))
+        runner.on_final(snapshot(6, cut=8))
         await trio.sleep(5)
         assert orders(executor) == [SECOND]
-        assert one.status()["trades"][0]["state"] == "filled"
-        one.on_final(snapshot(7, cut=9))  # it is, and the position is as if nothing had been done
+        assert runner.status()["trades"][0]["state"] == "filled"
+        runner.on_final(snapshot(7, cut=9))  # the cut has the fill, but the position is unchanged
         await trio.sleep(5)
         assert len(orders(executor)) == 2
         nursery.cancel_scope.cancel()
 
 
 async def test_a_chain_that_is_silent_is_not_traded_on(autojump_clock: object) -> None:
-    one, chains, executor, seat = hedger()
+    runner, chains, executor, policy = hedger()
     chains[SECOND].silent = True
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
-        one.on_final(snapshot())
+        nursery.start_soon(runner.run)
+        runner.on_final(snapshot())
         await trio.sleep(5)
         nursery.cancel_scope.cancel()
-    assert {row.chain for row in seat.views[0].venues} == {FIRST}
+    assert {row.chain for row in policy.views[0].venues} == {FIRST}
     assert orders(executor) == [FIRST]
 
 
 async def test_nothing_is_done_while_an_order_from_before_a_restart_waits(
     autojump_clock: object,
 ) -> None:
-    one, chains, executor, seat = hedger()
+    runner, chains, executor, policy = hedger()
     chains[FIRST].waiting = 1
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
-        one.on_final(snapshot())
+        nursery.start_soon(runner.run)
+        runner.on_final(snapshot())
         await trio.sleep(5)
-        assert (seat.views, executor.sent) == ([], [])
-        assert "an order of unknown size is pending on chain 1" in one.status()["warnings"][0]
+        assert (policy.views, executor.sent) == ([], [])
+        assert "an order of unknown size is pending on chain 1" in runner.status()["warnings"][0]
         chains[FIRST].waiting = 0
-        one.on_final(snapshot(2))
+        runner.on_final(snapshot(2))
         await trio.sleep(5)
         nursery.cancel_scope.cancel()
     assert len(orders(executor)) == 1
 
 
-async def test_credit_is_asked_for_before_it_ends(autojump_clock: object) -> None:
-    one, chains, executor, _ = hedger(credit=20_000 * USD)
+async def test_credit_is_renewed_before_it_expires(autojump_clock: object) -> None:
+    runner, chains, executor, _ = hedger(credit=20_000 * USD)
     chains[FIRST].limit, chains[SECOND].limit = 20_000 * USD, 20_000 * USD
     chains[SECOND].until = NOW + 60
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
+        nursery.start_soon(runner.run)
         for number in range(3):
-            one.on_final(snapshot(number))
+            runner.on_final(snapshot(number))
             await trio.sleep(5)
         nursery.cancel_scope.cancel()
     wanted = encode_call("Perps", "request_credit", 0, 20_000 * USD)
@@ -246,7 +246,7 @@ async def test_credit_is_asked_for_before_it_ends(autojump_clock: object) -> Non
     assert asked == [(SECOND, wanted)]
 
 
-def test_a_node_without_a_word_shows_nothing() -> None:
+def test_the_status_is_empty_before_the_first_view() -> None:
     assert hedger()[0].status() == {"coins": [], "places": [], "trades": [], "warnings": []}
 
 

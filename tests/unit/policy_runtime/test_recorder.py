@@ -50,12 +50,12 @@ def written(folder: Path) -> list[Entry]:
     return list(RecordReader(file))
 
 
-async def ran(one: CompetitionRecorder, *entries: Entry) -> None:
+async def ran(writer: CompetitionRecorder, *entries: Entry) -> None:
     """Run until the entries are written."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
+        nursery.start_soon(writer.run)
         for entry in entries:
-            one.put(entry)
+            writer.put(entry)
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
 
@@ -69,13 +69,13 @@ async def test_a_full_disk_ends_the_record_and_not_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metrics = Metrics()
-    one = recorder(tmp_path, metrics)
+    writer = recorder(tmp_path, metrics)
 
     def full(_self: RecordFolder, _entry: Any) -> None:
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(RecordFolder, "append", full)
-    await ran(one, bid(1), bid(2))
+    await ran(writer, bid(1), bid(2))
     assert lost(metrics) == 2
 
 
@@ -86,11 +86,11 @@ async def test_a_folder_that_cannot_be_made_costs_the_record_only(tmp_path: Path
     assert lost(metrics) == 2, "the folder, and the entry"
 
 
-async def test_a_slow_disk_loses_entries_and_the_next_view_says_its_state(
+async def test_a_slow_disk_loses_entries_and_the_next_view_includes_its_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metrics, gate, append = Metrics(), threading.Event(), RecordFolder.append
-    one = recorder(tmp_path, metrics)
+    writer = recorder(tmp_path, metrics)
 
     def slow(self: RecordFolder, entry: Any) -> None:
         gate.wait(10)
@@ -98,32 +98,32 @@ async def test_a_slow_disk_loses_entries_and_the_next_view_says_its_state(
 
     monkeypatch.setattr(RecordFolder, "append", slow)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
-        one.put(Viewed(market_view(1, accounts=1), "", b"one"))
+        nursery.start_soon(writer.run)
+        writer.put(Viewed(market_view(1, accounts=1), "", b"one"))
         with trio.fail_after(5):
-            while one._queue.statistics().current_buffer_used:
+            while writer._queue.statistics().current_buffer_used:
                 await trio.lowlevel.checkpoint()
         for number in range(MAX_QUEUED + 3):
-            one.put(bid(number))
+            writer.put(bid(number))
         assert lost(metrics) == 3
         gate.set()
         with trio.fail_after(5):
-            while one._queue.statistics().current_buffer_used:
+            while writer._queue.statistics().current_buffer_used:
                 await trio.lowlevel.checkpoint()
-        one.put(Viewed(market_view(2, accounts=1), "", b"two"))
+        writer.put(Viewed(market_view(2, accounts=1), "", b"two"))
         nursery.cancel_scope.cancel()
     views = [entry for entry in written(tmp_path) if isinstance(entry, Viewed)]
     assert [entry.state for entry in views] == [b"one", b"two"]
 
 
 async def test_reveals_are_written_with_their_bidder_unless_malformed(tmp_path: Path) -> None:
-    one = recorder(tmp_path)
+    writer = recorder(tmp_path)
     vector = make_vector(7, b"\x05" * 20, [Offer(b"s" * 32, 9)], b"x" * 32)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(one.run)
-        one.on_reveal(vector.encode())
-        one.on_reveal(b"nonsense")
+        nursery.start_soon(writer.run)
+        writer.on_reveal(vector.encode())
+        writer.on_reveal(b"nonsense")
         await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
     assert written(tmp_path) == [RecordedBid(7, b"s" * 32, 9, b"\x05" * 20)]
@@ -142,11 +142,13 @@ async def test_a_won_order_is_listed_with_its_rebate_once(tmp_path: Path) -> Non
     agreed = SimpleNamespace(
         rules={"award": AwardState(orders=OrderAuctions((), (award,))).encode()}
     )
-    one = recorder(tmp_path)
-    one.put(Decided(3, "filling", "filling", (Act(order, 800, Wide(1), 1, ""),), b"", desk=ORDERS))
+    writer = recorder(tmp_path)
+    writer.put(
+        Decided(3, "filling", "filling", (Act(order, 800, Wide(1), 1, ""),), b"", desk=ORDERS)
+    )
     for view in (5, 6):
-        one.on_final(SimpleNamespace(state=agreed, header=SimpleNamespace(view=view)))
-    await ran(one)
+        writer.on_final(SimpleNamespace(state=agreed, header=SimpleNamespace(view=view)))
+    await ran(writer)
     assert written(tmp_path)[1:] == [Awarded(5, order, (winner, second), 700, ORDERS)]
     (row,) = tasks_of(tmp_path)
     assert (row.task, row.bid, row.price) == (order, 800, 700)

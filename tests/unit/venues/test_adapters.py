@@ -1,4 +1,4 @@
-"""Venue adapters turn steps into calls and answers into numbers, and refuse what is not theirs."""
+"""Venue adapters turn steps into calls and answers into numbers, and refuse other venues' steps."""
 
 from dataclasses import replace
 
@@ -102,15 +102,18 @@ def test_aave_closes_half_of_everything_or_all() -> None:
     assert max_repay_value(old, 950_000, 30 * k, 20 * k, 20 * k) == 20 * k
 
 
-def test_aave_says_which_rules_it_follows_and_who_uses_what() -> None:
+def test_aaves_revision_and_a_users_reserves_are_decoded() -> None:
     word = bytes(32)
     assert aave_v3.decode_rules([word, b"", b""]) == Rules(
         has_liquid_emodes=False, forbids_dust=False
     )
     used = aave_v3.decode_user_configuration((0b01_10_00_11).to_bytes(32, "big"))
     assert (used.debts, used.collaterals, used.reserve_ids) == (0b1001, 0b0101, 0b1101)
-    assert [one.asset for one in AAVE.with_reserves(used.reserve_ids).reserves] == [USDC, WETH]
-    assert [one.asset for one in AAVE.with_reserves(0b1000).reserves] == [WETH]
+    assert [reserve.asset for reserve in AAVE.with_reserves(used.reserve_ids).reserves] == [
+        USDC,
+        WETH,
+    ]
+    assert [reserve.asset for reserve in AAVE.with_reserves(0b1000).reserves] == [WETH]
     assert decode_symbol(encode(["string"], ["USDC"])) == "USDC"
     assert decode_symbol(b"MKR".ljust(32, b"\0")) == "MKR"
     assert decode_symbol(b"\xff" * 32) == ""
@@ -120,7 +123,7 @@ def test_one_call_repays_what_is_lent_and_no_more() -> None:
     """A call that needs more than the flash loan would be refused in every block."""
     debts = [Leg(CHAIN, POOL, asset, LegKind.DEBT, 10**20) for asset in (USDC, WETH)]
     standing = aave_v3.UserAccountData(10**12, 10**12, 900_000)
-    who = Borrower(USER, standing, tuple(debts), {WETH: (825_000, 50_000)})
+    recipient = Borrower(USER, standing, tuple(debts), {WETH: (825_000, 50_000)})
     lends = replace(AAVE.reserves[1], cash=10**18)
     state = PoolState(
         replace(AAVE, reserves=(AAVE.reserves[0], lends)),
@@ -128,11 +131,11 @@ def test_one_call_repays_what_is_lent_and_no_more() -> None:
         {USDC: 10**12, WETH: 5 * 10**18},
     )
     atomic = TaskBuilder(state, DeferredSales(None, None), True, 1)
-    task = atomic.task(b"t", who, atomic.debt_to_repay(who))
+    task = atomic.task(b"t", recipient, atomic.debt_to_repay(recipient))
     assert (task.market, int(task.loan)) == (WETH, 10**18)
     assert 997 * 10**15 < task.max_size < 10**18, "the loan also covers interest until it is mined"
     steps = replace(atomic, atomic=False)
-    task = steps.task(b"t", who, steps.debt_to_repay(who))
+    task = steps.task(b"t", recipient, steps.debt_to_repay(recipient))
     assert (task.market, int(task.loan)) == (USDC, 0), "two transactions spend own funds"
 
 
@@ -229,13 +232,13 @@ def test_perp_numbers_and_signs() -> None:
 def test_perp_reads_what_was_closed() -> None:
     topics = (perp_v2.POSITION_LIQUIDATED, USER.rjust(32, b"\0"), TOKEN.rjust(32, b"\0"))
     data = encode(["uint256"] * 3 + ["address"], [10**18, 2, 4 * 10**16, USER])
-    found = perp_v2.find_liquidation(PERP, [log(POOL, topics, data)])
-    assert found == perp_v2.PerpLiquidation(USER, 10**6, 2, 40_000)
-    assert found.paid == 20_000
+    liquidation = perp_v2.find_liquidation(PERP, [log(POOL, topics, data)])
+    assert liquidation == perp_v2.PerpLiquidation(USER, 10**6, 2, 40_000)
+    assert liquidation.paid == 20_000
 
 
-def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
-    """An endpoint may make up any log; the venue takes what has the shape it knows."""
+def test_malformed_logs_are_ignored() -> None:
+    """An endpoint may return any log; the venue uses only those of the expected shape."""
     other = keccak(b"Other()")
     shapes: list[tuple[bytes, ...]] = [
         (),
@@ -257,7 +260,7 @@ def test_logs_that_no_contract_emits_name_nobody_and_raise_nothing() -> None:
     assert perp_v2.traders(PERP, [log(POOL, elsewhere, b"")]) == frozenset()
 
 
-def test_perp_says_what_keeps_a_trader_and_that_a_feed_stands_still() -> None:
+def test_perp_explains_a_refusal_and_a_stale_feed() -> None:
     assert "provides liquidity" in perp_v2.refusal_text("execution reverted: CH_CLWTISO")
     assert perp_v2.refusal_text("CH_EAV") == "CH_EAV"
     assert perp_v2.refusal_text("") == "nothing can be closed"

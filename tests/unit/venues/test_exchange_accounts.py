@@ -18,8 +18,8 @@ from tests.support.stub_exchange import BALANCE, ETH, MARKETS, PEPE, position
 
 
 def accounts(*positions, markets=MARKETS):
-    found = accounts_of("binance", "binance", positions, BALANCE, markets)
-    return {account.name: account for account in found}
+    by_name = accounts_of("binance", "binance", positions, BALANCE, markets)
+    return {account.name: account for account in by_name}
 
 
 def test_a_cross_account_has_the_exchanges_equity_and_margin():
@@ -31,11 +31,15 @@ def test_a_cross_account_has_the_exchanges_equity_and_margin():
 
 def test_an_isolated_position_is_an_account_in_units_of_its_underlying():
     long = position(symbol=PEPE, side="long", markPrice=0.02, marginMode="isolated")
-    found = accounts(long | {"maintenanceMargin": 0.002})
-    (holding,) = found["P"].holdings
+    by_name = accounts(long | {"maintenanceMargin": 0.002})
+    (holding,) = by_name["P"].holdings
     assert (holding.size, holding.price, holding.lot) == (10_000, Decimal("0.00002"), 1_000)
-    assert (found["P"].equity, found["P"].isolated, found["cross"].holdings) == (700, True, ())
-    assert [settlement_currency(account) for account in found.values()] == ["USDC", "USDT"]
+    assert (by_name["P"].equity, by_name["P"].isolated, by_name["cross"].holdings) == (
+        700,
+        True,
+        (),
+    )
+    assert [settlement_currency(account) for account in by_name.values()] == ["USDC", "USDT"]
 
 
 def test_only_linear_swaps_and_futures_are_read():
@@ -105,5 +109,5 @@ def test_okxs_cross_equity_excludes_isolated_positions():
 
 def test_the_net_delta_lists_the_largest_exposure_first():
     small = position(symbol=PEPE, side="long", markPrice=0.02, marginMode="isolated")
-    found = accounts(small | {"maintenanceMargin": 0.002}, position())
-    assert [size for size, _ in net_delta(found.values()).values()] == [-10, 10_000]
+    by_name = accounts(small | {"maintenanceMargin": 0.002}, position())
+    assert [size for size, _ in net_delta(by_name.values()).values()] == [-10, 10_000]

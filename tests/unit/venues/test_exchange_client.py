@@ -92,7 +92,7 @@ async def test_bybits_positions_are_read_in_both_settlement_currencies(client_of
         fetch_balance=lambda: {"info": {"result": {"list": [totals]}}},
     )
     (account,) = await client.accounts()
-    assert (account.equity, [one.underlying for one in account.holdings]) == (
+    assert (account.equity, [holding.underlying for holding in account.holdings]) == (
         9_000,
         ["ETH", "PEPE"],
     )

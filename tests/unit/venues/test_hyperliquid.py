@@ -70,7 +70,7 @@ def test_asset_ids_of_builder_dexes_start_at_110_000():
 def test_spot_holds_the_balances_that_no_margin_account_counts(mode, values):
     user = UserState(mode, {}, {"balances": BALANCES})
     account = spot_account("hyperliquid", user, PerpMarkets({}, {"": 0}), SPOT_META)
-    assert {one.symbol: one.value for one in account.holdings} == values
+    assert {holding.symbol: holding.value for holding in account.holdings} == values
     assert (account.equity, account.can_be_liquidated) == (sum(values.values()), False)
 
 

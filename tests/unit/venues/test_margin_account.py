@@ -23,7 +23,7 @@ def test_the_liquidation_price_is_exact_across_margin_tiers():
 
 def test_a_move_changes_prices_and_equity():
     moved = ACCOUNT.moved({"ETH": Decimal("0.05")})
-    assert ([one.price for one in moved.holdings], moved.equity) == ([50_000, 2_100], 1_260)
+    assert ([holding.price for holding in moved.holdings], moved.equity) == ([50_000, 2_100], 1_260)
 
 
 def test_sizes_are_netted_by_underlying():

@@ -1,4 +1,4 @@
-"""Markets of Morpho Blue: silent oracles, and debts about as large as what covers them."""
+"""Markets of Morpho Blue: failing oracles, and debts about as large as their collateral."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -55,9 +55,9 @@ class Chain:
 
     def _one(self, call: Call) -> Simulation:
         if call.to == ORACLE:
-            found = b"" if self.price is None else self.price.to_bytes(32, "big")
-            return Simulation(self.price is not None, found)
-        told = {
+            encoded_price = b"" if self.price is None else self.price.to_bytes(32, "big")
+            return Simulation(self.price is not None, encoded_price)
+        outputs = {
             name_of("idToMarketParams(bytes32)"): b"".join(map(word, (LOAN, HELD, ORACLE, RATES)))
             + LLTV.to_bytes(32, "big"),
             name_of("market(bytes32)"): encode(
@@ -70,15 +70,15 @@ class Chain:
             name_of("decimals()"): (6).to_bytes(32, "big"),
             name_of("version()"): (1).to_bytes(32, "big"),
         }
-        return Simulation(True, told.get(call.data[:4], bytes(32)))
+        return Simulation(True, outputs.get(call.data[:4], bytes(32)))
 
 
 def venue_of(chain: Any) -> MorphoVenue:
     return MorphoVenue(chain, MorphoSpec(BLUE, PRICES, COIN, b"", DEX), Sales(DEX))
 
 
-async def test_a_failing_oracle_makes_nobody_liquidatable() -> None:
-    """Nobody can be liquidated there, and whoever repaid would pay for nothing."""
+async def test_a_failing_oracle_makes_no_position_liquidatable() -> None:
+    """No position can be liquidated there, so a repayment would be wasted."""
     for price, liquidatable in ((PRICE_SCALE, True), (None, False), (0, False)):
         chain: Any = Chain(price)
         venue = venue_of(chain)

@@ -145,7 +145,8 @@ async def test_observed_liquidations_are_valued_in_known_markets(morpho):
     venue = venue_of(morpho)
     await venue.view([FIRST + ALICE], morpho.chain.header)
     logs = [
-        event(BLUE, (events.LIQUIDATE_TOPIC, one, BOB, ALICE), 10**9) for one in (FIRST, SECOND)
+        event(BLUE, (events.LIQUIDATE_TOPIC, market, BOB, ALICE), 10**9)
+        for market in (FIRST, SECOND)
     ]
     assert [(seen.key, seen.repaid, seen.bonus) for seen in venue.liquidations(logs)] == [
         (FIRST + ALICE, 10**9, 1_000 * BONUS_PPM),

@@ -20,7 +20,7 @@ def test_the_terms_are_read_in_the_contracts_order():
     ("owed", "percents"), [(8_250, (50, 102)), (8_500, (80, 103)), (9_000, (100, 105))]
 )
 def test_close_factor_and_incentive_rise_linearly_and_at_most_everything_is_closed(owed, percents):
-    assert TERMS.at(owed, 10_000, 90 * PERCENT) == tuple(one * PERCENT for one in percents)
+    assert TERMS.at(owed, 10_000, 90 * PERCENT) == tuple(percent * PERCENT for percent in percents)
 
 
 @pytest.mark.parametrize(("owed", "allowed"), [(8_000, False), (8_001, True), (9_001, False)])

@@ -67,11 +67,11 @@ CALL = update(FEED, [5])["txs"][0]["callData"]
         raw(changed(callData=CALL + "00" * MAX_CALL)),
     ],
 )
-def test_whatever_else_a_stream_tells_is_passed_over(event: bytes) -> None:
+def test_other_events_of_the_stream_are_ignored(event: bytes) -> None:
     assert decode_price_update(event, FEEDS) is None
 
 
-def test_events_are_whole_however_they_are_torn() -> None:
+def test_events_are_reassembled_from_any_chunks() -> None:
     text = b':ping\r\n\r\nevent: x\ndata: {"a":\ndata:1}\n\n:\ndata: b\r\n\r\n'
     reader = EventReader()
     found = [event for at in range(len(text)) for event in reader.feed(text[at : at + 1])]
@@ -91,7 +91,7 @@ def test_events_are_whole_however_they_are_torn() -> None:
         (b"nonsense\r\n\r\n", "endpoint_down"),
     ],
 )
-async def test_a_stream_that_is_none_is_a_fault_that_says_why(said: bytes, why: str) -> None:
+async def test_an_invalid_stream_is_a_fault_with_its_cause(said: bytes, why: str) -> None:
     class Odd(MevShare):
         async def serve(self, stream: trio.abc.Stream) -> None:
             await stream.receive_some()
@@ -133,7 +133,7 @@ def test_bids_are_kept_until_it_is_known_how_they_ended() -> None:
     assert BidStore(store, "one").open() == []
 
 
-def test_the_section_is_read_and_a_wrong_one_says_what_is_wrong() -> None:
+def test_the_section_is_read_and_an_invalid_one_names_the_cause() -> None:
     read = parse(section_of(ROW, AuctionSection))
     assert (read.feeds, read.share_ppm) == ({symbol("WETH"): bytes.fromhex(FEED[2:])}, 900_000)
     for changes, why in (
@@ -151,7 +151,7 @@ def test_the_section_is_read_and_a_wrong_one_says_what_is_wrong() -> None:
         section_of({"stream": ROW["stream"], "feeds": ROW["feeds"]}, AuctionSection)
 
 
-def test_who_bids_sends_nothing_else_and_has_a_key_in_live_mode_only() -> None:
+def test_the_bidder_is_a_dedicated_account_with_a_key_only_in_live_mode() -> None:
     place, key = (ChainId(1), SenderRole.URGENT), b"\x07" * 32
 
     def executor(mode: Mode) -> Executor:

@@ -145,9 +145,9 @@ async def test_an_order_counts_with_what_was_filled(
     order = {"id": 9, "clientOrderId": "01" * 16, "status": status, "filled": filled}
     others = [order | {"clientOrderId": digits * 16, "filled": 5} for digits in ("00", "02")]
     answering(client, [*others, order] if kind == "bybit" else order)
-    found = await progress_of(start(kind=kind), rescue)
-    assert (found.phase, found.rescue.amount) == (phase, amount)
-    assert found.debited is (phase is Phase.DONE)
+    progress = await progress_of(start(kind=kind), rescue)
+    assert (progress.phase, progress.rescue.amount) == (phase, amount)
+    assert progress.debited is (phase is Phase.DONE)
 
 
 @pytest.mark.parametrize(
@@ -160,8 +160,8 @@ async def test_an_unconfirmed_action_fails_after_40_seconds_and_a_transfer_stays
     rescue = await prepared(start(), method, source)
     answering(client, ExchangeRefusal("binance", Reason.ENDPOINT_DOWN, "no such order"))
     assert (await progress_of(start(), rescue.changed(began_s=NOW_S - 39))).phase is Phase.SENDING
-    found = await progress_of(start(), rescue.changed(began_s=NOW_S - 40))
-    assert (found.phase, found.rescue.missing) == (Phase.FAILED, missing)
+    progress = await progress_of(start(), rescue.changed(began_s=NOW_S - 40))
+    assert (progress.phase, progress.rescue.missing) == (Phase.FAILED, missing)
 
 
 async def test_a_refusal_ends_an_action_at_once_with_its_cause(start, client):
@@ -169,8 +169,12 @@ async def test_a_refusal_ends_an_action_at_once_with_its_cause(start, client):
     rescue = await prepared(venue)
     answering(client, ExchangeRefusal("binance", Reason.ENDPOINT_DOWN, "no funds"))
     await venue.execute(rescue)
-    found = await progress_of(venue, rescue)
-    assert (found.phase, found.detail, found.rescue.missing) == (Phase.FAILED, "no funds", False)
+    progress = await progress_of(venue, rescue)
+    assert (progress.phase, progress.detail, progress.rescue.missing) == (
+        Phase.FAILED,
+        "no funds",
+        False,
+    )
 
 
 @pytest.mark.parametrize(
@@ -187,7 +191,9 @@ async def test_profit_is_withdrawn_only_to_the_configured_address(
     client.positions.append(position(symbol=PEPE))
     venue = start(kind=kind, move_profit={"daily_limit": 5, "destinations": {"other": address}})
     reading = await venue.read([CROSS, USDC_CROSS], (), urgent=False)
-    usdt, usdc = (reading.accounts[one.key].withdrawals["other"] for one in (CROSS, USDC_CROSS))
+    usdt, usdc = (
+        reading.accounts[account.key].withdrawals["other"] for account in (CROSS, USDC_CROSS)
+    )
     assert (usdt.source.unusable, usdc.source.unusable) == ("only USDC is withdrawn", "")
     rescue = await prepared(venue, RescueMethod.TRANSFER, usdc.source.id, USDC_CROSS)
     await venue.execute(rescue)
@@ -195,9 +201,11 @@ async def test_profit_is_withdrawn_only_to_the_configured_address(
         ("transfer", "USDC", "1000.12", *wallets),
         ("withdraw", "USDC", "1000.12", address, {"network": "ARBITRUM", **more}),
     ]
-    found = await progress_of(venue, rescue)
-    assert (found.phase, found.rescue.delivered) == (Phase.IN_TRANSIT, True)
-    assert (await progress_of(venue, found.rescue.changed(began_s=NOW_S - 360))).phase is Phase.DONE
+    progress = await progress_of(venue, rescue)
+    assert (progress.phase, progress.rescue.delivered) == (Phase.IN_TRANSIT, True)
+    assert (
+        await progress_of(venue, progress.rescue.changed(began_s=NOW_S - 360))
+    ).phase is Phase.DONE
 
 
 @pytest.mark.parametrize(("refused", "counted"), [("transfer", False), ("withdraw", True)])

@@ -120,6 +120,6 @@ async def test_accounts_are_still_read_when_the_keepers_own_balance_is_not(autoj
         env.wire.lose = lambda _, body: "request" if body.get("user") == KEEPER else ""
         reading = await venue.read_accounts([account], urgent=False)
     sources = reading.accounts[account.key].sources
-    causes = [one.unusable for one in sources if one.id.startswith("send")]
+    causes = [source.unusable for source in sources if source.id.startswith("send")]
     assert len(causes) == 2
     assert all(cause.startswith("its balance cannot be read: ") for cause in causes)

@@ -175,14 +175,14 @@ TRANSFER = {"type": "send", "destination": USER.upper(), "token": "USDC", "amoun
     ],
 )
 async def test_a_deposit_has_arrived_when_the_ledger_shows_its_amount_as_margin(delta, phase):
-    found = await outcomes_of(ledger(**delta)).deposit_progress(BURNED)
-    assert (found.phase, found.debited) == (phase, True)
+    progress = await outcomes_of(ledger(**delta)).deposit_progress(BURNED)
+    assert (progress.phase, progress.debited) == (phase, True)
     expected = {
         Phase.DONE: SENT.changed(delivered=True, arrived_s=50),
         Phase.IN_TRANSIT: SENT.changed(departure=b"\xbb"),
         Phase.FAILED: SENT.changed(missing=True),
     }
-    assert found.rescue == expected[phase]
+    assert progress.rescue == expected[phase]
 
 
 async def test_one_ledger_entry_proves_only_one_of_two_equal_deposits():
@@ -215,10 +215,10 @@ def requested(**action):
 async def test_an_order_counts_with_what_was_filled(status, left, venue_ms, phase, dollars):
     order = {"status": status, "order": {"oid": 1, "origSz": "0.5", "sz": left}}
     outcomes = outcomes_of({"status": "order", "order": order}, venue_ms=venue_ms)
-    found = await outcomes.request_progress(
+    progress = await outcomes.request_progress(
         requested(type="order", orders=[{"c": 1, "s": 0.5}]), None
     )
-    assert (found.phase, found.rescue.amount) == (phase, dollars * USD)
+    assert (progress.phase, progress.rescue.amount) == (phase, dollars * USD)
 
 
 @pytest.mark.parametrize(
@@ -234,11 +234,11 @@ async def test_an_accepted_transfer_that_the_ledger_lacks_stays_counted_as_missi
     kind, nonce, answered_at, phase
 ):
     outcomes = outcomes_of(ledger(nonce=nonce))
-    found = await outcomes.request_progress(
+    progress = await outcomes.request_progress(
         requested(type=kind), ActionResponse("", True, answered_at)
     )
-    assert (found.phase, found.rescue.missing) == (phase, phase is Phase.FAILED)
-    assert found.debited is outcomes.take_settled() is (phase is not Phase.SENDING)
+    assert (progress.phase, progress.rescue.missing) == (phase, phase is Phase.FAILED)
+    assert progress.debited is outcomes.take_settled() is (phase is not Phase.SENDING)
     assert not outcomes.take_settled()
 
 
@@ -250,5 +250,5 @@ async def test_the_largest_deposit_with_its_fee_fits_into_one_burn():
 @pytest.mark.parametrize(("now", "arrived_s"), [(1_179, 1_179), (1_180, 0)])
 async def test_the_arrival_time_is_recorded_only_while_the_ledger_is_read_often(now, arrived_s):
     burn = replace(BURNED, rescue=SENT.changed(began_s=1_000))
-    found = await outcomes_of(ledger(**TRANSFER), now).deposit_progress(burn)
-    assert (found.phase, found.rescue.arrived_s) == (Phase.DONE, arrived_s)
+    progress = await outcomes_of(ledger(**TRANSFER), now).deposit_progress(burn)
+    assert (progress.phase, progress.rescue.arrived_s) == (Phase.DONE, arrived_s)

@@ -21,14 +21,14 @@ class WatchOnly(MarginVenue):
     async def read_accounts(self, accounts, *, urgent):
         holding = MarginHolding("ETH", "ETH", Decimal(-1), Decimal(2_000))
         state = self.observe(MarginAccount(self.name, "cross", (holding,), Decimal(60)))
-        return VenueReading({one.key: AccountReading(state, ()) for one in accounts})
+        return VenueReading({account.key: AccountReading(state, ()) for account in accounts})
 
 
 @pytest.fixture
 def env():
-    made = PairEnv()
-    yield made
-    made.store.database.close()
+    pair_env = PairEnv()
+    yield pair_env
+    pair_env.store.database.close()
 
 
 def venues_of(env, **exchanges):

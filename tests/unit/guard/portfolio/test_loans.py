@@ -24,7 +24,9 @@ USED, UNUSED = b"\x21" * 32, b"\x22" * 32
 
 
 def summary(account):
-    holdings = [(one.symbol, one.kind, one.size, one.price) for one in account.holdings]
+    holdings = [
+        (holding.symbol, holding.kind, holding.size, holding.price) for holding in account.holdings
+    ]
     assert holdings == [("WETH", "collateral", 10, 2_000), ("USDC", "debt", -7_600, 1)]
     return account.equity, round(account.liquidation_price(account.holdings[0]), 2)
 

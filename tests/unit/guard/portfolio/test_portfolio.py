@@ -51,14 +51,14 @@ def test_the_table_shows_the_liquidation_price_and_both_moves(venue):
 
 
 def test_json_has_the_given_moves(venue):
-    found = json.loads(run(venue[1], "--move", "-20%", "--move", "+5%", "--json").output)
-    (account,) = found["accounts"]
+    portfolio = json.loads(run(venue[1], "--move", "-20%", "--move", "+5%", "--json").output)
+    (account,) = portfolio["accounts"]
     assert account["distance_ppm"] == 78_431
-    assert [(one["move_ppm"], one["equity_uusd"]) for one in account["moves"]] == [
+    assert [(entry["move_ppm"], entry["equity_uusd"]) for entry in account["moves"]] == [
         (-200_000, 90_000 * 10**6),
         (50_000, 15_000 * 10**6),
     ]
-    assert found["net_delta"] == [
+    assert portfolio["net_delta"] == [
         {"underlying": "ETH", "size": "-100", "value_uusd": -300_000 * 10**6}
     ]
 
@@ -74,7 +74,7 @@ def test_watch_prints_a_new_view_until_it_is_interrupted(venue, monkeypatch):
 
     monkeypatch.setattr("keeper.cli.portfolio.trio", SimpleNamespace(run=trio.run, sleep=pause))
     views = [json.loads(line) for line in run(url, "--watch", "--json").stdout.splitlines()]
-    values = [one["net_delta"][0]["value_uusd"] // 10**6 for one in views]
+    values = [entry["net_delta"][0]["value_uusd"] // 10**6 for entry in views]
     assert values == [-300_000, -310_000]
 
 
@@ -122,14 +122,14 @@ async def test_all_kinds_of_accounts_are_read_in_two_round_trips(autojump_clock)
     exchange.open(SUB, "BTC", 1)
     exchange.open(SUB, "xyz:TSLA", -10)
     exchange.open(SUB, "ETH", 1, margin=500)
-    found = {one.name: one for one in await read_all(wire.client(), "hyperliquid", OWNER)}
+    portfolio = {entry.name: entry for entry in await read_all(wire.client(), "hyperliquid", OWNER)}
     assert trio.current_time() == pytest.approx(2 * LATENCY_S)
-    assert {name: one.equity for name, one in found.items()} == {
+    assert {name: entry.equity for name, entry in portfolio.items()} == {
         "cross": 30_000, "kPEPE": 2_000, "xyz:cross": 5_000, "carry/cross": 9_000, "carry/ETH": 500,
     }  # fmt: skip
-    assert not any(one.mismatch for one in found.values())
-    assert found["kPEPE"].size_of("PEPE") == 10**9
-    assert len(found["carry/cross"].holdings) == 2
+    assert not any(entry.mismatch for entry in portfolio.values())
+    assert portfolio["kPEPE"].size_of("PEPE") == 10**9
+    assert len(portfolio["carry/cross"].holdings) == 2
 
 
 async def test_portfolio_margin_is_shown_with_the_venues_ratio(autojump_clock):
@@ -157,8 +157,10 @@ def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
         "/accounts"
     ]
     with serve(lambda path, _: (200, json.loads(route(path.partition("?")[2]).body))) as url:
-        found = read_portfolio(f"0x{1_000:040x}", venues=["flowkeeper"], urls={"flowkeeper": url})
-    margin, (account,) = fixture.snapshots.sealed.margins[page.trader(0)], found.accounts
+        portfolio = read_portfolio(
+            f"0x{1_000:040x}", venues=["flowkeeper"], urls={"flowkeeper": url}
+        )
+    margin, (account,) = fixture.snapshots.sealed.margins[page.trader(0)], portfolio.accounts
     fixture.store.close()
     assert account.size_of("ETH") == 4
     assert (account.equity * 10**6, round(account.maintenance * 10**6)) == (

@@ -48,7 +48,9 @@ async def test_each_kind_of_venue_on_a_chain_is_read_by_its_own_reader(monkeypat
 @pytest.mark.parametrize("markets", [[], ["0x21"], ["0x21", "0x22"]])
 def test_the_markets_named_after_a_venue_are_collected(markets):
     venue = "morpho_blue@base"
-    chosen = _selected(PortfolioOptions(venues=[venue, *(f"{venue}/{one}" for one in markets)]))
+    chosen = _selected(
+        PortfolioOptions(venues=[venue, *(f"{venue}/{market}" for market in markets)])
+    )
     assert chosen[venue]["market_ids"] == markets
 
 

@@ -31,14 +31,14 @@ def commit(bidder: Bidder, view: int) -> Commit | None:
 def test_a_committed_bid_is_revealed_after_a_restart(tmp_path: Path) -> None:
     store = Store(tmp_path / "keeper.db")
     bidder = life(BidStorage(store))
-    made = commit(bidder, 7)
-    assert made is not None
+    commitment = commit(bidder, 7)
+    assert commitment is not None
     BidStorage(store).save(1, bidder.vectors[7])
     store.close()
     again = life(BidStorage(Store(tmp_path / "keeper.db")))
-    frozen = Round(7, ((SIGNER.address, made.commitment),))
+    frozen = Round(7, ((SIGNER.address, commitment.commitment),))
     (body,), _ = again.follow(8, AwardState(collecting=8, revealing=(frozen,)))
-    assert keccak(body) == made.commitment
+    assert keccak(body) == commitment.commitment
     assert commit(again, 7) is None  # never two vectors for one view
     assert commit(again, 8) is not None
 

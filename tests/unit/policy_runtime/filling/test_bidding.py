@@ -120,7 +120,10 @@ async def test_it_bids_its_profit_and_delivers_only_after_the_award():
 async def test_a_policy_cannot_bid_the_same_tokens_twice():
     async with running() as node:
         node.policy = lambda view, _: (
-            [api.Act(one.order, USD, one.asked_amount, 1, "all") for one in view.orders],
+            [
+                api.Act(offered.order, USD, offered.asked_amount, 1, "all")
+                for offered in view.orders
+            ],
             b"",
         )
         node.env.open(), node.env.open()

@@ -1,4 +1,4 @@
-"""Which lanes are between own places, and what a routing policy is shown of them."""
+"""The lanes between the keeper's own balances, and the routing policy's view of them."""
 
 from dataclasses import replace
 
@@ -35,7 +35,7 @@ def network(*tokens: tuple[ChainId, Token]) -> NetworkSpec:
 
 def test_only_lanes_between_the_networks_own_tokens_are_used() -> None:
     here, there = (spec.tokens[0] for spec in ENV.network.chains)
-    assert [one for _, one in inventory.own_lanes(ENV.network, [ENV.route])] == [
+    assert [entry for _, entry in inventory.own_lanes(ENV.network, [ENV.route])] == [
         OUT,
         Crossing(AWAY, HOME, USDC),
     ]
@@ -63,7 +63,7 @@ def test_a_breaker_stops_all_lanes_one_chain_or_one_bridge() -> None:
         return inventory.stop_predicate(view)(LANE)
 
     bridge = LANE.lane.bridge.ljust(32, b"\0")
-    mine, other = (class_scope(one) for one in (BridgeClass.BONDED, BridgeClass.MULTISIG))
+    mine, other = (class_scope(entry) for entry in (BridgeClass.BONDED, BridgeClass.MULTISIG))
     for scope in (bytes(32), chain_scope(HOME), chain_scope(AWAY), mine, bridge):
         assert stopped(scope)
         assert not stopped(scope, 1), "slower is not stopped"
@@ -94,4 +94,4 @@ def test_the_view_fits_into_a_frame() -> None:
     view = replace_struct(view, bridges=(row,))
     again = api.decoder(api.MarketView)(api.encoder().encode(view))
     assert again == view
-    assert [one.own is None for one in again.inventory] == [False, True]
+    assert [entry.own is None for entry in again.inventory] == [False, True]

@@ -1,4 +1,4 @@
-"""The desk's own rules: what an act may ask, whom it looks at, what configuration says."""
+"""The liquidator's limits on acts, its choice of accounts to read, and its configuration."""
 
 from itertools import count
 from pathlib import Path
@@ -203,7 +203,7 @@ def test_all_accounts_are_polled_in_turn_and_risky_ones_always() -> None:
 
 
 def test_dust_accounts_do_not_crowd_out_others() -> None:
-    """2,000 are below one and owe cents: whoever else falls is seen at once."""
+    """2,000 liquidatable dust accounts do not delay the detection of another one."""
     roster = BorrowerSet(Store(":memory:"), "aave", 0)
     everybody = people(10_000)
     roster.add(everybody, 1)
@@ -270,7 +270,7 @@ def test_venues_are_read_from_the_configuration() -> None:
         ({"chain": "x"}, "chain: expected `int`"),
     ],
 )
-def test_a_wrong_section_says_what_is_wrong(changes: dict[str, object], why: str) -> None:
+def test_an_invalid_section_names_the_cause(changes: dict[str, object], why: str) -> None:
     row = {key: value for key, value in {**AAVE, **changes}.items() if value is not None}
     with pytest.raises(ConfigError, match=why):
         venues_of({"aave": row}, "keeper.toml")
