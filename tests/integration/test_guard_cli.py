@@ -93,14 +93,14 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         add = ("add", owner, "--venue")
         swapped = owner[:-1] + ("a" if owner[-1] != "a" else "b")
         for arguments, output in (
-            ((*add, "aave_v3@moon"), "'aave_v3@moon' is no known deployment"),
+            ((*add, "aave_v3@moon"), "'aave_v3@moon' is not a known deployment"),
             ((*add, "wrong"), "does not answer as an Aave v3 pool"),
             ((*add, "away"), "which this home has no endpoint for"),
             (("add", swapped, "--venue", "aave"), "has a typo"),
             ((*add, "aave/0x12"), "aave is one market"),
             ((*add, "blue/0x12"), "'0x12' is not a market id of blue"),
             ((*add, "blue"), "a position is in one of the markets of blue"),
-            ((*add, "blue/0x" + "ab" * 32), "is no market of Morpho Blue"),
+            ((*add, "blue/0x" + "ab" * 32), "is not a market of Morpho Blue"),
             (("add", "0x12", "--venue", "aave"), "is not an address"),
             (("add", other, "--venue", "aave"), "owes nothing at aave"),
             ((*add, "aave", "--floor", "1.4"), "already below the floor 1.400"),

@@ -36,9 +36,9 @@ from keeper.devnet.drill.solo_committee import SoloCommittee
 from keeper.policy_runtime.auction.bidder import Bidder, Reservation
 from keeper.policy_runtime.auction.market_view import (
     Place,
-    bonuses_of,
     desired_bids_of,
     market_view,
+    read_bonuses,
 )
 from keeper.policy_runtime.recorder import earned
 from keeper.settings.network import NetworkSpec
@@ -116,7 +116,7 @@ class DrillSession:
         """Read the venues' liquidation bonuses."""
         markets = [market.symbol for market in self.committee.setting.parameters.margin.markets]
         for fork in self.committee.forks.by_chain.values():
-            self.bonuses |= await bonuses_of(self.network, fork.chain, markets)
+            self.bonuses |= await read_bonuses(self.network, fork.chain, markets)
 
     def find_accounts(self) -> None:
         """Record every account that holds a position."""

@@ -50,7 +50,7 @@ Place = tuple[ChainId, bytes, bytes]
 """(chain, venue, market)."""
 
 
-async def bonuses_of(
+async def read_bonuses(
     network: NetworkSpec, chain: Chain, markets: Collection[bytes]
 ) -> dict[Place, int]:
     """Return the fixed liquidation bonus of each market at a chain's reference venue, in ppm.
@@ -127,7 +127,7 @@ class ExecutionCosts:
                 await self.read_fees(chain)
             if not has_bonuses:
                 with suppress(RemoteFault):
-                    self.bonuses |= await bonuses_of(self._network, chain, self._markets)
+                    self.bonuses |= await read_bonuses(self._network, chain, self._markets)
                     has_bonuses = True
             await aligned_sleep(FEE_POLL_S)
 

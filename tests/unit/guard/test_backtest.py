@@ -62,7 +62,7 @@ def test_slower_blocks_lose_a_loan_that_fast_blocks_save() -> None:
 
 
 @pytest.mark.parametrize(("here", "lost"), [(0, 1), (20_000 * USD, 0)])
-def test_a_guard_without_funds_saves_nobody(here: int, lost: int) -> None:
+def test_a_guard_without_funds_saves_no_loan(here: int, lost: int) -> None:
     prices = [(10 * at, (2_000 - at) * 10**8) for at in range(300)]
     ended = replay(
         [ModelLoan(1_050_000, here, 0, (5,), has_unwind_order=False)], GUARD_SETTINGS, prices
@@ -70,7 +70,7 @@ def test_a_guard_without_funds_saves_nobody(here: int, lost: int) -> None:
     assert (ended.unguarded_lost, ended.lost, ended.savable) == (1, lost, 1 - lost)
 
 
-def test_what_may_be_spent_in_a_day_may_be_spent_again_the_next() -> None:
+def test_the_daily_limit_renews_each_day() -> None:
     little = GuardSettings(PPM, 1_500_000, 200 * USD)
     low = [(0, 2_000 * 10**8), *((HOUR_S * at, 1_930 * 10**8) for at in range(1, 30))]
     for hours, spent in ((20, 200), (30, 400)):
@@ -127,7 +127,7 @@ def test_a_venues_record_names_its_coins_as_tokens(tmp_path: Path) -> None:
     ],
     ids=["guard", "view", "check"],
 )
-def test_what_a_message_asks_for_can_be_said(words: list[str], tmp_path: Path) -> None:
+def test_the_options_that_an_error_suggests_are_accepted(words: list[str], tmp_path: Path) -> None:
     rows = "".join(f"01/02/2024 10:0{at};{9 - at},000\n" for at in range(1, 9))
     (tmp_path / "it.csv").write_text(f"Date;Price\n-;-\n{rows}")
     asked = ["--decimal", "point", "--dates", "day-first", "--skip-bad"]

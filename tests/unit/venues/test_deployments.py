@@ -1,4 +1,4 @@
-"""Kinds and places: the table is read, a package adds a kind, and wrong words are told."""
+"""Venue kinds and known deployments: the table, plug-in kinds, and errors for unknown names."""
 
 import importlib.util
 import json
@@ -27,7 +27,7 @@ def home_of(tmp_path: Path, chain: int = 8453) -> Path:
     return tmp_path
 
 
-def test_every_known_place_is_a_section_without_a_typo() -> None:
+def test_every_known_deployment_is_a_section_without_a_typo() -> None:
     known = deployments.known_deployments()
     assert {"aave_v3@base", "aave_v3@spark", "morpho_blue@ethereum"} <= set(known)
     sections = {name.replace("@", "-"): deployments.section_of(name) for name in known}
@@ -53,7 +53,7 @@ def test_list_shows_kinds_and_places() -> None:
 @pytest.mark.parametrize(
     ("words", "what", "remedy"),
     [
-        (["aave_v3@bse"], "no known deployment", "did you mean aave_v3@base"),
+        (["aave_v3@bse"], "not a known deployment", "did you mean aave_v3@base"),
         (["aave_v3@arbitrum"], "no endpoint of chain 42161", "add \\[chains.42161\\]"),
         (
             ["aave_v3@base", "--set", "pool=0x12"],
@@ -64,7 +64,7 @@ def test_list_shows_kinds_and_places() -> None:
         (["aave_v3@base", "--name", "a.b"], "cannot name a section", "letters"),
     ],
 )
-def test_a_wrong_word_says_what_is_wrong_and_what_to_do(
+def test_an_unknown_name_gets_a_cause_and_a_remedy(
     tmp_path: Path, words: list[str], what: str, remedy: str
 ) -> None:
     home = home_of(tmp_path)
@@ -129,7 +129,7 @@ def test_a_packages_kind_is_loaded_only_when_asked_for(monkeypatch: pytest.Monke
     assert kinds.kind_of("perp_v2").about, "a built-in one is nobody else's"
     with pytest.raises(ValueError, match="cannot be used: No module named 'nowhere'"):
         kinds.kind_of("broken")
-    with pytest.raises(ValueError, match="is no Kind"):
+    with pytest.raises(ValueError, match="is not a Kind"):
         kinds.kind_of("odd")
     found = json.loads(RUN.invoke(app, ["list", "--json"]).stdout)
     assert "cannot be used" in found["kinds"]["broken"]

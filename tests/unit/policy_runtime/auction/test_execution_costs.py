@@ -13,7 +13,7 @@ from keeper.policy_runtime.auction.market_view import ExecutionCosts
 
 async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatch):
     read = AsyncMock(return_value=Fees(5, 1))
-    monkeypatch.setattr(market_view, "bonuses_of", AsyncMock(return_value={}))
+    monkeypatch.setattr(market_view, "read_bonuses", AsyncMock(return_value={}))
     costs = ExecutionCosts(None, {1: SimpleNamespace(id=1, fees=read)}, {}, (), GasEstimates())
     monkeypatch.setattr(costs, "native_price", lambda *_: 1)
     async with trio.open_nursery() as nursery:
@@ -23,7 +23,7 @@ async def test_fees_are_read_only_while_they_are_used(autojump_clock, monkeypatc
         assert costs.gas(None) == ()
         await costs.refresh()
         for _ in range(100):
-            assert [gas.price_wei for gas in costs.gas(None)] == [7]
+            assert [gas.price_wei for gas in costs.gas(None)] == [8]  # base 5, tip 2, and 1 wei
             await trio.sleep(1)
         assert read.call_count <= 13
         nursery.cancel_scope.cancel()

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from keeper.chain.port import Simulation
-from keeper.policy_runtime.auction.market_view import bonuses_of
+from keeper.policy_runtime.auction.market_view import read_bonuses
 from tests.support.clearing_model import BTC, ETH, FIRST_NETWORK, NETWORK, B, address
 
 BONUS_PPM = 25_000
@@ -28,6 +28,6 @@ class Venue:
 
 async def test_the_bonus_of_a_venue_of_the_first_release_is_read() -> None:
     chain: Any = Venue()
-    found = await bonuses_of(FIRST_NETWORK, chain, [ETH, BTC])
+    found = await read_bonuses(FIRST_NETWORK, chain, [ETH, BTC])
     assert found == {(B, address(B, "Perps"), ETH): BONUS_PPM}
-    assert await bonuses_of(NETWORK, chain, [ETH]) == {}, "the award names it there"
+    assert await read_bonuses(NETWORK, chain, [ETH]) == {}, "the award names it there"
