@@ -201,13 +201,13 @@ async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyP
         await receive(self)
 
     monkeypatch.setattr(Socket, "_receive", counted)
-    mine, theirs = trio.socket.socketpair()
-    theirs.shutdown(trio.socket.SHUT_WR)  # and hears us
+    local_socket, remote_socket = trio.socket.socketpair()
+    remote_socket.shutdown(trio.socket.SHUT_WR)  # and hears us
     async with ours() as (network, _):
         assert network._host is not None
-        stream = TrioTCPStream(trio.SocketStream(mine))
+        stream = TrioTCPStream(trio.SocketStream(local_socket))
         await network._host.get_network()._handle_inbound_connection(stream, address)
-    theirs.close()
+    remote_socket.close()
     assert len(reads) == 1
     ended = Ended()
     async with stock() as (host, _, _pubsub):
@@ -285,17 +285,17 @@ async def test_5_windows_are_enforced() -> None:
         network.serve(StreamProtocol.SYNC, lambda _peer, _frame: b"")
         await overrun(attacker, StreamProtocol.SYNC)
         await eventually(lambda: drops(network).get(Reason.OVERSIZE))
-    held = []
+    streams = []
 
     async def never_reads(stream: Any) -> None:
-        held.append(stream.muxed_stream)
+        streams.append(stream.muxed_stream)
         await trio.sleep_forever()
 
     async with stock() as (host, address, _), attacked(address) as attacker:
         host.set_stream_handler(TProtocol("/stock/1"), never_reads)
         sent = await overrun(attacker, "/stock/1")
-        buffers = held[0].conn.stream_buffers
-        await eventually(lambda: len(buffers[held[0].stream_id]) == sent)
+        buffers = streams[0].conn.stream_buffers
+        await eventually(lambda: len(buffers[streams[0].stream_id]) == sent)
         assert sent > 1 << 20, "stock holds whatever it is sent"
 
 
@@ -307,8 +307,8 @@ async def test_5_streams_are_bounded() -> None:
         (connection,) = network._host.get_network().get_connections(ID(attacker.me))
         muxer = connection.muxed_conn
         assert isinstance(muxer, Muxer)
-        theirs = attacker.connections()[0].muxed_conn
-        opened = [await theirs.open_stream() for _ in range(STREAMS_INBOUND + 8)]
+        attacker_muxer = attacker.connections()[0].muxed_conn
+        opened = [await attacker_muxer.open_stream() for _ in range(STREAMS_INBOUND + 8)]
         await eventually(lambda: sum(stream.reset_received for stream in opened) >= 8)
         assert muxer._inbound <= STREAMS_INBOUND
 
@@ -395,7 +395,7 @@ async def test_7_sequence_numbers_go_on_after_a_restart() -> None:
     network = Libp2pNetwork(seed_of(0), str(address))
 
     def counters(kind: str) -> tuple[int, int]:
-        found = []
+        sequence_numbers = []
         for _ in range(2):
             host = new_host(key_pair=keys, listen_addrs=[address])
             pubsub: Pubsub = (
@@ -405,8 +405,8 @@ async def test_7_sequence_numbers_go_on_after_a_restart() -> None:
             )
             first = int.from_bytes(pubsub._next_seqno(), "big")
             numbers = [int.from_bytes(pubsub._next_seqno(), "big") for _ in range(1000)]
-            found += [first, numbers[-1]]
-        return found[1], found[2]
+            sequence_numbers += [first, numbers[-1]]
+        return sequence_numbers[1], sequence_numbers[2]
 
     before, after = counters("ours")
     assert after > before
@@ -438,39 +438,41 @@ async def test_8_a_failed_dial_is_tried_again_at_once() -> None:
 
 def test_9_unsafe_gossip_defaults_are_off() -> None:
     network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0")
-    lean, plain = LeanGossipSub(network.gate), GossipSub([TProtocol(MESHSUB)], 4, 3, 6)
-    assert (plain.spam_protection_enabled, lean.spam_protection_enabled) == (True, False)
-    assert (plain.adaptive_gossip_enabled, lean.adaptive_gossip_enabled) == (True, False)
-    assert (plain.heartbeat_interval, lean.heartbeat_interval) == (120, 1)
-    assert (plain.prune_back_off, lean.prune_back_off) == (60, 1)
+    lean, stock_router = LeanGossipSub(network.gate), GossipSub([TProtocol(MESHSUB)], 4, 3, 6)
+    assert (stock_router.spam_protection_enabled, lean.spam_protection_enabled) == (True, False)
+    assert (stock_router.adaptive_gossip_enabled, lean.adaptive_gossip_enabled) == (True, False)
+    assert (stock_router.heartbeat_interval, lean.heartbeat_interval) == (120, 1)
+    assert (stock_router.prune_back_off, lean.prune_back_off) == (60, 1)
     assert lean.degree == lean.degree_low == DEGREE >= 31
     message = rpc_pb2.Message(data=bytes(1000), from_id=b"a", seqno=bytes(8))
-    for router in (plain, lean):
+    for router in (stock_router, lean):
         router._check_equivocation(message)
-    assert len(plain.equivocation_detection) == 1, "stock keeps whole messages"
+    assert len(stock_router.equivocation_detection) == 1, "stock keeps whole messages"
     assert len(lean.equivocation_detection) == 0
 
 
 async def test_9_the_router_sends_no_needless_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     network = Libp2pNetwork(seed_of(0), "/ip4/127.0.0.1/tcp/0")
-    lean, told = LeanGossipSub(network.gate), []
-    monkeypatch.setattr(GossipSub, "send_rpc", lambda _self, _peer, sent, _first: told.append(sent))
+    lean, notifications = LeanGossipSub(network.gate), []
+    monkeypatch.setattr(
+        GossipSub, "send_rpc", lambda _self, _peer, sent, _first: notifications.append(sent)
+    )
     lean.send_rpc(ID(b"a"), rpc_pb2.RPC(senderRecord=b"signed"))
-    assert [one.HasField("senderRecord") for one in told] == [False]
+    assert [notification.HasField("senderRecord") for notification in notifications] == [False]
 
     async def unwanted(_self: GossipSub, msg_id: bytes, _topics: Any) -> None:
-        told.append(msg_id)
+        notifications.append(msg_id)
 
     async def published(_self: GossipSub, _forwarder: ID, _message: rpc_pb2.Message) -> None: ...
 
     monkeypatch.setattr(GossipSub, "_emit_idontwant_for_message", unwanted)
     monkeypatch.setattr(GossipSub, "publish", published)
-    told.clear()
+    notifications.clear()
     for size in (IDONTWANT_BYTES - 1, IDONTWANT_BYTES):
         message = rpc_pb2.Message(data=bytes(size), from_id=b"a", seqno=size.to_bytes(8, "big"))
         lean.mcache.put(message)
         await lean._emit_idontwant_for_message(b"a" + message.seqno, [Topic.BIDS])
-    assert told == [b"a" + IDONTWANT_BYTES.to_bytes(8, "big")]
+    assert notifications == [b"a" + IDONTWANT_BYTES.to_bytes(8, "big")]
     lean.recent_message_deliveries["topic"] = {b"id": 0.0}
     await lean.publish(ID(b"a"), message)
     assert not lean.recent_message_deliveries
@@ -561,8 +563,8 @@ async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
     async with ours() as (network, attacker):
         assert network._host is not None
         swarm = network._host.get_network()
-        held = network.connections
-        known = await comes_back_while_closed(swarm, attacker, lambda: _close(held(peer)))
+        connections = network.connections
+        known = await comes_back_while_closed(swarm, attacker, lambda: _close(connections(peer)))
         assert known == 1
         assert network.is_connected(peer)
         network._disconnect(peer)
@@ -577,14 +579,14 @@ async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
 OUTSIDER = 8
 
 
-async def hears_of(attacker: Attacker, where: str) -> None:
+async def hears_of(attacker: Attacker, address: str) -> None:
     """Tell a host where others can be dialled: by a record, and by a prune that names a peer."""
     own = create_signed_peer_record(
-        ID(attacker.me), [Multiaddr(where)], create_new_key_pair(attacker.seed).private_key
+        ID(attacker.me), [Multiaddr(address)], create_new_key_pair(attacker.seed).private_key
     ).marshal_envelope()
     outsider = create_new_key_pair(seed_of(OUTSIDER))
     other = create_signed_peer_record(
-        ID(id_of(OUTSIDER)), [Multiaddr(where)], outsider.private_key
+        ID(id_of(OUTSIDER)), [Multiaddr(address)], outsider.private_key
     ).marshal_envelope()
     told = rpc_pb2.RPC(senderRecord=own)
     prune = told.control.prune.add(topicID=Topic.BIDS, backoff=1)
@@ -636,9 +638,11 @@ async def test_14_data_from_untrusted_peers_is_not_stored() -> None:
         await prunes(attacker, 50)
         await eventually(lambda: network.gate.traffic(attacker.me).received_bytes > 50 * 20)
         router = next(
-            one
-            for one in gc.get_objects()
-            if isinstance(one, LeanGossipSub) and one.pubsub and one.pubsub.host is network._host
+            live_object
+            for live_object in gc.get_objects()
+            if isinstance(live_object, LeanGossipSub)
+            and live_object.pubsub
+            and live_object.pubsub.host is network._host
         )
         assert set(router.back_off) <= TOPICS
         assert not router.graft_flood_tracking

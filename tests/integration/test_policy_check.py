@@ -95,7 +95,7 @@ async def test_a_policy_decides_in_its_process_as_in_this_one(name: str) -> None
             assert outcome.fault == ""
             assert outcome.decisions == tuple(decisions)
             assert outcome.state == state
-            acts += sum(isinstance(one, Act) for one in decisions)
+            acts += sum(isinstance(decision, Act) for decision in decisions)
         nursery.cancel_scope.cancel()
     assert acts > 0
 
@@ -110,7 +110,7 @@ def test_an_act_must_be_possible() -> None:
     steps = (PlanStep("x", 1, "liquidate", bytes(20), (("size", Wide(1)),)),)
     misspelt = (PlanStep("x", 1, "liquidate", bytes(20), (("sise", Wide(1)),)),)
     fine = Act(view.tasks[0].task, 5, Wide(1), 9, "x", 0, steps)
-    for change, why in (
+    for change, expected in (
         ({}, ""),
         ({"steps": ()}, "has no steps"),
         ({"steps": misspelt}, "lacks the number 'size' in step 'x', which has ['sise']"),
@@ -119,9 +119,9 @@ def test_an_act_must_be_possible() -> None:
         ({"task": bytes(32)}, "not open"),
     ):
         answer = Answer(1, (msgspec.structs.replace(fine, **change),), b"")
-        said = find_unexecutable_act(view, answer, Kind.LIQUIDATION)
-        assert why in said
-        assert bool(why) == bool(said)
+        problem = find_unexecutable_act(view, answer, Kind.LIQUIDATION)
+        assert expected in problem
+        assert bool(expected) == bool(problem)
 
 
 def test_a_transfer_needs_time_to_arrive() -> None:

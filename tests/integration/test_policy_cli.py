@@ -36,8 +36,8 @@ SERIES = "timestamp,openTick,lowestTick,highestTick,closeTick\n" + "".join(
 )
 
 
-def run(*words: str, status: int = 0) -> Any:
-    done = CliRunner().invoke(app, [*words, "--json"])
+def run(*arguments: str, status: int = 0) -> Any:
+    done = CliRunner().invoke(app, [*arguments, "--json"])
     assert done.exit_code == status, done.output + repr(done.exception)
     return json.loads(done.stdout)
 
@@ -46,8 +46,10 @@ def run(*words: str, status: int = 0) -> Any:
 def record(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("record")
     (folder / "series.csv").write_text(SERIES)
-    made = run("convert", str(folder / "series.csv"), str(folder / "a.fkrec"), "--accounts", "40")
-    assert made["ticks"] == 40 * 6
+    converted = run(
+        "convert", str(folder / "series.csv"), str(folder / "a.fkrec"), "--accounts", "40"
+    )
+    assert converted["ticks"] == 40 * 6
     return folder / "a.fkrec"
 
 
@@ -61,16 +63,18 @@ def test_every_subcommand_has_help() -> None:
 
 
 def test_list_and_schema() -> None:
-    names = {one["name"] for one in run("list")}
+    names = {policy["name"] for policy in run("list")}
     assert {"liquidation", "deleverage", "observer"} <= names
     assert run("schema", "liquidation")["kind"] == "liquidation"
 
 
 @pytest.mark.parametrize("kind", ["liquidation", "filling", "hedging"])
 def test_a_new_package_passes_its_own_checks(tmp_path: Path, kind: str) -> None:
-    made = run("new", "half_close", "--kind", kind, "--folder", str(tmp_path))
-    found = run("check", made["policy"], "--config", str(tmp_path / "half_close" / "config.json"))
-    assert found["ok"], found
+    scaffolded = run("new", "half_close", "--kind", kind, "--folder", str(tmp_path))
+    report = run(
+        "check", scaffolded["policy"], "--config", str(tmp_path / "half_close" / "config.json")
+    )
+    assert report["ok"], report
 
 
 def test_the_new_packages_test_passes_and_its_code_is_tidy(tmp_path: Path) -> None:
@@ -98,31 +102,31 @@ def test_check_fails_with_status_1(tmp_path: Path) -> None:
             "return list(decisions)[time.time_ns() % 2 :]",
         )
     )
-    found = run("check", f"{bad}:Bad", status=1)
-    assert not found["ok"]
+    report = run("check", f"{bad}:Bad", status=1)
+    assert not report["ok"]
 
 
 def test_backtests_agree_to_the_byte_and_write_a_page(record: Path, tmp_path: Path) -> None:
     page = tmp_path / "report.html"
-    words = ("backtest", str(record), "--vs", "observer")
-    first = run(*words, "--html", str(page))
+    arguments = ("backtest", str(record), "--vs", "observer")
+    first = run(*arguments, "--html", str(page))
     html = page.read_bytes()
-    assert run(*words, "--html", str(page)) == first
+    assert run(*arguments, "--html", str(page)) == first
     assert page.read_bytes() == html
-    ours, idle = first["policies"]
-    assert ours["executed"] > 0
-    assert ours["net"] > 0 == idle["net"]
-    assert ours["net"] == ours["gross"] - ours["paid"]
-    assert ours["regret"] < idle["regret"]
+    liquidation, idle = first["policies"]
+    assert liquidation["executed"] > 0
+    assert liquidation["net"] > 0 == idle["net"]
+    assert liquidation["net"] == liquidation["gross"] - liquidation["paid"]
+    assert liquidation["regret"] < idle["regret"]
     text = page.read_text()
     assert text.count("<svg") == 5
     assert "http" not in text.replace("http-equiv", "")
 
 
 def test_no_shows_cost_their_lock(record: Path) -> None:
-    found = run("backtest", str(record), "--no-show-ppm", "1000000")["policies"][0]
-    assert found["executed"] == 0
-    assert found["no_shows"] > 0
+    report = run("backtest", str(record), "--no-show-ppm", "1000000")["policies"][0]
+    assert report["executed"] == 0
+    assert report["no_shows"] > 0
 
 
 def test_a_damaged_record_is_refused_with_its_place(record: Path, tmp_path: Path) -> None:
@@ -144,7 +148,7 @@ def node_record(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Act]:
         for number in range(1, 6):
             view = market_view(number, accounts=3)
             decisions, state = policy.decide(view, state)
-            acts += [one for one in decisions if isinstance(one, Act)]
+            acts += [decision for decision in decisions if isinstance(decision, Act)]
             record.append(Viewed(view))
             record.append(
                 Decided(number, "liquidation", "liquidation", tuple(decisions), state_hash(state))
@@ -160,11 +164,11 @@ def node_record(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Act]:
 
 def test_explain_shows_a_tasks_history_and_replays_it(node_record: tuple[Path, Act]) -> None:
     path, act = node_record
-    found = run("explain", act.task.hex()[:12], str(path), "--policy", "liquidation")
-    assert found["decisions"][0]["why"] == act.why
-    assert found["views"][0]["hash"] == "0x" + view_hash(market_view(1, accounts=3)).hex()
-    assert found["receipts"][0]["realised"] == 99
-    assert (found["replay"]["views"], found["replay"]["different"]) == (5, [])
+    history = run("explain", act.task.hex()[:12], str(path), "--policy", "liquidation")
+    assert history["decisions"][0]["why"] == act.why
+    assert history["views"][0]["hash"] == "0x" + view_hash(market_view(1, accounts=3)).hex()
+    assert history["receipts"][0]["realised"] == 99
+    assert (history["replay"]["views"], history["replay"]["different"]) == (5, [])
     other = run("explain", act.task.hex(), str(path), "--policy", "observer")
     assert other["replay"]["different"] == [1, 2, 3, 4, 5]
 
@@ -186,25 +190,25 @@ def test_a_records_tasks_are_listed_and_described(
     path, act = node_record
     rows = run("tasks", str(path))
     assert len(rows) == 15
-    mine = next(row for row in rows if row["task"] == "0x" + act.task.hex())
-    assert (mine["price"], mine["realised"]) == (act.price - 1, 99)
-    assert "highest_bid" not in mine
+    task_row = next(row for row in rows if row["task"] == "0x" + act.task.hex())
+    assert (task_row["price"], task_row["realised"]) == (act.price - 1, 99)
+    assert "highest_bid" not in task_row
     table = CliRunner().invoke(app, ["tasks", str(path)], env={"COLUMNS": "200"}).stdout
     assert "highest bid USD" in table
-    said = CliRunner().invoke(app, ["explain", act.task.hex(), str(path)]).stdout
-    told = " ".join(said.split())
-    assert f"View 1: liquidation bid {act.price / 10**6:,.2f} USD: {act.why}" in told
-    assert "went through with 9 gas" in told
-    for words in (["tasks"], ["explain", "0"], ["replay"], ["shadow", "liquidation"]):
-        done = CliRunner().invoke(app, [*words, str(record)])
+    output = CliRunner().invoke(app, ["explain", act.task.hex(), str(path)]).stdout
+    flattened = " ".join(output.split())
+    assert f"View 1: liquidation bid {act.price / 10**6:,.2f} USD: {act.why}" in flattened
+    assert "went through with 9 gas" in flattened
+    for arguments in (["tasks"], ["explain", "0"], ["replay"], ["shadow", "liquidation"]):
+        done = CliRunner().invoke(app, [*arguments, str(record)])
         assert "holds prices, not a node's decisions" in str(done.exception)
 
 
 def test_a_view_is_printed_as_a_policy_sees_it(record: Path) -> None:
-    found = run("view", str(record))
-    assert found["tasks"]
-    assert {one["market"] for one in found["prices"]} == {"ETH-USD", "USDC"}
-    assert found["accounts"][0]["legs"][0]["venue"].startswith("0x")
+    printed_view = run("view", str(record))
+    assert printed_view["tasks"]
+    assert {price["market"] for price in printed_view["prices"]} == {"ETH-USD", "USDC"}
+    assert printed_view["accounts"][0]["legs"][0]["venue"].startswith("0x")
     assert run("view", str(record), "--number", "3")["view"] == 3
 
 
@@ -212,16 +216,21 @@ def test_a_nodes_record_is_backtested_against_the_bids_it_heard(
     node_record: tuple[Path, Act], tmp_path: Path
 ) -> None:
     page = tmp_path / "report.html"
-    words = ("backtest", str(node_record[0]), "--vs", "observer", "--html", str(page))
-    found = run(*words)
-    assert run(*words) == found, "equal inputs give an equal report"
-    ours, idle = found["policies"]
-    assert found["settings"] is None
-    assert (ours["ticks"], ours["tasks"], ours["executed"], ours["lost"]) == (5, 15, 1, 0)
-    assert ours["paid"] == node_record[1].price - 1
-    assert ours["net"] == ours["gross"] - ours["paid"] > 0
+    arguments = ("backtest", str(node_record[0]), "--vs", "observer", "--html", str(page))
+    report = run(*arguments)
+    assert run(*arguments) == report, "equal inputs give an equal report"
+    liquidation, idle = report["policies"]
+    assert report["settings"] is None
+    assert (
+        liquidation["ticks"],
+        liquidation["tasks"],
+        liquidation["executed"],
+        liquidation["lost"],
+    ) == (5, 15, 1, 0)
+    assert liquidation["paid"] == node_record[1].price - 1
+    assert liquidation["net"] == liquidation["gross"] - liquidation["paid"] > 0
     assert (idle["executed"], idle["lost"], idle["net"]) == (0, 1, 0)
-    assert 0 < ours["regret"] < idle["regret"]
+    assert 0 < liquidation["regret"] < idle["regret"]
     assert "5 views of a node" in page.read_text()
     done = CliRunner().invoke(app, ["backtest", str(node_record[0]), "--desk", "aave"])
     assert "no views of venue 'aave'" in str(done.exception)
@@ -233,8 +242,13 @@ def test_explain_asks_for_more_digits(node_record: tuple[Path, Act]) -> None:
 
 
 def test_shadow_compares_with_the_winner(node_record: tuple[Path, Act]) -> None:
-    found = run("shadow", "liquidation", str(node_record[0]))
-    assert (found["views"], found["awarded"], found["would_win"], found["unseen"]) == (5, 2, 1, 1)
+    comparison = run("shadow", "liquidation", str(node_record[0]))
+    assert (
+        comparison["views"],
+        comparison["awarded"],
+        comparison["would_win"],
+        comparison["unseen"],
+    ) == (5, 2, 1, 1)
 
 
 def home_of(folder: Path, mode: str) -> Path:
@@ -261,8 +275,8 @@ def test_promote_raises_the_mode_one_step_at_a_time(tmp_path: Path) -> None:
     assert "which no node runs" in str(done.exception)
     assert (home / "keeper.toml").read_text() == before
     for mode in ("shadow", "dry", "live"):
-        found = run("promote", "closer", "--home", str(home), "--to", mode)
-        assert found["mode"] == mode
+        promotion = run("promote", "closer", "--home", str(home), "--to", mode)
+        assert promotion["mode"] == mode
     loaded = configs.load(home)
     assert loaded.policies["liquidation"] == "closer"
     assert "# The node's execution mode" in (home / "keeper.toml").read_text()
@@ -286,12 +300,12 @@ def test_a_policy_that_fails_its_checks_stays_in_shadow_mode(
         "    def decide(self, view, state):\n"
         "        return [Skip(t.task, str(next(COUNT))) for t in view.tasks], state\n"
     )
-    words = ["promote", f"{bad}:Bad", "--home", str(home), "--to"]
-    done = CliRunner().invoke(app, [*words, "dry"])
+    arguments = ["promote", f"{bad}:Bad", "--home", str(home), "--to"]
+    done = CliRunner().invoke(app, [*arguments, "dry"])
     assert "never ran here" in str(done.exception)
     monkeypatch.chdir(tmp_path)
     assert run("promote", "bad.py:Bad", "--home", str(home))["policy"] == f"{bad}:Bad"
-    done = CliRunner().invoke(app, [*words, "dry"])
+    done = CliRunner().invoke(app, [*arguments, "dry"])
     assert "does not pass its checks" in str(done.exception)
     assert configs.load(home).node.mode == "shadow"
 
@@ -301,11 +315,11 @@ def test_a_new_policy_begins_in_shadow_mode(tmp_path: Path) -> None:
     done = CliRunner().invoke(app, ["promote", "liquidation", "--home", str(home), "--to", "live"])
     assert "liquidation never ran here" in str(done.exception)
     assert configs.load(home).node.mode == "live"
-    found = run("promote", "liquidation", "--home", str(home))
-    assert (found["was"], found["mode"]) == ("live", "shadow")
-    assert found["replaces"] == "closer"
+    promotion = run("promote", "liquidation", "--home", str(home))
+    assert (promotion["was"], promotion["mode"]) == ("live", "shadow")
+    assert promotion["replaces"] == "closer"
     assert "replaces" not in run("promote", "liquidation", "--home", str(home))
-    assert "restart" in found["next"]
+    assert "restart" in promotion["next"]
 
 
 def test_an_unknown_name_lists_the_known_ones() -> None:

@@ -23,8 +23,8 @@ __all__ = ["anvil_binary"]
 async def test_an_own_position_is_reduced_once_before_it_is_liquidatable(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
-    held = Holdings(10_000 * USD, 60_000 * USD, {VENUE: 60_000 * USD})
-    async with keeper_with(anvil_binary, held) as keeper:
+    holdings = Holdings(10_000 * USD, 60_000 * USD, {VENUE: 60_000 * USD})
+    async with keeper_with(anvil_binary, holdings) as keeper:
         await reduces(keeper, tmp_path)
 
 
@@ -43,7 +43,7 @@ async def decides_on(view: int, entries: list[Entry]) -> bool:
     """Return once the policy has decided on a view."""
     while True:
         await trio.sleep(0.02)
-        if any(isinstance(one, Decided) and one.view == view for one in entries):
+        if any(isinstance(entry, Decided) and entry.view == view for entry in entries):
             return True
 
 
@@ -98,7 +98,7 @@ def refuses_others(own: DeleverageRunner, snapshot: Snapshot, account: bytes) ->
         (change(step, numbers=(("size", api.Wide(-1)),)), "cannot close"),
         (change(step, blobs=(("account", account), ("market", b"x" * 32))), "has no position"),
     ]
-    for one, why in bad:
-        found = own._validate(one, snapshot)
-        assert isinstance(found, str)
-        assert why in found
+    for bad_act, expected in bad:
+        refusal = own._validate(bad_act, snapshot)
+        assert isinstance(refusal, str)
+        assert expected in refusal

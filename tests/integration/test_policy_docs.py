@@ -41,23 +41,23 @@ def test_the_pages_commands_run(tmp_path: Path) -> None:
             earned[row["policy"]] += int(row["profit"])
     assert earned["halfclose"] > 2 * earned["liquidation"] > 0, "as the page says"
     row = r"net profit{} +│ +([\d,.]+) +│ +([\d,.]+)"
-    mine, built_in = (
+    scaffolded, built_in = (
         [
             float(re.findall(row.format(of), done.stdout)[-1][at].replace(",", ""))
             for of in ("", " of a close")
         ]
         for at in (0, 1)
     )
-    assert mine[0] > 0.98 * built_in[0], "as the page says of `closer`"
-    assert mine[1] > 1.2 * built_in[1]
+    assert scaffolded[0] > 0.98 * built_in[0], "as the page says of `closer`"
+    assert scaffolded[1] > 1.2 * built_in[1]
 
 
 def test_every_built_in_check_and_subcommand_is_on_the_page() -> None:
     from policies.authoring.check import check_policy
     from policies.sandbox.discovery import installed
 
-    for found in installed():
-        assert f"`{found.name}`" in PAGE
+    for policy in installed():
+        assert f"`{policy.name}`" in PAGE
     source = Path(check_policy.__code__.co_filename).read_text()
     for name in re.findall(r'judge\("([a-z -]+)"', source):
         assert f"| {name} |" in PAGE
@@ -69,13 +69,13 @@ def test_every_built_in_check_and_subcommand_is_on_the_page() -> None:
 
 def test_the_pages_sections_are_what_a_node_reads() -> None:
     text = "\n".join(re.findall(r"```toml\n(.*?)```", PAGE + VENUES, re.DOTALL))
-    found = tomllib.loads(text.replace('"0x…"', '"0x' + "12" * 20 + '"'))
-    assert {one.name for one in venues_of(found["venues"], "the page")} == {
+    sections = tomllib.loads(text.replace('"0x…"', '"0x' + "12" * 20 + '"'))
+    assert {venue.name for venue in venues_of(sections["venues"], "the page")} == {
         "aave",
         "morpho",
         "perp",
     }
-    assert set(found["policies"]) == set(found["policy"]) <= set(POLICY_KINDS)
+    assert set(sections["policies"]) == set(sections["policy"]) <= set(POLICY_KINDS)
 
 
 def test_the_workbenchs_examples_run(tmp_path: Path) -> None:

@@ -67,7 +67,7 @@ async def hedges(keeper: OwnKeeper, home: Path) -> None:
 def refuses_others(hedger: Hedger, view: api.MarketView) -> None:
     """Check the steps that the hedger refuses from any policy."""
     assert hedger._last_view is not None
-    row = next(one for one in hedger._last_view.venues if one.chain == HUB)
+    row = next(venue for venue in hedger._last_view.venues if venue.chain == HUB)
     view = msgspec.structs.replace(view, venues=(row,))
 
     def fault(kind: api.StepName, size: int, **blobs: bytes) -> str:

@@ -51,7 +51,7 @@ async def test_a_violation_is_reported_and_the_node_is_unharmed(
             if outcome.source == name:  # the first call may pass before the sin shows
                 outcome = await host.outcome(view)
             assert outcome.source == "fallback"
-            assert all(isinstance(one, Skip) for one in outcome.decisions)
+            assert all(isinstance(decision, Skip) for decision in outcome.decisions)
             assert len(outcome.decisions) == len(view.tasks)
             assert host.faults[cause] == 1, host.faults
             assert host.last_fault.startswith(cause)
@@ -204,8 +204,8 @@ async def test_a_failing_policy_is_logged_once_and_counted(tmp_path: Path) -> No
             for number in (1, 2, 3):
                 await seat.decide(market_view(number))
             nursery.cancel_scope.cancel()
-    (said,) = (one for one in logs if one["event"] == "policy_failed")
-    assert said["error"] == seat.host.last_fault != ""
+    (failure,) = (line for line in logs if line["event"] == "policy_failed")
+    assert failure["error"] == seat.host.last_fault != ""
     assert (
         b'keeper_policy_faults_total{cause="exception",kind="liquidation"} 1.0'
         in metrics.exposition()

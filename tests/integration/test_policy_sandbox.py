@@ -75,9 +75,9 @@ print(json.dumps(list(outcomes)))
 
 @pytest.fixture(scope="module")
 def confined():
-    found = discovery.isolation()
-    if not found.complete:
-        pytest.skip(f"this kernel's policy isolation is {found}")
+    isolation = discovery.isolation()
+    if not isolation.complete:
+        pytest.skip(f"this kernel's policy isolation is {isolation}")
 
 
 def policy_in(folder, preamble="", decision="Skip(task.task, '')"):
@@ -111,8 +111,8 @@ def test_the_kernel_allows_nothing_but_reading_modules(tmp_path):
         socket.create_server(("127.0.0.1", 0)) as server,
         subprocess.Popen(waiting, stdin=subprocess.PIPE) as other,
     ):
-        words = str(tmp_path), str(server.getsockname()[1]), str(other.pid)
-        done = subprocess.run(child_command("policies:", ATTEMPTS, *words), capture_output=True)
+        arguments = str(tmp_path), str(server.getsockname()[1]), str(other.pid)
+        done = subprocess.run(child_command("policies:", ATTEMPTS, *arguments), capture_output=True)
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout) == ["open('module.py').read()"]
     assert (tmp_path / "secret").read_text() == (tmp_path / "module.py").read_text() == "text"

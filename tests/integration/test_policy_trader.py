@@ -64,7 +64,7 @@ def parts_of(
     copies: ChainForks, secret: bytes, fake_p2p: FakeNetwork, home: Path, mode: Mode
 ) -> NodeComponents:
     network = copies.network
-    found = SimpleNamespace(
+    parts = SimpleNamespace(
         home=home,
         network=network,
         parameters=Parameters.decode(network.parameters),
@@ -79,14 +79,14 @@ def parts_of(
         ),
         random_bytes=lambda size: b"\x07" * size,
     )
-    return cast(NodeComponents, found)
+    return cast(NodeComponents, parts)
 
 
-async def until(what: Callable[[], Any]) -> None:
+async def until(condition: Callable[[], Any]) -> None:
     """Return once it holds."""
     with fail_after(20):
         while True:
-            if what():
+            if condition():
                 return
             await trio.sleep(0.02)
 

@@ -86,13 +86,13 @@ class Lending:
         }
 
 
-async def borrow(made: Lending, person: str, debt: int) -> None:
+async def borrow(deployment: Lending, person: str, debt: int) -> None:
     """Supply 10 WETH and borrow dollars on it."""
-    pool, weth = made.aave.pool, made.weth
+    pool, weth = deployment.aave.pool, deployment.weth
     await weth.tx("mint", 10 * ETHER, sender=person)
     await weth.tx("approve", pool.address, MAX_UINT, sender=person)
     await pool.tx("supply", weth.address, 10 * ETHER, person, 0, sender=person)
-    await pool.tx("borrow", made.usdc.address, debt * USD, 2, 0, person, sender=person)
+    await pool.tx("borrow", deployment.usdc.address, debt * USD, 2, 0, person, sender=person)
 
 
 async def lending(harness: EvmHarness) -> Lending:
@@ -111,11 +111,11 @@ async def lending(harness: EvmHarness) -> Lending:
     return Lending(aave, dex, weth, usdc, feed)
 
 
-async def fund(made: Lending, keeper: str) -> None:
+async def fund(deployment: Lending, keeper: str) -> None:
     """Give a keeper dollars to repay with."""
-    harness = made.usdc.chain
-    await made.usdc.tx("mint", 100_000 * USD)
-    await made.usdc.tx("transfer", keeper, 100_000 * USD, sender=harness.deployer)
+    harness = deployment.usdc.chain
+    await deployment.usdc.tx("mint", 100_000 * USD)
+    await deployment.usdc.tx("transfer", keeper, 100_000 * USD, sender=harness.deployer)
 
 
 def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
@@ -162,10 +162,10 @@ class Bench:
         )
         return int(count, 16)
 
-    async def blocks_until(self, what: Callable[[], bool]) -> None:
+    async def blocks_until(self, condition: Callable[[], bool]) -> None:
         """Mine blocks until it holds."""
         with fail_after(60):
-            while not what():
+            while not condition():
                 await self.harness.anvil.mine()
                 await trio.sleep(0.05)
 
@@ -183,30 +183,33 @@ async def bench_of(binary: Path, **changes: tuple[str, ...]) -> AsyncIterator[Be
 
 async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
-        made = await lending(bench.harness)
+        deployment = await lending(bench.harness)
         user = bench.harness.accounts[4]
-        await borrow(made, user, 15_000)
-        await fund(made, bench.keeper)
-        await made.feed.tx("updateAnswer", 1_750 * 10**8)
-        before, section = await bench.sent(), made.section()
+        await borrow(deployment, user, 15_000)
+        await fund(deployment, bench.keeper)
+        await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
+        before, section = await bench.sent(), deployment.section()
         for mode, status in ((Mode.OFF, "refused"), (Mode.SHADOW, "recorded"), (Mode.DRY, "ref")):
             store = Store(":memory:")
             async with bench.runner(section, mode, store) as runner:
                 await bench.blocks_until(lambda runner=runner: bool(runner.ended))
-                assert all(status in one for one in runner.ended), (mode, runner.ended)
+                assert all(status in outcome for outcome in runner.ended), (mode, runner.ended)
                 assert runner.status()["near"] == runner.status()["tasks"] == 1
             assert await bench.sent() == before, mode
             assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
-        await crash_between_liquidation_and_sale(bench, made, user)
+        await crash_between_liquidation_and_sale(bench, deployment, user)
 
 
-async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: str) -> None:
+async def crash_between_liquidation_and_sale(bench: Bench, deployment: Lending, user: str) -> None:
     """End the desk once it holds the collateral; the next one sells it, and liquidates nothing."""
-    for token, spender in ((made.usdc, made.aave.pool), (made.weth, made.dex.router)):
+    for token, spender in (
+        (deployment.usdc, deployment.aave.pool),
+        (deployment.weth, deployment.dex.router),
+    ):
         await token.tx("approve", spender.address, MAX_UINT, sender=bench.keeper)
     store, before = Store(":memory:"), await bench.sent()
     try:
-        async with bench.runner(made.section(), Mode.LIVE, store) as runner:
+        async with bench.runner(deployment.section(), Mode.LIVE, store) as runner:
             call = runner.venue.call
 
             def dying(step: Step, receipts: Sequence[Receipt], tries: int) -> Call:
@@ -218,29 +221,31 @@ async def crash_between_liquidation_and_sale(bench: Bench, made: Lending, user: 
             await bench.blocks_until(lambda: False)
     except* RuntimeError:
         pass
-    assert await made.weth.call("balanceOf", bench.keeper) > 0
+    assert await deployment.weth.call("balanceOf", bench.keeper) > 0
     assert store.read("SELECT count(*) FROM desk_acts") == [(1,)]
-    async with bench.runner(made.section(), Mode.LIVE, store) as runner:
+    async with bench.runner(deployment.section(), Mode.LIVE, store) as runner:
         await bench.blocks_until(lambda: bool(runner.ended))
         assert runner.ended == {"succeeded": 1}
         assert within(runner.realised, runner.predicted), runner.status()
-    assert await made.weth.call("balanceOf", bench.keeper) == 0
+    assert await deployment.weth.call("balanceOf", bench.keeper) == 0
     assert await bench.sent() - before == 2, "one liquidation, one sale"
     assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]
-    assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
+    assert (await deployment.aave.pool.call("getUserAccountData", user))[5] >= ETHER
 
 
 async def test_an_untrusted_policy_cannot_spend_beyond_the_task(anvil_binary: Path) -> None:
     async with bench_of(anvil_binary) as bench:
-        made = await lending(bench.harness)
-        await borrow(made, bench.harness.accounts[4], 15_000)
-        await fund(made, bench.keeper)
-        await made.feed.tx("updateAnswer", 1_750 * 10**8)
+        deployment = await lending(bench.harness)
+        await borrow(deployment, bench.harness.accounts[4], 15_000)
+        await fund(deployment, bench.keeper)
+        await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
         greedy = {"target": plugin("Giveaway")}
-        async with bench.runner(made.section(), Mode.LIVE, Store(":memory:"), **greedy) as runner:
+        async with bench.runner(
+            deployment.section(), Mode.LIVE, Store(":memory:"), **greedy
+        ) as runner:
             await bench.blocks_until(lambda: runner.ended["refused"] > 1)
             assert set(runner.ended) == {"refused"}
-        assert await made.usdc.call("balanceOf", bench.keeper) == 100_000 * USD
+        assert await deployment.usdc.call("balanceOf", bench.keeper) == 100_000 * USD
 
 
 async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
@@ -248,19 +253,23 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
 ) -> None:
     async with bench_of(anvil_binary, extra=("--auto-impersonate",)) as bench:
         harness = bench.harness
-        made = await lending(harness)
+        deployment = await lending(harness)
         people = [
             to_checksum_address((0xD0000 + number).to_bytes(20, "big")) for number in range(50)
         ]
         for place, person in enumerate(people):
             await harness.anvil.rpc.call("anvil_setBalance", [person, hex(10 * ETHER)])
-            await borrow(made, person, 6_000 + 190 * place)
+            await borrow(deployment, person, 6_000 + 190 * place)
         here = await harness.anvil.rpc.call("eth_blockNumber")
         target = target_of(
             harness.anvil.url,
             CHAIN,
-            (made.aave.pool.address, made.aave.data.address, made.aave.oracle.address),
-            {"WETH": made.weth.address, "USDC": made.usdc.address},
+            (
+                deployment.aave.pool.address,
+                deployment.aave.data.address,
+                deployment.aave.oracle.address,
+            ),
+            {"WETH": deployment.weth.address, "USDC": deployment.usdc.address},
             "WETH",
             0,
         )
@@ -355,8 +364,8 @@ async def liquidated_on(keeper: KeeperProcess, *venues: str) -> Any:
     with trio.move_on_after(scaled_timeout(60)):
         while not all(runners.get(name, {}).get("acts", {}).get("succeeded") for name in venues):
             await trio.sleep(0.3)
-            found = await keeper.status() or {}
-            runners = {runner["venue"]: runner for runner in found.get("desks", ())}
+            status = await keeper.status() or {}
+            runners = {runner["venue"]: runner for runner in status.get("desks", ())}
         return runners
     log = (keeper.home / "keeper.log").read_text()[-3_000:]
     raise AssertionError(f"not reached: {runners}\n{log}")
@@ -370,7 +379,7 @@ def recorded(keeper: KeeperProcess) -> list[Entry]:
 
 def viewed_for(entries: Sequence[Entry], result: ReceiptEntry) -> Viewed:
     """Return the view on which the policy predicted a result's profit."""
-    views = {(one.desk, one.view.view): one for one in entries if isinstance(one, Viewed)}
+    views = {(entry.desk, entry.view.view): entry for entry in entries if isinstance(entry, Viewed)}
     return next(
         views[entry.desk, entry.view]
         for entry in entries
@@ -389,12 +398,14 @@ def check_prediction(entries: Sequence[Entry], result: ReceiptEntry, view: Marke
     """
     (gas,) = view.gas
     units = next(task.gas_units for task in view.tasks if task.task == result.task)
-    receipts = [one for one in entries if isinstance(one, ReceiptEntry) and one.task == result.task]
-    paid = sum(one.gas_used * one.gas_price for one in receipts) * gas.coin_price // 10**20
+    receipts = [
+        entry for entry in entries if isinstance(entry, ReceiptEntry) and entry.task == result.task
+    ]
+    paid = sum(entry.gas_used * entry.gas_price for entry in receipts) * gas.coin_price // 10**20
     expected = units * gas.price_wei * gas.coin_price // 10**20
     assert result.status == 1
     assert within(result.realised + paid, result.predicted + expected), (result, paid, expected)
-    assert within(sum(one.gas_used for one in receipts), units, 200_000), (receipts, units)
+    assert within(sum(entry.gas_used for entry in receipts), units, 200_000), (receipts, units)
 
 
 async def test_the_node_liquidates_on_aave_and_perpetual_protocol_live(
@@ -414,11 +425,11 @@ async def works_on_venues(cluster: Cluster) -> None:
     anvil = cluster.chains[max(cluster.chains)]
     harness = EvmHarness(anvil)
     async with mining_at_once(anvil):
-        made = await lending(harness)
+        deployment = await lending(harness)
         user = harness.accounts[5]
-        await borrow(made, user, 15_000)
-        await fund(made, me)
-        perp = await perpetual(harness, made.usdc, me)
+        await borrow(deployment, user, 15_000)
+        await fund(deployment, me)
+        perp = await perpetual(harness, deployment.usdc, me)
     perps = {
         "kind": "perp_v2",
         "chain": anvil.chain,
@@ -431,30 +442,30 @@ async def works_on_venues(cluster: Cluster) -> None:
     }
     await keeper.stop()
     with (keeper.home / "keeper.toml").open("a") as file:
-        file.write(toml({"aave": made.section(), "perp": perps}))
+        file.write(toml({"aave": deployment.section(), "perp": perps}))
     async with mining_at_once(anvil):
-        await made.feed.tx("updateAnswer", 1_750 * 10**8)
+        await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
         await fall(harness, perp)
     await keeper.start()
     runners = await liquidated_on(keeper, "perp", "aave")
-    assert (await made.aave.pool.call("getUserAccountData", user))[5] >= ETHER
-    assert await made.weth.call("balanceOf", me) == 0, "what was seized is sold"
-    assert await made.usdc.call("balanceOf", me) > 100_000 * USD
+    assert (await deployment.aave.pool.call("getUserAccountData", user))[5] >= ETHER
+    assert await deployment.weth.call("balanceOf", me) == 0, "what was seized is sold"
+    assert await deployment.usdc.call("balanceOf", me) > 100_000 * USD
     trader = harness.accounts[2]
     left = await perp.balance.call("getTakerPositionSize", trader, perp.base.address)
     assert left < await perp.balance.call("getTakerPositionSize", me, perp.base.address) * 2
     await keeper.stop()
     entries = recorded(keeper)
-    results = [one for one in entries if isinstance(one, ReceiptEntry) and one.realised]
-    views = {one.task: viewed_for(entries, one) for one in results}
+    results = [entry for entry in entries if isinstance(entry, ReceiptEntry) and entry.realised]
+    views = {entry.task: viewed_for(entries, entry) for entry in results}
     for result in results:
         check_prediction(entries, result, views[result.task].view)
     for name, runner in runners.items():
-        own = [one for one in results if views[one.task].desk == name][
+        own = [entry for entry in results if views[entry.task].desk == name][
             : runner["acts"]["succeeded"]
         ]
-        assert runner["predicted_uusd"] == sum(one.predicted for one in own) > 0
-        assert runner["realised_uusd"] == sum(one.realised for one in own)
+        assert runner["predicted_uusd"] == sum(entry.predicted for entry in own) > 0
+        assert runner["realised_uusd"] == sum(entry.realised for entry in own)
         if name == "perp":
             assert own[0].gas_used == pytest.approx(LIQUIDATION_GAS, rel=0.1)
-    assert any(isinstance(one, Sealed) for one in entries)
+    assert any(isinstance(entry, Sealed) for entry in entries)

@@ -54,16 +54,16 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
 ) -> None:
     def swept(out: str, at_once: int) -> bytes:
         choices = {"min_profit": [0, 10**9]}
-        found = policies.sweep(
+        results = policies.sweep(
             series, "closer", choices, stretches=2, opening=SMALL, out=tmp_path / out,
             at_once=at_once,
         )  # fmt: skip
-        assert len(found.rows) == 4
-        assert found.best()[0]["net"] > found.best()[-1]["net"]
-        assert found.forward()[0]["net"] <= found.forward()[0]["best"]
+        assert len(results.rows) == 4
+        assert results.best()[0]["net"] > results.best()[-1]["net"]
+        assert results.forward()[0]["net"] <= results.forward()[0]["best"]
         return (tmp_path / out).read_bytes()
 
-    whole = swept("whole.csv", 2)
+    uninterrupted = swept("whole.csv", 2)
     calls = 0
     add = sweep._SavedRows.add
 
@@ -79,7 +79,7 @@ def test_a_sweep_has_the_same_bytes_however_it_was_made(
         swept("again.csv", 1)
     assert (tmp_path / "again.csv.part").exists()
     calls = 2
-    assert swept("again.csv", 1) == whole
+    assert swept("again.csv", 1) == uninterrupted
     assert calls == 2 + 4 - 1
     assert not (tmp_path / "again.csv.part").exists()
 
@@ -130,8 +130,8 @@ def test_every_real_day_is_read_from_its_public_file(tmp_path: Path) -> None:
 
 
 def test_a_real_day_without_its_file_says_where_it_is(tmp_path: Path) -> None:
-    words = ["backtest", "--scenario", "gmx-2025-11-11", "--data", str(tmp_path)]
-    done = CliRunner().invoke(app, words)
+    arguments = ["backtest", "--scenario", "gmx-2025-11-11", "--data", str(tmp_path)]
+    done = CliRunner().invoke(app, arguments)
     file = "arbitrum-GmxV2-0x70d95587d40a2caf56bd97485ab3eec10bee6336-2025-11-11.minute.csv"
     for part in (file, "zelos-alpha/demeter", "MIT", "--data"):
         assert part in str(done.exception)

@@ -48,7 +48,7 @@ class Members:
 
     def play(self, member: int, effects: tuple[Effect, ...], now: Instant) -> Signed | None:
         """Deliver messages until none is pending, and return the signatures, if any."""
-        queue, done = [(member, one) for one in effects], None
+        queue, done = [(member, pending) for pending in effects], None
         while queue:
             sender, effect = queue.pop(0)
             match effect:
@@ -58,11 +58,11 @@ class Members:
                     self.refused.append(effect)
                 case Send(to, message):
                     change = self.change.get(sender)
-                    told = message if change is None else change(message)
-                    if told is not None:
-                        self.sent.append(told)
-                        made = self.all[to].receive(sender, decode(encode(told)), now)
-                        queue += [(to, one) for one in made]
+                    delivered = message if change is None else change(message)
+                    if delivered is not None:
+                        self.sent.append(delivered)
+                        replies = self.all[to].receive(sender, decode(encode(delivered)), now)
+                        queue += [(to, pending) for pending in replies]
         return done
 
     def check(self, job: SigningJob, done: Signed) -> None:
@@ -79,10 +79,10 @@ def test_a_full_batch_takes_as_many_messages_as_one_digest(early: bool, messages
     for size in (1, MAX_DIGESTS):
         members = Members(3, 4)
         job = members.job(size)
-        for one in members.all:
-            one.allow(job)
-        for at, one in enumerate(members.all if early else ()):
-            members.play(at, one.offer(0, job.name), Instant(0.0))
+        for signer in members.all:
+            signer.allow(job)
+        for at, signer in enumerate(members.all if early else ()):
+            members.play(at, signer.offer(0, job.name), Instant(0.0))
         members.sent.clear()
         done = members.play(0, members.all[0].coordinate(Instant(0.0), job.name), Instant(0.0))
         assert done is not None
@@ -94,8 +94,8 @@ def test_a_full_batch_takes_as_many_messages_as_one_digest(early: bool, messages
 def test_nonces_of_restarted_members_are_requested_again() -> None:
     members = Members(3, 4)
     job = members.job(2)
-    for one in members.all:
-        one.allow(job)
+    for signer in members.all:
+        signer.allow(job)
     for at in (1, 2):
         members.play(at, members.all[at].offer(0, job.name), Instant(0.0))
         members.all[at].retain(())  # a restart: the nonces are gone
@@ -111,8 +111,8 @@ def test_nonces_of_restarted_members_are_requested_again() -> None:
 def test_a_member_signs_only_jobs_it_has_approved() -> None:
     members = Members(3, 4)
     job, other = members.job(2), members.job(2, seed=1)
-    for one in members.all[:2]:
-        one.allow(job)
+    for signer in members.all[:2]:
+        signer.allow(job)
     now = Instant(0.0)
     assert members.play(0, members.all[0].coordinate(now, job.name), now) is None
     assert members.all[0].coordinate(now, other.name) == ()
@@ -145,8 +145,8 @@ def test_a_bad_member_costs_one_attempt(fault: str) -> None:
         return message
 
     members.change[1] = bad
-    for one in members.all:
-        one.allow(job)
+    for signer in members.all:
+        signer.allow(job)
     now, done = Instant(0.0), None
     effects = members.all[0].coordinate(now, job.name)
     for _ in range(2):
@@ -173,8 +173,8 @@ def test_a_nonce_is_used_for_only_one_share() -> None:
 def test_malformed_frames_are_rejected() -> None:
     members = Members(3, 4)
     job = members.job(2)
-    for one in members.all:
-        one.allow(job)
+    for signer in members.all:
+        signer.allow(job)
     members.play(0, members.all[0].coordinate(Instant(0.0), job.name), Instant(0.0))
     for message in members.sent:
         raw = encode(message)

@@ -24,8 +24,8 @@ def check_key_works(shares: Sequence[KeyShare]) -> None:
     nonces = [generate_nonces(share, seeded(share.identifier)) for share in chosen]
     package = SigningPackage(b"m" * 32, sorted_commitments([n.commitments for n in nonces]))
     session = SigningSession(group, package)
-    made = [sign(session, share, n) for share, n in zip(chosen, nonces, strict=True)]
-    signature = aggregate(session, {share.identifier: share for share in made})
+    signature_shares = [sign(session, share, n) for share, n in zip(chosen, nonces, strict=True)]
+    signature = aggregate(session, {share.identifier: share for share in signature_shares})
     assert isinstance(signature, Signature)
     assert verify(group, b"m" * 32, signature)
 
@@ -183,8 +183,8 @@ def lower_threshold(net: Ceremonies, body: bytes) -> bytes:
 
 def rogue_key(net: Ceremonies, body: bytes) -> bytes | None:
     """Wait for another member's commitment, and send a copy of it with that member's proof."""
-    said = net.members[1]._messages.get((MessageKind.COMMIT, 0))
-    return said.body if said is not None else None
+    commit = net.members[1]._messages.get((MessageKind.COMMIT, 0))
+    return commit.body if commit is not None else None
 
 
 def other_proof(net: Ceremonies, body: bytes) -> bytes:
@@ -238,18 +238,18 @@ def test_the_sender_of_a_false_confirmation_to_all_is_blamed() -> None:
 
 
 def other_box(net: Ceremonies, body: bytes) -> bytes:
-    held = unpack(body)
-    return pack([box[:-1] + bytes([box[-1] ^ 1]) for box in held])
+    fields = unpack(body)
+    return pack([box[:-1] + bytes([box[-1] ^ 1]) for box in fields])
 
 
 def other_digest(net: Ceremonies, body: bytes) -> bytes:
-    held = unpack(body)
-    return pack([bytes(32), *held[1:]])
+    fields = unpack(body)
+    return pack([bytes(32), *fields[1:]])
 
 
 def box_of_another_share(net: Ceremonies, body: bytes) -> bytes:
-    held = unpack(body)
-    return pack([held[0], held[2], held[1], *held[3:]])
+    fields = unpack(body)
+    return pack([fields[0], fields[2], fields[1], *fields[3:]])
 
 
 @pytest.mark.parametrize("change", [other_box, box_of_another_share])

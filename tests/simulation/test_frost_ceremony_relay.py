@@ -16,10 +16,10 @@ def hello(net, author, number, terms=None):
 
 
 def second_hello(number):
-    def wire(net, sender, receiver, word):
-        if (sender, receiver, word.kind) == (CHEAT, VICTIM, MessageKind.HELLO):
+    def wire(net, sender, receiver, message):
+        if (sender, receiver, message.kind) == (CHEAT, VICTIM, MessageKind.HELLO):
             return (hello(net, CHEAT, number),)
-        return (word,)
+        return (message,)
 
     return wire
 
@@ -48,17 +48,17 @@ def test_a_newer_hello_shown_to_one_member_blames_only_its_author():
 
 @pytest.mark.parametrize("withheld", [MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL])
 def test_a_message_withheld_from_one_member_is_relayed(withheld):
-    def wire(net, sender, receiver, word):
-        return () if (sender, receiver, word.kind) == (CHEAT, VICTIM, withheld) else (word,)
+    def wire(net, sender, receiver, message):
+        return () if (sender, receiver, message.kind) == (CHEAT, VICTIM, withheld) else (message,)
 
     assert len(Ceremonies(3, 4, wire=wire, hello_number=5).run().shares()) == 4
 
 
 def test_replayed_hellos_of_an_honest_member_do_not_blame_it():
-    def wire(net, sender, receiver, word):
+    def wire(net, sender, receiver, message):
         if sender != CHEAT:
-            return (word,)
+            return (message,)
         old = [hello(net, VICTIM, number) for number in range(1, 13)]
-        return (word, *old, hello(net, VICTIM, 99, terms=bytes(32)))
+        return (message, *old, hello(net, VICTIM, 99, terms=bytes(32)))
 
     assert len(Ceremonies(3, 4, wire=wire, hello_number=50).run().shares()) == 4

@@ -42,13 +42,13 @@ def check_all_sealed(net: Net, views: Sequence[int], root: bytes = ROOT) -> None
 
 def shares_by_nonce(net: Net) -> None:
     """Assert that no published nonce was used for two different signature shares."""
-    asked: dict[tuple[int, int, int, int], SignRequest] = {}
+    requests: dict[tuple[int, int, int, int], SignRequest] = {}
     spent: dict[tuple[int, int, int], int] = {}
     for sender, receiver, message in net.sent:
         if isinstance(message, SignRequest):
-            asked[receiver, sender, message.view, message.attempt] = message
+            requests[receiver, sender, message.view, message.attempt] = message
         if isinstance(message, Share):
-            request = asked[sender, receiver, message.view, message.attempt]
+            request = requests[sender, receiver, message.view, message.attempt]
             own = [e for e in request.entries if e.commitments.identifier == sender + 1]
             key = (sender, own[0].handle.boot, own[0].handle.counter)
             assert spent.setdefault(key, message.z) == message.z
@@ -231,8 +231,8 @@ def test_nonce_requests_are_rate_limited_only_briefly() -> None:
     net.run(1.0)
     asked, now = net.signers[0], Instant(net.now)
     answers = [asked.receive(2, WantNonces(1), now) for _ in range(100)]
-    given = [effects for effects in answers if isinstance(effects[0], signer.Send)]
-    assert len(given) == signer.NONCE_REQUEST_BURST
+    offers = [effects for effects in answers if isinstance(effects[0], signer.Send)]
+    assert len(offers) == signer.NONCE_REQUEST_BURST
     (again,) = asked.receive(2, WantNonces(1), Instant(now + 1))
     assert isinstance(again, signer.Send)
 
@@ -308,7 +308,10 @@ def test_state_stays_bounded_under_a_flood() -> None:
     for view in range(10, 400):
         target.receive(1, dataclasses.replace(request, view=view))
         target.receive(1, Nonces(1, 1, view * 100, ()))
-    assert sum(len(held) for held in target._early_requests.values()) <= signer.MAX_EARLY_REQUESTS
+    assert (
+        sum(len(requests) for requests in target._early_requests.values())
+        <= signer.MAX_EARLY_REQUESTS
+    )
     for view in range(2, 300):
         net.final(view, ROOT, [0])
     assert len(target._views) <= signer.VIEW_WINDOW + 1

@@ -21,10 +21,10 @@ Wire = Callable[["Ceremonies", int, int, CeremonyMessage], Sequence[CeremonyMess
 
 
 def honest(
-    net: "Ceremonies", sender: int, receiver: int, word: CeremonyMessage
+    net: "Ceremonies", sender: int, receiver: int, message: CeremonyMessage
 ) -> Sequence[CeremonyMessage]:
     """Deliver the message unchanged."""
-    return (word,)
+    return (message,)
 
 
 @dataclass
@@ -90,9 +90,9 @@ class Ceremonies:
                     assert member not in self.outcomes
                     self.outcomes[member] = effect
 
-    def post(self, sender: int, receiver: int, word: CeremonyMessage) -> None:
+    def post(self, sender: int, receiver: int, message: CeremonyMessage) -> None:
         """Pass a message through the wire function and queue the result."""
-        for altered in self.wire(self, sender, receiver, word):
+        for altered in self.wire(self, sender, receiver, message):
             self.count += 1
             arrival = self.now + self.chance.uniform(0.01, 0.2)
             frame = altered.encode()
@@ -121,9 +121,9 @@ class Ceremonies:
                 _, _, sender, receiver, frame = heapq.heappop(self.queue)
                 started = receiver not in self.down and all(w[1] != receiver for w in waiting)
                 if started:
-                    word = CeremonyMessage.decode(frame)
+                    message = CeremonyMessage.decode(frame)
                     try:
-                        self.perform(receiver, self.members[receiver].receive(sender, word))
+                        self.perform(receiver, self.members[receiver].receive(sender, message))
                     except ValueError:
                         assert receiver in self.byzantine_members
                         self.down.add(receiver)
@@ -131,10 +131,10 @@ class Ceremonies:
                 _, i = min(due)
                 self.perform(i, self.members[i].tick(Instant(self.now)))
 
-    def forge(self, member: int, word: CeremonyMessage, body: bytes) -> CeremonyMessage:
+    def forge(self, member: int, message: CeremonyMessage, body: bytes) -> CeremonyMessage:
         """Return a word with another body, properly signed by its author."""
         return CeremonyMessage.make(
-            self.members[member]._session, word.kind, body, self.seeds[member]
+            self.members[member]._session, message.kind, body, self.seeds[member]
         )
 
     def shares(self) -> list[KeyShare]:

@@ -91,12 +91,12 @@ class Net:
         setup = SealSignerSetup(
             self.shares[Identifier(member + 1)], NETWORK, 1, self.leaders, self.timing
         )
-        held = {view: d for (who, view), d in self.locks.items() if who == member}
+        locked = {view: d for (owner, view), d in self.locks.items() if owner == member}
         self.signers[member] = self.kind(
             setup,
             boot=life,
             random_bytes=seeded((self.seed, member, life)),
-            locks=Locks(held, 0),
+            locks=Locks(locked, 0),
         )
         self.effects.setdefault(member, [])
         if member not in self.down:
@@ -118,8 +118,8 @@ class Net:
                         if other != member:
                             self.send(member, other, effect.message)
                 case signer.PersistLock():
-                    held = self.locks.setdefault((member, effect.view), effect.digest)
-                    assert held == effect.digest
+                    locked_digest = self.locks.setdefault((member, effect.view), effect.digest)
+                    assert locked_digest == effect.digest
                 case signer.RootSigned() | signer.ShareRefused():
                     pass
 

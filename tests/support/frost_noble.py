@@ -46,11 +46,11 @@ class Noble:
             text=True,
         )
 
-    def ask(self, verb: str, **fields: Any) -> dict[str, Any]:
+    def ask(self, command: str, **fields: Any) -> dict[str, Any]:
         """Return the answer to one request."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        self._process.stdin.write(json.dumps({"verb": verb, **fields}) + "\n")
+        self._process.stdin.write(json.dumps({"verb": command, **fields}) + "\n")
         self._process.stdin.flush()
         answer: dict[str, Any] = json.loads(self._process.stdout.readline())
         assert "error" not in answer, answer

@@ -139,8 +139,8 @@ def main() -> None:
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     children: dict[int, tuple[int, int]] = {}
     for line in sys.stdin:
-        verb, index, *rest = json.loads(line)
-        if verb == "start":
+        command, index, *rest = json.loads(line)
+        if command == "start":
             reads, writes = os.pipe()
             child = os.fork()
             if child == 0:
@@ -150,11 +150,11 @@ def main() -> None:
                 return
             os.close(reads)
             children[index] = (child, writes)
-        elif verb == "signal":
+        elif command == "signal":
             os.kill(children[index][0], rest[0])
             if rest[0] == signal.SIGKILL:
                 os.waitpid(children.pop(index)[0], 0)
-        elif verb == "tell":
+        elif command == "tell":
             os.write(children[index][1], (json.dumps(rest[0]) + "\n").encode())
     for child, _ in children.values():
         with suppress(ProcessLookupError):
@@ -180,10 +180,10 @@ class Fleet:
         self.listening_at: dict[int, float] = {}
         self._buffer = b""
 
-    def order(self, *words: Any) -> None:
+    def order(self, *command: Any) -> None:
         """Send a command to the zygote."""
         assert self.process.stdin is not None
-        self.process.stdin.write((json.dumps(words) + "\n").encode())
+        self.process.stdin.write((json.dumps(command) + "\n").encode())
         self.process.stdin.flush()
 
     def start(self, *indices: int) -> None:
@@ -221,14 +221,14 @@ class Fleet:
 
     def meshed(self, *indices: int) -> bool:
         """Return whether these nodes are all linked with each other."""
-        wanted = set(indices)
+        expected = set(indices)
         return all(
-            wanted - {i} <= set(self.states.get(i, {"linked": []})["linked"]) for i in wanted
+            expected - {i} <= set(self.states.get(i, {"linked": []})["linked"]) for i in expected
         )
 
-    def separated(self, some: Sequence[int], others: Sequence[int]) -> bool:
+    def separated(self, group: Sequence[int], others: Sequence[int]) -> bool:
         """Return whether none of some nodes reports a link to any of the others."""
-        return not any(set(self.states[i]["linked"]) & set(others) for i in some)
+        return not any(set(self.states[i]["linked"]) & set(others) for i in group)
 
     def wait_for_mesh(self) -> float:
         """Wait until all members are linked with each other, and return the time."""

@@ -9,13 +9,13 @@ _next = itertools.count(20_000 + os.getpid() % 500 * 20)
 
 def free_ports(count: int) -> list[int]:
     """Return ports that are free now."""
-    found: list[int] = []
-    while len(found) < count:
+    ports: list[int] = []
+    while len(ports) < count:
         port = 20_000 + (next(_next) - 20_000) % 10_000
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        found.append(port)
-    return found
+        ports.append(port)
+    return ports

@@ -133,13 +133,18 @@ class AttackTarget:
         self.port = ports[0]
         self.parts = [PeerProcess() for _ in PARTS]
         self.victim, _, self.honest = self.parts
-        theirs = [descriptor for part in self.parts for descriptor in part.theirs]
+        target_descriptors = [descriptor for part in self.parts for descriptor in part.theirs]
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.support.p2p_victim", *map(str, ports + theirs)],
+            [
+                sys.executable,
+                "-m",
+                "tests.support.p2p_victim",
+                *map(str, ports + target_descriptors),
+            ],
             cwd=ROOT,
-            pass_fds=theirs,
+            pass_fds=target_descriptors,
         )
-        for descriptor in theirs:
+        for descriptor in target_descriptors:
             os.close(descriptor)
         for part in self.parts:
             part.read()

@@ -98,8 +98,8 @@ def package(name: str) -> Path:
 @cache
 def feed_artifact() -> tuple[list[Any], str]:
     """Return ABI and bytecode of the movable feed."""
-    made = compile_code(FEED, output_formats=("abi", "bytecode"))
-    return made["abi"], made["bytecode"]
+    compiled = compile_code(FEED, output_formats=("abi", "bytecode"))
+    return compiled["abi"], compiled["bytecode"]
 
 
 class EvmHarness(ContractHarness):
@@ -114,8 +114,8 @@ class EvmHarness(ContractHarness):
         return await self.deploy(artifact["abi"], linked(artifact, libraries or {}), *args)
 
     def artifact(self, pack: str, path: str) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads((package(pack) / path).read_text())
-        return found
+        artifact: dict[str, Any] = json.loads((package(pack) / path).read_text())
+        return artifact
 
     def at(self, pack: str, path: str, address: str) -> Contract:
         return Contract(self, to_checksum_address(address), self.artifact(pack, path)["abi"])
@@ -152,10 +152,10 @@ async def deploy_aave(harness: EvmHarness) -> Aave:
         "SupplyLogic", "BorrowLogic", "LiquidationLogic", "EModeLogic", "BridgeLogic",
         "ConfiguratorLogic", "PoolLogic", "FlashLoanLogic",
     ):  # fmt: skip
-        made = await harness.make(
+        deployed = await harness.make(
             AAVE, _aave(f"protocol/libraries/logic/{name}.sol"), libraries=libraries
         )
-        libraries[name] = made.address
+        libraries[name] = deployed.address
     conf = "protocol/configuration"
     book = await harness.make(
         AAVE, _aave(f"{conf}/PoolAddressesProvider.sol"), "KeeperTest", harness.deployer
@@ -231,7 +231,7 @@ async def deploy_uniswap(harness: EvmHarness, weth: str) -> Uniswap:
     """Deploy Uniswap v3 core and periphery."""
     base = "artifacts/contracts"
     factory = await harness.make(CORE, f"{base}/UniswapV3Factory.sol/UniswapV3Factory.json")
-    made = [
+    deployed = [
         await harness.make(PERIPHERY, f"{base}/{path}", factory.address, weth, *more)
         for path, *more in (
             ("SwapRouter.sol/SwapRouter.json",),
@@ -239,7 +239,7 @@ async def deploy_uniswap(harness: EvmHarness, weth: str) -> Uniswap:
             ("lens/QuoterV2.sol/QuoterV2.json",),
         )
     ]
-    return Uniswap(factory, *made)
+    return Uniswap(factory, *deployed)
 
 
 async def add_pool(
@@ -307,7 +307,7 @@ async def deploy_perpetual(harness: EvmHarness, usdc: Contract, price: int) -> P
     factory = await harness.make(
         CORE, "artifacts/contracts/UniswapV3Factory.sol/UniswapV3Factory.json"
     )
-    to = {name: made.address for name, made in at.items()}
+    to = {name: deployed.address for name, deployed in at.items()}
     await at["ClearingHouseConfig"].tx("initialize")
     await at["QuoteToken"].tx("initialize", "vUSD", "vUSD")
     await at["MarketRegistry"].tx("initialize", factory.address, to["QuoteToken"])
@@ -371,12 +371,12 @@ async def deploy_perpetual(harness: EvmHarness, usdc: Contract, price: int) -> P
     await at["Exchange"].tx("setMaxTickCrossedWithinBlock", base.address, 1000)
     await harness.anvil.rpc.call("evm_increaseTime", [3600])
     await harness.anvil.mine()
-    made = Perpetual(
+    deployed = Perpetual(
         at["ClearingHouse"], at["AccountBalance"], at["Vault"], at["ClearingHouseConfig"], base,
         feed, usdc,
     )  # fmt: skip
-    await move_perpetual(harness, made, price * 10**8)
-    return made
+    await move_perpetual(harness, deployed, price * 10**8)
+    return deployed
 
 
 async def move_perpetual(harness: EvmHarness, perp: Perpetual, price: int) -> None:

@@ -51,9 +51,9 @@ async def deploy(
 
 
 def contract(spec: ChainSpec, name: str) -> bytes:
-    found = spec.contract(name)
-    assert found is not None
-    return found
+    address = spec.contract(name)
+    assert address is not None
+    return address
 
 
 def credit(spec: ChainSpec, account: bytes, limit: int) -> BatchCall:

@@ -30,8 +30,8 @@ async def sockets(
             await trio.sleep(0.001)
         yield
     finally:
-        for one in opened:
-            one.socket.close()
+        for stream in opened:
+            stream.socket.close()
 
 
 def test_idle_sockets(arena: AttackTarget) -> None:

@@ -20,8 +20,13 @@ _number = itertools.count(1)
 
 
 async def wrong_config(attacker: Attacker) -> None:
-    ours = committee()
-    other = Committee(ours.network, ours.epoch, ours.members, keccak(b"other parameters"))
+    honest_committee = committee()
+    other = Committee(
+        honest_committee.network,
+        honest_committee.epoch,
+        honest_committee.members,
+        keccak(b"other parameters"),
+    )
     stream = await attacker.stream(MESHSUB)
     for tick in range(40):
         seen = sign_observation(

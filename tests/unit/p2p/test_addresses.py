@@ -86,10 +86,10 @@ def test_our_record_supersedes_that_of_an_earlier_run() -> None:
     network.addresses = now
     network._sign_own_record()
     network._learn(OTHER, pack_records([make_record(SEED, PEER, 1 << 63, before)]))
-    (held,) = network.address_book.records()
-    assert (held.addresses, held.counter) == (now, (1 << 63) + 1)
+    (stored,) = network.address_book.records()
+    assert (stored.addresses, stored.counter) == (now, (1 << 63) + 1)
     network._learn(OTHER, pack_records([make_record(SEED, PEER, 1, before)]))
-    assert network.address_book.records() == (held,)
+    assert network.address_book.records() == (stored,)
 
 
 async def test_a_name_is_looked_up_when_it_is_dialled() -> None:

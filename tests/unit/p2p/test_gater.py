@@ -65,18 +65,18 @@ def test_metrics_drop_the_labels_of_former_keepers() -> None:
     bench = Bench()
     for peer in OTHERS:
         bench.gate.set_roles(frozenset({ME, MEMBER}), frozenset({peer}))
-        for one in (peer, MEMBER):
-            assert bench.take(one)
-            bench.gate.record_round_trip(one, 0.1)
-            bench.gate.record_lateness(one, 0.1)
-            bench.gate.count_sent(one, 1)
+        for sender in (peer, MEMBER):
+            assert bench.take(sender)
+            bench.gate.record_round_trip(sender, 0.1)
+            bench.gate.record_lateness(sender, 0.1)
+            bench.gate.count_sent(sender, 1)
         assert not bench.take(peer, bytes(200))
         bench.now += 10
     bench.gate.set_roles(frozenset({ME, MEMBER}), frozenset())
-    told = bench.metrics.exposition().decode()
-    assert all(peer_id_text(peer) not in told for peer in OTHERS)
+    exposition = bench.metrics.exposition().decode()
+    assert all(peer_id_text(peer) not in exposition for peer in OTHERS)
     label = f'peer="{peer_id_text(MEMBER)}",road="road"'
-    assert f"keeper_p2p_frames_total{{{label}}} {len(OTHERS)}.0" in told
+    assert f"keeper_p2p_frames_total{{{label}}} {len(OTHERS)}.0" in exposition
     assert bench.take(MEMBER)
     assert f"{{{label}}} {len(OTHERS) + 1}.0" in bench.metrics.exposition().decode()
 
@@ -102,8 +102,8 @@ def test_bytes_are_limited_beside_frames() -> None:
 
 def test_requests_have_their_own_rate() -> None:
     bench = Bench()
-    asked = sum(bench.gate.admit_request(MEMBER) for _ in range(1000))
-    assert asked == LIMITS.requests_burst
+    admitted = sum(bench.gate.admit_request(MEMBER) for _ in range(1000))
+    assert admitted == LIMITS.requests_burst
 
 
 def test_a_follower_gets_a_share_of_every_rate() -> None:
@@ -111,8 +111,8 @@ def test_a_follower_gets_a_share_of_every_rate() -> None:
     spoken = sum(bench.gate.admit_message(FOLLOWER, 1, 10) for _ in range(2000))
     assert spoken == int(LIMITS.frames_burst * LIMITS.follower_share)
     other = peer_id_of(bytes([77]) * 32)
-    asked = sum(bench.gate.admit_request(other) for _ in range(1000))
-    assert asked == LIMITS.requests_burst * LIMITS.follower_share
+    admitted = sum(bench.gate.admit_request(other) for _ in range(1000))
+    assert admitted == LIMITS.requests_burst * LIMITS.follower_share
     assert sum(bench.gate.admit_message(BONDED, 1, 10) for _ in range(2000)) == LIMITS.frames_burst
 
 
@@ -150,11 +150,11 @@ def test_a_bonded_keeper_without_a_seat_gets_points_for_a_flood() -> None:
 
 def test_a_member_over_its_rate_is_throttled_without_loss() -> None:
     bench = Bench()
-    taken = 0
+    admitted = 0
     for _ in range(100):
         bench.now += bench.gate.throttle_delay(MEMBER, 1) + 1e-9
-        taken += bench.take(MEMBER)
-    assert taken == 100
+        admitted += bench.take(MEMBER)
+    assert admitted == 100
     assert bench.now == pytest.approx(97 * BURST_FRAME_COST / LIMITS.frames_per_s, rel=0.01)
     assert bench.gate.throttle_delay(BONDED, 1) == 0
 

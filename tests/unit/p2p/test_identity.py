@@ -24,9 +24,9 @@ SEED = bytes(range(32))
 
 
 def test_equals_the_id_libp2p_derives() -> None:
-    theirs = ID.from_pubkey(create_new_key_pair(SEED).public_key)
-    assert peer_id_of(SEED) == theirs.to_bytes()
-    assert peer_id_text(peer_id_of(SEED)) == theirs.to_base58()
+    library_id = ID.from_pubkey(create_new_key_pair(SEED).public_key)
+    assert peer_id_of(SEED) == library_id.to_bytes()
+    assert peer_id_text(peer_id_of(SEED)) == library_id.to_base58()
 
 
 def test_text_round_trip() -> None:

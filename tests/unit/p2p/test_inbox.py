@@ -20,10 +20,10 @@ def put(box: FairInbox, peer: bytes, frame: bytes) -> None:
 
 
 def drain(box: FairInbox) -> list[tuple[bytes, bytes]]:
-    taken = []
+    received = []
     while (item := box.receive_nowait()) is not None:
-        taken.append((item.peer, item.frame))
-    return taken
+        received.append((item.peer, item.frame))
+    return received
 
 
 def test_takes_peers_in_turn() -> None:

@@ -32,18 +32,18 @@ def recipients(effects: Sequence[Effect]) -> list[int]:
 
 
 def test_own_messages_and_other_effects_are_never_delayed() -> None:
-    said = [Broadcast(vote(Kind.NOTARIZE, ME)), Noted(5, "entered"), Broadcast(BLOCK)]
-    held = echoes().delay(said[:2], 0.0)
-    assert list(held) == said[:2]
+    effects = [Broadcast(vote(Kind.NOTARIZE, ME)), Noted(5, "entered"), Broadcast(BLOCK)]
+    delayed = echoes().delay(effects[:2], 0.0)
+    assert list(delayed) == effects[:2]
 
 
 def test_a_certificate_reaches_far_members_at_once_and_near_ones_later() -> None:
-    one, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
-    assert recipients(one.delay([effect], 1.0)) == [3]
-    assert one.deadline == 1.0 + REBROADCAST_DELAY_S
-    assert one.due(1.0) == []
-    assert recipients(one.due(1.0 + REBROADCAST_DELAY_S)) == [1, 2]
-    assert one.due(9.0) == []
+    rebroadcaster, effect = echoes(far=(3,)), Broadcast(certificate(Kind.FINALIZE))
+    assert recipients(rebroadcaster.delay([effect], 1.0)) == [3]
+    assert rebroadcaster.deadline == 1.0 + REBROADCAST_DELAY_S
+    assert rebroadcaster.due(1.0) == []
+    assert recipients(rebroadcaster.due(1.0 + REBROADCAST_DELAY_S)) == [1, 2]
+    assert rebroadcaster.due(9.0) == []
 
 
 def test_nothing_is_delayed_if_all_members_are_distant() -> None:
@@ -52,42 +52,44 @@ def test_nothing_is_delayed_if_all_members_are_distant() -> None:
 
 
 def test_a_certificate_is_not_sent_to_a_member_that_has_it() -> None:
-    one = echoes()
-    one.on_message(1, vote(Kind.FINALIZE, 1))  # which needs the certificate of N
-    one.delay([Broadcast(certificate(Kind.NOTARIZE))], 0.0)
-    one.on_message(2, certificate(Kind.NOTARIZE))
-    assert recipients(one.due(1.0)) == [3]
+    rebroadcaster = echoes()
+    rebroadcaster.on_message(1, vote(Kind.FINALIZE, 1))  # which needs the certificate of N
+    rebroadcaster.delay([Broadcast(certificate(Kind.NOTARIZE))], 0.0)
+    rebroadcaster.on_message(2, certificate(Kind.NOTARIZE))
+    assert recipients(rebroadcaster.due(1.0)) == [3]
 
 
 def test_nothing_is_rebroadcast_after_all_members_voted() -> None:
-    one = echoes()
+    rebroadcaster = echoes()
     for member in range(3):
-        one.on_message(member, vote(Kind.FINALIZE, member))
-    one.delay([Broadcast(certificate(Kind.FINALIZE)), Send(3, vote(Kind.FINALIZE, 1))], 0.0)
-    one.on_message(3, vote(Kind.FINALIZE, 3))
-    assert one.due(1.0) == []
+        rebroadcaster.on_message(member, vote(Kind.FINALIZE, member))
+    rebroadcaster.delay(
+        [Broadcast(certificate(Kind.FINALIZE)), Send(3, vote(Kind.FINALIZE, 1))], 0.0
+    )
+    rebroadcaster.on_message(3, vote(Kind.FINALIZE, 3))
+    assert rebroadcaster.due(1.0) == []
 
 
 def test_relayed_votes_do_not_suppress_a_rebroadcast() -> None:
-    one = echoes()
-    one.delay([Broadcast(certificate(Kind.FINALIZE))], 0.0)
+    rebroadcaster = echoes()
+    rebroadcaster.delay([Broadcast(certificate(Kind.FINALIZE))], 0.0)
     for member in range(4):
-        one.on_message(2, vote(Kind.FINALIZE, member))
-    assert recipients(one.due(1.0)) == [1, 2, 3]
+        rebroadcaster.on_message(2, vote(Kind.FINALIZE, member))
+    assert recipients(rebroadcaster.due(1.0)) == [1, 2, 3]
 
 
 def test_a_vote_for_another_block_keeps_the_rebroadcast() -> None:
-    one = echoes()
+    rebroadcaster = echoes()
     for member, digest in ((0, DIGEST), (1, DIGEST), (2, DIGEST), (3, OTHER)):
-        one.on_message(member, vote(Kind.FINALIZE, member, digest))
-    one.delay([Broadcast(certificate(Kind.FINALIZE))], 0.0)
-    assert recipients(one.due(1.0)) == [1, 2, 3]
+        rebroadcaster.on_message(member, vote(Kind.FINALIZE, member, digest))
+    rebroadcaster.delay([Broadcast(certificate(Kind.FINALIZE))], 0.0)
+    assert recipients(rebroadcaster.due(1.0)) == [1, 2, 3]
 
 
 def test_a_block_goes_to_those_that_did_not_vote_for_it() -> None:
-    one = echoes()
-    one.on_message(1, BLOCK)
-    one.on_message(2, vote(Kind.NOTARIZE, 2))
-    one.on_message(3, vote(Kind.NOTARIZE, 3, OTHER))
-    one.delay([Send(2, BLOCK), Send(3, BLOCK)], 0.0)
-    assert recipients(one.due(1.0)) == [3]
+    rebroadcaster = echoes()
+    rebroadcaster.on_message(1, BLOCK)
+    rebroadcaster.on_message(2, vote(Kind.NOTARIZE, 2))
+    rebroadcaster.on_message(3, vote(Kind.NOTARIZE, 3, OTHER))
+    rebroadcaster.delay([Send(2, BLOCK), Send(3, BLOCK)], 0.0)
+    assert recipients(rebroadcaster.due(1.0)) == [3]

@@ -15,7 +15,11 @@ def test_an_envelope_is_accepted_once_and_only_while_it_is_recent():
     origin, target = Relay(SEEDS[0], A), Relay(SEEDS[1], B)
     first, second, third = (open_envelope(origin.wrap(B, b"vote", NOW)) for _ in range(3))
     assert (first.origin, first.target, first.frame) == (A, B, b"vote")
-    assert [target.is_new(one, NOW) for one in (second, first, first)] == [True, True, False]
+    assert [target.is_new(envelope, NOW) for envelope in (second, first, first)] == [
+        True,
+        True,
+        False,
+    ]
     assert not target.is_new(third, NOW + 2 * relay.MAX_AGE_NS)
 
 

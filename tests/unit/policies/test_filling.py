@@ -30,7 +30,7 @@ FREE = FillingConfig(return_ppm=0, holding_ppm_per_day=0, least_profit=0, least_
 
 def order(number: int = 1, **changes: Any) -> Order:
     """100 given on chain 1 for 99 on chain 2, within a minute."""
-    made = Order(
+    default = Order(
         order=bytes([number]) * 32,
         origin=1,
         destination=2,
@@ -41,11 +41,11 @@ def order(number: int = 1, **changes: Any) -> Order:
         asked_amount=Wide(99 * USD),
         deadline_ms=NOW + 60_000,
     )
-    return msgspec.structs.replace(made, **changes)
+    return msgspec.structs.replace(default, **changes)
 
 
 def view(*orders: Order, **changes: Any) -> MarketView:
-    made = MarketView(
+    default = MarketView(
         view=7,
         now_ms=NOW,
         seed=1,
@@ -54,7 +54,7 @@ def view(*orders: Order, **changes: Any) -> MarketView:
         inventory=(Holding(2, USDC, Wide(1_000 * USD)),),
         orders=orders,
     )
-    return msgspec.structs.replace(made, **changes)
+    return msgspec.structs.replace(default, **changes)
 
 
 def decide(seen: MarketView, config: FillingConfig = FREE) -> list[Any]:
@@ -142,8 +142,8 @@ def test_what_an_account_needs_comes_first_and_for_less() -> None:
     )
     strict = msgspec.structs.replace(FREE, least_profit=1)
     decisions = decide(view(*orders), strict)
-    assert [one.task[0] for one in decisions] == [3, 2, 1, 4]
-    assert [type(one) for one in decisions] == [Act, Act, Act, Skip]
+    assert [decision.task[0] for decision in decisions] == [3, 2, 1, 4]
+    assert [type(decision) for decision in decisions] == [Act, Act, Act, Skip]
     # a rescue is no gift: below cost it is left too
     (skip,) = decide(view(order(asked_amount=Wide(99_500_001), needed_ms=NOW + 1)), strict)
     assert isinstance(skip, Skip)
@@ -151,11 +151,11 @@ def test_what_an_account_needs_comes_first_and_for_less() -> None:
 
 def test_funds_are_spent_once_whatever_the_order_of_the_list() -> None:
     orders = [order(at, asked_amount=Wide((90 + at) * USD)) for at in range(1, 6)]
-    held = {"inventory": (Holding(2, USDC, Wide(190 * USD)),)}
-    one, other = decide(view(*orders, **held)), decide(view(*reversed(orders), **held))
-    assert one == other
-    taken = [act.task[0] for act in one if isinstance(act, Act)]
-    assert taken == [1, 2]  # the two that bring most, and no third
+    funds = {"inventory": (Holding(2, USDC, Wide(190 * USD)),)}
+    forward, other = decide(view(*orders, **funds)), decide(view(*reversed(orders), **funds))
+    assert forward == other
+    filled = [act.task[0] for act in forward if isinstance(act, Act)]
+    assert filled == [1, 2]  # the two that bring most, and no third
 
 
 @pytest.mark.parametrize(("max_rebate", "rebate"), [(USD, 400_000), (7, 7)])

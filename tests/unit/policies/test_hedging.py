@@ -37,10 +37,10 @@ EXACT = HedgingConfig(band=1_000 * USD, start_ppm=PPM, target_ppm=0)
 
 
 def place(chain: int, **changes: Any) -> Venue:
-    made = Venue(
+    default = Venue(
         ONE, chain, bytes([chain]) * 20, MARKET, 100_000 * USD, NOW + HOUR, 500, 0, 0, 10_000
     )
-    return msgspec.structs.replace(made, **changes)
+    return msgspec.structs.replace(default, **changes)
 
 
 def perp(chain: int, size: int) -> Leg:
@@ -49,7 +49,7 @@ def perp(chain: int, size: int) -> Leg:
 
 def view(*legs: Leg, venues: tuple[Venue, ...] = (), **changes: Any) -> MarketView:
     """An account with some legs, ETH at 2,000 dollars, two venues alike."""
-    made = MarketView(
+    default = MarketView(
         view=7,
         now_ms=NOW,
         seed=1,
@@ -62,7 +62,7 @@ def view(*legs: Leg, venues: tuple[Venue, ...] = (), **changes: Any) -> MarketVi
         gas=tuple(Gas(chain, 10**7, 2_000 * 10**8) for chain in (1, 2)),
         venues=venues or (place(1), place(2)),
     )
-    return msgspec.structs.replace(made, **changes)
+    return msgspec.structs.replace(default, **changes)
 
 
 def trades(seen: MarketView, config: HedgingConfig = EXACT) -> list[tuple[int, str, int]]:
@@ -138,13 +138,16 @@ def test_the_cheaper_venue_is_taken(first: dict[str, int], second: dict[str, int
 
 
 def test_a_trade_stays_within_every_limit_and_goes_on_elsewhere() -> None:
-    held = (Holding(1, WETH, Wide(20 * UNIT)),)
+    inventory = (Holding(1, WETH, Wide(20 * UNIT)),)
     capacities = (place(1, room=6_000 * USD), place(2))
-    assert trades(view(venues=capacities, inventory=held)) == [(2, "open", -20)]
+    assert trades(view(venues=capacities, inventory=inventory)) == [(2, "open", -20)]
     capacities = (place(1, room=6_000 * USD, fee_ppm=100), place(2))
-    assert trades(view(venues=capacities, inventory=held)) == [(1, "open", -3), (2, "open", -17)]
+    assert trades(view(venues=capacities, inventory=inventory)) == [
+        (1, "open", -3),
+        (2, "open", -17),
+    ]
     small = msgspec.structs.replace(EXACT, most_value=8_000 * USD)
-    assert trades(view(inventory=held), small) == [(1, "open", -4), (2, "open", -4)]
+    assert trades(view(inventory=inventory), small) == [(1, "open", -4), (2, "open", -4)]
 
 
 @pytest.mark.parametrize(
@@ -175,8 +178,11 @@ def test_it_never_meets_itself() -> None:
 
 
 def test_orders_that_wait_are_not_placed_again() -> None:
-    held = (Holding(1, WETH, Wide(5 * UNIT)),)
-    assert trades(view(venues=(place(1, waiting=Wide(-5 * UNIT)), place(2)), inventory=held)) == []
+    inventory = (Holding(1, WETH, Wide(5 * UNIT)),)
+    assert (
+        trades(view(venues=(place(1, waiting=Wide(-5 * UNIT)), place(2)), inventory=inventory))
+        == []
+    )
 
 
 def played(hedged: bool) -> HedgingSimulator:

@@ -107,35 +107,35 @@ def skip(view: MarketView, **config: int | bool) -> str:
 
 def test_a_perp_is_closed_as_little_as_restores_the_target() -> None:
     view = perp_view()
-    found = act(view)
-    closed = int(found.size) * 2000 // 10**12
+    bid = act(view)
+    closed = int(bid.size) * 2000 // 10**12
     equity = 80_000_000 - closed * 2 // 100
     requirement = 100_000_000 - closed * 5 // 100
     assert equity * PPM >= 1_020_000 * requirement
     assert closed < 2_000_000_000
     less = closed - 1_000
     assert (80_000_000 - less * 2 // 100) * PPM < 1_020_000 * (100_000_000 - less * 5 // 100)
-    assert found.profit == closed * 2 // 100 - 800_000  # gas: 400,000 at 1 gwei, ETH at 2,000
+    assert bid.profit == closed * 2 // 100 - 800_000  # gas: 400,000 at 1 gwei, ETH at 2,000
 
 
 def test_a_task_that_was_sized_by_agreement_is_closed_in_full() -> None:
     view = perp_view(equity=150_000_000)  # above its requirement: short only at the venue
     task = change(view.tasks[0], terms=(Term(WETH, 20_000),), max_size=Wide(3 * 10**17))
-    found = act(change(view, tasks=(task,)))
-    assert found.size == 3 * 10**17
-    assert found.profit == 600_000_000 * 2 // 100 - 800_000
+    bid = act(change(view, tasks=(task,)))
+    assert bid.size == 3 * 10**17
+    assert bid.profit == 600_000_000 * 2 // 100 - 800_000
 
 
 def test_lending_repays_to_the_target_and_names_the_collateral() -> None:
-    found = act(lending_view(1_800))
-    repaid = int(found.size)
+    bid = act(lending_view(1_800))
+    repaid = int(bid.size)
     assert 0 < repaid < 15_000 * 10**6
     debt = 15_000 * 10**6 - repaid
     collateral = 18_000 * 10**6 - repaid * 105 // 100
     assert collateral * 825_000 >= 1_019_999 * debt
-    (step,) = found.steps
+    (step,) = bid.steps
     assert dict(step.blobs)["collateral"] == WETH
-    plan = plan_of(1, found)
+    plan = plan_of(1, bid)
     assert check_plan(plan) is None
     assert plan.steps[0].kind is StepKind.LIQUIDATE
     assert plan.steps[0].arg("size") == repaid
@@ -156,10 +156,10 @@ def test_the_best_collateral_after_its_sale_is_chosen() -> None:
             change(view.tasks[0], terms=(Term(WETH, 50_000, 825_000), Term(WBTC, 50_000, 780_000))),
         ),
     )
-    found = act(view)
-    assert dict(found.steps[0].blobs)["collateral"] == WBTC
-    assert [step.kind for step in found.steps] == ["liquidate", "swap"]
-    assert found.steps[1].needs == ("liquidate",)
+    bid = act(view)
+    assert dict(bid.steps[0].blobs)["collateral"] == WBTC
+    assert [step.kind for step in bid.steps] == ["liquidate", "swap"]
+    assert bid.steps[1].needs == ("liquidate",)
 
 
 def test_a_sale_is_no_larger_than_its_depth_pays_for() -> None:
@@ -214,8 +214,8 @@ def test_a_sale_is_planned_only_where_it_pays_what_was_repaid() -> None:
 
 def test_reserved_funds_are_not_spent() -> None:
     view = lending_view()
-    held = Holding(CHAIN, USDC, Wide(20_000 * 10**6), Wide(0), Wide(19_000 * 10**6))
-    assert int(act(change(view, inventory=(held,))).size) <= 1_000 * 10**6
+    holding = Holding(CHAIN, USDC, Wide(20_000 * 10**6), Wide(0), Wide(19_000 * 10**6))
+    assert int(act(change(view, inventory=(holding,))).size) <= 1_000 * 10**6
 
 
 def test_bonds_and_funds_are_spent_once_over_tasks() -> None:
@@ -223,10 +223,10 @@ def test_bonds_and_funds_are_spent_once_over_tasks() -> None:
     twin = change(view.tasks[0], task=b"\x03" * 32)
     both = change(view, tasks=(*view.tasks, twin), bond_free=1_500_000)
     decisions, _ = Liquidation().decide(both, b"")
-    assert [type(one) for one in decisions] == [Act, Skip]
+    assert [type(decision) for decision in decisions] == [Act, Skip]
     rich = change(view, tasks=(*view.tasks, twin))
     decisions, _ = Liquidation().decide(rich, b"")
-    total = sum(int(one.size) for one in decisions if isinstance(one, Act))
+    total = sum(int(decision.size) for decision in decisions if isinstance(decision, Act))
     assert total <= 20_000 * 10**6
 
 
@@ -246,8 +246,8 @@ def test_a_volume_cap_holds_over_views_and_then_opens() -> None:
 
 
 def test_the_bid_is_a_share_of_what_is_above_the_least_profit() -> None:
-    found = act(perp_view(), bid_share_ppm=500_000, min_profit=2_000_000)
-    assert found.price == (found.profit - 2_000_000) // 2
+    bid = act(perp_view(), bid_share_ppm=500_000, min_profit=2_000_000)
+    assert bid.price == (bid.profit - 2_000_000) // 2
     assert "leave" in skip(perp_view(), min_profit=10**12)
 
 
@@ -261,20 +261,20 @@ def test_deleverage_touches_only_what_it_was_given() -> None:
     view = perp_view(101_000_000)
     assert Deleverage().decide(view, b"") == ([], b"")
     policy = Deleverage(DeleverageConfig(accounts=(ALICE.hex(),)))
-    (found,), _ = policy.decide(view, b"")
-    assert isinstance(found, Act)
-    assert found.price == 0
-    closed = int(found.size) * 2000 // 10**12
+    (decision,), _ = policy.decide(view, b"")
+    assert isinstance(decision, Act)
+    assert decision.price == 0
+    closed = int(decision.size) * 2000 // 10**12
     assert (101_000_000 - closed // 1000) * PPM >= 1_149_999 * (100_000_000 - closed // 20)
-    assert check_plan(plan_of(1, found)) is None
+    assert check_plan(plan_of(1, decision)) is None
     (blind,), _ = policy.decide(change(view, prices=()), b"")
     assert isinstance(blind, Skip)
     assert policy.decide(perp_view(106_000_000), b"") == ([], b"")
 
 
 def test_the_observer_skips_everything() -> None:
-    (found,), state = Observer().decide(lending_view(), b"kept")
-    assert isinstance(found, Skip)
+    (decision,), state = Observer().decide(lending_view(), b"kept")
+    assert isinstance(decision, Skip)
     assert state == b"kept"
 
 

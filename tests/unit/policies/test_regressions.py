@@ -66,9 +66,9 @@ def test_repeat_events_for_one_account_are_checked_again() -> None:
     for equity_ppm in (900_000, 700_000, 500_000):
         account = view.accounts[0]
         sicker = change(account, equity=account.requirement * equity_ppm // 1_000_000)
-        (found,), state = policy.decide(change(view, accounts=(sicker,)), state)
-        assert isinstance(found, Act)
-        sizes.append(found.size)
+        (decision,), state = policy.decide(change(view, accounts=(sicker,)), state)
+        assert isinstance(decision, Act)
+        sizes.append(decision.size)
     assert sizes == sorted(set(sizes)), "the same task is sized anew, not remembered"
 
 
@@ -77,7 +77,7 @@ def test_duplicate_tasks_are_suppressed() -> None:
     once, _ = Liquidation().decide(view, b"")
     twice, _ = Liquidation().decide(change(view, tasks=view.tasks + view.tasks), b"")
     assert list(once) == list(twice)
-    assert len({one.task for one in twice}) == 3
+    assert len({decision.task for decision in twice}) == 3
     assert task_of(b"a") == task_of(b"a"), "one reduction per account is open at a time"
 
 
@@ -124,9 +124,9 @@ async def test_a_parameter_change_invalidates_what_was_planned() -> None:
         assert host.last is not None
         await host.reload({"amount": 9})
         assert host.last is None, "nothing decided under the old settings is left to act on"
-        (found,) = await host.decide(view)
-        assert isinstance(found, Act)
-        assert found.price == 9
+        (decision,) = await host.decide(view)
+        assert isinstance(decision, Act)
+        assert decision.price == 9
         nursery.cancel_scope.cancel()
 
 
@@ -143,10 +143,10 @@ def test_unreadable_pending_state_blocks_spending() -> None:
     )
     blind = change(view, accounts=(debt,), tasks=(lending,), inventory=())
     flying = change(blind, inventory=(Holding(CHAIN, ETH, Wide(0), Wide(10**20)),))
-    for one in (blind, flying):
-        (found,), _ = Liquidation().decide(one, b"")
-        assert isinstance(found, Skip)
-        assert "no free" in found.why
+    for unfunded in (blind, flying):
+        (decision,), _ = Liquidation().decide(unfunded, b"")
+        assert isinstance(decision, Skip)
+        assert "no free" in decision.why
 
 
 def test_a_rebalance_waits_while_pending_state_is_unreadable() -> None:
@@ -156,7 +156,7 @@ def test_a_rebalance_waits_while_pending_state_is_unreadable() -> None:
 
     def moves(view: MarketView) -> int:
         decisions, _ = Routing(config).decide(view, b"")
-        return sum(isinstance(one, Act) for one in decisions)
+        return sum(isinstance(decision, Act) for decision in decisions)
 
     assert moves(short) == 1
     for blind in (short.inventory[:1], short.inventory[1:]):
@@ -173,14 +173,14 @@ def test_a_bid_below_the_reserve_is_never_made() -> None:
     (free,), _ = Liquidation().decide(view, b"")
     assert isinstance(free, Act)
     dear = change(view, tasks=(change(view.tasks[0], reserve=free.price + 1),))
-    (found,), _ = Liquidation().decide(dear, b"")
-    assert isinstance(found, Skip)
-    assert "reserve" in found.why
+    (decision,), _ = Liquidation().decide(dear, b"")
+    assert isinstance(decision, Skip)
+    assert "reserve" in decision.why
 
 
 def test_a_missing_price_refuses_instead_of_skipping_the_check() -> None:
     view = market_view(1, accounts=1)
     for prices in ((), view.prices[1:], (change(view.prices[0], price=0), view.prices[1])):
-        (found,), _ = Liquidation().decide(change(view, prices=prices), b"")
-        assert isinstance(found, Skip)
-        assert "no price for ETH-USD" in found.why
+        (decision,), _ = Liquidation().decide(change(view, prices=prices), b"")
+        assert isinstance(decision, Skip)
+        assert "no price for ETH-USD" in decision.why

@@ -45,11 +45,11 @@ def test_the_cheap_lane_is_used_unless_the_place_would_run_empty_first():
 
 def test_it_earns_more_than_an_even_split_and_misses_nothing_on_the_sample_day():
     baseline = f"{even_split.__file__}:EvenSplit"
-    (ours,), (simple,) = policies.run(
+    (routing,), (simple,) = policies.run(
         "sample", "routing", baseline, opening=Opening(1, 1, 20)
     ).scores
-    assert ours.lost == 0
-    assert ours.net > simple.net > 0
+    assert routing.lost == 0
+    assert routing.net > simple.net > 0
 
 
 def first_decision(**fields):

@@ -28,18 +28,18 @@ def read(folder: Path, text: str) -> config.Config:
 
 
 def test_a_rendered_file_is_read_back(tmp_path: Path) -> None:
-    found = read(tmp_path, TEXT)
-    assert (found.node.mode, found.endpoints) == ("dry", ENDPOINTS)
-    assert found.password_file == Path.home() / "word"
-    assert found.policies == {"liquidation": "closer"}
-    assert template.file_text(found) == TEXT
+    settings = read(tmp_path, TEXT)
+    assert (settings.node.mode, settings.endpoints) == ("dry", ENDPOINTS)
+    assert settings.password_file == Path.home() / "word"
+    assert settings.policies == {"liquidation": "closer"}
+    assert template.file_text(settings) == TEXT
 
 
 def test_a_missing_chain_error_names_the_section_to_add(tmp_path: Path) -> None:
-    found = read(tmp_path, TEXT).endpoints
+    endpoints = read(tmp_path, TEXT).endpoints
     with pytest.raises(ConfigError, match=r"chain 5; at .*keeper.toml; add \[chains.5\]"):
-        found[ChainId(5)]
-    assert found.get(ChainId(5)) is None
+        endpoints[ChainId(5)]
+    assert endpoints.get(ChainId(5)) is None
 
 
 def test_commented_out_values_equal_the_defaults(tmp_path: Path) -> None:

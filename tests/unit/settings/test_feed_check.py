@@ -24,6 +24,6 @@ from keeper.settings.parameters import Parameters
     ],
 )
 def test_only_a_feed_that_is_certainly_wrong_is_reported(name, description, dollars, cause):
-    found = wrong_feed(Parameters.devnet([1]).margin, name, description, dollars * 10**8)
-    assert cause in found
-    assert bool(found) == bool(cause)
+    problem = wrong_feed(Parameters.devnet([1]).margin, name, description, dollars * 10**8)
+    assert cause in problem
+    assert bool(problem) == bool(cause)

@@ -25,7 +25,7 @@ class LaterChain(ChainSpec):
 
 def later(**values: str) -> network.NetworkSpec:
     chain = SPEC.chains[0]
-    row = {each.name: getattr(chain, each.name) for each in fields(chain)}
+    row = {field.name: getattr(chain, field.name) for field in fields(chain)}
     return replace(SPEC, chains=(LaterChain(**row, **values),))
 
 

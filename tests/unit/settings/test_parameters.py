@@ -89,7 +89,7 @@ def test_invalid_sets_are_rejected(wrong: Parameters, word: str) -> None:
 
 def numbers(value: object) -> int:
     if dataclasses.is_dataclass(value):
-        fields = [one.name for one in dataclasses.fields(value) if one.init]
+        fields = [field.name for field in dataclasses.fields(value) if field.init]
         return sum(numbers(getattr(value, name)) for name in fields)
     return sum(map(numbers, value)) if isinstance(value, tuple) else isinstance(value, int)
 
@@ -97,12 +97,12 @@ def numbers(value: object) -> int:
 def grown(value: Any, factor: int) -> Any:
     """Return a value whose every number is multiplied; names stay."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        names = [one.name for one in dataclasses.fields(value) if one.init]
-        kept = {"decimals", "group", "chain", "bridge_class"} | FIXED_FIELDS
-        kept |= {"initial_ppm"} if factor > 100 else set()
+        names = [field.name for field in dataclasses.fields(value) if field.init]
+        unchanged = {"decimals", "group", "chain", "bridge_class"} | FIXED_FIELDS
+        unchanged |= {"initial_ppm"} if factor > 100 else set()
         return replace(
             value,
-            **{n: grown(getattr(value, n), factor) for n in names if n not in kept},
+            **{n: grown(getattr(value, n), factor) for n in names if n not in unchanged},
         )
     if isinstance(value, tuple):
         return tuple(grown(item, factor) for item in value)

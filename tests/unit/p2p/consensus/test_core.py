@@ -124,10 +124,10 @@ def seen(tick: int, signers: Sequence[int] = (0, 1, 2)) -> tuple[SignedObservati
 def block(bench: Bench, view: int = 1, tick: int = 1, **changes: Any) -> Proposal:
     leader = bench.core.leader(view)
     attached = seen(tick)
-    made = bench.application.propose(Candidate(COMMITTEE.config, view, tick, attached))
-    assert made is not None
+    proposed = bench.application.propose(Candidate(COMMITTEE.config, view, tick, attached))
+    assert proposed is not None
     draft = Proposal(
-        1, view, 0, COMMITTEE.config, tick, made.payload, made.root, attached, (), leader,
+        1, view, 0, COMMITTEE.config, tick, proposed.payload, proposed.root, attached, (), leader,
         bytes(64),
     )  # fmt: skip
     draft = replace(draft, **changes)
@@ -363,9 +363,9 @@ def test_conflicting_votes_are_reported_as_evidence_once(bench: Bench) -> None:
     a = bench.others[0]
     bench.hear(a, vote(a, Kind.NOTARIZE, 1))
     effects = bench.hear(a, vote(a, Kind.FINALIZE, 1, keccak(b"other")))
-    found = [e.evidence for e in effects if isinstance(e, Equivocated)]
-    assert [one.culprit for one in found] == [a]
-    assert bench.log.evidence() == tuple(found)
+    evidence = [e.evidence for e in effects if isinstance(e, Equivocated)]
+    assert [pair.culprit for pair in evidence] == [a]
+    assert bench.log.evidence() == tuple(evidence)
     more = bench.hear(a, vote(a, Kind.NULLIFY, 1))
     assert not any(isinstance(e, Equivocated) for e in more)
     assert not any(
@@ -429,14 +429,14 @@ def test_votes_are_resent_until_the_view_ends(bench: Bench) -> None:
 def test_a_missing_body_is_requested_from_its_signers(bench: Bench) -> None:
     signers = [bench.others[0], bench.others[1], bench.others[2]]
     bench.hear(bench.others[0], proof(Kind.FINALIZE, 1, signers=sorted(signers)))
-    asked = set()
+    asked_members = set()
     for _ in range(3):
         now = bench.core.deadline or 0.0
         for effect in bench.do(bench.core.tick(now)):
             if isinstance(effect, Send) and isinstance(effect.message, Need):
                 assert effect.message.view == 1
-                asked.add(effect.member)
-    assert asked == set(signers)
+                asked_members.add(effect.member)
+    assert asked_members == set(signers)
 
 
 def test_a_core_with_an_unopened_log_does_not_vote(bench: Bench) -> None:
@@ -463,15 +463,15 @@ def test_requests_of_a_member_are_rate_limited(bench: Bench) -> None:
 
 def test_a_member_that_only_claims_to_be_ahead_leaves_turns_to_others(bench: Bench) -> None:
     byzantine, honest = bench.others[:2]
-    asked: list[int] = []
+    asked_members: list[int] = []
     for step in range(300):
         now = 2.0 + step * 0.01
         for member in (byzantine, byzantine, honest):  # the Byzantine member is always first
             beat = Heartbeat(1, COMMITTEE.config, 90, 90, D, (), 1, 0)
             effects = bench.hear(member, beat, now)
-            asked += [e.member for e in effects if isinstance(e, Send)]
-    assert asked.count(honest) >= 4
-    assert 4 <= asked.count(byzantine) <= asked.count(honest) + 1
+            asked_members += [e.member for e in effects if isinstance(e, Send)]
+    assert asked_members.count(honest) >= 4
+    assert 4 <= asked_members.count(byzantine) <= asked_members.count(honest) + 1
     alone = [
         e
         for step in range(300)
@@ -513,8 +513,12 @@ class LargePayloads(ToyApplication):
     """An application with a large payload in every view."""
 
     def propose(self, candidate: Candidate) -> Proposed | None:
-        made = super().propose(candidate)
-        return None if made is None else replace(made, payload=made.payload + bytes(200_000))
+        proposed = super().propose(candidate)
+        return (
+            None
+            if proposed is None
+            else replace(proposed, payload=proposed.payload + bytes(200_000))
+        )
 
 
 def leading(size: Callable[[int], int]) -> tuple[Consensus, list[Proposal], list[str]]:
@@ -542,7 +546,7 @@ def test_oversized_observations_do_not_block_a_proposal() -> None:
     core, proposals, _ = leading(lambda member: MAX_BODY if member < 10 else MAX_BODY // 2)
     assert core.committee.faults == 10
     assert [len(body.observations) for body in proposals] == [core.committee.quorum]
-    assert {one.signer for one in proposals[0].observations}.isdisjoint(range(10))
+    assert {observation.signer for observation in proposals[0].observations}.isdisjoint(range(10))
     assert len(encode(proposals[0])) <= MAX_FRAME
 
 

@@ -34,7 +34,7 @@ def test_the_page_shows_the_rules_of_the_code(
 ) -> None:
     text = PAGE.read_text()
     place = re.compile(rf"(<!-- drawn: {name} -->\n).*?(<!-- end -->)", re.DOTALL)
-    drawn = place.sub(lambda found: found[1] + draw() + found[2], text)
+    drawn = place.sub(lambda match: match[1] + draw() + match[2], text)
     assert place.search(text)
     if request.config.getoption("--update"):
         PAGE.write_text(drawn)

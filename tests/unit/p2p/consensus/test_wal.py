@@ -147,20 +147,20 @@ def test_evidence_is_kept_in_order(log: Callable[[], VoteLog]) -> None:
     pair = Evidence(CONFIG, vote(Kind.NULLIFY, 3), vote(Kind.FINALIZE, 3))
     log().write((pair,))
     log().write((replace(pair, second=vote(Kind.FINALIZE, 4)),))
-    assert [one.second.view for one in log().evidence()] == [3, 4]
+    assert [pair.second.view for pair in log().evidence()] == [3, 4]
     assert log().evidence()[0] == pair
 
 
 def test_evidence_per_member_is_bounded(log: Callable[[], VoteLog]) -> None:
     def pair(view: int, signer: int) -> Evidence:
         votes = (vote(Kind.NULLIFY, view), vote(Kind.FINALIZE, view))
-        return Evidence(CONFIG, *(replace(one, signer=signer) for one in votes))
+        return Evidence(CONFIG, *(replace(own_vote, signer=signer) for own_vote in votes))
 
     for view in range(1, 40):
         log().write((pair(view, 1),))
     log().write((pair(40, 2),))
-    kept = [(one.culprit, one.view) for one in log().evidence()]
-    assert kept == [*((1, view) for view in range(1, MAX_EVIDENCE_PER_MEMBER + 1)), (2, 40)]
+    stored = [(pair.culprit, pair.view) for pair in log().evidence()]
+    assert stored == [*((1, view) for view in range(1, MAX_EVIDENCE_PER_MEMBER + 1)), (2, 40)]
 
 
 def test_the_final_chain_is_served_from_the_log(log: Callable[[], VoteLog]) -> None:
@@ -171,20 +171,23 @@ def test_the_final_chain_is_served_from_the_log(log: Callable[[], VoteLog]) -> N
         body = source.proposal(1, final.view, final.digest)
         direct = source.certificate(1, Kind.FINALIZE, final.view)
         log().write([r for r in (body, direct, final) if r is not None])
-    told = list(finalized_since(log(), 1, 0))
-    assert [(f.view, f.digest) for f in told] == cluster.chain(keeper)
+    finalized = list(finalized_since(log(), 1, 0))
+    assert [(f.view, f.digest) for f in finalized] == cluster.chain(keeper)
     part = answer_sync(log(), 1, 0, 5)
     assert part is not None
     assert len(encode(part)) < MAX_FRAME
     committee, scheme = make_committee(4), CheapSigner(b"")
     assert verify_history(committee, scheme, part)
-    tail = answer_sync(log(), 1, told[4].view, 1000)
+    tail = answer_sync(log(), 1, finalized[4].view, 1000)
     assert tail is not None
-    assert tail.blocks[-1].view == told[-1].view
-    assert answer_sync(log(), 1, told[-1].view) is None
+    assert tail.blocks[-1].view == finalized[-1].view
+    assert answer_sync(log(), 1, finalized[-1].view) is None
     _refuses_broken_chains(committee, scheme, part)
-    answers = answer_need(log(), 1, told[2].view)
-    assert any(isinstance(one, Proposal) and digest_of(one) == told[2].digest for one in answers)
+    answers = answer_need(log(), 1, finalized[2].view)
+    assert any(
+        isinstance(answer, Proposal) and digest_of(answer) == finalized[2].digest
+        for answer in answers
+    )
     assert answer_need(log(), 1, 9_999) == ()
 
 

@@ -36,8 +36,8 @@ DECLASSIFY = {
 
 
 def names_in(node: ast.AST) -> set[str]:
-    found = {n.id for n in ast.walk(node) if isinstance(n, ast.Name)}
-    return found | {n.attr for n in ast.walk(node) if isinstance(n, ast.Attribute)}
+    variables = {n.id for n in ast.walk(node) if isinstance(n, ast.Name)}
+    return variables | {n.attr for n in ast.walk(node) if isinstance(n, ast.Attribute)}
 
 
 def annotated_secret(node: ast.arg) -> bool:

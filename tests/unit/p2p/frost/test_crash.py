@@ -142,10 +142,10 @@ def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[SealSigner],
 
     def talk(member: SealSigner) -> list[bytes]:
         own = nonces_of(member)
-        asked = [request_for(root, own, 0), request_for(root, own, 1, skip=1)]
+        requests = [request_for(root, own, 0), request_for(root, own, 1, skip=1)]
         if earlier is not None:
-            asked.insert(0, request_for(root, earlier, 2))
-        return [root, *(root + messages.encode(TAPROOT_SUITE, request) for request in asked)]
+            requests.insert(0, request_for(root, earlier, 2))
+        return [root, *(root + messages.encode(TAPROOT_SUITE, request) for request in requests)]
 
     return talk
 
@@ -195,12 +195,12 @@ def test_killed_at_any_step_it_never_signs_two_digests_or_reuses_a_nonce(
 ) -> None:
     database = tmp_path / "node.db"
     first = run(database, at, asking(ROOTS[0]))
-    said = [messages.decode(TAPROOT_SUITE, raw) for raw in first.frames]
-    promised = next((m for m in said if isinstance(m, Nonces)), None)
+    sent = [messages.decode(TAPROOT_SUITE, raw) for raw in first.frames]
+    promised = next((m for m in sent if isinstance(m, Nonces)), None)
     second = run(database, 0, asking(ROOTS[1], promised))
     signed = verdict([first, second], [ROOTS[0], ROOTS[1]])
     assert len(signed) <= 1, f"step {at}: two digests for one view"
-    if any(isinstance(message, Share) for message in said):
+    if any(isinstance(message, Share) for message in sent):
         assert signed == {seal_digest(NETWORK, 1, VIEW, ROOTS[0])}
     third = run(database, 0, asking(ROOTS[0], promised))
     assert len(verdict([first, second, third], [ROOTS[0], ROOTS[1], ROOTS[0]])) == 1

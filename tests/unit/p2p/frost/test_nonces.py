@@ -23,27 +23,27 @@ def pool(boot: int = 1) -> NoncePool:
 
 
 def test_a_pair_is_taken_once_and_only_by_its_coordinator() -> None:
-    held = pool()
-    batch = held.publish(TWO, 2)
+    nonce_pool = pool()
+    batch = nonce_pool.publish(TWO, 2)
     handle = NonceHandle(1, batch.first)
-    assert held.take(THREE, handle) is None
-    assert held.take(TWO, NonceHandle(2, batch.first)) is None
-    taken = held.take(TWO, handle)
-    assert taken is not None
-    assert taken.commitments == batch.commitments[0]
-    assert held.take(TWO, handle) is None
-    assert (held.available(TWO), held.available(THREE)) == (1, 0)
-    held.wipe()
-    assert held.take(TWO, NonceHandle(1, batch.first + 1)) is None
+    assert nonce_pool.take(THREE, handle) is None
+    assert nonce_pool.take(TWO, NonceHandle(2, batch.first)) is None
+    nonces = nonce_pool.take(TWO, handle)
+    assert nonces is not None
+    assert nonces.commitments == batch.commitments[0]
+    assert nonce_pool.take(TWO, handle) is None
+    assert (nonce_pool.available(TWO), nonce_pool.available(THREE)) == (1, 0)
+    nonce_pool.wipe()
+    assert nonce_pool.take(TWO, NonceHandle(1, batch.first + 1)) is None
 
 
 def test_pairs_are_all_different_and_the_oldest_go_first() -> None:
-    held = pool()
-    first = held.publish(TWO, MAX_PRECOMPUTED_NONCES)
-    second = held.publish(TWO, 4)
+    nonce_pool = pool()
+    first = nonce_pool.publish(TWO, MAX_PRECOMPUTED_NONCES)
+    second = nonce_pool.publish(TWO, 4)
     assert second.first == MAX_PRECOMPUTED_NONCES
-    assert held.available(TWO) == MAX_PRECOMPUTED_NONCES
-    assert held.take(TWO, NonceHandle(1, first.first)) is None
+    assert nonce_pool.available(TWO) == MAX_PRECOMPUTED_NONCES
+    assert nonce_pool.take(TWO, NonceHandle(1, first.first)) is None
     points = [c.hiding for c in (*first.commitments, *second.commitments)]
     points += [c.binding for c in (*first.commitments, *second.commitments)]
     assert len(set(points)) == 2 * (MAX_PRECOMPUTED_NONCES + 4)
@@ -62,15 +62,15 @@ def test_commitments_of_an_earlier_run_are_dropped() -> None:
 
 
 def test_a_nonce_counter_is_accepted_only_once() -> None:
-    book, held = CommitmentStore(), pool()
-    batch = held.publish(TWO, 3)
+    book, nonce_pool = CommitmentStore(), pool()
+    batch = nonce_pool.publish(TWO, 3)
     assert book.add(ONE, batch)
     assert not book.add(ONE, batch)
     assert not book.add(ONE, NonceBatch(1, 2, batch.commitments))
     assert book.available(ONE) == 3
     assert [entry.handle.counter for entry in iter(lambda: book.take(ONE), None)] == [0, 1, 2]
-    assert book.add(ONE, held.publish(TWO, MAX_PRECOMPUTED_NONCES))
-    assert book.add(ONE, held.publish(TWO, 1))
+    assert book.add(ONE, nonce_pool.publish(TWO, MAX_PRECOMPUTED_NONCES))
+    assert book.add(ONE, nonce_pool.publish(TWO, 1))
     assert book.available(ONE) == MAX_PRECOMPUTED_NONCES
     book.drop(ONE)
     assert book.take(ONE) is None
@@ -89,5 +89,5 @@ def test_a_coordinator_that_missed_the_first_nonces_requests_more() -> None:
     net.final(1, bytes(32))
     net.run(net.timing.timeout_s)
     assert 1 in net.sealed(0)
-    asked = [message for _, _, message in net.sent if isinstance(message, WantNonces)]
-    assert asked
+    requests = [message for _, _, message in net.sent if isinstance(message, WantNonces)]
+    assert requests

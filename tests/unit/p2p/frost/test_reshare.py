@@ -39,7 +39,7 @@ def reshared(
     group, shares = deal(t, n, suite)
     chosen, receivers = ids[: dealers or t], ids[:new_n]
     dealings = {i: reshare.reshare(shares[i], chosen, receivers, new_t, seeded(i)) for i in chosen}
-    made: dict[Identifier, KeyShare] = {}
+    new_shares: dict[Identifier, KeyShare] = {}
     for j in receivers:
         result = reshare.accept_reshare(
             group,
@@ -50,8 +50,8 @@ def reshared(
             {i: dealing.shares[j] for i, dealing in dealings.items()},
         )
         assert isinstance(result, KeyShare)
-        made[j] = result
-    return group, shares, made
+        new_shares[j] = result
+    return group, shares, new_shares
 
 
 @pytest.mark.parametrize("name", sorted(SUITES))
@@ -59,21 +59,21 @@ def reshared(
     ("t", "n", "new_t", "new_n"), [(3, 4, 5, 7), (5, 7, 3, 4), (3, 4, 3, 4), (2, 3, 1, 2)]
 )
 def test_reshare_keeps_the_key(t: int, n: int, new_t: int, new_n: int, name: str) -> None:
-    group, _, made = reshared(t, n, new_t, new_n, SUITES[name])
-    new = made[Identifier(1)].group
+    group, _, new_shares = reshared(t, n, new_t, new_n, SUITES[name])
+    new = new_shares[Identifier(1)].group
     assert new.verifying_key == group.verifying_key
     assert (new.min_signers, new.max_signers) == (new_t, new_n)
-    assert all(share.group == new for share in made.values())
-    check_signs(list(made.values())[-new_t:], new)
+    assert all(share.group == new for share in new_shares.values())
+    check_signs(list(new_shares.values())[-new_t:], new)
 
 
 def test_old_and_new_shares_do_not_mix() -> None:
-    group, shares, made = reshared(3, 4, 3, 4)
-    new = made[Identifier(1)].group
+    group, shares, new_shares = reshared(3, 4, 3, 4)
+    new = new_shares[Identifier(1)].group
     with pytest.raises(ValueError, match="does not belong"):
         KeyShare(Identifier(1), shares[Identifier(1)].signing_share, new)
-    assert shares[Identifier(1)].signing_share != made[Identifier(1)].signing_share
-    result = signed([shares[ids[0]], made[ids[1]], made[ids[2]]], new)
+    assert shares[Identifier(1)].signing_share != new_shares[Identifier(1)].signing_share
+    result = signed([shares[ids[0]], new_shares[ids[1]], new_shares[ids[2]]], new)
     assert result == Culprits((Identifier(1),))
     assert group.verifying_key == new.verifying_key
 

@@ -54,16 +54,16 @@ def test_old_views_are_pruned_and_refused_for_ever() -> None:
     last = 2 * LOCKS_KEPT
     for view in range(1, last + 1):
         lock.acquire(1, view, A)
-    held = lock.load(1)
-    assert held.floor == last - LOCKS_KEPT
-    assert min(held.digests) == held.floor
-    assert len(held.digests) == LOCKS_KEPT + 1
-    for view in (1, held.floor - 1):
+    locked = lock.load(1)
+    assert locked.floor == last - LOCKS_KEPT
+    assert min(locked.digests) == locked.floor
+    assert len(locked.digests) == LOCKS_KEPT + 1
+    for view in (1, locked.floor - 1):
         for digest in (A, B):
             with pytest.raises(StoreError, match="below the lock's floor"):
                 lock.acquire(1, view, digest)
     with pytest.raises(StoreError, match="another digest"):
-        lock.acquire(1, held.floor, B)
+        lock.acquire(1, locked.floor, B)
     store.close()
 
 

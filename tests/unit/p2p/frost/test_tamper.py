@@ -62,8 +62,10 @@ def own_entry(request: SignRequest) -> int:
 
 
 def swap_points(request: SignRequest, index: int) -> SignRequest:
-    held = request.entries[index].commitments
-    swapped = dataclasses.replace(held, hiding=held.binding, binding=held.hiding)
+    commitments = request.entries[index].commitments
+    swapped = dataclasses.replace(
+        commitments, hiding=commitments.binding, binding=commitments.hiding
+    )
     return with_entry(request, index, commitments=swapped)
 
 
@@ -268,11 +270,11 @@ def test_scalars_must_be_canonical(group: Any) -> None:
             group.decode_scalar(raw)
     with pytest.raises(ValueError):
         group.secret(bytes(32))
-    one = group.base_public(1)
+    generator = group.base_public(1)
     refused: tuple[Callable[[], object], ...] = (
         lambda: group.base_public(0),
-        lambda: group.multiply(one, 0),
-        lambda: group.sum([one, group.negate(one)]),
+        lambda: group.multiply(generator, 0),
+        lambda: group.sum([generator, group.negate(generator)]),
         lambda: group.scale(group.secret(group.encode_scalar(3)), 0),
     )
     for broken in refused:
@@ -308,8 +310,8 @@ def ready(
 def session_of(
     group: GroupKey, nonces: dict[Identifier, SigningNonces], ids: tuple[int, ...]
 ) -> SigningSession:
-    held = sorted_commitments([nonces[Identifier(i)].commitments for i in ids])
-    return SigningSession(group, SigningPackage(b"m" * 32, held))
+    commitments = sorted_commitments([nonces[Identifier(i)].commitments for i in ids])
+    return SigningSession(group, SigningPackage(b"m" * 32, commitments))
 
 
 @pytest.mark.parametrize("name", sorted(SUITES))
@@ -317,19 +319,21 @@ def test_every_set_of_culprits_is_named_exactly(name: str) -> None:
     group, shares, nonces = ready(4, 5, SUITES[name])
     ids = (1, 2, 4, 5)
     session, order = session_of(group, nonces, ids), SUITES[name].group.order
-    made = {Identifier(i): sign(session, shares[Identifier(i)], nonces[Identifier(i)]) for i in ids}
+    signature_shares = {
+        Identifier(i): sign(session, shares[Identifier(i)], nonces[Identifier(i)]) for i in ids
+    }
     for size in range(1, 5):
         for bad in combinations(ids, size):
             spoiled = {
                 i: SignatureShare(i, (share.z + i) % order) if i in bad else share
-                for i, share in made.items()
+                for i, share in signature_shares.items()
             }
             assert aggregate(session, spoiled) == Culprits(tuple(map(Identifier, bad)))
-    signature = aggregate(session, made)
+    signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
     assert verify(group, b"m" * 32, signature)
     assert not verify(group, b"n" * 32, signature)
-    zero = {**made, Identifier(1): SignatureShare(Identifier(1), 0)}
+    zero = {**signature_shares, Identifier(1): SignatureShare(Identifier(1), 0)}
     assert aggregate(session, zero) == Culprits((Identifier(1),))
 
 
@@ -365,18 +369,18 @@ def test_sessions_refuse_bad_lists() -> None:
 
 def test_nonces_are_used_once() -> None:
     group, shares, nonces = ready()
-    one = Identifier(1)
-    sign(session_of(group, nonces, (1, 2, 3)), shares[one], nonces[one])
+    first = Identifier(1)
+    sign(session_of(group, nonces, (1, 2, 3)), shares[first], nonces[first])
     for ids in ((1, 2, 3), (1, 2, 4)):
         with pytest.raises(ValueError, match="used before"):
-            sign(session_of(group, nonces, ids), shares[one], nonces[one])
+            sign(session_of(group, nonces, ids), shares[first], nonces[first])
 
 
 def test_a_signature_of_another_suite_is_not_valid() -> None:
     group, shares, nonces = ready(suite=SECP256K1)
     session = session_of(group, nonces, (1, 2, 3))
-    made = {i: sign(session, shares[i], nonces[i]) for i in session.identifiers}
-    signature = aggregate(session, made)
+    signature_shares = {i: sign(session, shares[i], nonces[i]) for i in session.identifiers}
+    signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
     other = dataclasses.replace(group, suite=TAPROOT_SUITE)
     assert not verify(other, b"m" * 32, signature)
@@ -385,8 +389,8 @@ def test_a_signature_of_another_suite_is_not_valid() -> None:
     assert signature.evm()[2] == signature.z
     edwards, shares, nonces = ready(suite=ED25519)
     session = session_of(edwards, nonces, (1, 2, 3))
-    made = {i: sign(session, shares[i], nonces[i]) for i in session.identifiers}
-    signature = aggregate(session, made)
+    signature_shares = {i: sign(session, shares[i], nonces[i]) for i in session.identifiers}
+    signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
     with pytest.raises(ValueError, match="EVM"):
         signature.evm()
@@ -458,10 +462,10 @@ def test_tampered_shares_name_their_dealer(name: str) -> None:
         assert isinstance(shares, dict)
         if i != me:
             received[i] = shares[me]
-    one = suite.group.secret(suite.group.encode_scalar(1))
+    unit = suite.group.secret(suite.group.encode_scalar(1))
     for bad in combinations([Identifier(2), Identifier(3), Identifier(4)], 2):
         spoiled = {
-            i: suite.group.add(share, one) if i in bad else share for i, share in received.items()
+            i: suite.group.add(share, unit) if i in bad else share for i, share in received.items()
         }
         answer = crew[me].finalize(spoiled)
         assert answer == Blame(tuple((i, CeremonyFault.BAD_SHARE) for i in bad))
@@ -476,8 +480,10 @@ def test_a_coefficient_that_cancels_all_others_does_not_crash() -> None:
     packages = {i: member.round1() for i, member in crew.items()}
     group, last = TAPROOT_SUITE.group, Identifier(4)
     rest = group.negate(group.sum([packages[Identifier(i)].commitment[1] for i in (1, 2, 3)]))
-    kept = packages[last].commitment
-    packages[last] = dataclasses.replace(packages[last], commitment=(kept[0], rest, kept[2]))
+    commitment = packages[last].commitment
+    packages[last] = dataclasses.replace(
+        packages[last], commitment=(commitment[0], rest, commitment[2])
+    )
     me = crew[Identifier(1)]
     assert isinstance(me.round2(others(packages, 1)), dict)
     received: dict[Identifier, Secret] = {}

@@ -51,8 +51,8 @@ def test_iwant_ids_are_deduplicated_and_bounded() -> None:
     control = rpc_pb2.ControlMessage()
     control.iwant.add(messageIDs=[ID] * 5000)
     control.iwant.add(messageIDs=[ID, *(b"%046d" % number for number in range(5000))])
-    (kept,) = filter_control(control).iwant
-    assert len(kept.messageIDs) == len(set(kept.messageIDs)) == MAX_IWANT_IDS
+    (iwant,) = filter_control(control).iwant
+    assert len(iwant.messageIDs) == len(set(iwant.messageIDs)) == MAX_IWANT_IDS
 
 
 def test_ids_are_bounded_in_number_and_length() -> None:
@@ -60,10 +60,10 @@ def test_ids_are_bounded_in_number_and_length() -> None:
     control.ihave.add(topicID=TOPIC, messageIDs=[b"a" * (ID_MAX + 1), *[ID] * 5000])
     control.idontwant.add(messageIDs=[b"a" * (ID_MAX + 1)])
     control.idontwant.add(messageIDs=[b"%046d" % number for number in range(5000)])
-    kept = filter_control(control)
-    assert list(kept.ihave[0].messageIDs) == [ID] * MAX_IHAVE_IDS
-    assert len(kept.idontwant[0].messageIDs) == MAX_IDONTWANT_IDS
-    assert all(len(one) <= ID_MAX for one in kept.idontwant[0].messageIDs)
+    filtered = filter_control(control)
+    assert list(filtered.ihave[0].messageIDs) == [ID] * MAX_IHAVE_IDS
+    assert len(filtered.idontwant[0].messageIDs) == MAX_IDONTWANT_IDS
+    assert all(len(message_id) <= ID_MAX for message_id in filtered.idontwant[0].messageIDs)
 
 
 @pytest.mark.parametrize("kind", ["ihave", "iwant", "graft", "prune", "idontwant"])

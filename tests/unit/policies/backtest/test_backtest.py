@@ -107,10 +107,10 @@ def test_a_close_moves_only_what_it_says() -> None:
     view = fall(env)[-1]
     total = env.worth()
     for task in view.tasks:
-        holder = next(one for one in env.accounts if one.id == task.account)
+        holder = next(candidate for candidate in env.accounts if candidate.id == task.account)
         before = env.margin(holder)
-        row = next(one for one in view.accounts if one.account == task.account)
-        held = {leg.market: leg.size for leg in legs_of(row)}
+        row = next(candidate for candidate in view.accounts if candidate.account == task.account)
+        sizes = {leg.market: leg.size for leg in legs_of(row)}
         settled = env.settle(task, int(task.max_size))
         assert settled is not None
         after = env.margin(holder)
@@ -120,7 +120,7 @@ def test_a_close_moves_only_what_it_says() -> None:
         else:
             assert task.venue == POOL
             assert 0 <= lost <= settled.volume * 60_000 // PPM
-            assert held[ETH] > holder.legs[POOL, ETH, 0].size
+            assert sizes[ETH] > holder.legs[POOL, ETH, 0].size
     assert env.worth() < total
 
 
@@ -142,7 +142,7 @@ def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
                 record.append(tick)
         start, ticks = load(tmp_path / name)
         env = MarketSimulator(start)
-        return [env.tick(one.at_ms, one.prices) for one in ticks]
+        return [env.tick(tick.at_ms, tick.prices) for tick in ticks]
 
     assert views(39, "whole")[:20] == views(20, "cut")
 
@@ -156,7 +156,7 @@ def test_decisions_on_a_seeded_fall_are_the_same_on_every_machine() -> None:
     digest, acts = hashlib.blake2b(digest_size=16), 0
     for view in fall(env):
         decisions, state = policy.decide(view, state)
-        acts += sum(isinstance(one, Act) for one in decisions)
+        acts += sum(isinstance(decision, Act) for decision in decisions)
         digest.update(decisions_bytes(tuple(decisions)))
     assert acts > 100
     assert digest.hexdigest() == GOLDEN
@@ -179,7 +179,7 @@ def test_the_other_series_convert(name: str, tmp_path: Path) -> None:
     assert convert.convert(shared_path(f"data/{name}"), out, 5, 1, 600_000) > 100
     start, ticks = load(out)
     assert len(start.accounts) == 5
-    assert all(price > 0 for one in ticks for _, price in one.prices)
+    assert all(price > 0 for tick in ticks for _, price in tick.prices)
 
 
 def test_reports_are_whole() -> None:
@@ -246,16 +246,16 @@ class Blind(Closer):
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         rich = tuple(
-            msgspec.structs.replace(held, available=Wide(10**15), reserved=Wide(0))
-            for held in view.inventory
+            msgspec.structs.replace(holding, available=Wide(10**15), reserved=Wide(0))
+            for holding in view.inventory
         )
         return super().decide(msgspec.structs.replace(view, inventory=rich), state)
 
 
 def played(policy: Closer, funds: int) -> Score:
     start = generate_view(2_000 * PRICE_UNIT, 0, 200, 1)
-    (held,) = start.inventory
-    own = msgspec.structs.replace(held, available=Wide(funds))
+    (holding,) = start.inventory
+    own = msgspec.structs.replace(holding, available=Wide(funds))
     trial, state = (
         LiquidationSimulator("it", msgspec.structs.replace(start, inventory=(own,)), Settings()),
         b"",
@@ -283,7 +283,7 @@ class WithoutSteps(Closer):
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         decisions, state = super().decide(view, state)
-        acts = [one for one in decisions if isinstance(one, Act)]
+        acts = [decision for decision in decisions if isinstance(decision, Act)]
         return [msgspec.structs.replace(act, steps=()) for act in acts], state
 
 
@@ -300,7 +300,7 @@ def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
         view = simulator.view(minute * 60_000, prices_at(2_000))
         offered += len(view.orders)
         simulator.apply_decisions(
-            view, tuple(Act(one.order, 0, Wide(1), 1, "") for one in view.orders)
+            view, tuple(Act(order.order, 0, Wide(1), 1, "") for order in view.orders)
         )
     assert 0 < simulator.score.executed == offered - simulator.score.void
 

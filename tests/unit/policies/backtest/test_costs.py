@@ -23,10 +23,10 @@ CANDLE = (2_000_000, 1_800_000, 2_010_000, 1_950_000)
 
 
 def conditions_after(*prices):
-    found = MarketConditions(START, CHAINS["ethereum"])
+    conditions = MarketConditions(START, CHAINS["ethereum"])
     for minute, price in enumerate(prices):
-        found.advance(minute * 60_000, {ETH: price * PRICE_UNIT, USDC: PRICE_UNIT})
-    return found
+        conditions.advance(minute * 60_000, {ETH: price * PRICE_UNIT, USDC: PRICE_UNIT})
+    return conditions
 
 
 @pytest.mark.parametrize(
@@ -111,8 +111,15 @@ def test_the_report_states_its_assumptions_and_charges_real_gas(tmp_path):
     (tmp_path / "eth.csv").write_text("time,price\n" + rows)
 
     def report(*options):
-        words = ["backtest", str(tmp_path / "eth.csv"), "--policy", "closer", "--json", *options]
-        found = json.loads(CliRunner().invoke(app, words).stdout)
+        arguments = [
+            "backtest",
+            str(tmp_path / "eth.csv"),
+            "--policy",
+            "closer",
+            "--json",
+            *options,
+        ]
+        found = json.loads(CliRunner().invoke(app, arguments).stdout)
         (score,) = found["policies"]
         return " ".join(found["assumptions"]), score["gas"] / score["executed"] / 1e6
 

@@ -43,7 +43,7 @@ SPEC = PolicySpec("liquidation", "policies.liquidation:Liquidation")
 
 def ours(view: MarketView) -> list[Act]:
     decisions, _ = Liquidation().decide(view, b"")
-    return [one for one in decisions if isinstance(one, Act)]
+    return [decision for decision in decisions if isinstance(decision, Act)]
 
 
 def written(path: Path, *entries: Viewed | RecordedBid | Awarded) -> Path:
@@ -127,8 +127,13 @@ async def test_a_shadow_looks_at_the_networks_tasks_and_not_at_other_venues(tmp_
         Awarded(2, act.task, (RIVAL,), act.price - 1),
         Awarded(2, b"o" * 32, (RIVAL,), 5, ORDERS),
     )
-    found = await compare(SPEC, iter(RecordReader(path)))
-    assert (found.views, found.bids, found.awarded, found.would_win) == (1, 1, 1, 1)
+    comparison = await compare(SPEC, iter(RecordReader(path)))
+    assert (comparison.views, comparison.bids, comparison.awarded, comparison.would_win) == (
+        1,
+        1,
+        1,
+        1,
+    )
     story = history_of(path, act.task)
     assert story.awards[0].price == act.price - 1
 
@@ -166,11 +171,11 @@ async def test_state_goes_on_across_files_and_restarts(tmp_path: Path) -> None:
     assert len(files) > 1
     spec = PolicySpec("Carried", plugin("Carried"))
     for file in files:
-        views = [one for one in RecordReader(file) if isinstance(one, Viewed)]
-        assert [one.state is None for one in views] == [False] + [True] * (len(views) - 1)
-        found = await replay(spec, file)
-        assert found.views == len(views)
-        assert found.different == ()
+        views = [entry for entry in RecordReader(file) if isinstance(entry, Viewed)]
+        assert [entry.state is None for entry in views] == [False] + [True] * (len(views) - 1)
+        replayed = await replay(spec, file)
+        assert replayed.views == len(views)
+        assert replayed.different == ()
 
 
 def test_a_damaged_record_is_set_aside_and_kept(tmp_path: Path) -> None:
@@ -188,7 +193,7 @@ def test_a_damaged_record_is_set_aside_and_kept(tmp_path: Path) -> None:
     assert "byte" in again.damaged
     assert file.read_bytes() == bytes(bent)
     assert [
-        one.view for one in RecordReader(again.files()[-1]) if isinstance(one, RecordedBid)
+        entry.view for entry in RecordReader(again.files()[-1]) if isinstance(entry, RecordedBid)
     ] == [9]
 
 
@@ -201,27 +206,30 @@ async def test_a_shadow_keeps_its_own_state_and_not_that_of_who_decided(tmp_path
         Viewed(view, "", b"\x09" * 8),
         Awarded(2, task.task, (RIVAL,), 1),
     )
-    found = await compare(PolicySpec("Carried", plugin("Carried")), iter(RecordReader(path)))
-    assert (found.would_win, found.profit) == (1, -1), "its second bid is 2 µUSD"
+    comparison = await compare(PolicySpec("Carried", plugin("Carried")), iter(RecordReader(path)))
+    assert (comparison.would_win, comparison.profit) == (1, -1), "its second bid is 2 µUSD"
 
 
 def decided(path: Path, desk: str, *views: MarketView) -> Path:
     with RecordWriter(path, {}) as record:
         for view in views:
-            found, _ = Liquidation().decide(view, b"")
+            decisions, _ = Liquidation().decide(view, b"")
             record.append(Viewed(view, desk))
-            record.append(Decided(view.view, "liquidation", "x", tuple(found), b"", desk=desk))
+            record.append(Decided(view.view, "liquidation", "x", tuple(decisions), b"", desk=desk))
     return path
 
 
 def test_explain_asks_again_about_this_task_however_much_else_differs(tmp_path: Path) -> None:
     views = [market_view(number, accounts=60) for number in range(1, 4)]
     path = decided(tmp_path / "a.fkrec", "aave", *views)
-    words = ["explain", views[-1].tasks[-1].task.hex(), str(path), "--policy"]
+    arguments = ["explain", views[-1].tasks[-1].task.hex(), str(path), "--policy"]
     assert (
-        "observer says at view 3: skipped" in CliRunner().invoke(app, [*words, "observer"]).stdout
+        "observer says at view 3: skipped"
+        in CliRunner().invoke(app, [*arguments, "observer"]).stdout
     )
-    assert "liquidation says the same" in CliRunner().invoke(app, [*words, "liquidation"]).stdout
+    assert (
+        "liquidation says the same" in CliRunner().invoke(app, [*arguments, "liquidation"]).stdout
+    )
 
 
 def test_a_report_has_any_name_and_the_folder_is_looked_for_first(tmp_path: Path) -> None:
@@ -252,7 +260,7 @@ def test_a_record_is_followed_while_files_come_and_go(
 
     monkeypatch.setattr(records, "time", SimpleNamespace(monotonic=lambda: now, sleep=work))
     work(0)
-    bids = [one.view for one in records.follow(tmp_path, 4) if isinstance(one, RecordedBid)]
+    bids = [entry.view for entry in records.follow(tmp_path, 4) if isinstance(entry, RecordedBid)]
     folder.close()
     assert bids == list(range(2, 12))
 
@@ -281,13 +289,13 @@ def test_replay_says_when_the_policy_that_decided_is_not_here(tmp_path: Path) ->
 @pytest.mark.parametrize(("price", "different", "reworded"), [(1, (), 1), (2, (1,), 0)])
 async def test_a_reworded_reason_is_not_a_different_decision(tmp_path, price, different, reworded):
     view = market_view(1, accounts=2)
-    then = tuple(msgspec.structs.replace(one, why="older words") for one in bids(view, price))
+    then = tuple(msgspec.structs.replace(bid, why="older words") for bid in bids(view, price))
     with RecordWriter(tmp_path / "a.fkrec") as record:
         record.append(Viewed(view))
         record.append(Decided(1, "Honest", "Honest", then, b""))
-    found = await replay(PolicySpec("Honest", plugin("Honest")), tmp_path / "a.fkrec")
-    assert (found.different, found.reworded) == (different, reworded)
-    assert bool(found.changes) == bool(different)
+    replayed = await replay(PolicySpec("Honest", plugin("Honest")), tmp_path / "a.fkrec")
+    assert (replayed.different, replayed.reworded) == (different, reworded)
+    assert bool(replayed.changes) == bool(different)
 
 
 def test_a_lending_task_is_bounded_by_the_debt_that_may_be_repaid():

@@ -97,8 +97,8 @@ def test_the_decimal_mark_that_is_named_holds_for_accounts_too(tmp_path: Path) -
     for decimal, size in (("comma", 15 * COIN // 10), ("point", 1_500 * COIN)):
         with as_record(
             "sample", ReadOptions(decimal=decimal), accounts=tmp_path / "it.csv"
-        ) as made:
-            (account,) = load_with_settings(made, Settings())[0].accounts
+        ) as converted:
+            (account,) = load_with_settings(converted, Settings())[0].accounts
         assert [leg.size for leg in legs_of(account)] == [size]
 
 
@@ -111,13 +111,13 @@ def test_dollars_beyond_what_a_backtest_counts_are_refused(tmp_path: Path) -> No
 
 
 def test_an_account_of_a_record_waits_for_all_its_prices(tmp_path: Path) -> None:
-    whole = MarketSimulator(generate_view(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
+    full_view = MarketSimulator(generate_view(4_000 * PRICE_UNIT, 0, 50, 1)).tick(
         1, ((ETH, 3_700 * PRICE_UNIT),)
     )
     part = msgspec.structs.replace(
-        whole, prices=tuple(one for one in whole.prices if one.market == ETH)
+        full_view, prices=tuple(price for price in full_view.prices if price.market == ETH)
     )
-    for name, views in (("late", (part, whole)), ("whole", (whole,))):
+    for name, views in (("late", (part, full_view)), ("whole", (full_view,))):
         with RecordWriter(tmp_path / name) as record:
             for view in views:
                 record.append(Viewed(view))
@@ -192,24 +192,24 @@ def test_a_nodes_record_gives_its_accounts_and_a_backtest_begins_with_them(
     with RecordWriter(tmp_path / "node.fkrec", {"keeper": "00"}) as record:
         record.append(Viewed(seen))
         record.append(Viewed(msgspec.structs.replace(seen, view=9, prices=())))
-    with as_record("sample", accounts=tmp_path / "node.fkrec") as made:
-        assert head_of(made)[ACCOUNTS_SOURCE_KEY] == "node.fkrec"
-        assert any("liquidatable at the first price" in note for note in notes_in(made))
-        start, market = load_with_settings(made, Settings())
+    with as_record("sample", accounts=tmp_path / "node.fkrec") as converted:
+        assert head_of(converted)[ACCOUNTS_SOURCE_KEY] == "node.fkrec"
+        assert any("liquidatable at the first price" in note for note in notes_in(converted))
+        start, market = load_with_settings(converted, Settings())
         price = next(market).prices[0][1]
         first = MarketSimulator(start).tick(1, ())
         now, then = ({x.account: x.health_ppm for x in view.accounts} for view in (first, seen))
         assert now.keys() == then.keys()
         assert all(abs(now[name] - then[name]) < 5 for name in now)
         # A part that begins later has the same accounts, as healthy as they began.
-        later, _ = load_with_settings(made, Settings(first=4_400))
+        later, _ = load_with_settings(converted, Settings(first=4_400))
         assert {x.account for x in later.accounts} == now.keys()
         assert later == reopened(start, dict(later_prices(later)), later.now_ms)
         assert price != dict(later_prices(later))[ETH]
 
 
 def later_prices(view: object) -> list[tuple[bytes, int]]:
-    return [(one.market, one.price) for one in view.prices]  # type: ignore[attr-defined]
+    return [(price.market, price.price) for price in view.prices]  # type: ignore[attr-defined]
 
 
 def test_an_account_is_shown_as_it_was_written(tmp_path: Path) -> None:
@@ -217,7 +217,7 @@ def test_an_account_is_shown_as_it_was_written(tmp_path: Path) -> None:
     long = "a name of more than thirty-two letters"
     rows = "".join(f"{name},ETH,debt,1\n" for name in (address, "Zoë", long))
     (tmp_path / "it.csv").write_text(f"wallet,coin,type,balance\n{rows}")
-    shown = [name_of(one.account) for one in read_accounts(tmp_path / "it.csv").holdings]
+    shown = [name_of(holding.account) for holding in read_accounts(tmp_path / "it.csv").holdings]
     assert shown[:2] == [address, "Zoë"]
     assert shown[2].startswith("a name of more than thi~")
     assert name_of(symbol("x")) == "x"

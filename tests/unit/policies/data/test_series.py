@@ -36,8 +36,8 @@ def rows_of(folder: Path, text: str | bytes, how: ReadOptions | None = None) -> 
 
 
 def only(path: Path, how: ReadOptions | None = None) -> Series:
-    (found,) = read(path, how or ReadOptions())
-    return found
+    (series,) = read(path, how or ReadOptions())
+    return series
 
 
 def backwards(text: str) -> str:
@@ -97,7 +97,7 @@ def test_parquet_is_read(tmp_path: Path) -> None:
     parquet = pytest.importorskip("pyarrow.parquet")
     head, *rows = (line.split(",") for line in CLEAN.splitlines())
     cells = dict(zip(head, zip(*rows, strict=True), strict=True))
-    columns = {name: [float(one) for one in cells[name]] for name in head if name != "date"}
+    columns = {name: [float(cell) for cell in cells[name]] for name in head if name != "date"}
     parquet.write_table(arrow.table(columns), tmp_path / "it")
     assert only(tmp_path / "it").rows.tolist() == ROWS
 
@@ -165,7 +165,7 @@ def test_trades_that_stand_newest_first_close_with_the_last_one(tmp_path: Path) 
 def test_a_market_is_one_however_it_is_written(tmp_path: Path) -> None:
     text = "snapped_at,btc-usd,WETH/USDC,volume_usd\n2023-08-17 00:00:00 UTC,9,8,7\n"
     (tmp_path / "it").write_text(text)
-    assert [one.market for one in read(tmp_path / "it")] == ["BTC-USD", "ETH-USD"]
+    assert [series.market for series in read(tmp_path / "it")] == ["BTC-USD", "ETH-USD"]
     text = "time,price,symbol\n1700000000,3,PEPE\n"
     (tmp_path / "it").write_text(text)
     with pytest.raises(ValueError, match=r"row 2: 'PEPE' names no market.*name it with --market"):
@@ -243,12 +243,12 @@ def test_what_was_asked_by_name_is_answered(tmp_path: Path) -> None:
 def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> None:
     lines = [f"{1_700_000_000 + 60 * n},{40_000 + n},{2_000 + n}" for n in range(4)]
     (tmp_path / "it").write_text("time,BTC/USDT,ETH-USD\n" + "\n".join(lines))
-    found = merge_by_market(read(tmp_path / "it"))
-    assert [one.market for one in found] == ["BTC-USD", "ETH-USD"]
-    ticks = list(ticks_of(found, 30_000))
+    merged = merge_by_market(read(tmp_path / "it"))
+    assert [series.market for series in merged] == ["BTC-USD", "ETH-USD"]
+    ticks = list(ticks_of(merged, 30_000))
     assert len(ticks) == 8
     assert ticks[-1].prices[1:] == ((ETH, 2_002_50000000), (USDC, PRICE_UNIT))
-    assert write(found, tmp_path / "out", 50, 1, 30_000, "two") == 8
+    assert write(merged, tmp_path / "out", 50, 1, 30_000, "two") == 8
     book, first, *_ = RecordReader(tmp_path / "out")
     assert isinstance(book, StartingBook)
     assert isinstance(first, RecordedMarket)
@@ -260,9 +260,9 @@ def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> No
 
 def test_a_gap_is_cut_and_said(tmp_path: Path) -> None:
     (tmp_path / "it").write_text(CLEAN + "-,1700864000,1,1,1,1\n-,1700864060,1,1,1,1\n" * 1)
-    found = merge_by_market(read(tmp_path / "it"))
-    assert len(list(path_of(found[0], 10_000))) == 5 * 6
-    assert "1 gaps cut out, the longest from 2023-11-14 22:15" in notes_of(found)[0]
+    merged = merge_by_market(read(tmp_path / "it"))
+    assert len(list(path_of(merged[0], 10_000))) == 5 * 6
+    assert "1 gaps cut out, the longest from 2023-11-14 22:15" in notes_of(merged)[0]
 
 
 def test_a_gap_of_one_market_is_one_of_all(tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ def test_a_gap_of_one_market_is_one_of_all(tmp_path: Path) -> None:
 
     eth, btc = priced("eth", [*range(60)]), priced("btc", [*range(10), *range(50, 60)])
     both = merge_by_market([only(eth), only(btc)])
-    ticks = [(one.at_ms - 1_700_000_000_000) // 60_000 for one in ticks_of(both, 60_000)]
+    ticks = [(tick.at_ms - 1_700_000_000_000) // 60_000 for tick in ticks_of(both, 60_000)]
     assert ticks == [*range(10), *range(50, 60)]
     never = merge_by_market([only(btc), only(priced("eth", [*range(20, 40)]))])
     with pytest.raises(ValueError, match="no time at which all markets have prices"):
@@ -321,20 +321,23 @@ Date,,,,,
 
 def test_names_on_three_lines_are_read(tmp_path: Path) -> None:
     (tmp_path / "prices.csv").write_text(YFINANCE)
-    found = only(tmp_path / "prices.csv")
-    assert found.market == "BTC-USD"
+    series = only(tmp_path / "prices.csv")
+    assert series.market == "BTC-USD"
     first = (4228023000000, 4221498000000, 4417544000000, 4416733000000)
-    assert found.rows.tolist()[0] == [1_704_067_200_000, *first]
+    assert series.rows.tolist()[0] == [1_704_067_200_000, *first]
     several = YFINANCE.replace("BTC-USD,BTC-USD,BTC-USD,BTC-USD,BTC-USD", "BTC-USD,ETH-USD,X,X,X")
     (tmp_path / "prices.csv").write_text(several.replace("Close,High", "Close,Close"))
-    assert [one.market for one in read(tmp_path / "prices.csv")] == ["BTC-USD", "ETH-USD"]
+    assert [market_series.market for market_series in read(tmp_path / "prices.csv")] == [
+        "BTC-USD",
+        "ETH-USD",
+    ]
 
 
 @pytest.mark.parametrize("title", ["BTC-USD", "BTC/USDT,,,,,", "Daily prices of BTC-USD (close)"])
 def test_a_title_tells_the_market(tmp_path: Path, title: str) -> None:
     (tmp_path / "prices.csv").write_text(f"{title}\n\n{CLEAN}")
-    found = only(tmp_path / "prices.csv")
-    assert (found.market, found.rows.tolist()) == ("BTC-USD", ROWS)
+    series = only(tmp_path / "prices.csv")
+    assert (series.market, series.rows.tolist()) == ("BTC-USD", ROWS)
     with pytest.raises(ValueError, match="not in dollars"):
         rows_of(tmp_path, f"BTC-EUR\n{CLEAN}")
 

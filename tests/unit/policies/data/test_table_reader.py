@@ -35,8 +35,8 @@ CRASH_DAYS = [
 
 def series_of(folder, content):
     (folder / "it").write_bytes(content if isinstance(content, bytes) else content.encode())
-    (found,) = read(folder / "it")
-    return found
+    (series,) = read(folder / "it")
+    return series
 
 
 def as_csv(rows):
@@ -81,18 +81,18 @@ FORMATS = {
 
 @pytest.mark.parametrize("name", FORMATS)
 def test_a_published_format_reads_like_a_clean_csv(tmp_path, name):
-    clean, found = series_of(tmp_path, as_csv(CANDLES)), series_of(tmp_path, FORMATS[name])
-    assert (found.market, found.rows.tolist()) == ("ETH-USD", clean.rows.tolist())
+    clean, series = series_of(tmp_path, as_csv(CANDLES)), series_of(tmp_path, FORMATS[name])
+    assert (series.market, series.rows.tolist()) == ("ETH-USD", clean.rows.tolist())
 
 
 @pytest.mark.parametrize("name", CRASH_DAYS)
 def test_a_crash_day_reads_like_a_clean_csv(tmp_path, name):
     path = shared_path(f"data/{name}")
     candles = [json.loads(line) for line in lzma.decompress(path.read_bytes()).splitlines()]
-    (found,) = read(path)
-    assert found.rows.tolist() == series_of(tmp_path, as_csv(candles)).rows.tolist()
-    assert (found.market, len(found)) == (f"{name.split('_')[1]}-USD", 1_440)
-    assert any("wick" in note for note in found.notes) == ("2021-10-21" in name)
+    (series,) = read(path)
+    assert series.rows.tolist() == series_of(tmp_path, as_csv(candles)).rows.tolist()
+    assert (series.market, len(series)) == (f"{name.split('_')[1]}-USD", 1_440)
+    assert any("wick" in note for note in series.notes) == ("2021-10-21" in name)
 
 
 def test_the_wrapper_names_the_market(tmp_path):
@@ -104,9 +104,9 @@ def test_the_wrapper_names_the_market(tmp_path):
 
 def test_an_implausible_wick_is_reported_and_kept(tmp_path):
     spike = [CANDLES[0], [*CANDLES[1][:3], 291.05, *CANDLES[1][4:]], CANDLES[2]]
-    found = series_of(tmp_path, as_csv(spike))
-    assert "wick at 2023-11-14 22:15 UTC: 291.05 is 90 % below" in found.notes[0]
-    assert found.rows[1, 2] == 291_05000000
+    series = series_of(tmp_path, as_csv(spike))
+    assert "wick at 2023-11-14 22:15 UTC: 291.05 is 90 % below" in series.notes[0]
+    assert series.rows[1, 2] == 291_05000000
 
 
 @pytest.mark.parametrize(

@@ -48,15 +48,15 @@ def test_what_is_written_is_read(tmp_path: Path) -> None:
 
 
 def test_later_fields_are_omitted_at_their_defaults(tmp_path: Path) -> None:
-    plain = Term(b"ETH", 50_000, 825_000)
-    told = [
-        (plain, {}),
+    basic_term = Term(b"ETH", 50_000, 825_000)
+    variants = [
+        (basic_term, {}),
         (Term(b"ETH", 50_000, 825_000, room=Wide(0)), {}),
         (Term(b"ETH", 50_000, 825_000, fee_ppm=1), {"loan": Wide(7)}),
-        (plain, {"loan_ppm": 9}),
+        (basic_term, {"loan_ppm": 9}),
     ]
     tasks = tuple(
-        Task(b"t", b"a", 1, b"v", b"m", Wide(5), (term,), 0, **more) for term, more in told
+        Task(b"t", b"a", 1, b"v", b"m", Wide(5), (term,), 0, **more) for term, more in variants
     )
     books = [StartingBook(MarketView(1, 1, 1, tasks=(task,))) for task in tasks]
     with RecordWriter(tmp_path / "a.fkrec") as record:
@@ -77,24 +77,24 @@ def test_appending_goes_on_where_it_stopped(tmp_path: Path) -> None:
 
 
 def test_a_torn_end_is_cut_at_every_byte(tmp_path: Path) -> None:
-    whole = written(tmp_path / "a.fkrec").read_bytes()
+    content = written(tmp_path / "a.fkrec").read_bytes()
     reader = RecordReader(tmp_path / "a.fkrec")
     ends = [reader.end, *(reader.end for _ in reader.bodies())]
-    for cut in range(ends[-2] + 1, len(whole)):
+    for cut in range(ends[-2] + 1, len(content)):
         torn = tmp_path / "torn.fkrec"
-        torn.write_bytes(whole[:cut])
+        torn.write_bytes(content[:cut])
         found = RecordReader(torn)
         assert list(found) == ENTRIES[:-1]
         assert found.torn
     with RecordWriter(tmp_path / "torn.fkrec") as record:
         record.append(ENTRIES[-1])
-    assert (tmp_path / "torn.fkrec").read_bytes() == whole
+    assert (tmp_path / "torn.fkrec").read_bytes() == content
 
 
 def test_every_changed_byte_is_noticed(tmp_path: Path) -> None:
-    whole = written(tmp_path / "a.fkrec").read_bytes()
-    for place in range(0, len(whole), 7):
-        bent = bytearray(whole)
+    content = written(tmp_path / "a.fkrec").read_bytes()
+    for place in range(0, len(content), 7):
+        bent = bytearray(content)
         bent[place] ^= 1
         (tmp_path / "bent.fkrec").write_bytes(bytes(bent))
         with pytest.raises(RecordError):
@@ -109,7 +109,10 @@ def test_a_folder_of_records_rolls_over_and_drops_the_oldest(tmp_path: Path) -> 
     files = folder.files()
     assert len(files) == 3
     views = [
-        one.view for file in files for one in RecordReader(file) if isinstance(one, RecordedBid)
+        entry.view
+        for file in files
+        for entry in RecordReader(file)
+        if isinstance(entry, RecordedBid)
     ]
     assert views == list(range(views[0], 40))
     again = RecordFolder(tmp_path / "records", {"keeper": "test"}, max_bytes=300, keep=3)
@@ -134,9 +137,9 @@ def test_a_long_file_of_an_earlier_release_counts_by_its_length(tmp_path: Path) 
 
 
 def test_another_version_is_refused(tmp_path: Path) -> None:
-    whole = bytearray(written(tmp_path / "a.fkrec").read_bytes())
-    whole[9] = 2
-    (tmp_path / "b.fkrec").write_bytes(bytes(whole))
+    content = bytearray(written(tmp_path / "a.fkrec").read_bytes())
+    content[9] = 2
+    (tmp_path / "b.fkrec").write_bytes(bytes(content))
     with pytest.raises(RecordError, match="version 2"):
         RecordReader(tmp_path / "b.fkrec")
     (tmp_path / "c.fkrec").write_bytes(b"hello")
