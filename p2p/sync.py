@@ -86,6 +86,8 @@ class Follower:
         on_final: Callable[[Finalized], None],
         seals: FrameHandler | None = None,
         links: FrameHandler | None = None,
+        *,
+        in_thread: bool = True,
     ) -> None:
         """Create a follower that starts after what its log holds.
 
@@ -96,10 +98,11 @@ class Follower:
             on_final: gets each final block once, in order.
             seals: handles frames of the seals topic.
             links: handles consensus frames, because a follower may be invited to a key ceremony.
+            in_thread: write the log in a thread; False on virtual time.
         """
         self.committee, self._network, self._log = committee, network, log
         self._notify, self._seals, self._links = on_final, seals, links
-        self._scheme = Ecdsa()
+        self._scheme, self._in_thread = Ecdsa(), in_thread
         restored = log.restore(committee.epoch, committee.config)
         self.view = restored.final.view if restored.final is not None else 0
         self._digest = restored.final.digest if restored.final is not None else committee.config
@@ -168,7 +171,7 @@ class Follower:
                 raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             if not raw:
                 return False
-            return self._adopt(peer, decode(raw, peer_id_text(peer)))
+            return await self._adopt(peer, decode(raw, peer_id_text(peer)))
         except trio.TooSlowError:
             return False
         except RemoteFault as fault:
@@ -176,7 +179,7 @@ class Follower:
                 self._network.report(peer, Reject(fault.reason))
             return False
 
-    def _adopt(self, peer: bytes, history: object) -> bool:
+    async def _adopt(self, peer: bytes, history: object) -> bool:
         peer_name = peer_id_text(peer)
         if not isinstance(history, History) or not history.blocks:
             raise RemoteFault(peer_name, Reason.MALFORMED, "not a history")
@@ -191,7 +194,10 @@ class Follower:
             final = Final(body.epoch, body.view, digest)
             last = body is history.blocks[-1]
             proof = (history.certificate,) if last else ()
-            self._log.write((body, *proof, final))
+            if self._in_thread:
+                await trio.to_thread.run_sync(self._log.write, (body, *proof, final))
+            else:
+                self._log.write((body, *proof, final))
             self.view, self._digest = body.view, digest
             self._notify(finalized_of(body, digest, history.certificate))
         self._highest_seen = max(self._highest_seen, self.view)

@@ -85,7 +85,7 @@ class Cluster:
 
     async def follower(self, index: int = FOLLOWER) -> Follower:
         network = await self.network(index)
-        follower = Follower(self.committee, network, MemoryLog(), self.tell(index))
+        follower = Follower(self.committee, network, MemoryLog(), self.tell(index), in_thread=False)
         await self.nursery.start(follower.run)
         return follower
 
