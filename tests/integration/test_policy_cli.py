@@ -212,7 +212,7 @@ def test_a_view_is_printed_as_a_policy_sees_it(record: Path) -> None:
     assert run("view", str(record), "--number", "3")["view"] == 3
 
 
-def test_a_nodes_record_is_backtested_against_the_bids_it_heard(
+def test_a_nodes_record_is_backtested_against_its_recorded_bids(
     node_record: tuple[Path, Act], tmp_path: Path
 ) -> None:
     page = tmp_path / "report.html"

@@ -86,7 +86,7 @@ def test_every_cost_is_counted_against_it(config: dict[str, int], profit: int) -
     assert (type(act), act.profit) == (Act, profit)
 
 
-def test_the_cheapest_lane_that_is_wide_enough_brings_funds_back() -> None:
+def test_the_cheapest_lane_with_enough_capacity_returns_the_funds() -> None:
     def lane(fee_ppm: int, capacity: int, origin: int = 1) -> BridgeQuote:
         ends = (origin, 3 - origin)
         return BridgeQuote(b"\1" * 20, *ends, USDC, fee_ppm, 0, 1, 1, 0, Wide(capacity))
@@ -117,7 +117,7 @@ def test_the_cheapest_lane_that_is_wide_enough_brings_funds_back() -> None:
         ({}, {"breakers": (Breaker(bytes(32), 2, 2),)}, {}, "stops everything"),
     ],
 )
-def test_what_it_leaves_and_why(
+def test_an_order_is_skipped_with_its_reason(
     changes: dict[str, Any], seen: dict[str, Any], config: dict[str, int], why: str
 ) -> None:
     (skip,) = decide(view(order(**changes), **seen), msgspec.structs.replace(FREE, **config))
@@ -132,7 +132,7 @@ def test_it_waits_for_its_turn() -> None:
     assert isinstance(act, Act)
 
 
-def test_what_an_account_needs_comes_first_and_for_less() -> None:
+def test_an_order_that_an_account_needs_comes_first_and_for_less_profit() -> None:
     poor = {"asked_amount": Wide(99_500_000)}  # no profit at all
     orders = (
         order(1, asked_amount=Wide(98 * USD)),

@@ -109,7 +109,7 @@ def test_of_a_basis_the_smaller_side_grows() -> None:
     assert trades(view(perp(1, 10), perp(2, -8), venues=dear)) == [(1, "reduce", 2)]
 
 
-def test_what_is_open_is_closed_before_the_other_side_is_opened() -> None:
+def test_an_open_position_is_closed_before_the_other_side_is_opened() -> None:
     seen = view(perp(1, -10), inventory=(Holding(1, WETH, Wide(4 * UNIT)),))
     assert trades(seen) == [(1, "reduce", 6)]
     # a chain that takes ten minutes is not waited for
@@ -161,7 +161,7 @@ def test_a_trade_stays_within_every_limit_and_goes_on_elsewhere() -> None:
         ({"venues": (place(1, room=0), place(2, room=0))}, "the limit is reached"),
     ],
 )
-def test_it_says_why_it_does_nothing(changes: dict[str, Any], reason: str) -> None:
+def test_a_skipped_hedge_has_a_reason(changes: dict[str, Any], reason: str) -> None:
     seen = view(**{"inventory": (Holding(1, WETH, Wide(5 * UNIT)),), **changes})
     assert trades(seen) == []
     assert reason in why(seen)

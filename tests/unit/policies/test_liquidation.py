@@ -192,18 +192,18 @@ def test_a_sale_is_no_larger_than_its_depth_pays_for() -> None:
         (lambda v: lending_view(2_000), "healthy"),
     ],
 )
-def test_a_guard_refuses_and_says_why(bend, why: str) -> None:  # type: ignore[no-untyped-def]  # table of lambdas
+def test_a_failed_check_skips_the_task_with_its_reason(bend, why: str) -> None:  # type: ignore[no-untyped-def]  # table of lambdas
     assert why in skip(bend(lending_view()))
 
 
-def test_guards_do_not_refuse_what_is_over_or_elsewhere() -> None:
+def test_expired_and_unrelated_breakers_stop_nothing() -> None:
     view = lending_view()
     act(change(view, breakers=(Breaker(USDC, 4, 2, 999), Breaker(WBTC, 4, 2))))
     act(change(view, breakers=(Breaker(chain_scope(ChainId(CHAIN + 1)), 4, 3),)))
     act(change(view, breakers=(Breaker(bytes(32), 2, 2), Breaker(bytes(32), 4, 1))))
 
 
-def test_a_sale_is_planned_only_where_it_pays_what_was_repaid() -> None:
+def test_a_sale_is_planned_only_into_the_repaid_asset() -> None:
     view = lending_view()
     points = ((Wide(10**18), 1_000), (Wide(20 * 10**18), 2_000))
     into = change(view, depth=(Depth(CHAIN, DEX, WETH, points, USDC),))
@@ -245,7 +245,7 @@ def test_a_volume_cap_holds_over_views_and_then_opens() -> None:
     assert last.size == first.size
 
 
-def test_the_bid_is_a_share_of_what_is_above_the_least_profit() -> None:
+def test_the_bid_is_a_share_of_the_profit_above_the_minimum() -> None:
     bid = act(perp_view(), bid_share_ppm=500_000, min_profit=2_000_000)
     assert bid.price == (bid.profit - 2_000_000) // 2
     assert "leave" in skip(perp_view(), min_profit=10**12)
@@ -257,7 +257,7 @@ def test_dust_is_closed_whole() -> None:
     assert act(change(view, tasks=(task,))).size == 10**18
 
 
-def test_deleverage_touches_only_what_it_was_given() -> None:
+def test_deleverage_reduces_only_its_configured_accounts() -> None:
     view = perp_view(101_000_000)
     assert Deleverage().decide(view, b"") == ([], b"")
     policy = Deleverage(DeleverageConfig(accounts=(ALICE.hex(),)))

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from p2p.consensus.core import RULES
-from p2p.consensus.voting import AFTER, F, N, Z
+from p2p.consensus.voting import VOTING_RULES, F, N, Z
 
 PAGE = Path(__file__).parents[4] / "docs" / "explanation/consensus.md"
 
@@ -20,10 +20,10 @@ def rules_table() -> str:
 
 
 def voting_table() -> str:
-    """Return `AFTER` as a Markdown table."""
+    """Return `VOTING_RULES` as a Markdown table."""
     rows = ["| signed | then N | then Z | then F |", "|---|---|---|---|"]
     for signed in (N, Z, F):
-        cells = " | ".join(AFTER[signed, kind].value for kind in (N, Z, F))
+        cells = " | ".join(VOTING_RULES[signed, kind].value for kind in (N, Z, F))
         rows.append(f"| {signed.name.lower()} | {cells} |")
     return "\n".join(rows) + "\n"
 

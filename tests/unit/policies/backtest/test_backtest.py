@@ -85,7 +85,7 @@ def test_extreme_legs_are_exact_too() -> None:
     assert margins_from_columns(env) == [env.margin(env.accounts[0])]
 
 
-def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
+def test_a_view_shows_accounts_near_liquidation_and_opens_tasks_for_unhealthy_ones() -> None:
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 200, 1))
     view = fall(env)[-1]
     shown = {row.account for row in view.accounts}
@@ -102,7 +102,7 @@ def test_a_view_shows_who_is_near_and_opens_tasks_below() -> None:
     assert short
 
 
-def test_a_close_moves_only_what_it_says() -> None:
+def test_a_liquidation_changes_balances_only_by_its_reported_amounts() -> None:
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 300, 1))
     view = fall(env)[-1]
     total = env.worth()
@@ -124,7 +124,7 @@ def test_a_close_moves_only_what_it_says() -> None:
     assert env.worth() < total
 
 
-def test_the_insurance_fund_takes_over_what_stays_broken() -> None:
+def test_the_insurance_fund_takes_over_an_account_that_stays_insolvent() -> None:
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 60):
         env.tick(n * 1_000, prices_at(700))
@@ -132,7 +132,7 @@ def test_the_insurance_fund_takes_over_what_stays_broken() -> None:
     assert env.bad_debt == env.insured
 
 
-def test_views_do_not_depend_on_what_comes_later(tmp_path: Path) -> None:
+def test_views_do_not_depend_on_later_prices(tmp_path: Path) -> None:
     market = [RecordedMarket(n * 1_000, prices_at(2_000 - 15 * n)) for n in range(1, 40)]
 
     def views(count: int, name: str) -> list[MarketView]:
@@ -267,7 +267,7 @@ def played(policy: Closer, funds: int) -> Score:
     return trial.finish()
 
 
-def test_nobody_repays_more_than_he_has() -> None:
+def test_repayments_are_limited_to_the_own_funds() -> None:
     """A node refuses such acts, so a backtest that took them would promise what never comes."""
     funds = 1_000 * 10**6
     careful, blind = played(Closer(), funds), played(Blind(), funds)
@@ -305,7 +305,7 @@ def test_an_order_is_delivered_without_steps_as_on_a_node() -> None:
     assert 0 < simulator.score.executed == offered - simulator.score.void
 
 
-def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
+def test_a_liquidation_does_not_shorten_the_grace_of_insolvent_accounts() -> None:
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     view = env.tick(1_000, prices_at(1_200))
     before = [holder.insolvent_ticks for holder in env.accounts]
@@ -314,7 +314,7 @@ def test_a_close_takes_no_time_from_those_who_owe_too_much() -> None:
     assert [holder.insolvent_ticks for holder in env.accounts] == before
 
 
-def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
+def test_without_deleveraging_each_need_ends_in_one_liquidation() -> None:
     care = DeleverageSimulator("it", generate_view(2_000 * PRICE_UNIT, 0, 100, 1), 2)
     for n in range(1, 60):
         care.view(n * 1_000, prices_at(2_000 - 4 * min(n, 40)))
@@ -322,7 +322,7 @@ def test_who_looks_after_nobody_sees_each_need_end_in_one_liquidation() -> None:
     assert score.tasks == score.lost > 50
 
 
-def test_what_is_closed_whole_is_no_task_any_more() -> None:
+def test_a_fully_closed_position_has_no_task() -> None:
     """Its account may owe more than it has, but nobody can close anything of it."""
     env = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1))
     for n in range(1, 20):

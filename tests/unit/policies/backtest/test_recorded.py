@@ -56,7 +56,7 @@ def written(path: Path, *entries: Viewed | RecordedBid | Awarded) -> Path:
 @pytest.mark.parametrize(
     ("margin", "executed", "lost"), [(-1, 1, 0), (0, 1, 0), (1, 0, 1)], ids=["under", "tie", "over"]
 )
-async def test_the_best_bid_heard_is_the_rival(
+async def test_the_best_recorded_bid_is_the_rival(
     tmp_path: Path, margin: int, executed: int, lost: int
 ) -> None:
     view = market_view(1, accounts=1)
@@ -77,7 +77,7 @@ async def test_the_best_bid_heard_is_the_rival(
     assert score.regret > 0
 
 
-async def test_an_award_nobody_was_heard_for_has_its_own_price(tmp_path: Path) -> None:
+async def test_an_award_without_recorded_bids_costs_its_own_price(tmp_path: Path) -> None:
     view = market_view(1, accounts=1)
     (act,) = ours(view)
     path = written(tmp_path / "a.fkrec", Viewed(view), Awarded(2, act.task, (RIVAL,), 77))
@@ -197,7 +197,7 @@ def test_a_damaged_record_is_set_aside_and_kept(tmp_path: Path) -> None:
     ] == [9]
 
 
-async def test_a_shadow_keeps_its_own_state_and_not_that_of_who_decided(tmp_path: Path) -> None:
+async def test_a_shadow_uses_its_own_state_and_not_the_recorded_one(tmp_path: Path) -> None:
     view = market_view(1, accounts=1)
     (task,) = view.tasks
     path = written(
@@ -265,7 +265,7 @@ def test_a_record_is_followed_while_files_come_and_go(
     assert bids == list(range(2, 12))
 
 
-async def test_on_a_venue_too_nobody_repays_more_than_he_has(tmp_path: Path) -> None:
+async def test_repayments_on_a_venue_are_limited_to_the_own_funds(tmp_path: Path) -> None:
     seen = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 0, 100, 1)).tick(
         1, ((ETH, 1_500 * PRICE_UNIT),)
     )
@@ -277,7 +277,7 @@ async def test_on_a_venue_too_nobody_repays_more_than_he_has(tmp_path: Path) -> 
     assert rich.executed == none.executed + none.refused == len(seen.tasks)
 
 
-def test_replay_says_when_the_policy_that_decided_is_not_here(tmp_path: Path) -> None:
+def test_replay_reports_that_the_recorded_policy_is_not_installed(tmp_path: Path) -> None:
     path = decided(tmp_path / "a.fkrec", "", market_view(1, accounts=1))
     with RecordWriter(path) as record:
         record.append(Decided(1, "mine", "mine", (), b"", desk="aave"))

@@ -1,4 +1,4 @@
-"""Accounts of one's own are read however people write them, and begin a backtest as they stood."""
+"""Files of accounts are read in the usual formats, and keep their health in a backtest."""
 
 import json
 import lzma
@@ -102,7 +102,7 @@ def test_the_decimal_mark_that_is_named_holds_for_accounts_too(tmp_path: Path) -
         assert [leg.size for leg in legs_of(account)] == [size]
 
 
-def test_dollars_beyond_what_a_backtest_counts_are_refused(tmp_path: Path) -> None:
+def test_values_beyond_the_backtests_limit_are_refused(tmp_path: Path) -> None:
     text = "asset,kind,amount\nETH,deposit,30\nUSDC,debt,45000000000\n"
     (tmp_path / "it.csv").write_text(text)
     own = read_accounts(tmp_path / "it.csv")
@@ -146,13 +146,15 @@ def test_a_name_is_one_however_its_accent_was_typed(tmp_path: Path) -> None:
         ("time,price\n2024-01-01,3\n", "row 1 names no columns of assets and amounts"),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_its_place(tmp_path: Path, text: str, why: str) -> None:
+def test_invalid_holdings_are_refused_with_their_location(
+    tmp_path: Path, text: str, why: str
+) -> None:
     (tmp_path / "it").write_text(text)
     with pytest.raises(ValueError, match=why):
         read_accounts(tmp_path / "it")
 
 
-def test_a_file_that_says_prices_is_carried_over_by_worth(tmp_path: Path) -> None:
+def test_holdings_with_prices_keep_their_value(tmp_path: Path) -> None:
     text = "asset,kind,amount,price\nETH,deposit,10,3000\nUSDC,debt,15000,1\nBTC,deposit,1,60000\n"
     (tmp_path / "me.csv").write_text(text.rpartition("BTC")[0])
     start, notes = view_with_accounts(

@@ -141,7 +141,7 @@ def test_one_price_a_row_goes_from_the_one_before(tmp_path: Path) -> None:
     assert dollars == [[7, 7, 7, 7], [7, 7, 9, 8]]
 
 
-def test_what_is_no_figure_or_date_does_not_say_how_they_are_written(tmp_path: Path) -> None:
+def test_other_cells_do_not_decide_the_number_or_date_format(tmp_path: Path) -> None:
     text = "Datum;Kurs\n;k.A.\n03.04.2024;1.234,5\n"
     assert rows_of(tmp_path, text, ReadOptions(skip_bad=True))[0][1] == 1_234_50000000
     text = "Date,Price\nday,USD\n03/04/2024,42\n17/04/2024,43\n"
@@ -157,7 +157,7 @@ def test_a_pools_ticks_are_read_whichever_coin_is_its_first(tmp_path: Path) -> N
     assert [price // PRICE_UNIT for price in usdc_first] == [1866, 1848, 1885, 1876]
 
 
-def test_trades_that_stand_newest_first_close_with_the_last_one(tmp_path: Path) -> None:
+def test_trades_listed_newest_first_close_with_the_latest(tmp_path: Path) -> None:
     text = "time,price\n1700000002,5\n1700000001,4\n1700000001,3\n1700000000,2\n"
     assert [row[4] // PRICE_UNIT for row in rows_of(tmp_path, text)] == [2, 4, 5]
 
@@ -210,7 +210,7 @@ def test_a_market_is_one_however_it_is_written(tmp_path: Path) -> None:
     ],
     ids=range(24),
 )
-def test_what_is_no_series_is_refused_with_its_place(
+def test_an_invalid_series_is_refused_with_its_location(
     tmp_path: Path, text: str | bytes, why: str
 ) -> None:
     with pytest.raises(ValueError, match=why):
@@ -227,7 +227,7 @@ def test_an_archive_with_a_password_is_refused(tmp_path: Path) -> None:
         rows_of(tmp_path, bytes(raw))
 
 
-def test_what_was_asked_by_name_is_answered(tmp_path: Path) -> None:
+def test_options_resolve_the_ambiguities_that_errors_name(tmp_path: Path) -> None:
     dates = "Date,Price\n01/02/2024,42\n02/02/2024,42\n"
     apart = [
         rows_of(tmp_path, dates, ReadOptions(dates=order)) for order in ("day-first", "month-first")
@@ -258,7 +258,7 @@ def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> No
         read(tmp_path / "it", ReadOptions(market="SOL"))
 
 
-def test_a_gap_is_cut_and_said(tmp_path: Path) -> None:
+def test_a_gap_is_cut_out_and_reported(tmp_path: Path) -> None:
     (tmp_path / "it").write_text(CLEAN + "-,1700864000,1,1,1,1\n-,1700864060,1,1,1,1\n" * 1)
     merged = merge_by_market(read(tmp_path / "it"))
     assert len(list(path_of(merged[0], 10_000))) == 5 * 6
@@ -280,7 +280,7 @@ def test_a_gap_of_one_market_is_one_of_all(tmp_path: Path) -> None:
         write(never, tmp_path / "out", 5, 1, 60_000, "never")
 
 
-def test_nothing_is_made_too_long_or_written_over_what_is_no_record(
+def test_conversion_refuses_too_many_ticks_and_overwriting_other_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     series = tmp_path / "series.csv"
@@ -334,7 +334,7 @@ def test_names_on_three_lines_are_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("title", ["BTC-USD", "BTC/USDT,,,,,", "Daily prices of BTC-USD (close)"])
-def test_a_title_tells_the_market(tmp_path: Path, title: str) -> None:
+def test_a_title_names_the_market(tmp_path: Path, title: str) -> None:
     (tmp_path / "prices.csv").write_text(f"{title}\n\n{CLEAN}")
     series = only(tmp_path / "prices.csv")
     assert (series.market, series.rows.tolist()) == ("BTC-USD", ROWS)

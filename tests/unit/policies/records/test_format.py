@@ -39,7 +39,7 @@ def written(path: Path) -> Path:
     return path
 
 
-def test_what_is_written_is_read(tmp_path: Path) -> None:
+def test_a_record_round_trips(tmp_path: Path) -> None:
     reader = RecordReader(written(tmp_path / "a.fkrec"))
     assert list(reader) == ENTRIES
     assert reader.head == {"network": "test"}

@@ -51,7 +51,7 @@ def test_a_source_is_found_without_running_its_package(
     assert source_of("acme_never:Half") is None
 
 
-def test_a_sweep_begins_anew_where_the_code_has_changed(tmp_path: Path) -> None:
+def test_a_sweep_restarts_if_the_code_has_changed(tmp_path: Path) -> None:
     record, policy, beside = (tmp_path / name for name in ("a.fkrec", "it.py", "beside.py"))
     for file in (record, policy, beside):
         file.write_text("1")
