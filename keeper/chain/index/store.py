@@ -45,7 +45,7 @@ class IndexStore:
         self._spec_hash = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
         self._empty = initial_table(folds=spec.folds)
         self.until, self.hash, self._folded, self.folded_to = -1, b"", self._empty.folded, -1
-        self._written_until = -1
+        self._written_until, self._deletions = -1, 0
         store.table(
             "index",
             1,
@@ -80,11 +80,12 @@ class IndexStore:
             )
             for log in logs
         ]
-        self.until, self.hash = until, block_hash
         if not rows and until < self._written_until + QUIET_BLOCKS:
+            self.until, self.hash = until, block_hash
             return
         with self._store.cached() as write:
             write.executemany("INSERT OR REPLACE INTO index_logs VALUES (?, ?, ?, ?, ?)", rows)
+            self.until, self.hash = until, block_hash
             write.execute(*self._progress_statement())
 
     def advance_to(self, number: int, block_hash: bytes) -> None:
@@ -100,10 +101,11 @@ class IndexStore:
 
     def delete_from(self, first: int) -> None:
         """Delete the events from a block on, or all events if that block was already folded."""
-        if first <= max(self.folded_to, self._first):
-            first, self._folded, self.folded_to = self._first, self._empty.folded, -1
-        self.until, self.hash = first - 1, b""
         with self._store.cached() as write:
+            if first <= max(self.folded_to, self._first):
+                first, self._folded, self.folded_to = self._first, self._empty.folded, -1
+            self.until, self.hash = first - 1, b""
+            self._deletions += 1
             write.execute(
                 "DELETE FROM index_logs WHERE chain = ? AND block >= ?", (self._chain, first)
             )
@@ -114,7 +116,14 @@ class IndexStore:
         return self.folded_to + FOLD_INTERVAL_BLOCKS <= number <= self.until
 
     def fold(self, number: int) -> None:
-        """Delete the records that are superseded or finished as of a block."""
+        """Delete the records that are superseded or finished as of a block.
+
+        This may run in another thread. It does nothing if `delete_from` has removed that block, or
+        is called meanwhile. The database's write lock orders the two.
+        """
+        deletions = self._deletions
+        if not self.folded_to < number <= self.until:
+            return
         rows = self._store.read(
             "SELECT block, position, key, data FROM index_logs"
             " WHERE chain = ? AND block > ? AND block <= ? ORDER BY block, position",
@@ -135,6 +144,8 @@ class IndexStore:
                 replaced[first, _after(first)] = place
         table = self._empty.with_folded(self._folded, self.folded_to).apply(endings)
         with self._store.cached() as write:
+            if deletions != self._deletions or number > self.until:
+                return
             write.executemany(
                 "DELETE FROM index_logs WHERE chain = ? AND key >= ? AND key < ?"
                 " AND (block, position) < (?, ?)",

@@ -74,13 +74,13 @@ def _leaf(key: bytes, value: bytes) -> bytes:
 def _changed(bucket: Bucket, changes: Mapping[bytes, bytes | None]) -> Bucket:
     """Return the bucket with these values, or without those that are None, in the order of keys."""
     rows = dict(bucket)
-    known = len(rows)
     for key, value in changes.items():
         if value is None:
             rows.pop(key, None)
         else:
             rows[key] = value, _leaf(key, value)
-    return rows if len(rows) <= known else dict(sorted(rows.items()))
+    has_new_key = any(key not in bucket for key in changes)
+    return dict(sorted(rows.items())) if has_new_key else rows
 
 
 def _bucket_hash(bucket: Bucket) -> bytes:

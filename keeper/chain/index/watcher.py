@@ -41,6 +41,7 @@ from keeper.chain.port import (
     Header,
     Level,
     Log,
+    Simulation,
 )
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.aligned_sleep import aligned_sleep
@@ -48,14 +49,15 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.common.units import PRICE_DECIMALS, BlockNumber
+from keeper.common.units import PRICE_DECIMALS, BlockNumber, symbol_text
 from keeper.contracts.records.vault import Events, vaults
-from keeper.settings.network import ChainSpec
+from keeper.settings.network import ChainSpec, Feed
 
 log = structlog.get_logger(__name__)
 
 LATEST_ROUND = keccak(b"latestRoundData()")[:4]
 DECIMALS_SELECTOR = keccak(b"decimals()")[:4]
+_MAX_FEED_DECIMALS = 36
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
 REAUDIT_S = 60.0
@@ -107,7 +109,7 @@ class Watcher:
         spec: which contracts and feeds.
         chain: the chain's client.
         cut: the block that the newest archived view was cut at, or None.
-        kept: the index on disk; in memory by default.
+        store: the index on disk; in memory by default.
         sample: skip headers on a chain with slow finality.
     """
 
@@ -457,7 +459,7 @@ class Watcher:
             if wrong:
                 self.index.distrusted = True
                 self._store.delete_from(self.spec.start_block)
-                self._audit_error = f"the logs of this chain are not its state: {wrong[0]}"
+                self._audit_error = f"the indexed logs contradict a state proof: {wrong[0]}"
                 log.error("index_wrong", chain=self.spec.id, block=newest.number, wrong=wrong)
 
     # prices ----------------------------------------------------------------------------------
@@ -483,50 +485,59 @@ class Watcher:
             await self._prices_requested.wait()
             self._prices_requested = trio.Event()
             try:
-                self.prices = await self._feeds()
+                await self._read_feeds()
             except RemoteFault as fault:
-                self._feed_error = str(fault)
-            else:
-                self._feed_error = ""
+                self._feed_error, self._priced = str(fault), None
             self._prices_read.set()
             self._prices_read = trio.Event()
 
-    async def _feeds(self) -> tuple[SeenPrice, ...]:
-        """Return the price of every feed at the chain's head, reading at most once per block."""
+    async def _read_feeds(self) -> None:
+        """Read every feed at the chain's head, once per block. An unusable feed is left out."""
         head = self._health.head or (await self.chain.head(Level.UNSAFE)).ref
         if head == self._priced:
-            return self.prices
-        await self._learn_decimals(head)
-        calls = [Call(feed.address, LATEST_ROUND) for feed in self.spec.feeds]
-        answers = await self.chain.calls(calls, head)
-        seen = []
-        for feed, answer in zip(self.spec.feeds, answers, strict=True):
-            if not answer.ok or len(answer.output) != 5 * 32:
-                continue
-            price = int.from_bytes(answer.output[32:64], "big", signed=True)
-            updated = int.from_bytes(answer.output[96:128], "big")
-            shift = PRICE_DECIMALS - self._decimals[feed.address]
-            price = price * 10**shift if shift >= 0 else price // 10**-shift
-            if 0 < price < 2**63 and updated < 2**63:
-                seen.append(SeenPrice(feed.market, price, updated))
-        self._priced = head
-        return tuple(seen)
-
-    async def _learn_decimals(self, ref: BlockRef) -> None:
-        if self._decimals:
             return
-        calls = [Call(feed.address, DECIMALS_SELECTOR) for feed in self.spec.feeds]
-        learned: dict[bytes, int] = {}
-        for feed, answer in zip(self.spec.feeds, await self.chain.calls(calls, ref), strict=True):
-            decimals = int.from_bytes(answer.output, "big") if answer.ok else -1
-            if not 0 <= decimals <= 36:
-                raise RemoteFault(
-                    f"chain {self.spec.id}",
-                    Reason.MALFORMED,
-                    f"the feed 0x{feed.address.hex()} has no decimals(): is its address right?",
-                )
-            learned[feed.address] = decimals
-        self._decimals = learned
+        await self._read_decimals(head)
+        calls = [Call(feed.address, LATEST_ROUND) for feed in self.spec.feeds]
+        prices, errors = [], []
+        for feed, answer in zip(self.spec.feeds, await self.chain.calls(calls, head), strict=True):
+            try:
+                prices.append(_decode_price(feed, answer, self._decimals.get(feed.address)))
+            except ValueError as error:
+                errors.append(f"the {symbol_text(feed.market)} feed 0x{feed.address.hex()} {error}")
+        feed_error = "; ".join(errors)
+        if feed_error and feed_error != self._feed_error:
+            log.warning("feed_unusable", chain=self.spec.id, error=feed_error)
+        self.prices, self._priced, self._feed_error = tuple(prices), head, feed_error
+
+    async def _read_decimals(self, ref: BlockRef) -> None:
+        """Read the decimals of the feeds that have not returned valid ones yet."""
+        unknown = [feed.address for feed in self.spec.feeds if feed.address not in self._decimals]
+        if not unknown:
+            return
+        answers = await self.chain.calls([Call(at, DECIMALS_SELECTOR) for at in unknown], ref)
+        for address, answer in zip(unknown, answers, strict=True):
+            decimals = int.from_bytes(answer.output, "big")
+            if answer.ok and answer.output and decimals <= _MAX_FEED_DECIMALS:
+                self._decimals[address] = decimals
+
+
+def _decode_price(feed: Feed, answer: Simulation, decimals: int | None) -> SeenPrice:
+    """Return the price in a `latestRoundData` result.
+
+    Raises:
+        ValueError: the feed is unusable. The message continues a sentence about the feed.
+    """
+    if decimals is None:
+        raise ValueError("has no decimals(): check its address in network.json")
+    if not answer.ok or len(answer.output) != 5 * 32:
+        raise ValueError("reverts or returns invalid data in latestRoundData()")
+    price = int.from_bytes(answer.output[32:64], "big", signed=True)
+    updated = int.from_bytes(answer.output[96:128], "big")
+    shift = PRICE_DECIMALS - decimals
+    price = price * 10**shift if shift >= 0 else price // 10**-shift
+    if not 0 < price < 2**63 or updated >= 2**63:
+        raise ValueError(f"returns a value out of range: price {price} at time {updated}")
+    return SeenPrice(feed.market, price, updated)
 
 
 def _by_block(logs: Sequence[Log]) -> dict[int, list[IndexedLog]]:

@@ -150,7 +150,9 @@ async def test_a_disproven_index_is_no_longer_served(
         assert watcher.index.at(newest.number, newest.hash, newest.table.root) is None
         chain.mine()
         await trio.sleep(AUDIT_S)
-        assert "not its state" in watcher.last_error, "a new block does not make it right"
+        assert "contradict a state proof" in watcher.last_error, (
+            "a new block does not make it right"
+        )
         nursery.cancel_scope.cancel()
 
 

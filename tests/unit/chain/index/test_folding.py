@@ -121,9 +121,9 @@ class Chain(SimulatedChain):
         )
 
 
-async def started(chain: Chain, kept: IndexStore) -> Table:
+async def started(chain: Chain, store: IndexStore, cut: SeenHead | None = None) -> Table:
     """Start a watcher, let a state agree on its newest block, and return that table."""
-    watcher = Watcher(SPEC, chain, store=kept)
+    watcher = Watcher(SPEC, chain, cut, store)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         while watcher.index.newest is None:
@@ -177,3 +177,45 @@ async def test_a_restart_after_empty_blocks_needs_no_endpoint() -> None:
     other = Watcher(SPEC, chain, replace(cut, account_root=bytes(32)), IndexStore(store, SPEC))
     other._resume()
     assert other.index.newest is None
+
+
+async def test_a_keeper_continues_from_a_stored_view_whose_root_it_cannot_reproduce() -> None:
+    """Release 0.1.0 could agree on the root of a table with an unsorted bucket."""
+    database, chain = Store(":memory:"), Chain()
+    ref, store = chain.mine(20), IndexStore(database, SPEC)
+    store.add(ref.number, await chain.history((), 0, ref), ref.hash)
+    root, cut = store.table(20).root, SeenHead(CHAIN, 20, ref.hash, keccak(b"unsorted"), 0)
+    assert (await started(chain, IndexStore(database, SPEC), cut)).root == root
+
+    env = FoldingEnv()
+    env.deposit(trader(1), test_clear_conservation.A, 10)
+    stored = env.view()
+    blocks = tuple(replace(block, account_root=cut.account_root) for block in stored.header.cut)
+    env.snapshot = replace(stored, header=replace(stored.header, cut=blocks))
+    assert all(block.account_root != cut.account_root for block in env.view().header.cut)
+
+
+@pytest.mark.parametrize("deleted_from", [0, 5])
+@pytest.mark.parametrize("during_the_fold", [True, False])
+async def test_a_fold_does_not_undo_a_deletion(deleted_from, during_the_fold, monkeypatch) -> None:
+    database, chain = Store(":memory:"), Chain()
+    logs = await chain.history((), 0, chain.mine(10))
+    store, read = IndexStore(database, SPEC), database.read
+    store.add(10, logs)
+    root = store.table(10).root
+
+    def read_then_delete(*query):
+        monkeypatch.undo()
+        rows = read(*query)
+        store.delete_from(deleted_from)
+        store.add(10, logs[2 * deleted_from : -1])  # the last block is different now
+        return rows
+
+    if during_the_fold:
+        monkeypatch.setattr(database, "read", read_then_delete)
+    else:
+        store.delete_from(deleted_from)
+    store.fold(10)
+    assert store.folded_to == -1
+    store.add(10, logs[2 * deleted_from :])
+    assert IndexStore(database, SPEC).table(10).root == root

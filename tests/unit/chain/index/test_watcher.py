@@ -120,8 +120,38 @@ async def test_an_invalid_feed_is_reported_and_retried() -> None:
         assert watcher.prices == ()
         assert "no decimals" in watcher.last_error
         chain.decimals = 6
+        chain.mine()
+        await until(lambda: not watcher.is_priced)
         await watcher.refresh()
         assert watcher.prices == (price(3_000 * 100, 1_700_000_000),)
+
+
+async def test_a_feed_without_decimals_does_not_stop_the_other_feeds() -> None:
+    missing = Feed(symbol("BTC-USD"), b"\xfd" * 20)
+    watcher = Watcher(replace(SPEC, feeds=(missing, FEED)), Chain())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher.run)
+        await watcher.refresh()
+        nursery.cancel_scope.cancel()
+    assert watcher.prices == (price(3_000, 1_700_000_000),)
+    assert f"BTC-USD feed 0x{missing.address.hex()} has no decimals()" in watcher.last_error
+
+
+async def test_a_price_out_of_range_is_reported_until_it_is_valid() -> None:
+    chain = Chain()
+    chain.answer = (0, 1_700_000_000)
+    with capture_logs() as logs:
+        async with watched(chain) as watcher:
+            for _ in range(2):
+                await watcher.refresh()
+                assert watcher.prices == ()
+                assert "ETH-USD feed 0xfefe" in watcher.last_error
+            chain.answer = (10**8, 1_700_000_000)
+            chain.mine()
+            await until(lambda: not watcher.is_priced and watcher.index.newest is not None)
+            await watcher.refresh()
+            assert (watcher.prices, watcher.last_error) == ((price(1, 1_700_000_000),), "")
+    assert [entry["event"] for entry in logs].count("feed_unusable") == 1
 
 
 async def test_an_ancestor_with_another_number_is_refused() -> None:
