@@ -33,8 +33,8 @@ TIMEOUT_S = 10.0
 """Timeout for one response of an endpoint."""
 _MARK = {
     Grade.OK: "[green]ok  [/]",
-    Grade.WARNING: "[yellow]odd [/]",
-    Grade.FAILURE: "[red]BAD [/]",
+    Grade.WARNING: "[yellow]warn[/]",
+    Grade.FAILURE: "[red]FAIL[/]",
 }
 _NOT_WORKING = frozenset({"chain_behind", "no_final_view", "no_sealed_view"})
 """Readiness codes of a keeper that cannot vote, or whose network makes no decisions."""
@@ -66,7 +66,8 @@ def doctor(
     else:
         count = Counter(finding.grade for finding in findings)
         typer.echo(
-            f"{count[Grade.OK]} fine, {count[Grade.WARNING]} odd, {count[Grade.FAILURE]} bad"
+            f"{count[Grade.OK]} ok, {count[Grade.WARNING]} warnings,"
+            f" {count[Grade.FAILURE]} failures"
         )
     failed = not can_start(findings) or (strict and any(f.grade is not Grade.OK for f in findings))
     raise typer.Exit(int(failed))

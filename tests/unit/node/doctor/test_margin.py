@@ -176,7 +176,7 @@ def test_a_valid_home_passes(folder: Path) -> None:
     assert not (folder / ".doctor").exists()
     assert not (folder / "keeper.db").exists()
     result = runner.invoke(cli.app, ["--home", str(folder), "--offline"])
-    assert "0 bad" in result.output
+    assert "0 failures" in result.output
 
 
 def _open_key(folder: Path) -> None:
