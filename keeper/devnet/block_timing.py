@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.watcher import DECIMALS_SELECTOR, LATEST_ROUND
+from keeper.chain.index.price_feeds import DECIMALS_SELECTOR, LATEST_ROUND
 from keeper.chain.port import Call, Level
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak

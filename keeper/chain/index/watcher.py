@@ -4,7 +4,7 @@
     Chain.run ─▶ Finalized(ref) ─▶ headers back to the newest indexed block, by parent hash
                                  ├▶ their logs, a range at a time ─▶ AccountIndex, disk
                                  └▶ a different block at that height: report it and stop
-    refresh ─▶ latestRoundData of every feed at a new head ─▶ prices
+    refresh ─▶ prices (`price_feeds.py`)
     periodically ─▶ audit a batch of the index (`audit.py`) ─▶ distrust the index on a mismatch
 
 The index holds tables of the contracts' events (`table.py`). A view is archived once this keeper
@@ -12,8 +12,7 @@ has stored its result.
 
 The index starts at the cut of the newest archived view, if there is one. A view that was agreed but
 not archived before a shutdown can then still be derived, without any endpoint if the events up to
-that cut are on disk. A price includes its publication time, so a caller that cannot wait for a read
-can safely use the previous price while the read continues.
+that cut are on disk.
 """
 
 import math
@@ -29,35 +28,29 @@ from keeper.chain.index.accounts import PINNED_BLOCKS, RETAINED_BLOCKS, AccountI
 from keeper.chain.index.audit import Auditor
 from keeper.chain.index.lag import CutLag
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice
+from keeper.chain.index.price_feeds import PriceFeeds
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table
 from keeper.chain.port import (
     BlockRef,
-    Call,
     Chain,
     ChainEvent,
     FinalizedBlock,
     Header,
-    Level,
     Log,
-    Simulation,
 )
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
-from keeper.common.units import PRICE_DECIMALS, BlockNumber, symbol_text
+from keeper.common.units import BlockNumber
 from keeper.contracts.records.vault import Events, vaults
-from keeper.settings.network import ChainSpec, Feed
+from keeper.settings.network import ChainSpec
 
 log = structlog.get_logger(__name__)
 
-LATEST_ROUND = keccak(b"latestRoundData()")[:4]
-DECIMALS_SELECTOR = keccak(b"decimals()")[:4]
-_MAX_FEED_DECIMALS = 36
 AUDIT_S = 10.0
 """The interval between audit batches. A proof of 256 slots is an expensive request."""
 REAUDIT_S = 60.0
@@ -129,17 +122,14 @@ class Watcher:
         self._to_fold, self._due = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
-        self.prices: tuple[SeenPrice, ...] = ()
-        self._prices_requested, self._prices_read = trio.Event(), trio.Event()
         self._auditor = Auditor(spec, chain)
         self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampled = trio.Event(), trio.Event()
-        self._priced: BlockRef | None = None
+        self._feeds = PriceFeeds(spec, chain, self._health)
         self._audit_error, self._finality_error, self.unproven = "", "", ""
-        self._index_error, self._feed_error = "", ""
+        self._index_error = ""
         self._lag = CutLag()
         self._polled = chain if isinstance(chain, PolledChain) else None
-        self._decimals: dict[bytes, int] = {}
         self._addresses = self._contracts(self._store)
 
     @property
@@ -161,7 +151,7 @@ class Watcher:
             or self._index_error
             or self._health.stall_error
             or self._health.finality_error
-            or self._feed_error
+            or self._feeds.error
             or ("" if self.index.newest else "no final block is read yet")
         )
 
@@ -186,7 +176,7 @@ class Watcher:
         """Follow the chain and its feeds until cancelled."""
         self._resume()
         async with trio.open_nursery() as nursery:
-            for task in (self._follow_feeds, self._audit, self._fold):
+            for task in (self._feeds.run, self._audit, self._fold):
                 nursery.start_soon(task)
             with priority(Priority.CONSENSUS):  # a member's votes wait for these tasks
                 for task in (self._follow_finals, self._health.run, self._fetch_missing_headers):
@@ -465,79 +455,18 @@ class Watcher:
     # prices ----------------------------------------------------------------------------------
 
     @property
+    def prices(self) -> tuple[SeenPrice, ...]:
+        """The prices of the last successful read."""
+        return self._feeds.prices
+
+    @property
     def is_priced(self) -> bool:
         """Return whether `prices` were read at the newest known block."""
-        head = self._health.head
-        return not self.spec.feeds or (head is not None and head == self._priced)
+        return self._feeds.is_current
 
     async def refresh(self) -> None:
-        """Wait until `prices` is current, or the read has failed.
-
-        Safe to cancel: the read continues, and the next caller gets its result.
-        """
-        if self.spec.feeds:
-            done = self._prices_read
-            self._prices_requested.set()
-            await done.wait()
-
-    async def _follow_feeds(self) -> None:
-        while True:
-            await self._prices_requested.wait()
-            self._prices_requested = trio.Event()
-            try:
-                await self._read_feeds()
-            except RemoteFault as fault:
-                self._feed_error, self._priced = str(fault), None
-            self._prices_read.set()
-            self._prices_read = trio.Event()
-
-    async def _read_feeds(self) -> None:
-        """Read every feed at the chain's head, once per block. An unusable feed is left out."""
-        head = self._health.head or (await self.chain.head(Level.UNSAFE)).ref
-        if head == self._priced:
-            return
-        await self._read_decimals(head)
-        calls = [Call(feed.address, LATEST_ROUND) for feed in self.spec.feeds]
-        prices, errors = [], []
-        for feed, answer in zip(self.spec.feeds, await self.chain.calls(calls, head), strict=True):
-            try:
-                prices.append(_decode_price(feed, answer, self._decimals.get(feed.address)))
-            except ValueError as error:
-                errors.append(f"the {symbol_text(feed.market)} feed 0x{feed.address.hex()} {error}")
-        feed_error = "; ".join(errors)
-        if feed_error and feed_error != self._feed_error:
-            log.warning("feed_unusable", chain=self.spec.id, error=feed_error)
-        self.prices, self._priced, self._feed_error = tuple(prices), head, feed_error
-
-    async def _read_decimals(self, ref: BlockRef) -> None:
-        """Read the decimals of the feeds that have not returned valid ones yet."""
-        unknown = [feed.address for feed in self.spec.feeds if feed.address not in self._decimals]
-        if not unknown:
-            return
-        answers = await self.chain.calls([Call(at, DECIMALS_SELECTOR) for at in unknown], ref)
-        for address, answer in zip(unknown, answers, strict=True):
-            decimals = int.from_bytes(answer.output, "big")
-            if answer.ok and answer.output and decimals <= _MAX_FEED_DECIMALS:
-                self._decimals[address] = decimals
-
-
-def _decode_price(feed: Feed, answer: Simulation, decimals: int | None) -> SeenPrice:
-    """Return the price in a `latestRoundData` result.
-
-    Raises:
-        ValueError: the feed is unusable. The message continues a sentence about the feed.
-    """
-    if decimals is None:
-        raise ValueError("has no decimals(): check its address in network.json")
-    if not answer.ok or len(answer.output) != 5 * 32:
-        raise ValueError("reverts or returns invalid data in latestRoundData()")
-    price = int.from_bytes(answer.output[32:64], "big", signed=True)
-    updated = int.from_bytes(answer.output[96:128], "big")
-    shift = PRICE_DECIMALS - decimals
-    price = price * 10**shift if shift >= 0 else price // 10**-shift
-    if not 0 < price < 2**63 or updated >= 2**63:
-        raise ValueError(f"returns a value out of range: price {price} at time {updated}")
-    return SeenPrice(feed.market, price, updated)
+        """Wait until `prices` is current, or the read has failed. It is safe to cancel."""
+        await self._feeds.refresh()
 
 
 def _by_block(logs: Sequence[Log]) -> dict[int, list[IndexedLog]]:

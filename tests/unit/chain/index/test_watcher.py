@@ -15,8 +15,9 @@ from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.index.observation import ObservationBody, SeenHead, SeenPrice, decode
+from keeper.chain.index.price_feeds import DECIMALS_SELECTOR, LATEST_ROUND
 from keeper.chain.index.store import IndexStore
-from keeper.chain.index.watcher import DECIMALS_SELECTOR, LATEST_ROUND, Watcher
+from keeper.chain.index.watcher import Watcher
 from keeper.chain.port import BlockRef, Call, Header, Log, Simulation
 from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
 from keeper.common.errors import RemoteFault

@@ -1,0 +1,114 @@
+"""Read a chain's price feeds on request, at most once per block.
+
+    refresh ─▶ latestRoundData of every feed at a new head ─▶ prices
+
+A price includes its publication time, so a caller that cannot wait for a read can safely use the
+previous price while the read continues.
+"""
+
+import structlog
+import trio
+
+from keeper.chain.health import ChainHealth
+from keeper.chain.index.observation import SeenPrice
+from keeper.chain.port import BlockRef, Call, Chain, Level, Simulation
+from keeper.common.errors import RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.units import PRICE_DECIMALS, symbol_text
+from keeper.settings.network import ChainSpec, Feed
+
+log = structlog.get_logger(__name__)
+
+LATEST_ROUND = keccak(b"latestRoundData()")[:4]
+DECIMALS_SELECTOR = keccak(b"decimals()")[:4]
+_MAX_FEED_DECIMALS = 36
+
+
+class PriceFeeds:
+    """The feeds of one chain. `error` is why the last read failed, or an empty string."""
+
+    def __init__(self, spec: ChainSpec, chain: Chain, health: ChainHealth) -> None:
+        self._spec, self._chain, self._health = spec, chain, health
+        self.prices: tuple[SeenPrice, ...] = ()
+        self.error = ""
+        self._requested, self._finished = trio.Event(), trio.Event()
+        self._read_at: BlockRef | None = None
+        self._decimals: dict[bytes, int] = {}
+
+    @property
+    def is_current(self) -> bool:
+        """Return whether `prices` were read at the newest known block."""
+        head = self._health.head
+        return not self._spec.feeds or (head is not None and head == self._read_at)
+
+    async def refresh(self) -> None:
+        """Wait until `prices` is current, or the read has failed.
+
+        Safe to cancel: the read continues, and the next caller gets its result.
+        """
+        if self._spec.feeds:
+            done = self._finished
+            self._requested.set()
+            await done.wait()
+
+    async def run(self) -> None:
+        """Serve `refresh` until cancelled."""
+        while True:
+            await self._requested.wait()
+            self._requested = trio.Event()
+            try:
+                await self._read_prices()
+            except RemoteFault as fault:
+                self.error, self._read_at = str(fault), None
+            self._finished.set()
+            self._finished = trio.Event()
+
+    async def _read_prices(self) -> None:
+        """Read every feed at the chain's head, once per block. An unusable feed is left out."""
+        head = self._health.head or (await self._chain.head(Level.UNSAFE)).ref
+        if head == self._read_at:
+            return
+        await self._read_decimals(head)
+        calls = [Call(feed.address, LATEST_ROUND) for feed in self._spec.feeds]
+        prices, errors = [], []
+        for feed, answer in zip(
+            self._spec.feeds, await self._chain.calls(calls, head), strict=True
+        ):
+            try:
+                prices.append(_decode_price(feed, answer, self._decimals.get(feed.address)))
+            except ValueError as error:
+                errors.append(f"the {symbol_text(feed.market)} feed 0x{feed.address.hex()} {error}")
+        feed_error = "; ".join(errors)
+        if feed_error and feed_error != self.error:
+            log.warning("feed_unusable", chain=self._spec.id, error=feed_error)
+        self.prices, self._read_at, self.error = tuple(prices), head, feed_error
+
+    async def _read_decimals(self, ref: BlockRef) -> None:
+        """Read the decimals of the feeds that have not returned valid ones yet."""
+        unknown = [feed.address for feed in self._spec.feeds if feed.address not in self._decimals]
+        if not unknown:
+            return
+        answers = await self._chain.calls([Call(at, DECIMALS_SELECTOR) for at in unknown], ref)
+        for address, answer in zip(unknown, answers, strict=True):
+            decimals = int.from_bytes(answer.output, "big")
+            if answer.ok and answer.output and decimals <= _MAX_FEED_DECIMALS:
+                self._decimals[address] = decimals
+
+
+def _decode_price(feed: Feed, answer: Simulation, decimals: int | None) -> SeenPrice:
+    """Return the price in a `latestRoundData` result.
+
+    Raises:
+        ValueError: the feed is unusable. The message continues a sentence about the feed.
+    """
+    if decimals is None:
+        raise ValueError("has no decimals(): check its address in network.json")
+    if not answer.ok or len(answer.output) != 5 * 32:
+        raise ValueError("reverts or returns invalid data in latestRoundData()")
+    price = int.from_bytes(answer.output[32:64], "big", signed=True)
+    updated = int.from_bytes(answer.output[96:128], "big")
+    shift = PRICE_DECIMALS - decimals
+    price = price * 10**shift if shift >= 0 else price // 10**-shift
+    if not 0 < price < 2**63 or updated >= 2**63:
+        raise ValueError(f"returns a value out of range: price {price} at time {updated}")
+    return SeenPrice(feed.market, price, updated)
