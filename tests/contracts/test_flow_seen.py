@@ -357,7 +357,7 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
     async def over(urls: tuple[str, ...], _: ChainId, work: Any) -> Any:
         return await work(SimpleNamespace(endpoints=Endpoint(urls[0])))
 
-    for name, value in (("over", over), ("BLOCKS_PER_BATCH", 2), ("LOG_SPAN", 40)):
+    for name, value in (("with_chain", over), ("BLOCKS_PER_BATCH", 2), ("LOG_SPAN", 40)):
         monkeypatch.setattr(flow_seen, name, value)
     ends = [env.block for env in net.envs]
     cut = [

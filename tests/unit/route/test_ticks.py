@@ -78,9 +78,9 @@ def test_states_no_pool_can_be_in_are_refused() -> None:
         {"spacing": 0},
         {"fee_ppm": PPM},
         {"liquidity": 0},
-        {"crossings": ((first, net), *rest[:-1], (rest[-1][0], -(10**30)))},
-        {"crossings": ((first + 1, net), *rest)},
-        {"crossings": (*rest, (first, net))},
+        {"initialized_ticks": ((first, net), *rest[:-1], (rest[-1][0], -(10**30)))},
+        {"initialized_ticks": ((first + 1, net), *rest)},
+        {"initialized_ticks": (*rest, (first, net))},
         {"first": 1},
         {"sqrt_price": 5},
     ):

@@ -43,7 +43,7 @@ def test_a_replacement_waits_for_three_blocks_and_three_seconds(block_ms, blocks
     ],
 )
 def test_an_unused_released_nonce_is_cancelled_if_it_blocks_or_expires(held, time, expected):
-    assert decision(replace(TASK, sender=None), held=frozenset(held), time=time) is expected
+    assert decision(replace(TASK, sender=None), held_nonces=frozenset(held), time=time) is expected
 
 
 class Mempool(StubChain):

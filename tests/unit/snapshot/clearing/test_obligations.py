@@ -30,7 +30,7 @@ def test_the_zero_account_takes_no_share_of_a_short_pool_from_rule_set_2(
 ):
     monkeypatch.setattr(transfer, "paying_value", lambda dollars: dollars * USD)
     clearing = SimpleNamespace(
-        balances=SimpleNamespace(of=lambda *_: [100]),
+        balances=SimpleNamespace(spendable=lambda *_: [100]),
         pool=b"pool",
         spec=SimpleNamespace(id=B),
         context=SimpleNamespace(rule_set=rule_set),
