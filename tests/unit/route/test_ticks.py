@@ -81,7 +81,7 @@ def test_states_no_pool_can_be_in_are_refused() -> None:
         {"initialized_ticks": ((first, net), *rest[:-1], (rest[-1][0], -(10**30)))},
         {"initialized_ticks": ((first + 1, net), *rest)},
         {"initialized_ticks": (*rest, (first, net))},
-        {"first": 1},
+        {"first_word": 1},
         {"sqrt_price": 5},
     ):
         with pytest.raises(ValueError, match=r"."):
