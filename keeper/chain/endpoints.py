@@ -210,7 +210,7 @@ class Endpoints:
             and current_priority() is Priority.EXECUTOR
         )
         if endpoint.cooldown_s and not urgent:
-            detail = f"rests for {endpoint.cooldown_s:.0f} s: {endpoint.backoff_reason}"
+            detail = f"in cooldown for {endpoint.cooldown_s:.0f} s: {endpoint.backoff_reason}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail)
         started = trio.current_time()
         endpoint.requests += 1
@@ -383,7 +383,7 @@ class Endpoints:
             raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
         for key, voters in votes.items():
             for endpoint in voters if key != winners[0] else ():
-                self.mark_dishonest(endpoint, f"outvoted: said {_short(key)}")
+                self.mark_dishonest(endpoint, f"outvoted: returned {_short(key)}")
         if winners[0] in errors:
             raise errors[winners[0]]
         return values[winners[0]]

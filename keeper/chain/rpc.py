@@ -165,7 +165,7 @@ def outcome(endpoint: str, answer: Any, context: ResponseContext = DEFAULT_CONTE
         RemoteFault: it is not a JSON-RPC response, or a gateway could not reach its node.
     """
     if not isinstance(answer, dict):
-        raise malformed(endpoint, "the answer is no object")
+        raise malformed(endpoint, "the response is not a JSON object")
     error = answer.get("error")
     if context.status != 200 and not isinstance(error, dict):  # a gateway, not a node, answers
         text = str(error or answer.get("message") or "HTTP status")
@@ -175,7 +175,7 @@ def outcome(endpoint: str, answer: Any, context: ResponseContext = DEFAULT_CONTE
         return rpc_error
     if error is not None:
         if not isinstance(error, dict):
-            raise malformed(endpoint, "the error is no object")
+            raise malformed(endpoint, "the error is not a JSON object")
         code, message = error.get("code"), error.get("message")
         code = code if isinstance(code, int) else 0
         return redacted_error(endpoint, code, str(message), error.get("data"), context)

@@ -3,8 +3,9 @@
     call(7) call(8) ──▶ one stream ──▶ responses in any order, matched by id
                                   └──▶ eth_subscription: newHeads wakes the tracker
 
-`run` connects, reads, and reconnects after a pause. Calls made meanwhile wait until their caller's
-timeout. A subscription's first notification may arrive before its own reply.
+`run` connects, reads, and reconnects after a pause. A call waits for the first attempt to connect,
+and fails at once with the cause while attempts fail. A subscription's first notification may arrive
+before its own reply.
 
 Networks can drop a connection silently. A connection is therefore closed if it does not open in
 time, or if nothing arrives for too long after a request.
@@ -190,7 +191,7 @@ class SocketRpc:
         self._batches: set[int] = set()
         self._pokes: dict[str, Poke] = {}
         self._early: set[str] = set()
-        self._last_error = "not connected"
+        self._last_error, self._cannot_connect = "not connected", False
         self._unanswered_since = math.inf
         """The time of the first request that was sent after the last received message."""
 
@@ -214,7 +215,9 @@ class SocketRpc:
 
     def _drop(self) -> None:
         """Fail all pending calls, because their responses can no longer arrive."""
+        self._cannot_connect = self._link is None
         self._link, self._unanswered_since = None, math.inf
+        self._connected.set()  # wakes the tasks that waited for an attempt that failed
         self._closed.set()
         self._connected, self._closed = trio.Event(), trio.Event()
         self._pokes.clear()
@@ -274,6 +277,8 @@ class SocketRpc:
 
     async def _exchange(self, number: int, body: bytes) -> Any:
         while self._link is None:
+            if self._cannot_connect:
+                raise rpc.endpoint_down(self.name, f"cannot connect: {self._last_error}")
             await self._connected.wait()
         event, responses = trio.Event(), list[Any]()
         self._waiting[number] = (event, responses)

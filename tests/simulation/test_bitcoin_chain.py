@@ -133,7 +133,7 @@ async def test_a_daemon_with_another_genesis_block_is_rejected(
     known["a"] = daemon = FakeDaemon()
     daemon.blocks[0] = (replace(daemon.blocks[0][0], id=b"\x13" * 32), ())
     daemon.mine()
-    with pytest.raises(RemoteFault, match="another ledger"):
+    with pytest.raises(RemoteFault, match="follows another chain"):
         await chain(["a"], hub).head()
 
 

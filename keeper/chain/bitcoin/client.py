@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NoReturn
 
+import structlog
 import trio
 
 from keeper.chain.bitcoin.blocks import BitcoinBlock
@@ -47,6 +48,8 @@ from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from keeper.common.units import BlockNumber, Timestamp, Wei
 from keeper.settings.network import ChainSpec
+
+log = structlog.get_logger(__name__)
 
 BALANCE_OF = keccak(b"balanceOf(address)")[:4]
 POLL_S = 1.0
@@ -118,6 +121,7 @@ class BitcoinChain:
         self.vault, self.token = ledger.vault, ledger.token
         self._urls, self._clock = urls, clock
         self.daemons: Daemons | None = None
+        self._open_error = ""
         depth = spec.finality_depth
         self.scan = Scan(store, spec.id, partial(new_ledger, spec))
         self._headers = HeaderStore(store, spec.id)
@@ -144,8 +148,10 @@ class BitcoinChain:
 
     @property
     def progress(self) -> str:
-        """Describe a catch-up that is under way, or return an empty string."""
-        if self.daemons is not None and (top := self.daemons.catching_up_to) is not None:
+        """Describe a catch-up or the error that keeps it from starting; empty otherwise."""
+        if self.daemons is None:
+            return self._open_error
+        if (top := self.daemons.catching_up_to) is not None:
             return f"catching up: validated header {self.daemons.branch.height:,} of {top:,}"
         if self._scanning_to is not None:
             return f"catching up: scanned block {self.scan.height:,} of {self._scanning_to:,}"
@@ -159,10 +165,14 @@ class BitcoinChain:
     async def _open(self) -> Daemons:
         """Return the daemon client, starting at the pinned block or resuming from the database."""
         while self.daemons is None:
+            start, pin = self.spec.start_block, self.spec.pin
             try:
-                start, pin = self.spec.start_block, self.spec.pin
                 first, headers = await trusted_headers(self.network, self._urls, start, pin)
-            except RemoteFault:
+            except RemoteFault as fault:
+                error_text = f"no daemon returns the pinned block {start:,}: {fault}"
+                if error_text != self._open_error:
+                    log.warning("bitcoin_pin_unavailable", chain=self.id, error=error_text)
+                self._open_error = error_text
                 await trio.sleep(RETRY_S)
                 continue
             except ValueError as error:
@@ -290,7 +300,7 @@ class BitcoinChain:
         """Return the vault's records from a height up to a final block."""
         first = max(first, self.spec.start_block)
         logs = await self.stretch(addresses, await self.ancestors(last, first))
-        return last.number, tuple(log for log in logs if not topics or log.topics[0] in topics)
+        return last.number, tuple(row for row in logs if not topics or row.topics[0] in topics)
 
     async def logs(
         self, addresses: Sequence[bytes], at: BlockRef, topics: Sequence[bytes] = ()

@@ -39,7 +39,7 @@ def _bytes(rpc: Rpc, text: Any) -> bytes:
     try:
         return bytes.fromhex(text)
     except (TypeError, ValueError) as error:
-        raise malformed(rpc.name, "no hexadecimal text") from error
+        raise malformed(rpc.name, "the result is not hexadecimal") from error
 
 
 def amount_of(value: Any) -> int:
@@ -72,6 +72,8 @@ class Daemons:
         self.branch = Branch(network, first, headers)
         self._heights = {header.id: first + at for at, header in enumerate(headers)}
         self._on_adopted, self._syncing = on_adopted, trio.Lock()
+        self._logged_faults: dict[int, Reason] = {}
+        """The current fault of each failing daemon, by its position. Only a change is logged."""
         self.catching_up_to: int | None = None
         """A daemon's height while more than one batch of its headers is missing."""
 
@@ -83,17 +85,28 @@ class Daemons:
         """
         faults: list[RemoteFault] = []
         async with self._syncing:
-            for endpoint in self.endpoints.health:
-                try:
-                    await self._follow(endpoint.rpc)
-                except trio.TooSlowError:
-                    detail = f"no answer within {ATTEMPT_S:.0f} s"
-                    faults.append(RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail))
-                except RemoteFault as fault:
-                    faults.append(fault)
+            for at, endpoint in enumerate(self.endpoints.health):
+                if (fault := await self._sync_with(endpoint.rpc)) is None:
+                    self._logged_faults.pop(at, None)
+                    continue
+                faults.append(fault)
+                if self._logged_faults.get(at) is not fault.reason:
+                    self._logged_faults[at] = fault.reason
+                    log.warning("bitcoin_daemon_failed", ledger=self.network.name, error=str(fault))
         if len(faults) == len(self.endpoints.health):
             raise faults[0]
         self.catching_up_to = None
+
+    async def _sync_with(self, rpc: Rpc) -> RemoteFault | None:
+        """Fetch one daemon's new headers, and return its fault if it fails."""
+        try:
+            await self._follow(rpc)
+        except trio.TooSlowError:
+            detail = f"no answer within {ATTEMPT_S:.0f} s"
+            return RemoteFault(rpc.name, Reason.ENDPOINT_DOWN, detail)
+        except RemoteFault as fault:
+            return fault
+        return None
 
     async def _follow(self, rpc: Rpc) -> None:
         with trio.fail_after(ATTEMPT_S):
@@ -149,7 +162,9 @@ class Daemons:
             if self._heights.get(block_id) == height:
                 return height
             if height == self.branch.first:
-                detail = f"its block {height} is 0x{block_id[::-1].hex()}: another ledger"
+                detail = (
+                    f"its block {height} is 0x{block_id[::-1].hex()}, so it follows another chain"
+                )
                 raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, detail)
             height, step = max(self.branch.first, height - step), 2 * step
 
@@ -281,7 +296,7 @@ async def trusted_headers(
         before = _bytes(rpc, await rpc.call("getblockheader", [last.parent[::-1].hex(), False]))
         headers = [BitcoinHeader.of(before[:80]), last]
         if last.id[::-1].hex() != pin or headers[0].id != last.parent:
-            raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, "another block than the pinned one")
+            raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, "the block does not match the pin")
         return headers
 
     try:

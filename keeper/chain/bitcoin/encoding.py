@@ -24,7 +24,7 @@ class Reader:
         """Return the next bytes."""
         end = self.at + size
         if end > len(self.raw):
-            raise ValueError("it ends too early")
+            raise ValueError("the data is truncated")
         chunk, self.at = self.raw[self.at : end], end
         return chunk
 

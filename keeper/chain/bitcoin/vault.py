@@ -41,7 +41,7 @@ class VaultAddress:
         committee: that key, x-only.
         account: 32-byte account id.
         owner: the owner's exit key, x-only, or `NO_EXIT_KEY`.
-        inner: I, x-only.
+        internal_key: I, x-only.
         output: Q, 33 bytes with its parity.
         tweaks: a and t.
     """

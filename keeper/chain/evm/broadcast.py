@@ -74,7 +74,11 @@ class Broadcaster:
         if (await self.known([transaction]))[0]:
             return transaction
         if len(refusals) < len(targets.health):
-            raise RemoteFault("endpoints", Reason.ENDPOINT_DOWN, f"broadcast: {answers}")
+            # Not TX_REFUSED: an endpoint that did not answer may have accepted the transaction.
+            detail = f"not every endpoint answered the broadcast: {targets.last_errors}"
+            if refusals:
+                detail = f"refused with {refusals[0]!r}, but {detail}"
+            raise RemoteFault("endpoints", Reason.ENDPOINT_DOWN, detail)
         raise RemoteFault("endpoints", Reason.TX_REFUSED, refusals[0])
 
     def _record_relayed(self, transaction: bytes) -> None:

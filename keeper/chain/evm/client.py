@@ -285,7 +285,8 @@ class EvmChain:
                     raise
                 await trio.sleep(_RETRY_S * tries)
                 continue
-            start, logs, tries = end + 1, logs + list(span_logs), 0
+            logs += span_logs
+            start, tries = end + 1, 0
         return tuple(logs)
 
     # reads at a block ------------------------------------------------------------------------

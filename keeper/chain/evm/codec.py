@@ -168,7 +168,7 @@ def logs(chain: ChainId, entries: Any) -> tuple[Log, ...]:
         )
 
     if not isinstance(entries, list):
-        raise ValueError("logs are no list")
+        raise ValueError("logs are not a list")
     try:
         decoded = [decode_log(entry) for entry in entries]
     except (KeyError, TypeError, AttributeError) as error:

@@ -193,5 +193,5 @@ def _checked_against_filter(
         log.address not in addresses or (topics and log.topics[:1] not in [(t,) for t in topics])
         for log in logs
     ):
-        raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs that nobody asked for")
+        raise RemoteFault(rpc.name, Reason.ENDPOINT_LIED, "logs that do not match the filter")
     return logs

@@ -56,7 +56,7 @@ def prove(root: bytes, key: bytes, proof: Sequence[bytes]) -> bytes | None:
                 raise BadProof("proof ends too early")
             raw = proof[used]
             if keccak(raw) != reference:
-                raise BadProof(f"node {used} does not hash to what its parent says")
+                raise BadProof(f"node {used} does not match the hash in its parent")
             used += 1
             try:
                 node = rlp.decode(raw)
@@ -79,7 +79,7 @@ def prove(root: bytes, key: bytes, proof: Sequence[bytes]) -> bytes | None:
 def _descend(node: rlp.Item, path: bytes) -> tuple[rlp.Item, rlp.Item | None, bytes]:
     """Return (value, None, path) at the end of the path, or (empty, child, rest of the path)."""
     if not isinstance(node, list):
-        raise BadProof("node is no list")
+        raise BadProof("node is not a list")
     if len(node) == 17:
         if not path:
             return node[16], None, path
@@ -94,7 +94,7 @@ def _descend(node: rlp.Item, path: bytes) -> tuple[rlp.Item, rlp.Item | None, by
             return b"", None, path
         child, path = node[1], path[len(segment) :]
         if child == b"":
-            raise BadProof("extension to nowhere")
+            raise BadProof("extension without a child")
     else:
         raise BadProof(f"node has {len(node)} items")
     if child == b"":

@@ -93,7 +93,7 @@ def proven_logs(header: Header, entries: Any) -> tuple[Log, ...]:
         ValueError: malformed.
     """
     if not isinstance(entries, list):
-        raise ValueError("receipts are no list")
+        raise ValueError("receipts are not a list")
     try:
         if ordered_root([receipt_rlp(entry) for entry in entries]) != header.receipts_root:
             raise mpt.BadProof("receipts do not hash to the header's root")

@@ -146,7 +146,7 @@ async def test_a_limited_endpoint_rests_and_has_no_vote(
         with pytest.raises(TooFewAnswers) as caught:
             await endpoints.agree(value)
         assert caught.value.refusals <= {EndpointRefusal.RATE}
-        assert "rests for" in str(caught.value) or "too many requests" in str(caught.value)
+        assert "in cooldown for" in str(caught.value) or "too many requests" in str(caught.value)
     assert [each.lies for each in endpoints.health] == [0, 0, 0]
     assert [one.asked for one in free] == [1, 1]
     assert await endpoints.first_answer(value) == 7

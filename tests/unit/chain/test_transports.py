@@ -367,7 +367,38 @@ async def test_a_websocket_that_is_refused_is_tried_again(
         nursery.start_soon(rpc.run)
         while visits < 2:
             await trio.testing.wait_all_tasks_blocked(0.01)
-        assert rpc._last_error != "not connected"
+        with pytest.raises(RemoteFault, match=r"cannot connect: (?!not connected)"):
+            await rpc.call("eth_x")
+        nursery.cancel_scope.cancel()
+
+
+async def test_heads_are_subscribed_to_after_a_failed_first_connection(autojump_clock) -> None:
+    attempts, subscribed = [], trio.Event()
+
+    class Link:
+        async def send(self, message: bytes) -> None:
+            assert json.loads(message)["method"] == "eth_subscribe"
+            subscribed.set()
+
+        async def receive(self) -> None:
+            await trio.sleep_forever()
+
+    @asynccontextmanager
+    async def connect() -> AsyncIterator[Link]:
+        attempts.append(await trio.sleep(1))
+        if len(attempts) == 1:
+            raise ConnectionRefusedError("connection refused")
+        yield Link()
+
+    rpc = SocketRpc("ipc:///nowhere")
+    rpc._open = connect
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(rpc.run)
+        nursery.start_soon(rpc.follow_heads, lambda: None)
+        with trio.fail_after(10):
+            with pytest.raises(RemoteFault, match="cannot connect: connection refused"):
+                await rpc.call("eth_x")
+            await subscribed.wait()
         nursery.cancel_scope.cancel()
 
 

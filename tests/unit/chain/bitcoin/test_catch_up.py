@@ -1,15 +1,17 @@
-"""A new keeper catches up on a year of headers from a slow daemon, also across a restart."""
+"""A new keeper catches up on headers, also across a restart, and reports failing daemons."""
 
 from dataclasses import replace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from keeper.chain.bitcoin import daemons
 from keeper.chain.bitcoin.client import BitcoinChain
+from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
-from tests.support.bitcoin_daemon import FakeDaemon, mined
+from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, mined
 from tests.support.coins import COINS, HUB, Hub
 
 YEAR = 52_560
@@ -56,3 +58,32 @@ async def test_a_year_of_headers_is_fetched_once(monkeypatch, tmp_path, autojump
     assert daemon.served == YEAR
     assert restarted.progress == ""
     store.close()
+
+
+async def test_an_unknown_pin_is_shown_and_logged_once(monkeypatch, autojump_clock):
+    class WithoutBlocks(FakeDaemon):
+        def _find(self, block):
+            raise RpcError(self.name, -5, "Block not found", None)
+
+    monkeypatch.setattr(daemons, "HttpRpc", WithoutBlocks)
+    spec = replace(COINS, ledger="bitcoin-regtest", start_block=2016, pin="ab" * 32)
+    chain = BitcoinChain(spec, ["daemon"], Store(":memory:"), Hub(), HUB)
+    with capture_logs() as logs, trio.move_on_after(30):
+        await chain.head()
+    assert chain.progress.startswith("no daemon returns the pinned block 2,016: daemon")
+    assert "Block not found" in chain.progress
+    assert [entry["error"] for entry in logs] == [chain.progress]
+
+
+async def test_a_daemon_of_another_chain_is_logged_while_a_second_one_works(monkeypatch):
+    working, foreign = FakeDaemon("working"), FakeDaemon("foreign")
+    working.mine()
+    foreign.blocks = [(mined(working.blocks[0][0], 1, bytes(32), 9), ())]
+    monkeypatch.setattr(daemons, "HttpRpc", {"working": working, "foreign": foreign}.get)
+    client = daemons.Daemons(NETWORK, ["working", "foreign"])
+    with capture_logs() as logs:
+        await client.sync()
+        await client.sync()
+    assert client.branch.height == 1
+    (entry,) = logs
+    assert entry["error"].startswith("foreign: untrusted_root")

@@ -156,7 +156,7 @@ def test_an_incomplete_or_reordered_block_is_rejected() -> None:
             header,
             header.raw + compact_size(7) + b"".join(one.encode() for one in swapped),
         )
-    with pytest.raises(ValueError, match="too early"):
+    with pytest.raises(ValueError, match="truncated"):
         read_block(EASY, 1, header, raw[:-1])
 
 
