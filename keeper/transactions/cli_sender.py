@@ -11,6 +11,7 @@ again weeks later. So a note counts while its transaction can be mined, and for 
 """
 
 import json
+import os
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -52,16 +53,32 @@ class PendingTransactions:
         self._path = path
 
     def _read(self) -> dict[str, str]:
+        """Return the notes. A damaged file is an error, because ignoring it could send twice."""
         try:
-            content = json.loads(read_text(self._path))
-        except (OSError, ValueError):
+            rows = json.loads(read_text(self._path))
+            return {name: bytes.fromhex(raw).hex() for name, raw in rows.items()}
+        except FileNotFoundError:
             return {}
-        return content if isinstance(content, dict) else {}
+        except (OSError, ValueError, TypeError, AttributeError) as error:
+            raise LocalError(
+                f"cannot read the file of pending transactions: {error}",
+                where=str(self._path),
+                remedy="check in a block explorer whether your last command was executed, then"
+                " delete the file",
+            ) from error
 
     def _write(self, rows: dict[str, str]) -> None:
         temporary = self._path.with_suffix(".new")
-        temporary.write_text(json.dumps(rows, indent=2) + "\n")
+        with temporary.open("w") as file:
+            file.write(json.dumps(rows, indent=2) + "\n")
+            file.flush()
+            os.fsync(file.fileno())
         temporary.replace(self._path)
+        folder = os.open(self._path.parent, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
 
     def find(self, name: str) -> bytes | None:
         """Return the signed bytes of a pending call, or None."""
@@ -236,7 +253,7 @@ class CliSender:
 
     async def _simulate(self, send: BatchCall, head: Header) -> Simulation:
         """Simulate a call at the head."""
-        assert send.to is not None, "an owner deploys nothing"
+        assert send.to is not None, "a command creates no contract directly"
         call = Call(send.to, send.data, self.signer.address, send.value)
         try:
             return await self.chain.simulate(call, head.ref)

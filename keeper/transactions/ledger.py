@@ -306,7 +306,7 @@ class TransactionLedger:
             (TaskState.SIGNED.value, change.sender, change.nonce, change.key),
         )
         if updated.rowcount != 1:
-            raise LocalError("a task keeps its nonce", where=change.key.hex())
+            raise LocalError("a task's nonce cannot change", where=change.key.hex())
         rows.execute(
             "INSERT INTO tx_attempt VALUES (?,?,?,?,?,?,?,?)",
             (

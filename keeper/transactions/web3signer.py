@@ -27,7 +27,7 @@ from keeper.transactions.signer import (
     text_preimage,
     with_signature,
 )
-from keeper.web.client import request
+from keeper.web.client import RequestTimeout, request
 
 KEYS = "/api/v1/eth1/publicKeys"
 SIGN = "/api/v1/eth1/sign/"
@@ -50,7 +50,7 @@ class NotSigned(RemoteFault):
 
     Args:
         name: the service's name.
-        why: the cause as a clause, such as "it has no key of 0x…".
+        cause: the cause as a clause, such as "it has no key of 0x…".
         remedy: how the operator can fix it.
     """
 
@@ -119,7 +119,7 @@ class RemoteSigner(Sender):
             if signer_of(keccak(message), signature) != self.address:
                 raise self._fault(
                     f"its signature is not that of {self._address_hex}",
-                    "it must sign the hash of what it is sent, as web3signer does in mode eth1",
+                    "it must sign the keccak hash of the data, as web3signer does in eth1 mode",
                 )
         self.last_error = ""
         return signature
@@ -133,16 +133,14 @@ class RemoteSigner(Sender):
             names = _names(answer) if status == 200 else None
             if names is None:
                 raise self._fault(
-                    "what answers there is no web3signer in mode eth1",
+                    "the service is not web3signer in eth1 mode",
                     "correct url in [signer] of keeper.toml, or start it as `web3signer … eth1 …`",
                 )
             if self.address not in names:
-                others = (
-                    ", ".join(f"0x{name.hex()}" for name in list(names)[:_MAX_LISTED_ACCOUNTS])
-                    or "nobody"
-                )
+                others = ", ".join(f"0x{name.hex()}" for name in list(names)[:_MAX_LISTED_ACCOUNTS])
+                listed = f"it lists {others or 'no keys'}"
                 raise self._fault(
-                    f"it has no key of {self._address_hex}, but of {others}", _MISSING_KEY_REMEDY
+                    f"it has no key of {self._address_hex} ({listed})", _MISSING_KEY_REMEDY
                 )
         self._key = names[self.address]
         return self._key
@@ -151,10 +149,10 @@ class RemoteSigner(Sender):
         """Return the status and body of the response."""
         try:
             response = await request(method, self._url, path=path, json=body, timeout_s=TIMEOUT_S)
+        except RequestTimeout as fault:
+            remedy = "look at its load, and at the KMS or vault behind it"
+            raise self._fault(fault.detail, remedy) from None
         except RemoteFault as fault:
-            if fault.detail.startswith("no answer in"):
-                remedy = "look at its load, and at the KMS or vault behind it"
-                raise self._fault(fault.detail, remedy) from None
             remedy = "start it, or correct url in [signer] of keeper.toml"
             raise self._fault(f"it does not answer: {fault.detail}", remedy) from None
         return response.status, response.body
@@ -179,9 +177,9 @@ class RemoteSigner(Sender):
         message = printable(
             self._url.redact(answer.decode("utf-8", "replace").strip())[:_MAX_ERROR_CHARS]
         )
-        remedy = "its own log says why"
+        remedy = "see the signer's log"
         if status in (401, 403):
-            remedy = "give what it asks for in url: https://HOST#Authorization=Bearer KEY"
+            remedy = "add its credentials to url: https://HOST#Authorization=Bearer KEY"
         return self._fault(
             f"it refuses with status {status}{': ' if message else ''}{message}", remedy
         )

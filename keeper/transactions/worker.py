@@ -121,6 +121,7 @@ class SenderWorker:
         self.preparer = Preparer(chain, signer.address)
         self.hints: dict[bytes, Hints] = {}
         self.wake, self.rounds, self.last_error = trio.Event(), 0, ""
+        self._has_faulted = False
         self._observer = SenderObserver(chain, signer.address)
         self._reading: trio.CancelScope | None = None
         self._interrupted, self._busy, self._settling = False, True, False
@@ -145,11 +146,13 @@ class SenderWorker:
         with priority(Priority.EXECUTOR):
             while True:
                 self.wake = trio.Event()
+                self._has_faulted = False
                 try:
                     await self._round()
-                    self.last_error = ""
                 except RemoteFault as fault:
                     self._fault(fault)
+                if not self._has_faulted:
+                    self.last_error = ""
                 self.rounds += 1
                 with trio.move_on_after(self._poll_delay()):
                     await self.wake.wait()
@@ -164,15 +167,16 @@ class SenderWorker:
     def _fault(self, fault: RemoteFault) -> None:
         """Count every fault, and log it unless it repeats the previous one."""
         self.metrics.faults.labels(fault.reason.value).inc()
-        if self.last_error != str(fault):
-            self.last_error = str(fault)
+        repeats = _cause(self.last_error) == _cause(str(fault))
+        self.last_error, self._has_faulted = str(fault), True
+        if not repeats:
             log.warning(
                 "lane_waits", chain=self.chain.id, lane=self.role.value, error=self.last_error
             )
 
     def _refused(self, fault: RemoteFault) -> None:
         """Count a failed broadcast, and log its cause once. A lack of gas can last for days."""
-        cause = re.sub(r"0x\w+|\d+", "", str(fault))
+        cause = _cause(str(fault))
         if cause == self._refusal:
             self.last_error = str(fault)
         self._refusal = cause
@@ -345,8 +349,10 @@ class SenderWorker:
         state, prepared = await self.preparer.prepare_batch(chosen)
         await self._start(tasks, state, prepared)
         faults = [result for result in state.simulations if isinstance(result, RemoteFault)]
-        for fault in faults:
+        for fault in faults[1:]:
             self.metrics.faults.labels(fault.reason.value).inc()
+        if faults:
+            self._fault(faults[0])
         return not faults
 
     async def _can_simulate(self, task: LedgerTask) -> bool:
@@ -379,14 +385,16 @@ class SenderWorker:
             if task.attempts:
                 continue
             intent, hints = task.intent, self._hints(task)
-            simulation = await self._simulation(hints, prepared.get(intent.key), signed)
+            preflight = prepared.get(intent.key)
+            simulation = await self._simulation(hints, preflight, signed)
             gas = 0
             if simulation is not None and simulation.ok:
                 gas = hints.gas or ppm_ceil(simulation.gas, hints.schedule.gas_ppm)
-                gas = min(gas, head.gas_limit, fees.MAX_GAS)  # an estimate is one endpoint's claim
+                # An estimate is one endpoint's claim, and exceeds MAX_GAS only under Amsterdam.
+                estimate = simulation.gas if state.fees.amsterdam else 0
+                gas = min(fees.gas_limit(estimate, gas), head.gas_limit)
             offer = _offer(hints.schedule, market, gas, intent, released.get(nonce))
-            done = intent.key in prepared and prepared[intent.key].done
-            if refusal := _closing_change(intent, simulation, offer, done, head):
+            if refusal := _closing_change(intent, simulation, offer, preflight, head):
                 await self._write_changes(refusal)
             elif offer is not None and len(signed) < capacity:
                 signed[intent.key] = await self._sign(intent, nonce, offer, gas, head)
@@ -447,6 +455,11 @@ class SenderWorker:
         return SignedTransaction(intent.key, self.signer.address, nonce, attempt)
 
 
+def _cause(error: str) -> str:
+    """Return an error without its numbers and hashes, which change from block to block."""
+    return re.sub(r"0x\w+|\d+", "", error)
+
+
 def _capacity(tasks: Sequence[LedgerTask]) -> int:
     """Return how many more transactions may be in flight."""
     pending = (TaskState.SIGNED, TaskState.SENT)
@@ -473,14 +486,20 @@ def _offer(
 
 
 def _closing_change(
-    intent: Intent, simulation: Simulation | None, offer: FeeOffer | None, done: bool, head: Header
+    intent: Intent,
+    simulation: Simulation | None,
+    offer: FeeOffer | None,
+    preflight: PreparedTransaction | None,
+    head: Header,
 ) -> StateChange | None:
     """Return the change that closes a task unsigned, or None. High fees wait for the deadline."""
     if deadline_passed(intent.deadline, head.ref.number, head.timestamp):
         too_expensive = simulation is not None and simulation.ok and offer is None
         reason = Reason.OVER_CAP if too_expensive else Reason.PAST_DEADLINE
-        return StateChange(intent.key, TaskState.DROPPED, reason)
-    if done:
+        fault = preflight and preflight.simulation
+        detail = f"the simulation failed: {fault}" if isinstance(fault, RemoteFault) else ""
+        return StateChange(intent.key, TaskState.DROPPED, reason, detail)
+    if preflight is not None and preflight.done:
         detail = "the effect is there already"
         return StateChange(intent.key, TaskState.SUPERSEDED, Reason.DUPLICATE, detail)
     if simulation is not None and not simulation.ok:

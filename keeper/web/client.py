@@ -32,6 +32,10 @@ MAX_BODY = 4 << 20
 _NODE_TIMEOUT_S = 3.0
 
 
+class RequestTimeout(RemoteFault):
+    """No complete response arrived before the deadline."""
+
+
 @dataclass(frozen=True, slots=True)
 class HttpResponse:
     """A complete response. Header names are in lower case; `origin` is safe to display."""
@@ -99,7 +103,7 @@ async def request(
         return HttpResponse(
             response.status_code, dict(response.headers), bytes(body), endpoint.name
         )
-    raise RemoteFault(endpoint.name, Reason.ENDPOINT_DOWN, f"no answer in {timeout_s:g} s")
+    raise RequestTimeout(endpoint.name, Reason.ENDPOINT_DOWN, f"no answer in {timeout_s:g} s")
 
 
 def request_sync(method: str, url: str | EndpointUrl, **options: Any) -> HttpResponse:

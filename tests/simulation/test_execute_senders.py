@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 import trio.lowlevel
+from structlog.testing import capture_logs
 
 from keeper.chain.evm import rlp
 from keeper.chain.finality import DepthFinality
@@ -252,6 +253,29 @@ async def test_the_gas_limit_is_capped_below_the_block_gas_limit(
         task = at.ledger.task(wanted.key)
         assert task is not None
         assert task.attempts[0].gas == 2**24 < (await at.chain.head()).gas_limit
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("amsterdam", [False, True])
+async def test_an_estimate_above_the_transaction_gas_cap_counts_only_under_amsterdam(
+    amsterdam: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        fees = replace(await at.chain.fees(), amsterdam=amsterdam)
+
+        async def expensive(call: Call, ref: BlockRef | None = None) -> Simulation:
+            return Simulation(True, b"", 20_000_000)
+
+        async def current_fees() -> Fees:
+            return fees
+
+        monkeypatch.setattr(at.chain, "simulate", expensive)
+        monkeypatch.setattr(at.chain, "fees", current_fees)
+        wanted = intent(16)
+        nursery.start_soon(at.executor.submit, wanted)
+        while at.state(wanted) is not TaskState.SENT:
+            await at.settle()
+        assert (at.ledger.task(wanted.key).attempts[0].gas >= 20_000_000) is amsterdam
         nursery.cancel_scope.cancel()
 
 
@@ -641,3 +665,27 @@ async def test_a_released_transaction_that_is_mined_after_all_is_recorded() -> N
         await at.chain.submit_publicly(held[0])
         await at.block(4)
         assert (await at.executor.wait(lost.key)).succeeded
+
+
+async def test_a_task_whose_simulation_keeps_failing_is_logged_and_dropped_with_the_cause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        wanted = intent(17, deadline=BlockNumber((await at.chain.head()).ref.number + 4))
+        at.chain.base_fee = Wei(10**15)  # above the fee cap, so the task stays planned
+        await at.block()
+        nursery.start_soon(at.executor.submit, wanted)
+        while at.state(wanted) is not TaskState.PLANNED:
+            await at.settle()
+
+        async def failing(call: Call, ref: BlockRef | None = None) -> Simulation:
+            raise RemoteFault("endpoints", Reason.NO_QUORUM, "no estimate")
+
+        monkeypatch.setattr(at.chain, "simulate", failing)
+        with capture_logs() as logs:
+            for _ in range(5):
+                await at.block()
+            outcome = await at.executor.wait(wanted.key)
+        assert outcome.reason is Reason.PAST_DEADLINE
+        assert "no estimate" in outcome.detail
+        assert [entry["event"] for entry in logs].count("lane_waits") == 1

@@ -197,3 +197,12 @@ async def test_a_transaction_that_a_keeper_replaced_is_reported_and_forgotten(
     with pytest.raises(LocalError, match="used nonce 0"):
         await owner.send([DEPOSIT])
     assert owner.notes.calls() == []
+
+
+@pytest.mark.parametrize("content", ['{"ab": "02f8', "[]", '{"ab": 1}', '{"ab": "xy"}'])
+async def test_a_damaged_notes_file_is_kept_and_nothing_is_sent(owner, ledger, tmp_path, content):
+    (tmp_path / "under-way.json").write_text(content)
+    with pytest.raises(LocalError, match="cannot read the file of pending transactions"):
+        await owner.send([DEPOSIT])
+    assert not ledger.pool
+    assert (tmp_path / "under-way.json").read_text() == content

@@ -388,7 +388,7 @@ def test_a_nonce_has_one_task_and_a_task_one_nonce() -> None:
     other = replace(INTENT, key=b"other")
     ledger.apply([NewTask(INTENT), NewTask(other), sign()], 0)
     second = replace(FIRST, hash=b"\xa2" * 32)
-    with pytest.raises(LocalError, match="keeps its nonce"):
+    with pytest.raises(LocalError, match="nonce cannot change"):
         ledger.apply([sign(6, second)], 0)
     with pytest.raises(Exception, match="UNIQUE"):
         ledger.apply([sign(5, second, b"other")], 0)

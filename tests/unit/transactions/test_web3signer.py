@@ -48,7 +48,7 @@ async def test_every_refusal_says_what_to_do(
     service: Web3Signer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outsider = await refused(RemoteSigner(service.url, b"\x99" * 20))
-    assert f"no key of 0x{'99' * 20}, but of 0x{address_of(OTHER).hex()}" in outsider.detail
+    assert f"no key of 0x{'99' * 20} (it lists 0x{address_of(OTHER).hex()}" in outsider.detail
     assert "load that key there" in outsider.remedy
 
     signer = RemoteSigner(service.url, ME)
@@ -72,7 +72,8 @@ async def test_every_refusal_says_what_to_do(
     service.token = ""
 
     assert (
-        "no web3signer in mode eth1" in (await refused(RemoteSigner(service.url + "/x", ME))).detail
+        "not web3signer in eth1 mode"
+        in (await refused(RemoteSigner(service.url + "/x", ME))).detail
     )
     monkeypatch.setattr(web3signer, "TIMEOUT_S", 0.2)
     service.slow_s = 1.0
