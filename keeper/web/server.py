@@ -14,9 +14,12 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import h11
+import structlog
 import trio
 
 from keeper.common.errors import ConfigError
+
+log = structlog.get_logger(__name__)
 
 REQUEST_TIMEOUT_S = 5.0
 """The timeout for one request and its response."""
@@ -79,7 +82,7 @@ class Server:
         self.host, self.port, self.routes = host, port, dict(routes)
         self._names = {"localhost", host.lower(), *(name.lower() for name in names)}
         self._slots = trio.CapacityLimiter(MAX_CLIENTS)
-        self._streams = trio.CapacityLimiter(MAX_STREAMS)
+        self._streams: set[trio.SocketStream] = set()
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled.
@@ -110,6 +113,7 @@ class Server:
         except (trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
             return  # the client disconnected or sent invalid HTTP
         finally:
+            self._streams.discard(stream)
             await trio.aclose_forcefully(stream)
 
     async def _exchange(
@@ -126,7 +130,11 @@ class Server:
                 return None
         response = self._respond(event)
         send = partial(_send, stream, connection)
+        if isinstance(response, StreamingResponse) and len(self._streams) >= MAX_STREAMS:
+            text = f"{MAX_STREAMS} streams are open already; close a dashboard tab\n"
+            response = Response(text.encode(), 503, "text/plain")
         if isinstance(response, StreamingResponse):
+            self._streams.add(stream)
             headers = [("content-type", response.content_type), *HEADERS]
             await send(h11.Response(status_code=200, headers=headers))
             if event.method != b"HEAD":
@@ -160,17 +168,13 @@ class Server:
             scope.cancel()
 
         try:
-            self._streams.acquire_on_behalf_of_nowait(stream)
-        except trio.WouldBlock:
-            return
-        try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen, nursery.cancel_scope)
                 await response.feed(send)
         except* (trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the client stalled or disconnected
-        finally:
-            self._streams.release_on_behalf_of(stream)
+        except* Exception:  # a broken page must not stop the keeper
+            log.exception("http_stream_failed")
 
     def _respond(self, request: h11.Request) -> Response | StreamingResponse:
         if request.method not in {b"GET", b"HEAD"}:
@@ -188,7 +192,11 @@ class Server:
         if not host_accepted and parts.path not in ANY_HOST_PATHS:
             text = "this keeper does not accept that host name; add it to names in [http]\n"
             return Response(text.encode(), 421, "text/plain")
-        return route(parts.query)
+        try:
+            return route(parts.query)
+        except Exception:  # a broken page must not stop the keeper
+            log.exception("http_route_failed", path=parts.path)
+            return Response(b'{"error":"internal error; see the log of the keeper"}', 500)
 
     def accepts_host(self, host: str) -> bool:
         """Return whether a Host header names this server. Raise ValueError if it is malformed.

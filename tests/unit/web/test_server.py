@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from keeper.devnet.chains import free_port
 from keeper.web import server
@@ -79,3 +80,35 @@ async def test_a_stream_ends_when_its_client_disconnects_or_stalls(
             with trio.fail_after(10):
                 await ended.wait()
             await stream.aclose()
+
+
+async def test_a_failing_route_is_logged_and_does_not_stop_the_server() -> None:
+    async def failing_feed(send: Send) -> None:
+        raise KeyError("missing")
+
+    routes = {
+        "/broken": lambda _: 1 / 0,
+        "/events": lambda _: StreamingResponse(failing_feed),
+        "/livez": lambda _: Response(b"{}"),
+    }
+    with capture_logs() as logs:
+        async with running(Server("127.0.0.1", free_port(), routes)) as port:
+            for path, expected in (("/broken", 500), ("/events", 200), ("/livez", 200)):
+                assert await trio.to_thread.run_sync(status, port, path, "localhost") == expected
+    assert [entry["event"] for entry in logs] == ["http_route_failed", "http_stream_failed"]
+
+
+async def test_a_stream_beyond_the_limit_gets_status_503(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server, "MAX_STREAMS", 1)
+
+    async def idle(send: Send) -> None:
+        await trio.sleep_forever()
+
+    routes = {"/events": lambda _: StreamingResponse(idle)}
+    async with (
+        running(Server("127.0.0.1", free_port(), routes)) as port,
+        await trio.open_tcp_stream("127.0.0.1", port) as first,
+    ):
+        await first.send_all(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert (await first.receive_some()).startswith(b"HTTP/1.1 200")
+        assert await trio.to_thread.run_sync(status, port, "/events", "localhost") == 503
