@@ -172,16 +172,20 @@ def _parse_step(
         raise ValueError(f"a transfer has no {min(unknown)!r}")
     amount, asset, to = (args.get(name) for name in ("amount", "asset", "destination"))
     if not (isinstance(amount, int) and isinstance(asset, bytes) and isinstance(to, int)):
-        raise ValueError("it does not say how much of what goes where")
+        raise ValueError("the step needs amount, asset and destination")
     if args.get("recipient", state.account) != state.account:
         raise ValueError("the recipient is not this keeper's own account")
     crossing = Crossing(step.chain, ChainId(to), asset)
     for place in ((crossing.origin, asset), (crossing.destination, asset)):
         if place not in state.available:
-            raise ValueError(f"chain {place[0]} holds no such asset of this keeper, or is away")
+            raise ValueError(
+                f"chain {place[0]} holds no such asset of this keeper, or is unreachable"
+            )
     quoted = state.quotes.get((step.venue, crossing))
     if quoted is None or crossing.destination not in state.final_blocks:
-        raise ValueError(f"no configured bridge 0x{step.venue.hex()} goes there, or it is away")
+        raise ValueError(
+            f"no configured bridge 0x{step.venue.hex()} goes there, or it is unreachable"
+        )
     return step, crossing, quoted, amount
 
 
@@ -203,9 +207,11 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
         raise ValueError(f"it asks {quoted.terms.value} wei, over {limits.coin_wei}")
     backoff_until = shipments.backoff_until(state.shipments, crossing)
     if state.now_ms < backoff_until:
-        raise ValueError(f"the last one came to nothing; next in {backoff_until - state.now_ms} ms")
+        raise ValueError(
+            f"the previous transfer failed; retry in {backoff_until - state.now_ms} ms"
+        )
     if crossing.origin in state.busy_chains:
-        raise ValueError(f"another one is leaving chain {crossing.origin}")
+        raise ValueError(f"another transfer is being sent on chain {crossing.origin}")
     if sum(shipment.open for shipment in state.shipments) >= limits.transfers:
         raise ValueError(f"{limits.transfers} transfers are under way")
     count, _ = shipments.sent_since(state.shipments, state.now_ms - limits.window_s * 1000)
@@ -215,7 +221,7 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     if price is None or price.price <= 0:
         raise ValueError("the asset has no price, so no limit can be kept")
     if quoted.native_cost is None:
-        raise ValueError(f"what coin costs on chain {crossing.origin} is not known")
+        raise ValueError(f"the native token's price on chain {crossing.origin} is unknown")
     return price
 
 
@@ -258,7 +264,7 @@ def _checked_calls(
     if cost * PPM > amount * limits.cost_ppm:
         raise ValueError(f"it costs {cost} of {amount}, over {limits.cost_ppm} ppm")
     if not isinstance(min_out := dict(step.args).get("least_out"), int) or min_out < 1:
-        raise ValueError("it does not say what must arrive at least")
+        raise ValueError("the step needs least_out")
     return step_calls([quoted.bridge], step, state.account, quoted.terms, limits.coin_wei)
 
 

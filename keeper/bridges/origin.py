@@ -18,6 +18,11 @@ from keeper.chain.port import BlockRef, Call, Log
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId
 
+MAX_WAITING = 256
+"""The most undelivered messages kept per origin; a delivery normally takes seconds."""
+MAX_EARLY_FRAMES = 64
+"""Frames kept per signer for messages that are not final here yet; the oldest are dropped."""
+
 
 @dataclass(frozen=True, slots=True)
 class OriginWatch:

@@ -301,11 +301,11 @@ def step_calls(
     if step.kind is not StepKind.BRIDGE or not (
         isinstance(amount, int) and isinstance(asset, bytes) and isinstance(destination, int)
     ):
-        raise ValueError(f"step {step.id!r} does not say what to send over which bridge")
+        raise ValueError(f"step {step.id!r} does not specify a transfer and its bridge")
     crossing = Crossing(step.chain, ChainId(destination), asset)
     recipient, min_out = args.get("recipient", sender), args.get("least_out", 0)
     if not isinstance(recipient, bytes) or len(recipient) != 20 or not isinstance(min_out, int):
-        raise ValueError(f"step {step.id!r} has a recipient or a least amount that is none")
+        raise ValueError(f"step {step.id!r} has an invalid recipient or least_out")
     for bridge in bridges:
         if crossing in bridge.crossings() and bridge.address(crossing) == step.venue:
             if terms.fault:

@@ -151,14 +151,15 @@ def token_mismatch(bridge: Bridge, crossing: Crossing, token: bytes, symbol: str
 
 async def read_gas(
     chains: Mapping[ChainId, Chain], account: bytes, estimates: GasEstimates
-) -> dict[ChainId, GasFunds]:
-    """Return the account's gas funds on each chain that answers, and note its gas schedule."""
-    funds = {}
+) -> dict[ChainId, GasFunds | RemoteFault]:
+    """Return the account's gas funds or the fault for each chain, and note its gas schedule."""
+    funds: dict[ChainId, GasFunds | RemoteFault] = {}
     for chain, client in chains.items():
         try:
             (balance,), fees = await client.balances([account]), await client.fees()
-        except RemoteFault:
-            continue  # the callers report a chain that is missing here
+        except RemoteFault as fault:
+            funds[chain] = fault
+            continue
         estimates.observe(chain, fees.amsterdam)  # whether the Amsterdam fork's gas costs apply
         funds[chain] = GasFunds(balance, fees.base + fees.tip)
     return funds
@@ -264,7 +265,7 @@ async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQu
 
 
 def _missing_gas(
-    quote: RouteQuote, funds: Mapping[ChainId, GasFunds], estimates: GasEstimates
+    quote: RouteQuote, funds: Mapping[ChainId, GasFunds | RemoteFault], estimates: GasEstimates
 ) -> str:
     origin, destination = quote.crossing.origin, quote.crossing.destination
     bridge = quote.bridge.address(quote.crossing)
@@ -274,13 +275,15 @@ def _missing_gas(
         delivery = estimates.units(destination, CallKind.BRIDGE_DELIVERY, bridge)
         needs.append((destination, delivery, 0, "deliver"))
     for chain, gas, value, action in needs:
-        if chain not in funds:
-            return f"the gas balance on {known.chain_name(chain)} is unknown"
-        needed = gas * funds[chain].price + value
-        if funds[chain].balance < needed:
+        available = funds.get(chain)
+        if not isinstance(available, GasFunds):
+            cause = "" if available is None else f": {available}"
+            return f"the gas balance on {known.chain_name(chain)} is unknown{cause}"
+        needed = gas * available.price + value
+        if available.balance < needed:
             return (
                 f"{to_checksum_address(quote.account)} needs {amount_text(needed, 18)} of the"
                 f" native token on {known.chain_name(chain)} to {action} the transfer,"
-                f" and has {amount_text(funds[chain].balance, 18)}"
+                f" and has {amount_text(available.balance, 18)}"
             )
     return ""

@@ -180,9 +180,12 @@ class BridgeRelayer:
 
     async def _deliver_all(self, state: _OriginState, ready: Sequence[ReadyDelivery]) -> None:
         """Deliver the messages for one chain, concurrently with the other chains."""
-        with trio.move_on_after(DELIVERY_TIMEOUT_S):
+        with trio.move_on_after(DELIVERY_TIMEOUT_S) as scope:
             for delivery in ready:
                 await self._send(state, delivery)
+        if scope.cancelled_caught:
+            fault = f"not delivered within {DELIVERY_TIMEOUT_S:g} s; a later round tries again"
+            log.warning("bridge", message=delivery.id.hex(), chain=delivery.send.chain, fault=fault)
 
     async def _send(self, state: _OriginState, ready: ReadyDelivery) -> None:
         send = ready.send

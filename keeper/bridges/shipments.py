@@ -212,14 +212,13 @@ def delay_reason(
     if not shipment.open:
         return ""
     if observed.final_stage is Stage.ARRIVED and observed.paid is False:
-        return "the bridge says it arrived, and no log shows that it was paid"
+        return "the bridge reports its arrival, but no log shows that it was paid"
     if observed.succeeded and observed.receipt is not None and shipment.transfer is None:
         return "its transaction succeeded, and no log shows a transfer to this keeper"
     since = shipment.left_ms or shipment.decided_ms
     if now_ms - since > late_multiple * shipment.p95_ms:
-        return (
-            f"it takes {(now_ms - since) // 1000} s, more than {late_multiple} times its usual most"
-        )
+        took_s = (now_ms - since) // 1000
+        return f"it takes {took_s} s, more than {late_multiple} times the lane's p95 latency"
     return ""
 
 

@@ -167,6 +167,14 @@ def _book(row: dict[str, Any]) -> TickState:
     )
 
 
+def _boolean(value: Any) -> bool:
+    """Return a JSON boolean, which may also be written as text or as 0 or 1."""
+    text = str(value).strip().lower()
+    if text not in ("true", "1", "false", "0", "none", ""):
+        raise ValueError(f"{value!r} is neither true nor false")
+    return text in ("true", "1")
+
+
 def _lane(row: dict[str, Any]) -> Lane:
     return Lane(
         read_bytes(row["bridge"], 20),
@@ -182,5 +190,5 @@ def _lane(row: dict[str, Any]) -> Lane:
         read_bytes(row["verifier"], 32),
         _integer(row.get("queue", 0)),
         _integer(row.get("curvature", 0)),
-        bool(row.get("cursed", False)),
+        _boolean(row.get("cursed", False)),
     )

@@ -36,6 +36,7 @@ from keeper.route.solve import solve
 DUST = 1e-6
 """Flows below this share of a place's inflow or outflow are treated as solver noise."""
 _MAX_ATTEMPTS = 64
+_NO_FEASIBLE_ROUTE = "it misses the deadline, or its fees and limits leave nothing to deliver"
 _SINGLE_PATH_PPB = 1_000_000
 """Above this gap, the best single path is also tried, because removing cycles may have lost value.
 """
@@ -184,6 +185,8 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
         single = _single_path(usable(graph, request)[0], request)
         if single.delivered > best.delivered:
             best, certificate = single, certify(problem, solution, single.delivered)
+    if not best.delivered and _acyclic(_edge_inputs(usable_graph, request, solution), request):
+        left_out += (("every route", _NO_FEASIBLE_ROUTE),)
     return Quote(
         request, best.hops, best.sent, best.delivered, certificate, solution.solver, left_out
     )

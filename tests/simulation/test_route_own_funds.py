@@ -378,7 +378,7 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
         assert node.router.status()["shipments"][0]["trouble"] == ""
         await node.round(clock, seconds=240)
         (row,) = node.router.status()["shipments"]
-        assert "more than 4 times its usual most" in row["trouble"]
+        assert "more than 4 times the lane's p95 latency" in row["trouble"]
         assert node.metrics.registry.get_sample_value("keeper_shipments_late") == 1
         for _ in range(3):
             await node.round(clock)

@@ -16,9 +16,14 @@ from dataclasses import dataclass, field
 
 from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.hyperlane.multisig import MAX_EARLY_FRAMES, MAX_WAITING
 from keeper.bridges.message import decode_ccip
-from keeper.bridges.origin import OriginWatch, ReadyDelivery, SignedMessage
+from keeper.bridges.origin import (
+    MAX_EARLY_FRAMES,
+    MAX_WAITING,
+    OriginWatch,
+    ReadyDelivery,
+    SignedMessage,
+)
 from keeper.bridges.port import Bridge, Transfer
 from keeper.chain.port import Log
 from keeper.common.ecdsa import sign, signer_of
@@ -57,7 +62,7 @@ class MessageSigner:
         self._committee, end = tokens[0].committee, tokens[0].deployment(chain)
         self._signers, self._own_address = self._committee.signers, address_of(key)
         if self._own_address not in self._signers:
-            raise ValueError("this keeper is no signer of the committee")
+            raise ValueError("this keeper is not a signer of the committee")
         self.watch = OriginWatch(
             chain,
             start=BlockNumber(min(token.deployment(chain).first_block for token in tokens)),

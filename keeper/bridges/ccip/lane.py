@@ -144,7 +144,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
                 raise ValueError(f"a fee of {bps} basis points")
         except ValueError:
             return LaneTerms(
-                capacity=0, fault=fault or "its contracts do not say what they ask or take"
+                capacity=0, fault=fault or "its contracts returned no valid fee or rate limit"
             )
         if headroom > 0 and term_replies[4] != (1).to_bytes(32, "big"):
             fault = fault or "its pool would not pay out"

@@ -48,7 +48,7 @@ def decode(raw: bytes) -> Burn:
         or raw[:4] != raw[HEADER_BYTES : HEADER_BYTES + 4]
         or raw[3] != 1
     ):
-        raise ValueError(f"{len(raw)} bytes are no burn of CCTP v2")
+        raise ValueError(f"{len(raw)} bytes are not a CCTP v2 burn message")
 
     def number(at: int, size: int = 32) -> int:
         return int.from_bytes(raw[at : at + size], "big")

@@ -16,16 +16,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from keeper.bridges.message import checkpoint_digest, decode_hyperlane
+from keeper.bridges.origin import MAX_EARLY_FRAMES, MAX_WAITING
 from keeper.common.ecdsa import sign, signer_of
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.settings.keys import address_of
 
 TREE_DEPTH = 32
-MAX_WAITING = 256
-"""The most undelivered messages kept per origin; a delivery normally takes seconds."""
-MAX_EARLY_FRAMES = 64
-"""Frames kept per validator for messages that are not final here yet; the oldest are dropped."""
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
 _ZEROS = [bytes(32)]
 for _ in range(TREE_DEPTH):
@@ -90,7 +87,7 @@ class Validator:
         domain, hook: of the origin.
         validators, threshold: of the multisig, in its order.
         key: this keeper's, whose address is one of the validators.
-        wanted: which messages are served.
+        is_served: which messages are served.
     """
 
     def __init__(
@@ -108,7 +105,7 @@ class Validator:
         self._key, self._is_served = key, is_served
         self._own_address = address_of(key)
         if self._own_address not in validators or not 0 < threshold <= len(validators):
-            raise ValueError("this keeper is no validator, or the threshold is none")
+            raise ValueError("this keeper is not a validator, or the threshold is out of range")
         self._waiting: dict[bytes, _PendingCheckpoint] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {
             validator: [] for validator in validators

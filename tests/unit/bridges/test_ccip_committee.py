@@ -11,7 +11,7 @@ from keeper.bridges.ccip.calls import MESSAGE_SENT, signed_digest
 from keeper.bridges.ccip.committee import CCIP_FRAME, MAX_ARRIVED, MessageSigner
 from keeper.bridges.ccip.config_checks import VerifierCommittee
 from keeper.bridges.ccip.lane import Ccip
-from keeper.bridges.hyperlane.multisig import MAX_EARLY_FRAMES, MAX_WAITING
+from keeper.bridges.origin import MAX_EARLY_FRAMES, MAX_WAITING
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import BridgeCall, Crossing
 from keeper.bridges.relayer import BridgeRelayer
@@ -132,7 +132,7 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
         assert one.process_logs([sent_log(raw)], []) == ()
     assert one.process_logs([sent_log(message(1), address=HERE.router)], []) == ()
     assert one.undelivered() == one.frames() == ()
-    with pytest.raises(ValueError, match="no signer"):
+    with pytest.raises(ValueError, match="not a signer"):
         signer(keccak(b"outsider"))
 
 

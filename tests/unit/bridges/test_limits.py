@@ -85,19 +85,19 @@ def test_what_is_within_all_limits_is_sent() -> None:
     ("given", "steps", "why"),
     [
         (board(), (step(), step()), "2 steps"),
-        (board(), (replace(step(), kind=StepKind.SWAP),), "does not say what to send"),
+        (board(), (replace(step(), kind=StepKind.SWAP),), "does not specify a transfer"),
         (board(), (step(gas=1),), "no 'gas'"),
-        (board(), (step(amount=None),), "does not say how much"),
+        (board(), (step(amount=None),), "needs amount, asset"),
         (board(), (step(recipient=b"\x07" * 20),), "own account"),
         (board(), (step(destination=9),), "chain 9 holds no such asset"),
         (board(), (step(asset=b"x"),), "holds no such asset"),
         (board(), (replace(step(), venue=b"\x07" * 20),), "no configured bridge"),
-        (board(final_blocks={HOME: 3}), (), "or it is away"),
+        (board(final_blocks={HOME: 3}), (), "or it is unreachable"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fault="odd"))}), (), "odd"),
         (board(quotes={(VENUE, OUT): quoted(cursed=True)}), (), "cursed"),
         (board(quotes={(VENUE, OUT): replace(quoted(), known_problem="late")}), (), "late"),
         (board(is_stopped=lambda _: True), (), "breaker"),
-        (board(busy_chains={HOME}), (), "another one is leaving"),
+        (board(busy_chains={HOME}), (), "another transfer is being sent"),
         (board(), (step(amount=0),), "0 of 5000000000"),
         (board(), (step(amount=-1),), "-1 of 5000000000"),
         (board(available={(HOME, USDC): 899 * USD, (AWAY, USDC): 0}), (), "of 899000000"),
@@ -107,10 +107,14 @@ def test_what_is_within_all_limits_is_sent() -> None:
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fee_ppm=3_001))}), (), "over 3000 ppm"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fee_fixed=3 * USD))}), (), "over 3000 ppm"),
         (board(quotes={(VENUE, OUT): replace(quoted(), native_cost=3 * USD)}), (), "over 3000 ppm"),
-        (board(quotes={(VENUE, OUT): replace(quoted(), native_cost=None)}), (), "is not known"),
+        (
+            board(quotes={(VENUE, OUT): replace(quoted(), native_cost=None)}),
+            (),
+            "native token's price",
+        ),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(fee_ppm=1))}), (), "brings 899999100"),
-        (board(), (step(least_out=0),), "at least"),
-        (board(), (step(least_out=None),), "at least"),
+        (board(), (step(least_out=0),), "needs least_out"),
+        (board(), (step(least_out=None),), "needs least_out"),
         (board(), (step(least_out=900 * USD + 1),), "is asked for"),
         (board(quotes={(VENUE, OUT): quoted(LaneTerms(value=8))}), (), "asks 8 wei, over 7"),
         (board(prices={}), (), "no price"),
@@ -137,7 +141,7 @@ def test_what_is_within_all_limits_is_sent() -> None:
                 ]
             ),
             (),
-            "came to nothing; next in 1 ms",
+            "transfer failed; retry in 1 ms",
         ),
         (
             board(
@@ -186,7 +190,7 @@ def test_limits_end_where_they_should() -> None:
     assert isinstance(ask(board(), ttl_ms=59_999), str), "the policy's own deadline"
     assert isinstance(approve_shipment(board(), b"x" * 65, (step(),), 60_000, ""), str)
     twice = [replace(dropped, id=bytes([at]) * 32) for at in range(2)]
-    assert "next in 15000 ms" in str(ask(board(shipments=twice))), "ever longer"
+    assert "retry in 15000 ms" in str(ask(board(shipments=twice))), "ever longer"
     back = [*twice, shipment(3, 0, state=ShipmentState.ARRIVED)]
     assert isinstance(ask(board(shipments=back)), ApprovedShipment), "until one gets through"
 

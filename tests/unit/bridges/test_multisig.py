@@ -15,8 +15,9 @@ from keeper.bridges.hyperlane.lane import (
     Hyperlane,
     HyperlaneDeployment,
 )
-from keeper.bridges.hyperlane.multisig import MAX_EARLY_FRAMES, MAX_WAITING, MessageTree, Validator
+from keeper.bridges.hyperlane.multisig import MessageTree, Validator
 from keeper.bridges.message import HyperlaneMessage
+from keeper.bridges.origin import MAX_EARLY_FRAMES, MAX_WAITING
 from keeper.bridges.origins import origins_of
 from keeper.bridges.port import (
     BridgeCall,
@@ -209,11 +210,11 @@ def test_a_plan_step_becomes_an_approval_and_a_transfer() -> None:
 @pytest.mark.parametrize(
     ("given", "terms", "why"),
     [
-        (step(amount=None), LaneTerms(), "does not say"),
+        (step(amount=None), LaneTerms(), "does not specify"),
         (step(recipient=b"\x07"), LaneTerms(), "recipient"),
         (step(destination=9), LaneTerms(), "no bridge"),
         (replace(step(), venue=b"\x99" * 20), LaneTerms(), "no bridge"),
-        (replace(step(), kind=StepKind.SWAP), LaneTerms(), "does not say"),
+        (replace(step(), kind=StepKind.SWAP), LaneTerms(), "does not specify"),
         (step(), LaneTerms(fault="stopped"), "must not be used: stopped"),
         (step(), LaneTerms(capacity=99), "at most 99"),
         (step(), LaneTerms(value=10), "asks 10 wei, above 9"),

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from keeper.bridges.ccip.committee import CCIP_FRAME
@@ -218,7 +219,10 @@ async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
         home.number = 6  # what is sent meanwhile is signed meanwhile
         await trio.sleep(5.0)
         assert env.said[-1] == b"say\6"
-        await trio.sleep(DELIVERY_TIMEOUT_S)
+        with capture_logs() as logs:
+            await trio.sleep(DELIVERY_TIMEOUT_S)
+        timeouts = [entry for entry in logs if "not delivered within" in entry.get("fault", "")]
+        assert [entry["chain"] for entry in timeouts] == [AWAY]
         assert to(AWAY) == [(began, b"\0"), (began + DELIVERY_TIMEOUT_S + 1.0, b"\2")], (
             "each has its turn"
         )
