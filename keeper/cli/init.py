@@ -208,7 +208,7 @@ def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Pa
 
 def _password(password_file: Path | None) -> str:
     if password_file is not None:
-        return read_password(password_file.expanduser())
+        return read_password(password_file.expanduser(), for_new_keys=True)
     password = configured_password(None)
     if password is not None:
         return password

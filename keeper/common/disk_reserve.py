@@ -15,16 +15,22 @@ SIZE = 16 << 20
 STEP = 256 << 10
 
 
-def fill(folder: Path) -> None:
-    """Create or refill the reserve, unless the disk is too full for that."""
-    with suppress(OSError):
-        if _free(folder) < 4 * SIZE:
-            return
-        with (folder / NAME).open("ab") as file:
+def fill(folder: Path) -> str:
+    """Create or refill the reserve. Return why it is incomplete, or an empty string."""
+    path = folder / NAME
+    try:
+        if path.exists() and path.stat().st_blocks * 512 >= SIZE:  # a copy may be sparse
+            return ""
+        if (free := _free(folder)) < 4 * SIZE:
+            return f"only {free >> 20} MiB are free, and it needs {4 * SIZE >> 20} MiB"
+        with path.open("ab") as file:
             if hasattr(os, "posix_fallocate"):
                 os.posix_fallocate(file.fileno(), 0, SIZE)
             else:
                 file.write(bytes(max(0, SIZE - file.tell())))
+    except OSError as error:
+        return str(error)
+    return ""
 
 
 def free_space(folder: Path) -> None:

@@ -101,8 +101,10 @@ def decode_text(raw: bytes) -> str:
     return text
 
 
-def read_password(path: Path) -> str:
+def read_password(path: Path, *, for_new_keys: bool = False) -> str:
     """Return the first line of a file, without surrounding whitespace.
+
+    A blank line is refused only for new keys, because existing ones may have an empty password.
 
     Raises:
         ConfigError: the file is missing, unreadable or empty.
@@ -113,9 +115,10 @@ def read_password(path: Path) -> str:
         raise ConfigError("there is no such file", where=str(path)) from None
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the password: {error}", where=str(path)) from error
-    if not lines:
+    if not lines or (for_new_keys and not lines[0].strip()):
+        what = "the first line of the password file" if lines else "the password file"
         raise ConfigError(
-            "the password file is empty", where=str(path), remedy="write the password on line 1"
+            f"{what} is empty", where=str(path), remedy="write the password on line 1"
         )
     return lines[0].strip()
 

@@ -119,10 +119,10 @@ def multiproof_root(count: int, leaves: Mapping[int, bytes], proof: Sequence[byt
         if at in known:
             other = known.pop(_sibling(at), None) or next(missing, None)
             if other is None:
-                raise ValueError("the joint proof lacks a node")
+                raise ValueError("the multiproof lacks a node")
             known[(at - 1) // 2] = hash_pair(known[at], other)
     if next(missing, None) is not None:
-        raise ValueError("the joint proof has a node too many")
+        raise ValueError("the multiproof has a node too many")
     return known[0]
 
 

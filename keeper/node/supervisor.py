@@ -84,8 +84,8 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
     """
     while True:
         blocked: StoreBlockedError | None = None
-        if config.node.mode == "live":
-            disk_reserve.fill(config.store_file.parent)
+        if config.node.mode == "live" and (cause := disk_reserve.fill(config.store_file.parent)):
+            log.warning("disk_reserve_incomplete", cause=cause)
         try:
             await make().run()
         except* StoreBlockedError as group:

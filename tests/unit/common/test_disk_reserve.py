@@ -7,7 +7,7 @@ from keeper.common.store import Store
 
 
 def test_a_write_on_a_full_disk_first_releases_a_part_of_the_reserve(tmp_path, monkeypatch):
-    disk_reserve.fill(tmp_path)
+    assert disk_reserve.fill(tmp_path) == ""
     reserve = tmp_path / disk_reserve.NAME
     with closing(Store(tmp_path / "keeper.db")) as store:
         store.table("test", 1, "CREATE TABLE test (a)")
@@ -15,5 +15,5 @@ def test_a_write_on_a_full_disk_first_releases_a_part_of_the_reserve(tmp_path, m
         monkeypatch.setattr(disk_reserve, "_free", lambda _: 0)
         with store.durable():
             assert reserve.stat().st_size == disk_reserve.SIZE - disk_reserve.STEP
-    disk_reserve.fill(tmp_path)
+    assert disk_reserve.fill(tmp_path).startswith("only 0 MiB are free")
     assert reserve.stat().st_size < disk_reserve.SIZE, "a full disk is not filled further"

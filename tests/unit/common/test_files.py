@@ -226,3 +226,10 @@ def test_control_characters_are_escaped_and_other_text_is_kept():
     assert printable("Börse\u00a0€") == "Börse\u00a0€"
     with pytest.raises(ValueError, match="is not a symbol"):
         symbol("\x1b]0;title\x07")
+
+
+def test_a_blank_first_line_opens_existing_keys_but_encrypts_no_new_ones(tmp_path: Path) -> None:
+    (tmp_path / "it").write_text("\ncorrect horse\n")
+    assert read_password(tmp_path / "it") == ""
+    with pytest.raises(ConfigError, match="the first line of the password file is empty"):
+        read_password(tmp_path / "it", for_new_keys=True)
