@@ -52,7 +52,7 @@ def test_events_always_lead_to_the_head(moves: list[tuple[int, int]], depth: int
     env.step(0, WINDOW)
     for index in range(WINDOW + 1):
         drive(tracker, env, env.chain[index])
-    history = [each.ref.hash for each in env.chain]
+    history = [block.ref.hash for block in env.chain]
     finals: list[int] = []
     for back, grow in moves:
         head = env.step(back, grow)

@@ -69,19 +69,19 @@ class Run:
         self.env.view()
 
     def step(self) -> None:
-        move, who, place = self.random.random(), self._who(), self._place()
+        move, account, chain_id = self.random.random(), self._who(), self._place()
         if move < 0.06:
-            self.env.deposit(who, place, self.random.randint(1, 200) * USD)
+            self.env.deposit(account, chain_id, self.random.randint(1, 200) * USD)
         elif move < 0.1:
-            self.env.deposit(who, place, self.random.randint(1, 10**17), WETH)
+            self.env.deposit(account, chain_id, self.random.randint(1, 10**17), WETH)
         elif move < 0.25:
-            self.ask_credit(who, place)
+            self.ask_credit(account, chain_id)
         elif move < 0.35:
-            self.ask_release(who, place)
+            self.ask_release(account, chain_id)
         elif move < 0.5:
-            self.open(who, place)
+            self.open(account, chain_id)
         elif move < 0.62:
-            self.close(who, place)
+            self.close(account, chain_id)
         elif move < 0.76:
             self.bring()
         elif move < 0.79:
@@ -93,7 +93,7 @@ class Run:
         elif move < 0.87:
             self.change_env()
         elif move < 0.91:
-            self.lend(place)
+            self.lend(chain_id)
         else:
             for _ in range(self.random.randint(1, 5)):
                 self.env.view()
@@ -104,32 +104,32 @@ class Run:
     def _place(self) -> ChainId:
         return self.random.choice([A, B])
 
-    def ask_credit(self, who: bytes, place: ChainId) -> None:
-        margin = self.env.snapshot.margins.get(who)
+    def ask_credit(self, account: bytes, chain: ChainId) -> None:
+        margin = self.env.snapshot.margins.get(account)
         if margin is not None and margin.equity > 0:
             percent = self.random.choice([10, 20, 30, 45, 60, 65, 100])
-            self.env.request_credit(who, margin.equity * percent // 100, place)
+            self.env.request_credit(account, margin.equity * percent // 100, chain)
             if self.random.random() < 0.8:
                 self.env.view()
             if self.random.random() < 0.8:
                 self.bring_fresh()
 
-    def ask_release(self, who: bytes, place: ChainId) -> None:
-        amount = self.env.balance(who, place) * self.random.choice([5, 20, 50, 80, 100]) // 100
+    def ask_release(self, account: bytes, chain: ChainId) -> None:
+        amount = self.env.balance(account, chain) * self.random.choice([5, 20, 50, 80, 100]) // 100
         if amount:
-            self.env.request_withdraw(who, place, amount)
+            self.env.request_withdraw(account, chain, amount)
             if self.random.random() < 0.8:
                 self.env.view()
 
-    def open(self, who: bytes, place: ChainId) -> None:
+    def open(self, account: bytes, chain: ChainId) -> None:
         """Open a position that uses all or half of the current credit."""
         market, part = self.random.choice([ETH, BTC]), self.random.choice([1, 2])
-        held, _ = self.env.chains[place].positions.get((who, market), (0, 0))
-        sign = (1 if held > 0 else -1) if held else self.random.choice([1, -1])
-        limit = self.env.chains[place].credits.get(who, (0, 0, 0))[0]
+        position, _ = self.env.chains[chain].positions.get((account, market), (0, 0))
+        sign = (1 if position > 0 else -1) if position else self.random.choice([1, -1])
+        limit = self.env.chains[chain].credits.get(account, (0, 0, 0))[0]
         size = limit * 20 * UNIT * 100 // self.env.prices[market] // part
         while size:
-            refusal = attempt(partial(self.env.increase, who, sign * size, market, place))
+            refusal = attempt(partial(self.env.increase, account, sign * size, market, chain))
             if not refusal:
                 self.counts["opened"] += 1
                 return
@@ -138,16 +138,16 @@ class Run:
 
     def lend(self, place: ChainId) -> None:
         """Deposit into a house pool or withdraw from it, with an account that also trades."""
-        held = self.env.balance(LENDER, A)
+        balance = self.env.balance(LENDER, A)
         amount = (
-            held * self.random.choice([20, 50, 100]) // 100 if self.random.random() < 0.6 else 0
+            balance * self.random.choice([20, 50, 100]) // 100 if self.random.random() < 0.6 else 0
         )
         self.env.request_pool(LENDER, amount, 0 if amount else 10**6, place)
         self.counts["wished"] += 1
 
-    def close(self, who: bytes, place: ChainId) -> None:
+    def close(self, owner: bytes, place: ChainId) -> None:
         for (account, market), (size, _) in sorted(self.env.chains[place].positions.items()):
-            if size and (account == who or self.random.random() < 0.5):
+            if size and (account == owner or self.random.random() < 0.5):
                 self.env.close(account, market, place)
                 self.counts["closed"] += 1
                 total = self.env.chains[place].realised[account]
@@ -209,11 +209,11 @@ class Run:
 
 
 def run(seed: int, still: bool, steps: int) -> Counter[str]:
-    one = Run(seed, still)
+    history = Run(seed, still)
     for _ in range(steps):
-        one.step()
-        one.check()
-    return one.counts
+        history.step()
+        history.check()
+    return history.counts
 
 
 @settings(max_examples=12, deadline=None, derandomize=True)
@@ -261,18 +261,18 @@ def test_control_counting_a_credit_limit_at_face_value_is_caught(
 
 
 def test_control_ignoring_releases_in_flight_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(credit, "legs_after_releases", lambda network, who, legs, flying: legs)
-    one, who = Run(1, still=True), TRADERS[0]
-    held = one.env.balance(who, A)
-    one.env.request_withdraw(who, A, held * 9 // 10)
-    one.env.view()
-    one.env.request_credit(who, held * 4 // 10)
-    one.env.view()
-    one.bring_fresh()
-    one.open(who, B)
-    one.env.view()
+    monkeypatch.setattr(credit, "legs_after_releases", lambda network, account, legs, flying: legs)
+    history, account = Run(1, still=True), TRADERS[0]
+    balance = history.env.balance(account, A)
+    history.env.request_withdraw(account, A, balance * 9 // 10)
+    history.env.view()
+    history.env.request_credit(account, balance * 4 // 10)
+    history.env.view()
+    history.bring_fresh()
+    history.open(account, B)
+    history.env.view()
     with pytest.raises(AssertionError):
-        one.check()
+        history.check()
 
 
 def test_control_settling_realised_pnl_twice_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:

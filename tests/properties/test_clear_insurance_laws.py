@@ -43,8 +43,8 @@ class Table:
         self.random, self.env = Random(seed), ClearingEnv()
         self.counts: Counter[str] = Counter()
         self.late: list[Decision] = []
-        for who in GAMBLERS:
-            self.env.deposit(who, A, self.random.randint(200, 1_000) * USD)
+        for account in GAMBLERS:
+            self.env.deposit(account, A, self.random.randint(200, 1_000) * USD)
         self.env.deposit(INSURANCE, A, 20_000 * USD)
         for house in HOUSES:
             self.env.deposit(house, self.random.choice([A, B]), self.random.randint(0, 900) * USD)
@@ -52,46 +52,50 @@ class Table:
 
     def play(self) -> None:
         """Open positions at both venues, make the price jump, and close them in random order."""
-        for who in GAMBLERS:
-            held = self.env.balance(who, A) + self.env.balance(who, B)
+        for account in GAMBLERS:
+            balance = self.env.balance(account, A) + self.env.balance(account, B)
             for chain in (A, B):
-                self.env.request_credit(who, held * self.random.randint(5, 25) // 100, chain)
+                self.env.request_credit(account, balance * self.random.randint(5, 25) // 100, chain)
         self.views(2)
-        for who in GAMBLERS:
+        for account in GAMBLERS:
             side = self.random.choice([1, -1])
             for chain in (A, B):
-                self.open(who, chain, side if self.random.random() < 0.3 else -side)
+                self.open(account, chain, side if self.random.random() < 0.3 else -side)
                 side = -side
         for _ in range(
             self.random.choice([0, 121])
         ):  # credits expire, so a hedge needs little margin
             for model in self.env.chains.values():
                 model.mine()
-        for who in GAMBLERS:
+        for account in GAMBLERS:
             for chain in (A, B):
-                if amount := self.env.balance(who, chain) * self.random.choice([0, 60, 90]) // 100:
-                    self.env.request_withdraw(who, chain, amount)
+                if (
+                    amount := self.env.balance(account, chain)
+                    * self.random.choice([0, 60, 90])
+                    // 100
+                ):
+                    self.env.request_withdraw(account, chain, amount)
         self.views(3)
         for _ in range(3):
             jump = self.random.choice([-33, -15, 20, 40])
             self.env.prices[ETH] = max(100 * E8, self.env.prices[ETH] * (100 + jump) // 100)
             for chain, model in self.env.chains.items():
-                for (who, market), (size, _) in sorted(model.positions.items()):
+                for (account, market), (size, _) in sorted(model.positions.items()):
                     if size and self.random.random() < 0.5:
-                        self.env.close(who, market, chain)
+                        self.env.close(account, market, chain)
             self.views(self.random.randint(1, 6))
         for chain, model in self.env.chains.items():
-            for (who, market), (size, _) in sorted(model.positions.items()):
+            for (account, market), (size, _) in sorted(model.positions.items()):
                 if size:
-                    self.env.close(who, market, chain)
+                    self.env.close(account, market, chain)
         self.views(130)
         self.env.deposit(self.random.choice(HOUSES), B, self.random.randint(1, 900) * USD)
 
-    def open(self, who: bytes, chain: ChainId, side: int) -> None:
-        limit = self.env.chains[chain].credits.get(who, (0, 0, 0))[0]
+    def open(self, account: bytes, chain: ChainId, side: int) -> None:
+        limit = self.env.chains[chain].credits.get(account, (0, 0, 0))[0]
         size = limit * 19 * UNIT * 100 // self.env.prices[ETH]
         if size:
-            refusal = attempt(partial(self.env.increase, who, side * size, ETH, chain))
+            refusal = attempt(partial(self.env.increase, account, side * size, ETH, chain))
             self.counts["opened"] += not refusal
 
     def views(self, count: int) -> None:
@@ -116,17 +120,17 @@ class Table:
 
     def judge(self) -> None:
         """Check every insurance payment that was decided in this view."""
-        asked = {d.leaf for d in self.env.snapshot.decisions if d.fields[0] == INSURANCE}
+        insurance_leaves = {d.leaf for d in self.env.snapshot.decisions if d.fields[0] == INSURANCE}
         ledger = decode(self.env.snapshot.state.rules["transfer"])
         chains = self.env.chains.values()
         for payment in ledger.pending:
-            if payment.leaf in asked:
-                (who,) = {key[2] for key, amount in payment.entries if amount < 0}
+            if payment.leaf in insurance_leaves:
+                (debtor,) = {key[2] for key, amount in payment.entries if amount < 0}
                 cleared = (*ledger.settled.items(), *ledger.in_flight().items())
-                left = sum(model.realised.get(who, 0) for model in chains)
-                left -= sum(amount for (_, _, account), amount in cleared if account == who)
+                left = sum(model.realised.get(debtor, 0) for model in chains)
+                left -= sum(amount for (_, _, account), amount in cleared if account == debtor)
                 assert left <= ROUNDING, "insurance pays for an account with a net gain"
-                assert not any(model.positions.get((who, ETH), (0, 0))[0] for model in chains)
+                assert not any(model.positions.get((debtor, ETH), (0, 0))[0] for model in chains)
                 self.counts["insured"] += 1
 
 

@@ -152,12 +152,12 @@ class Run:
 
 
 def run(seed: int, steps: int = 40) -> Counter[str]:
-    one = Run(seed)
+    history = Run(seed)
     for _ in range(steps):
-        one.step()
+        history.step()
     for name, kind in (("awarded", "Award"), ("healed", "Attestation")):
-        one.counts[name] = sum(decision.kind == kind for decision in one.env.sealed)
-    return one.counts
+        history.counts[name] = sum(decision.kind == kind for decision in history.env.sealed)
+    return history.counts
 
 
 @settings(max_examples=6, deadline=None, derandomize=True)

@@ -19,7 +19,7 @@ PARENT = {b"x": b"a", b"y": b"b"}
 HONEST, BYZANTINE = 3, 1
 
 Signed = tuple[tuple[tuple[Kind, bytes], ...], ...]
-"""What one member signed in views 1 and 2."""
+"""The votes that one member signed in views 1 and 2."""
 State = tuple[Signed, ...]
 MaySign = Callable[[Mapping[Kind, bytes], Kind, bytes], bool]
 
@@ -43,19 +43,19 @@ def is_safe(state: State, q: int) -> bool:
 
 def moves(state: State, member: Signed, q: int, rule: MaySign) -> Iterator[tuple[int, Kind, bytes]]:
     for view in (1, 2):
-        mine = dict(member[view - 1])
+        own_votes = dict(member[view - 1])
         for digest in BLOCKS[view]:
             notarized = certified(state, q, Kind.NOTARIZE, 1)
             nullified = certified(state, q, Kind.NULLIFY, 1)
             parent = PARENT.get(digest)
             follows = view == 1 or (parent in notarized if parent else bool(nullified))
-            if follows and rule(mine, Kind.NOTARIZE, digest):
+            if follows and rule(own_votes, Kind.NOTARIZE, digest):
                 yield view, Kind.NOTARIZE, digest
             if digest in certified(state, q, Kind.NOTARIZE, view) and rule(
-                mine, Kind.FINALIZE, digest
+                own_votes, Kind.FINALIZE, digest
             ):
                 yield view, Kind.FINALIZE, digest
-        if rule(mine, Kind.NULLIFY, NO_DIGEST):
+        if rule(own_votes, Kind.NULLIFY, NO_DIGEST):
             yield view, Kind.NULLIFY, NO_DIGEST
 
 
@@ -90,10 +90,10 @@ def test_a_smaller_quorum_is_unsafe() -> None:
 
 
 def test_nullify_and_finalize_together_are_unsafe() -> None:
-    def loose(mine: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
+    def loose(own_votes: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:
         if kind is Kind.NULLIFY:
-            return kind not in mine
-        return may_sign({k: d for k, d in mine.items() if k is not Kind.NULLIFY}, kind, digest)
+            return kind not in own_votes
+        return may_sign({k: d for k, d in own_votes.items() if k is not Kind.NULLIFY}, kind, digest)
 
     assert explore(quorum(4), loose)[1] is not None
 

@@ -99,7 +99,7 @@ class Storm(RuleBasedStateMachine):
     def no_honest_member_is_accused(self) -> None:
         assert self.cluster.auditor.guilty <= {BYZANTINE}
         for keeper in self.cluster.honest:
-            assert {one.culprit for one in keeper.evidence} <= {BYZANTINE}
+            assert {evidence.culprit for evidence in keeper.evidence} <= {BYZANTINE}
 
     @invariant()
     def final_views_never_decrease(self) -> None:

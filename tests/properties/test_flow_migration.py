@@ -63,11 +63,11 @@ def test_payments_conserve_every_wei(
         offer: LaneState(has, 0, 10**12, deposit_ppm)
         for offer, has in zip(offers(fees), held, strict=False)
     }
-    found = quote_exact_output(build_graph(NETWORK, conditions), RouteRequest(HERE, THERE, wanted))
-    if found is None:
+    route = quote_exact_output(build_graph(NETWORK, conditions), RouteRequest(HERE, THERE, wanted))
+    if route is None:
         return
-    assert found.delivered >= wanted
-    legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=deposit_ppm)
+    assert route.delivered >= wanted
+    legs = route_legs(NETWORK, route, owner=OWNER, account=ACCOUNT, deposit_ppm=deposit_ppm)
     assert len(set(legs)) == len(legs)
     for place in CHAINS:
         paid: dict[bytes, int] = {}
@@ -76,9 +76,9 @@ def test_payments_conserve_every_wei(
                 paid[leg.payer] = paid.get(leg.payer, 0) - leg.amount
                 paid[leg.receiver] = paid.get(leg.receiver, 0) + leg.amount
         assert sum(paid.values()) == 0
-    assert sum(leg.amount for leg in legs if leg.payer == OWNER) == found.sent
+    assert sum(leg.amount for leg in legs if leg.payer == OWNER) == route.sent
     arrived = [leg for leg in legs if leg.receiver == ACCOUNT]
-    assert sum(leg.amount for leg in arrived) == found.delivered
+    assert sum(leg.amount for leg in arrived) == route.delivered
     assert all(leg.vault == bytes([13]) * 20 for leg in arrived)
     assert all(leg.vault == ZERO_ADDRESS for leg in legs if leg not in arrived)
     # No maker pays more on a chain than it holds there, and each keeps at least its fee.
@@ -119,13 +119,13 @@ def test_token_units_are_the_fewest_that_cover_the_shortfall(
     )
 
 
-def best(conditions: dict[MakerOffer, LaneState], wanted: int = 10**6) -> list[bytes]:
+def best(conditions: dict[MakerOffer, LaneState], target: int = 10**6) -> list[bytes]:
     graph = build_graph(NETWORK, conditions)
-    found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted, 60_000))
-    assert found is not None
-    assert check_quote(graph, found.request, found, 10**6) is None
-    assert not found.request.exclude
-    return [hop.edge.way.bridge for hop in found.hops if isinstance(hop.edge.way, Lane)]
+    route = quote_exact_output(graph, RouteRequest(HERE, THERE, target, 60_000))
+    assert route is not None
+    assert check_quote(graph, route.request, route, 10**6) is None
+    assert not route.request.exclude
+    return [hop.edge.way.bridge for hop in route.hops if isinstance(hop.edge.way, Lane)]
 
 
 def test_a_full_or_halted_lane_is_skipped() -> None:
@@ -147,17 +147,17 @@ def test_a_unit_lost_to_rounding_does_not_count_as_a_full_lane() -> None:
     now = {offer: LaneState(5 * 10**8, 0, 10**9, 10_000) for offer in offers([1, 1, 1])}
     graph = build_graph(NETWORK, now)
     room = sum(lane.available for lane in graph.lanes if lane.origin == HERE.chain)
-    for wanted in range(6 * 10**8, 6 * 10**8 + 20):
-        found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted))
-        assert found is not None
-        assert found.delivered >= wanted
+    for target in range(6 * 10**8, 6 * 10**8 + 20):
+        route = quote_exact_output(graph, RouteRequest(HERE, THERE, target))
+        assert route is not None
+        assert route.delivered >= target
     assert quote_exact_output(graph, RouteRequest(HERE, THERE, room)) is None
     steep = {offer: LaneState(5 * 10**8, 0, 10**9, 10_000) for offer in offers([7_467, 328, 23])}
-    found = quote_exact_output(
+    route = quote_exact_output(
         build_graph(NETWORK, steep), RouteRequest(HERE, THERE, 6 * 10**8, 60_000)
     )
-    assert found is not None
-    assert 0 <= found.delivered - 6 * 10**8 < 8
+    assert route is not None
+    assert 0 <= route.delivered - 6 * 10**8 < 8
 
 
 def test_observed_deliveries_change_a_lanes_latency_but_never_lower_its_fee() -> None:
@@ -171,9 +171,9 @@ def test_observed_deliveries_change_a_lanes_latency_but_never_lower_its_fee() ->
 def test_a_route_with_a_swap_cannot_become_a_flow() -> None:
     lanes = (build_lane(NETWORK, offers([1])[0], LaneState(10**9, 0, 10**9)),)
     pool = SwapPool(CHAINS[2], b"\x01" * 20, (USDC, WETH), (10**12, 10**21), 3_000)
-    found = quote(Graph((pool,), lanes), RouteRequest(HERE, Place(CHAINS[2], WETH), 10**6))
+    route = quote(Graph((pool,), lanes), RouteRequest(HERE, Place(CHAINS[2], WETH), 10**6))
     with pytest.raises(ValueError, match="cannot swap"):
-        route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
+        route_legs(NETWORK, route, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
 
 
 def plain_offers(offers: Sequence[MakerOffer]) -> list[dict[str, Any]]:
@@ -194,9 +194,9 @@ def plain_offers(offers: Sequence[MakerOffer]) -> list[dict[str, Any]]:
 
 
 def test_offers_round_trip_and_invalid_ones_are_refused() -> None:
-    made = offers([300, 200, 200])
-    rows = plain_offers(made)
-    assert read_offers(rows, "offers.json") == tuple(made)
+    maker_offers = offers([300, 200, 200])
+    rows = plain_offers(maker_offers)
+    assert read_offers(rows, "offers.json") == tuple(maker_offers)
     for change in (
         {"maker": "0x11"},
         {"destination": 1},

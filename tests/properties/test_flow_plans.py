@@ -36,20 +36,22 @@ fees = st.lists(st.integers(1, 20_000), min_size=3, max_size=8)
 capacities = st.lists(st.integers(5 * 10**8, 10**10), min_size=8, max_size=8)
 
 
-def made(fees: list[int], capacities: list[int]) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
+def best_plan(
+    fees: list[int], capacities: list[int]
+) -> tuple[Graph, PlannedFlow, tuple[FlowLeg, ...]]:
     """Return a graph of lanes, the best plan over it, and the legs that execute the plan."""
     now = {
         offer: LaneState(room, 0, 10**12, DEPOSIT_PPM)
         for offer, room in zip(offers(fees), capacities, strict=False)
     }
     graph = build_graph(NETWORK, now)
-    found = quote_exact_output(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
-    assert found is not None
-    legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
-    return graph, PlannedFlow(plan_of(graph, found), OWNER, ACCOUNT, DEPOSIT_PPM), legs
+    route = quote_exact_output(graph, RouteRequest(HERE, THERE, WANTED, 60_000))
+    assert route is not None
+    legs = route_legs(NETWORK, route, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
+    return graph, PlannedFlow(plan_of(graph, route), OWNER, ACCOUNT, DEPOSIT_PPM), legs
 
 
-def checked(
+def run_check(
     graph: Graph, plan: PlannedFlow, legs: tuple[FlowLeg, ...], deadline_ms: int = 60_000
 ) -> PlanCheck:
     return check_plan(NETWORK, graph, plan, legs, deadline_ms=deadline_ms, allowed_ppb=PPM)
@@ -58,20 +60,20 @@ def checked(
 @settings(max_examples=EXAMPLES)
 @given(fees, capacities, st.randoms(use_true_random=False))
 def test_an_honest_plan_passes(fees: list[int], capacities: list[int], rng: Any) -> None:
-    graph, plan, legs = made(fees, capacities)
+    graph, plan, legs = best_plan(fees, capacities)
     again = read_planned(json.loads(json.dumps(planned_to_json(plan))), "plan.json")
     assert again == plan
     other = [replace(leg, deposit=0) for leg in legs]
     rng.shuffle(other)
-    assert checked(graph, again, tuple(other)) == PlanCheck((), ())
+    assert run_check(graph, again, tuple(other)) == PlanCheck((), ())
     more = replace(legs[0], amount=legs[0].amount + 1)
-    assert checked(graph, again, (*legs, more, legs[0])).extra_legs == (more, legs[0])
+    assert run_check(graph, again, (*legs, more, legs[0])).extra_legs == (more, legs[0])
 
 
 Change = Callable[[ClaimedPlan, int], ClaimedPlan]
 
 
-def within(planned: PlannedFlow, change: Change, by: int = 0) -> PlannedFlow:
+def with_changed_plan(planned: PlannedFlow, change: Change, by: int = 0) -> PlannedFlow:
     return replace(planned, plan=change(planned.plan, by))
 
 
@@ -102,12 +104,12 @@ CHANGES: tuple[Change, ...] = (
 @settings(max_examples=EXAMPLES)
 @given(fees, capacities, st.integers(1, 10**7))
 def test_a_changed_plan_never_passes(fees: list[int], capacities: list[int], by: int) -> None:
-    graph, plan, legs = made(fees, capacities)
-    assert checked(graph, plan, legs).faults == ()
+    graph, plan, legs = best_plan(fees, capacities)
+    assert run_check(graph, plan, legs).faults == ()
     for at, change in enumerate(CHANGES):
-        assert checked(graph, within(plan, change, by), legs).faults, f"change {at}"
+        assert run_check(graph, with_changed_plan(plan, change, by), legs).faults, f"change {at}"
     for other in (replace(plan, owner=b"\x77" * 20), replace(plan, account=b"\x77" * 32)):
-        assert checked(graph, other, legs).faults
+        assert run_check(graph, other, legs).faults
 
 
 @settings(max_examples=EXAMPLES)
@@ -115,13 +117,13 @@ def test_a_changed_plan_never_passes(fees: list[int], capacities: list[int], by:
 def test_a_flow_that_lacks_a_payment_never_passes(
     fees: list[int], capacities: list[int], which: int
 ) -> None:
-    graph, plan, legs = made(fees, capacities)
+    graph, plan, legs = best_plan(fees, capacities)
     which %= len(legs)
     rest = legs[:which] + legs[which + 1 :]
-    (fault,) = checked(graph, plan, rest).faults
+    (fault,) = run_check(graph, plan, rest).faults
     assert str(legs[which].amount) in fault
     for change in ({"amount": legs[which].amount + 1}, {"payer": b"\x78" * 20}, {"chain": 9}):
-        assert checked(graph, plan, (*rest, replace(legs[which], **change))).faults
+        assert run_check(graph, plan, (*rest, replace(legs[which], **change))).faults
 
 
 @settings(max_examples=EXAMPLES)
@@ -130,41 +132,41 @@ def test_a_plan_that_excludes_a_better_lane_never_passes(
     fees: list[int], capacities: list[int]
 ) -> None:
     """The check catches a lane that is excluded by omitting its maker or by a tight deadline."""
-    graph, plan, _ = made(fees, capacities)
+    graph, plan, _ = best_plan(fees, capacities)
     used = {step.ends[0] for step in plan.plan.steps}
-    fewer = Graph(lanes=tuple(one for one in graph.lanes if one.bridge not in used))
-    found = quote_exact_output(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))
-    assume(found is not None)
-    assert found is not None
-    costlier = PlannedFlow(plan_of(fewer, found), OWNER, ACCOUNT, DEPOSIT_PPM)
-    legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
-    assert checked(fewer, costlier, legs).faults == ()
-    assume((found.sent - plan.plan.sent) * 500 > plan.plan.sent)
-    assert checked(graph, costlier, legs).faults
-    too_tight = within(
+    fewer = Graph(lanes=tuple(lane for lane in graph.lanes if lane.bridge not in used))
+    route = quote_exact_output(fewer, RouteRequest(HERE, THERE, WANTED, 60_000))
+    assume(route is not None)
+    assert route is not None
+    costlier = PlannedFlow(plan_of(fewer, route), OWNER, ACCOUNT, DEPOSIT_PPM)
+    legs = route_legs(NETWORK, route, owner=OWNER, account=ACCOUNT, deposit_ppm=DEPOSIT_PPM)
+    assert run_check(fewer, costlier, legs).faults == ()
+    assume((route.sent - plan.plan.sent) * 500 > plan.plan.sent)
+    assert run_check(graph, costlier, legs).faults
+    too_tight = with_changed_plan(
         plan, lambda plan, _: replace(plan, request=replace(plan.request, deadline_ms=19_999))
     )
-    assert any("excludes the lane" in fault for fault in checked(graph, too_tight, legs).faults)
+    assert any("excludes the lane" in fault for fault in run_check(graph, too_tight, legs).faults)
 
 
 def test_a_maker_with_two_lanes_to_one_place_cannot_pay_twice() -> None:
     direct, first, second = offers([300, 200, 200])
     second = replace(second, maker=direct.maker)  # the same maker also serves the indirect path
     room = {direct: 5 * 10**8, first: 10**10, second: 5 * 10**8}
-    graph = build_graph(NETWORK, {one: LaneState(has, 0, 10**12) for one, has in room.items()})
-    for wanted, faults in ((4 * 10**8, 0), (6 * 10**8, 1)):
-        found = quote_exact_output(graph, RouteRequest(HERE, THERE, wanted))
-        assert found is not None
+    graph = build_graph(NETWORK, {offer: LaneState(has, 0, 10**12) for offer, has in room.items()})
+    for amount, faults in ((4 * 10**8, 0), (6 * 10**8, 1)):
+        route = quote_exact_output(graph, RouteRequest(HERE, THERE, amount))
+        assert route is not None
         assert (
-            check_quote(graph, found.request, found, PPM) is None
+            check_quote(graph, route.request, route, PPM) is None
         )  # each lane alone has enough capacity
-        plan = PlannedFlow(plan_of(graph, found), OWNER, ACCOUNT, 0)
-        legs = route_legs(NETWORK, found, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
+        plan = PlannedFlow(plan_of(graph, route), OWNER, ACCOUNT, 0)
+        legs = route_legs(NETWORK, route, owner=OWNER, account=ACCOUNT, deposit_ppm=0)
         assert len(overdraft_faults(graph, plan.plan)) == faults
-        assert list(checked(graph, plan, legs, 0).faults) == overdraft_faults(graph, plan.plan)
+        assert list(run_check(graph, plan, legs, 0).faults) == overdraft_faults(graph, plan.plan)
 
 
-GOOD = planned_to_json(made([300, 200, 200], [10**10] * 8)[1])
+GOOD = planned_to_json(best_plan([300, 200, 200], [10**10] * 8)[1])
 ROUTE = GOOD["plan"]
 HOP, SEALED = ROUTE["hops"][0], ROUTE["certificate"]
 
@@ -231,10 +233,10 @@ def test_a_plan_without_a_field_is_refused() -> None:
             read_planned({key: value for key, value in GOOD.items() if key != name}, "plan.json")
     for part in (ROUTE, ROUTE["request"], HOP, SEALED):
         for name in tuple(part):
-            kept = part.pop(name)
+            removed = part.pop(name)
             with pytest.raises(ConfigError):
                 read_planned(GOOD, "plan.json")
-            part[name] = kept
+            part[name] = removed
     for value in (None, [], "plan", 5):
         with pytest.raises(ConfigError):
             read_planned(value, "plan.json")

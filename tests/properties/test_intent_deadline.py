@@ -37,12 +37,12 @@ def test_more_equity_or_a_lower_floor_never_shortens_the_deadline(
 
 
 def test_the_order_delivers_into_the_account_in_time() -> None:
-    made = make_order(NEED, b"\x05" * 20, 510, now=1_000, seconds=300)
-    order = decode_order(made.order_data)
-    assert made.fill_deadline == 1_300
+    onchain_order = make_order(NEED, b"\x05" * 20, 510, now=1_000, seconds=300)
+    order = decode_order(onchain_order.order_data)
+    assert onchain_order.fill_deadline == 1_300
     assert (order.input_token, order.input_amount) == (b"\x05" * 20, 510)
-    assert covers_deposit(order, made.fill_deadline, NEED, 1_300)
-    assert not covers_deposit(order, made.fill_deadline, NEED, 1_299)
+    assert covers_deposit(order, onchain_order.fill_deadline, NEED, 1_300)
+    assert not covers_deposit(order, onchain_order.fill_deadline, NEED, 1_299)
     for change in (
         {"recipient": b"\x09" * 32},
         {"vault": bytes(32)},

@@ -37,91 +37,91 @@ ROUNDING = 9
 """µUSD that a withdrawing provider may lose to rounding."""
 
 
-class Late(ModelChain):
+class SlowFinalityChain(ModelChain):
     """A chain that finalizes a block `LATE` blocks after producing it."""
 
     def head(self) -> SeenHead:
         number = max(min(self.heads), self.number - LATE)
         block_hash, table = self.heads[number]
-        made = GENESIS_MS // 1_000 + max(0, number - 2) // 2
-        return SeenHead(self.id, number, block_hash, table.root, made)
+        timestamp = GENESIS_MS // 1_000 + max(0, number - 2) // 2
+        return SeenHead(self.id, number, block_hash, table.root, timestamp)
 
 
-def live(env: ClearingEnv, views: int) -> None:
+def run_views(env: ClearingEnv, views: int) -> None:
     for _ in range(views):
         for decision in env.view().decisions:
             if decision.kind in ("Credit", "Transfer", "Release"):
                 env.bring(decision)
 
 
-def own(env: ClearingEnv, account: bytes) -> int:
+def total_balance(env: ClearingEnv, account: bytes) -> int:
     return env.balance(account, A) + env.balance(account, B)
 
 
-def begun(seed: int) -> tuple[ClearingEnv, int]:
+def trade_before_finality(seed: int) -> tuple[ClearingEnv, int]:
     """Let two providers deposit and a trader trade. Return the model and the unfinalized PnL."""
     env, random = ClearingEnv(), Random(seed)
-    late = Late(B)
+    late = SlowFinalityChain(B)
     late.mine()
     env.chains[B] = late
     env.deposit(HOUSE, A, random.randint(0, 20_000) * USD)
     env.deposit(TRADER, A, 20_000 * USD)
-    for who in (INFORMED, UNINFORMED):
-        env.deposit(who, A, 2 * LENT)
-        env.request_pool(who, lend=LENT)
-    live(env, LATE + 20)
+    for account in (INFORMED, UNINFORMED):
+        env.deposit(account, A, 2 * LENT)
+        env.request_pool(account, lend=LENT)
+    run_views(env, LATE + 20)
     env.request_credit(TRADER, 4_000 * USD)
-    live(env, LATE + 20)
+    run_views(env, LATE + 20)
     before = late.realised.get(HOUSE, 0)
     for _ in range(random.randint(1, 3)):
         env.increase(TRADER, random.choice([1, -1]) * random.randint(5, 15) * UNIT)
         env.prices[ETH] = random.randint(1_800, 2_200) * E8
-        live(env, 1)
+        run_views(env, 1)
         env.close(TRADER)
     return env, late.realised[HOUSE] - before
 
 
-def gained(seed: int) -> int:
+def informed_advantage(seed: int) -> int:
     """Return the informed provider's advantage over the other provider, in µUSD."""
-    env, won = begun(seed)
+    env, won = trade_before_finality(seed)
     if won < 0:  # withdraw before the loss is final
         env.request_pool(INFORMED, part=ALL)
-        live(env, 2 * LATE + 40)
+        run_views(env, 2 * LATE + 40)
     else:  # deposit more before the gain is final
         env.request_pool(INFORMED, lend=LENT)
-        live(env, 2 * LATE + 40)
+        run_views(env, 2 * LATE + 40)
         env.request_pool(INFORMED, part=ALL)
     env.request_pool(UNINFORMED, part=ALL)
-    live(env, 4 * LATE + 40)
-    assert sum(own(env, who) for who in (INFORMED, UNINFORMED, TRADER, HOUSE)) == sum(
-        env.moved.values()
-    )
-    assert own(env, UNINFORMED) > LENT, "both providers have withdrawn"
-    return own(env, INFORMED) - own(env, UNINFORMED)
+    run_views(env, 4 * LATE + 40)
+    assert sum(
+        total_balance(env, account) for account in (INFORMED, UNINFORMED, TRADER, HOUSE)
+    ) == sum(env.moved.values())
+    assert total_balance(env, UNINFORMED) > LENT, "both providers have withdrawn"
+    return total_balance(env, INFORMED) - total_balance(env, UNINFORMED)
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_knowing_unfinalized_pnl_gives_no_profit(seed: int) -> None:
-    assert gained(seed) <= ROUNDING
+    assert informed_advantage(seed) <= ROUNDING
 
 
 def test_control_serving_requests_before_finality_rewards_the_informed_provider(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Keepers that serve a request from an unfinalized block use a stale share price."""
-    chains, head = list[Late](), Late.head
+    chains, head = list[SlowFinalityChain](), SlowFinalityChain.head
 
-    def noted(chain: Late) -> SeenHead:
+    def noted(chain: SlowFinalityChain) -> SeenHead:
         chains.append(chain)
         return head(chain)
 
     def at_once(_: Lenders, spec: ChainSpec, __: Table, answered: int) -> list[PoolRequest]:
         table = chains[-1].table
         return sorted(
-            (one for one in pool_requests(spec, table) if one.at >= answered),
-            key=lambda one: one.at,
+            (request for request in pool_requests(spec, table) if request.at >= answered),
+            key=lambda request: request.at,
         )
 
-    monkeypatch.setattr(Late, "head", noted)
+    monkeypatch.setattr(SlowFinalityChain, "head", noted)
     monkeypatch.setattr(Lenders, "_due", at_once)
-    assert max(gained(seed) for seed in range(3)) > USD
+    assert max(informed_advantage(seed) for seed in range(3)) > USD

@@ -59,26 +59,26 @@ def exact(legs: list[Leg], seed: int) -> tuple[Fraction, Fraction, Fraction]:
 @given(seeds)
 def test_rounding_never_favours_the_account(seed: int) -> None:
     legs = support.account_legs(random.Random(seed), extreme=0.1)
-    found, (equity, imr, mmr) = margin(legs, seed), exact(legs, seed)
-    assert found.equity <= equity
-    assert found.initial_equity <= found.equity
-    assert found.imr >= imr
-    assert found.mmr >= mmr
-    assert equity - found.equity < 3 * len(legs) + 1  # the difference is only rounding
+    computed, (equity, imr, mmr) = margin(legs, seed), exact(legs, seed)
+    assert computed.equity <= equity
+    assert computed.initial_equity <= computed.equity
+    assert computed.imr >= imr
+    assert computed.mmr >= mmr
+    assert equity - computed.equity < 3 * len(legs) + 1  # the difference is only rounding
 
 
 @given(seeds)
 def test_equity_and_requirements_are_additive_over_venues(seed: int) -> None:
     legs = support.account_legs(random.Random(seed), extreme=0.1)
-    whole = margin(legs, seed)
+    combined = margin(legs, seed)
     split: dict[tuple[int, bytes], list[Leg]] = defaultdict(list)
     for leg in legs:
         split[leg.chain, leg.venue].append(leg)
-    parts = [margin(mine, seed) for _, mine in sorted(split.items())]
-    assert sum(part.equity for part in parts) == whole.equity
-    assert sum(part.initial_equity for part in parts) == whole.initial_equity
-    assert sum(part.mmr for part in parts) == whole.mmr == sum(v.mmr for v in whole.venues)
-    assert [p.equity for p in parts] == [v.equity for v in whole.venues]
+    parts = [margin(venue_legs, seed) for _, venue_legs in sorted(split.items())]
+    assert sum(part.equity for part in parts) == combined.equity
+    assert sum(part.initial_equity for part in parts) == combined.initial_equity
+    assert sum(part.mmr for part in parts) == combined.mmr == sum(v.mmr for v in combined.venues)
+    assert [p.equity for p in parts] == [v.equity for v in combined.venues]
 
 
 @given(seeds, st.integers(1, 10**24))
@@ -87,9 +87,9 @@ def test_more_collateral_never_lowers_health(seed: int, more: int) -> None:
     legs = support.account_legs(draw, extreme=0.05)
     before = margin(legs, seed)
     chain, venue, asset = draw.choice(support.CHAINS), draw.choice(support.VENUES), symbol("WETH")
-    held = next((x for x in legs if x.key == (chain, venue, asset, 0)), None)
-    rest = [leg for leg in legs if leg is not held]
-    size = more + (held.size if held else 0)
+    collateral = next((x for x in legs if x.key == (chain, venue, asset, 0)), None)
+    rest = [leg for leg in legs if leg is not collateral]
+    size = more + (collateral.size if collateral else 0)
     after = margin([*rest, Leg(chain, venue, asset, LegKind.COLLATERAL, size)], seed)
     assert after.health_ppm >= before.health_ppm
     assert after.free_collateral >= before.free_collateral

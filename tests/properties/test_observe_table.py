@@ -31,19 +31,19 @@ logs = st.builds(
 
 
 def naive(model: dict[bytes, bytes], prefix: bytes) -> list[tuple[tuple[bytes, ...], bytes]]:
-    found = sorted((key[52:], data) for key, data in model.items() if key[:52] == prefix)
-    return [(tuple(k[i : i + 32] for i in range(0, len(k), 32)), data) for k, data in found]
+    rows = sorted((key[52:], data) for key, data in model.items() if key[:52] == prefix)
+    return [(tuple(k[i : i + 32] for i in range(0, len(k), 32)), data) for k, data in rows]
 
 
 @given(st.lists(st.lists(logs, max_size=30), max_size=8))
 def test_every_version_reads_as_a_dictionary_would(blocks: list[list[IndexedLog]]) -> None:
     table, model = EMPTY_TABLE, dict[bytes, bytes]()
-    kept: list[tuple[Table, dict[bytes, bytes]]] = []
+    versions: list[tuple[Table, dict[bytes, bytes]]] = []
     for block in blocks:
         table = table.apply(block)
         model = model | {log.key: log.data for log in block}
-        kept.append((table, model))
-    for version, expected in kept:
+        versions.append((table, model))
+    for version, expected in versions:
         assert len(version) == len(expected)
         for address in ADDRESSES:
             for topic in TOPICS:
@@ -51,7 +51,7 @@ def test_every_version_reads_as_a_dictionary_would(blocks: list[list[IndexedLog]
                 assert read == naive(expected, address + topic)
                 for topics, data in read:
                     assert version.get(address, topic, *topics) == data
-    if kept:
+    if versions:
         assert table.root == EMPTY_TABLE.apply(log for block in blocks for log in block).root
 
 
@@ -80,39 +80,39 @@ lives = st.builds(IndexedLog, st.sampled_from(ADDRESSES), begun | ended, st.bina
 
 def in_order(blocks: list[list[IndexedLog]]) -> list[list[IndexedLog]]:
     """Assign block numbers, and drop logs that contracts never emit: repeated or late ones."""
-    over, told = set[tuple[bytes, ...]](), set[bytes]()
-    found: list[list[IndexedLog]] = []
+    ended_rows, end_keys = set[tuple[bytes, ...]](), set[bytes]()
+    ordered: list[list[IndexedLog]] = []
     for number, block in enumerate(blocks):
-        found.append([])
+        ordered.append([])
         for log in block:
             event = log.topics[0]
-            late = (log.address, event, log.topics[1]) in over or log.key in told
+            late = (log.address, event, log.topics[1]) in ended_rows or log.key in end_keys
             if not late:
-                found[-1].append(replace(log, block=number))
+                ordered[-1].append(replace(log, block=number))
             if event in ENDED and not late:
-                told.add(log.key)
-                over.add((log.address, ENDED[event], log.topics[1]))
-    return found
+                end_keys.add(log.key)
+                ended_rows.add((log.address, ENDED[event], log.topics[1]))
+    return ordered
 
 
 @given(st.lists(st.lists(lives, max_size=30), max_size=8).map(in_order))
 def test_a_folding_table_matches_a_plain_one_except_for_pruned_rows(
     blocks: list[list[IndexedLog]],
 ) -> None:
-    plain, folding, pruned = EMPTY_TABLE, FOLDING, FOLDING
+    unfolded, folding, pruned = EMPTY_TABLE, FOLDING, FOLDING
     for number, block in enumerate(blocks):
-        plain, folding = plain.apply(block), folding.apply(block)
+        unfolded, folding = unfolded.apply(block), folding.apply(block)
         pruned = pruned.apply(block).prune(number - 1)
         old = {
             (log.address, event, log.topics[1])
-            for one in blocks[:number]
-            for log in one
+            for earlier in blocks[:number]
+            for log in earlier
             if log.topics[0] in ENDED
             for event in (log.topics[0], ENDED[log.topics[0]])
         }
         for address in ADDRESSES:
             for topic in (*ENDED, *ENDED.values()):
-                read = list(plain.records(address, topic))
+                read = list(unfolded.records(address, topic))
                 assert list(folding.records(address, topic)) == read
                 assert all(folding.get(address, topic, *row) == data for row, data in read)
                 left = [row for row in read if (address, topic, row[0][0]) not in old]
@@ -126,16 +126,16 @@ def test_the_stored_index_rebuilds_the_same_table(
     blocks: list[list[IndexedLog]], folded: set[int]
 ) -> None:
     spec = ChainSpec(ChainId(7), (("Vault", ADDRESSES[0]),), folds=True)
-    kept, table = IndexStore(Store(":memory:"), spec), FOLDING
+    index, table = IndexStore(Store(":memory:"), spec), FOLDING
     for number, block in enumerate(blocks):
         ref = BlockRef(spec.id, BlockNumber(number), bytes(32))
         logs = [
-            Log(ref, at, b"", one.address, one.topics, one.data) for at, one in enumerate(block)
+            Log(ref, at, b"", log.address, log.topics, log.data) for at, log in enumerate(block)
         ]
-        kept.add(number, logs)
+        index.add(number, logs)
         table = table.apply(block)
         if number in folded:
-            kept.fold(number)
+            index.fold(number)
             table = table.prune(number)
-        again = kept.table(number)
+        again = index.table(number)
         assert (again.root, again.finished) == (table.root, table.finished)

@@ -41,21 +41,21 @@ def repay_to_target(
 
 @given(MONEY, MONEY, st.integers(1, 990_000), RATE, st.integers(PPM, 2 * PPM))
 def test_repayments_agree(debt: int, collateral: int, lt: int, bonus: int, target: int) -> None:
-    ours = sizing.min_repay(debt, collateral * lt, lt, bonus, target)
-    theirs = repay_to_target(debt, collateral, lt, bonus, target)
-    if theirs is None or target * PPM <= lt * (PPM + bonus):
-        assert ours == debt
+    actual = sizing.min_repay(debt, collateral * lt, lt, bonus, target)
+    reference = repay_to_target(debt, collateral, lt, bonus, target)
+    if reference is None or target * PPM <= lt * (PPM + bonus):
+        assert actual == debt
     else:
-        assert ours == min(debt, theirs)
+        assert actual == min(debt, reference)
 
 
 @given(st.integers(-(10**15), 10**15), MONEY, MONEY, RATE, RATE, st.integers(PPM, 2 * PPM))
 def test_closes_agree(
     equity: int, requirement: int, notional: int, margin: int, bonus: int, target: int
 ) -> None:
-    ours = sizing.min_close(equity, requirement, notional, margin, bonus, target)
-    theirs = close_to_target(equity, requirement, margin, bonus, target)
-    assert ours == (notional if theirs is None else min(notional, theirs))
+    actual = sizing.min_close(equity, requirement, notional, margin, bonus, target)
+    reference = close_to_target(equity, requirement, margin, bonus, target)
+    assert actual == (notional if reference is None else min(notional, reference))
 
 
 POINTS = st.lists(
@@ -77,9 +77,9 @@ def test_the_largest_sale_respects_the_price_impact_limit(
     st.integers(0, 10**20), st.integers(0, 10**20), st.integers(0, 10**19), st.integers(0, 10**20)
 )
 def test_no_dust_is_left(size: int, held: int, least: int, allowed: int) -> None:
-    found = sizing.whole_if_dust(min(size, allowed), held, least, allowed)
-    assert 0 <= found <= min(held, allowed)
-    assert held - found == 0 or held - found >= least or found in (0, allowed)
+    rounded = sizing.whole_if_dust(min(size, allowed), held, least, allowed)
+    assert 0 <= rounded <= min(held, allowed)
+    assert held - rounded == 0 or held - rounded >= least or rounded in (0, allowed)
 
 
 LEGS = st.builds(
@@ -96,14 +96,14 @@ LEGS = st.builds(
 
 @given(st.lists(LEGS, max_size=5, unique_by=lambda leg: leg.key))
 def test_packed_legs_match_the_legs_hash(legs: list[FloorLeg]) -> None:
-    ours = api.pack_legs(
+    packed = api.pack_legs(
         [
-            api.Leg(one.chain, one.venue, one.market, one.kind, one.size, one.quote, one.funding)
-            for one in legs
+            api.Leg(leg.chain, leg.venue, leg.market, leg.kind, leg.size, leg.quote, leg.funding)
+            for leg in legs
         ]
     )
-    assert keccak(ours) == legs_hash(legs)
-    back = api.legs_of(api.Account(b"", 0, 0, 0, 0, 0, ours))
+    assert keccak(packed) == legs_hash(legs)
+    back = api.legs_of(api.Account(b"", 0, 0, 0, 0, 0, packed))
     assert [(leg.chain, leg.size, leg.quote) for leg in back] == [
         (leg.chain, leg.size, leg.quote) for leg in sorted(legs, key=lambda leg: leg.key)
     ]

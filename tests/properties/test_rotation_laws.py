@@ -38,7 +38,7 @@ def peer_of(keeper: bytes) -> bytes:
 def context(
     old: tuple[bytes, ...],
     bonded: dict[bytes, tuple[int, int]],
-    said: dict[bytes, bytes] | None = None,
+    peer_owners: dict[bytes, bytes] | None = None,
     seats: int = ROTATION.seats,
     rule_set: int = 1,
 ) -> Context:
@@ -47,29 +47,29 @@ def context(
     Args:
         old: The current members.
         bonded: The bonds of members and of other keepers.
-        said: Maps a keeper to the keeper whose peer id it registered.
+        peer_owners: Maps a keeper to the keeper whose peer id it registered.
         seats: The maximum committee size.
         rule_set: The active rule set.
     """
     logs = []
     for keeper, (amount, status) in bonded.items():
-        word, peer = keeper.rjust(32, b"\0"), peer_of((said or {}).get(keeper, keeper))
+        topic, peer = keeper.rjust(32, b"\0"), peer_of((peer_owners or {}).get(keeper, keeper))
         logs += [
             IndexedLog(
                 BONDS,
-                (BOND_TOPIC, word),
+                (BOND_TOPIC, topic),
                 encode(("uint256", "uint256", "uint8"), (amount, 0, status)),
             ),
-            IndexedLog(BONDS, (PEER_TOPIC, word), encode(("bytes",), (peer,))),
+            IndexedLog(BONDS, (PEER_TOPIC, topic), encode(("bytes",), (peer,))),
         ]
-    found = SimpleNamespace(
+    namespace = SimpleNamespace(
         network=SPEC,
         members=old,
         rule_set=rule_set,
         tables={HUB: EMPTY_TABLE.apply(logs)},
         parameters=SimpleNamespace(rotation=replace(ROTATION, seats=seats)),
     )
-    return cast(Context, cast(Any, found))
+    return cast(Context, cast(Any, namespace))
 
 
 @given(st.sets(keepers, min_size=4, max_size=31), stakes, st.frozensets(keepers, max_size=5))
@@ -92,8 +92,8 @@ def test_a_quorum_stays_and_at_most_f_members_are_new(
 
 
 def test_many_new_keepers_join_over_several_epochs() -> None:
-    old = tuple(bytes([one]) * 20 for one in range(1, 5))
-    bonded = {bytes([one]) * 20: (100, 1) for one in range(1, 9)}
+    old = tuple(bytes([number]) * 20 for number in range(1, 5))
+    bonded = {bytes([number]) * 20: (100, 1) for number in range(1, 9)}
     sizes = []
     while chosen := next_members(context(old, bonded), frozenset()):
         old = tuple(member.address for member in chosen)
@@ -102,17 +102,17 @@ def test_many_new_keepers_join_over_several_epochs() -> None:
 
 
 def test_a_committee_shrinks_over_several_epochs() -> None:
-    bonded = {bytes([one]) * 20: (one, 1) for one in range(1, 14)}
+    bonded = {bytes([number]) * 20: (number, 1) for number in range(1, 14)}
     old, sizes = tuple(sorted(bonded)), []
     while chosen := next_members(context(old, bonded, seats=2), frozenset()):
         old = tuple(member.address for member in chosen)
         sizes.append(len(old))
     assert sizes == [9, 6, 4], "a quorum stays, and the network's committee_size is the minimum"
-    assert old == tuple(bytes([one]) * 20 for one in range(10, 14)), "the largest bonds"
+    assert old == tuple(bytes([number]) * 20 for number in range(10, 14)), "the largest bonds"
 
 
 def test_a_tombstoned_member_loses_its_seat_once_another_can_take_it() -> None:
-    old = tuple(bytes([one]) * 20 for one in range(1, 5))
+    old = tuple(bytes([number]) * 20 for number in range(1, 5))
     bonded = dict.fromkeys(old, (100, 1)) | {old[2]: (0, 4)}
     assert next_members(context(old, bonded), frozenset()) == (), "three are too few"
     bonded[b"\x09" * 20] = (100, 1)
@@ -121,7 +121,7 @@ def test_a_tombstoned_member_loses_its_seat_once_another_can_take_it() -> None:
 
 
 def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
-    old = tuple(bytes([one]) * 20 for one in range(1, 5))
+    old = tuple(bytes([number]) * 20 for number in range(1, 5))
     thief, honest = b"\x08" * 20, b"\x09" * 20
     bonded = dict.fromkeys(old, (100, 1)) | {thief: (900, 1)}
     assert next_members(context(old, bonded, {thief: old[0]}), frozenset()) == ()
@@ -133,7 +133,7 @@ def test_two_keepers_with_the_same_peer_id_are_never_both_members() -> None:
     assert seated == honest
 
 
-def decided(view: Any, tick: int, before: Rotation) -> Rotation:
+def next_rotation(view: Any, tick: int, before: Rotation) -> Rotation:
     """Return the rotation state after a view of epoch 2 at this tick."""
     vars(view).update(epoch=2, tick=tick, observed=(), outstanding=(), forgery=Forgery())
     vars(view).update(governance_state=b"", rule_set=1, now_ms=0)
@@ -143,29 +143,36 @@ def decided(view: Any, tick: int, before: Rotation) -> Rotation:
 
 
 def test_a_keeper_that_stalled_a_key_ceremony_stays_barred_in_the_next_epoch() -> None:
-    old, missing = tuple(bytes([one]) * 20 for one in range(1, 5)), b"\x09" * 20
+    old, missing = tuple(bytes([number]) * 20 for number in range(1, 5)), b"\x09" * 20
     view = context(old, dict.fromkeys((*old, missing), (100, 1)))
     state = Rotation(1, 0, excluded=((missing, 700),), closed=True)
     for tick, called in ((500, False), (600, False), (700, True)):
-        state = decided(view, tick, state)
+        state = next_rotation(view, tick, state)
         assert (state.epoch, bool(state.selected)) == (2, called)
 
 
 def test_registering_other_keepers_peer_ids_in_turn_cannot_block_rotation() -> None:
-    old, thief, honest = tuple(bytes([one]) * 20 for one in range(1, 5)), b"\x08" * 20, b"\x09" * 20
+    old, thief, honest = (
+        tuple(bytes([number]) * 20 for number in range(1, 5)),
+        b"\x08" * 20,
+        b"\x09" * 20,
+    )
     bonds = dict.fromkeys((*old, honest), (100, 1)) | {thief: (900, 1)}
     state, tick = Rotation(2, 0), ROTATION.epoch_ticks
     while not state.in_ceremony(tick):
         tick += 1
         view = context(old, bonds, {thief: honest if tick % 2 else old[0]})
-        state = decided(view, tick, state)
+        state = next_rotation(view, tick, state)
         assert tick <= ROTATION.epoch_ticks + ROTATION.settle_ticks + 1
     assert len({member.peer_id for member in state.selected}) == len(state.selected) == 5
 
 
 @pytest.mark.parametrize("outbid", [False, True])
 def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> None:
-    old, rivals = tuple(bytes([one]) * 20 for one in range(1, 5)), (b"\x08" * 20, b"\x09" * 20)
+    old, rivals = (
+        tuple(bytes([number]) * 20 for number in range(1, 5)),
+        (b"\x08" * 20, b"\x09" * 20),
+    )
     bonds = dict.fromkeys(old, (100, 1))
     state, tick = Rotation(2, 0), ROTATION.epoch_ticks
     while not state.in_ceremony(tick):
@@ -175,13 +182,13 @@ def test_changing_a_bond_in_every_view_cannot_block_rotation(outbid: bool) -> No
             view = context(old, bonds | now)
         else:  # a different peer id in each view
             view = context(old, bonds | {rivals[0]: (100, 1)}, {rivals[0]: bytes([tick]) * 20})
-        state = decided(view, tick, state)
+        state = next_rotation(view, tick, state)
         assert tick <= ROTATION.epoch_ticks + ROTATION.settle_ticks + 1
     assert len(state.selected) == 5
 
 
 def test_the_first_committee_has_no_duplicate_peer_id() -> None:
-    first = [bytes([one]) * 20 for one in range(1, 6)]
+    first = [bytes([number]) * 20 for number in range(1, 6)]
     view = context((), dict.fromkeys(first, (100, 1)), {first[1]: first[0]})
     members = candidates(SPEC, view.tables)
     assert members is not None

@@ -22,10 +22,10 @@ OTHER = ChainId(7)
 
 @st.composite
 def lanes(draw: st.DrawFn) -> tuple[Lane, ...]:
-    made = []
+    drawn = []
     for number in range(1, draw(st.integers(2, 7))):
         ends = draw(st.sampled_from([(HOME, AWAY), (HOME, AWAY), (HOME, OTHER), (OTHER, AWAY)]))
-        made.append(
+        drawn.append(
             lane(
                 number,
                 origin=ends[0],
@@ -41,7 +41,7 @@ def lanes(draw: st.DrawFn) -> tuple[Lane, ...]:
                 cursed=draw(st.sampled_from([False, False, False, True])),
             )
         )
-    return tuple(made)
+    return tuple(drawn)
 
 
 @settings(max_examples=60, deadline=None)
@@ -50,9 +50,9 @@ def test_a_quote_respects_caps_limits_and_deadline(
     offered: tuple[Lane, ...], deadline: int, limit: int
 ) -> None:
     request = RouteRequest(START, END, AMOUNT, deadline, ((b"\x01" * 32, limit),))
-    found = quote(Graph((), offered), request)
+    route = quote(Graph((), offered), request)
     exposure = 0
-    for hop in found.hops:
+    for hop in route.hops:
         way = hop.edge.way
         assert isinstance(way, Lane)
         assert not way.cursed
@@ -60,11 +60,11 @@ def test_a_quote_respects_caps_limits_and_deadline(
         assert hop.min_out <= output_for(hop.edge, hop.amount)
         exposure += hop.amount if way.verifier == b"\x01" * 32 else 0
     assert exposure <= limit
-    assert found.sent <= AMOUNT
+    assert route.sent <= AMOUNT
     if deadline:
-        assert found.latency_ms <= deadline
-    assert check_quote(Graph((), offered), request, found, 10**9) is None
-    assert found.delivered <= found.certificate.bound
+        assert route.latency_ms <= deadline
+    assert check_quote(Graph((), offered), request, route, 10**9) is None
+    assert route.delivered <= route.certificate.bound
 
 
 @settings(max_examples=40, deadline=None)
@@ -79,14 +79,14 @@ def test_a_worse_lane_is_taken_only_when_the_better_is_full(
 ) -> None:
     good = lane(1, fee_ppm=fee, capacity=room)
     bad = lane(2, fee_ppm=fee + extra, fee_fixed=fixed, p95_ms=90_000)
-    found = quote(Graph((), (good, bad)), RouteRequest(START, END, AMOUNT))
-    carried = {hop.edge.way: hop.amount for hop in found.hops}
+    route = quote(Graph((), (good, bad)), RouteRequest(START, END, AMOUNT))
+    carried = {hop.edge.way: hop.amount for hop in route.hops}
     if carried.get(bad, 0) > AMOUNT // 10**6:
         assert carried[good] >= room - AMOUNT // 10**6
     worse = quote(
         Graph((), (replace(good, fee_ppm=fee + 2 * extra), bad)), RouteRequest(START, END, AMOUNT)
     )
-    assert worse.delivered <= found.delivered + AMOUNT // 10**6
+    assert worse.delivered <= route.delivered + AMOUNT // 10**6
 
 
 def test_invalid_lanes_and_pools_are_skipped_without_failing_the_quote() -> None:
@@ -105,10 +105,10 @@ def test_invalid_lanes_and_pools_are_skipped_without_failing_the_quote() -> None
         replace(small_graph().swaps[0], venue=b"\x23" * 20, reserves=(0, 1)),
     )
     graph, request = Graph(swaps, (good, *invalid)), RouteRequest(START, END, 10**9)
-    found = quote(graph, request)
-    assert [hop.edge.way for hop in found.hops] == [good]
-    assert len(found.left_out) == len(swaps) + len(invalid) - 1
-    assert check_quote(graph, request, found, 10**6) is None
+    route = quote(graph, request)
+    assert [hop.edge.way for hop in route.hops] == [good]
+    assert len(route.left_out) == len(swaps) + len(invalid) - 1
+    assert check_quote(graph, request, route, 10**6) is None
     task = RebalancingProblem(((HOME, 10**9),), ((AWAY, 10**8),))
     moved = rebalance((good, *invalid), task)
     assert [move.path for move in moved.moves] == [(good,)]
@@ -117,30 +117,32 @@ def test_invalid_lanes_and_pools_are_skipped_without_failing_the_quote() -> None
 def test_a_tampered_quote_is_refused() -> None:
     graph = small_graph()
     request = RouteRequest(START, END._replace(asset=small_graph().swaps[0].assets[1]), 3 * 10**11)
-    found = quote(graph, request)
-    assert check_quote(graph, request, found, 10_000) is None
-    assert found.certificate.gap_ppb <= 10_000
-    hop = found.hops[0]
-    costlier = replace(graph, lanes=tuple(replace(one, fee_ppm=9000) for one in graph.lanes))
+    route = quote(graph, request)
+    assert check_quote(graph, request, route, 10_000) is None
+    assert route.certificate.gap_ppb <= 10_000
+    hop = route.hops[0]
+    costlier = replace(
+        graph, lanes=tuple(replace(offered_lane, fee_ppm=9000) for offered_lane in graph.lanes)
+    )
     forged = [
-        replace(found, delivered=found.delivered + 1),
-        replace(found, hops=found.hops[1:]),
-        replace(found, hops=(replace(hop, min_out=hop.min_out + 1), *found.hops[1:])),
-        replace(found, hops=(replace(hop, amount=request.amount + 1), *found.hops[1:])),
-        replace(found, hops=(replace(hop, done_ms=0), *found.hops[1:])),
+        replace(route, delivered=route.delivered + 1),
+        replace(route, hops=route.hops[1:]),
+        replace(route, hops=(replace(hop, min_out=hop.min_out + 1), *route.hops[1:])),
+        replace(route, hops=(replace(hop, amount=request.amount + 1), *route.hops[1:])),
+        replace(route, hops=(replace(hop, done_ms=0), *route.hops[1:])),
         replace(
-            found,
-            certificate=replace(found.certificate, bound=found.certificate.value * 999 // 1000),
+            route,
+            certificate=replace(route.certificate, bound=route.certificate.value * 999 // 1000),
         ),
-        replace(found, hops=(hop, hop, *found.hops[1:])),
-        replace(found, hops=(replace(hop, min_out=-1), *found.hops[1:])),
-        replace(found, sent=found.sent - 1),
-        replace(found, request=replace(request, deadline_ms=1)),
-        replace(found, request=replace(request, exclude=frozenset({b"\x09" * 20}))),
+        replace(route, hops=(hop, hop, *route.hops[1:])),
+        replace(route, hops=(replace(hop, min_out=-1), *route.hops[1:])),
+        replace(route, sent=route.sent - 1),
+        replace(route, request=replace(request, deadline_ms=1)),
+        replace(route, request=replace(request, exclude=frozenset({b"\x09" * 20}))),
     ]
-    for one in forged:
-        assert check_quote(graph, request, one, 10**9) is not None
-    assert check_quote(costlier, request, found, 10**9) is not None
+    for tampered in forged:
+        assert check_quote(graph, request, tampered, 10**9) is not None
+    assert check_quote(costlier, request, route, 10**9) is not None
 
 
 @settings(max_examples=30, deadline=None)
@@ -159,23 +161,23 @@ def test_rebalancing_respects_caps_limits_and_deadline(
         950_000,
         AMOUNT // 2,
     )
-    found = rebalance(offered, task)
-    if not found.moves:
-        assert found.status == "infeasible"
+    plan = rebalance(offered, task)
+    if not plan.moves:
+        assert plan.status == "infeasible"
         return
     carried: dict[Lane, int] = {}
-    for move in found.moves:
+    for move in plan.moves:
         assert not deadline or move.latency_ms <= deadline
-        for one in move.path:
-            assert not one.cursed
-            carried[one] = carried.get(one, 0) + move.amount
-    assert all(amount <= one.available for one, amount in carried.items())
-    exposed = exposure_of(found.moves)
+        for used_lane in move.path:
+            assert not used_lane.cursed
+            carried[used_lane] = carried.get(used_lane, 0) + move.amount
+    assert all(amount <= used_lane.available for used_lane, amount in carried.items())
+    exposed = exposure_of(plan.moves)
     assert exposed.get(b"\x01" * 32, 0) <= limit
-    assert cvar(exposed, cases, 950_000) <= AMOUNT // 2 + len(found.moves)
-    assert sum(move.arrives for move in found.moves) >= AMOUNT // 4
-    assert sum(move.amount for move in found.moves) <= AMOUNT
-    assert found.bound <= found.cost
+    assert cvar(exposed, cases, 950_000) <= AMOUNT // 2 + len(plan.moves)
+    assert sum(move.arrives for move in plan.moves) >= AMOUNT // 4
+    assert sum(move.amount for move in plan.moves) <= AMOUNT
+    assert plan.bound <= plan.cost
 
 
 @settings(max_examples=60, deadline=None)
@@ -186,10 +188,10 @@ def test_netted_amounts_balance_on_every_chain(rows: list[tuple[int, int, int]])
     intents = [TransferRequest(ChainId(a), ChainId(b), amount) for a, b, amount in rows]
     netted = net(intents)
     sums: dict[int, int] = {}
-    for one, amount in zip(intents, netted, strict=True):
-        assert 0 <= amount <= one.amount
-        sums[one.origin] = sums.get(one.origin, 0) - amount
-        sums[one.destination] = sums.get(one.destination, 0) + amount
+    for intent, amount in zip(intents, netted, strict=True):
+        assert 0 <= amount <= intent.amount
+        sums[intent.origin] = sums.get(intent.origin, 0) - amount
+        sums[intent.destination] = sums.get(intent.destination, 0) + amount
     assert not any(sums.values())
 
 
@@ -212,14 +214,14 @@ def test_inventory_in_flight_is_not_ordered_again() -> None:
 
 
 def test_congestion_and_a_halt_update_the_lane() -> None:
-    one = lane(1)
+    original = lane(1)
     late = LaneHistory(
         tuple(ObservedDelivery(700, 90_000) for _ in range(20)), queue=10**9, cleared_per_s=10**8
     )
-    now = with_observations(one, late)
-    assert (now.fee_ppm, now.p95_ms, now.available) == (700, 100_000, one.capacity - 10**9)
-    assert with_observations(one, LaneHistory(cursed=True)).cursed
-    assert edges_of(with_observations(one, LaneHistory()))[0].way == one
+    now = with_observations(original, late)
+    assert (now.fee_ppm, now.p95_ms, now.available) == (700, 100_000, original.capacity - 10**9)
+    assert with_observations(original, LaneHistory(cursed=True)).cursed
+    assert edges_of(with_observations(original, LaneHistory()))[0].way == original
 
 
 def test_lanes_of_one_verifier_fail_together() -> None:

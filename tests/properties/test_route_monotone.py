@@ -37,18 +37,18 @@ def networks(draw: st.DrawFn) -> tuple[Lane, ...]:
     )
 
 
-def worse(one: Lane, how: int) -> Lane:
+def worse(original: Lane, how: int) -> Lane:
     """Return the lane with one property made worse."""
     return (
-        replace(one, fee_ppm=one.fee_ppm + 700),
-        replace(one, capacity=one.capacity // 3),
-        replace(one, p95_ms=one.p95_ms + 45_000),
-        replace(one, cursed=True),
-        replace(one, queue=one.capacity // 2),
+        replace(original, fee_ppm=original.fee_ppm + 700),
+        replace(original, capacity=original.capacity // 3),
+        replace(original, p95_ms=original.p95_ms + 45_000),
+        replace(original, cursed=True),
+        replace(original, queue=original.capacity // 2),
     )[how]
 
 
-def asked(lanes: tuple[Lane, ...], deadline_ms: int) -> Quote:
+def quote_over(lanes: tuple[Lane, ...], deadline_ms: int) -> Quote:
     return quote(Graph((), lanes), RouteRequest(START, END, AMOUNT, deadline_ms))
 
 
@@ -58,8 +58,8 @@ def test_a_lane_made_worse_never_makes_a_plan_better(
     lanes: tuple[Lane, ...], which: int, how: int, deadline_ms: int
 ) -> None:
     at = which % len(lanes)
-    before = asked(lanes, deadline_ms)
-    after = asked((*lanes[:at], worse(lanes[at], how), *lanes[at + 1 :]), deadline_ms)
+    before = quote_over(lanes, deadline_ms)
+    after = quote_over((*lanes[:at], worse(lanes[at], how), *lanes[at + 1 :]), deadline_ms)
     assert after.delivered <= before.delivered + TOLERANCE
     assert after.certificate.bound <= before.certificate.bound + TOLERANCE
 
@@ -70,31 +70,34 @@ def test_a_plan_reaches_its_bound_and_strands_no_funds(
     lanes: tuple[Lane, ...], amount: int
 ) -> None:
     graph, request = Graph((), lanes), RouteRequest(START, END, amount)
-    found = quote(graph, request)
-    assert found.delivered >= found.certificate.bound - max(amount // 10**6, TOLERANCE // 10)
+    route = quote(graph, request)
+    assert route.delivered >= route.certificate.bound - max(amount // 10**6, TOLERANCE // 10)
     net_inflow: dict[Place, int] = {}
-    for hop in found.hops:
+    for hop in route.hops:
         origin, end = hop.edge.origin, hop.edge.destination
         net_inflow[origin] = net_inflow.get(origin, 0) - hop.amount
         net_inflow[end] = net_inflow.get(end, 0) + hop.min_out
     rest = {place: left for place, left in net_inflow.items() if place not in (START, END)}
     assert all(0 <= left <= amount // DUST_RATIO for left in rest.values())
-    assert check_quote(graph, request, found, 10**9) is None
+    assert check_quote(graph, request, route, 10**9) is None
 
 
 @settings(max_examples=80, deadline=None)
 @given(networks())
 def test_a_dominated_parallel_lane_is_used_last(lanes: tuple[Lane, ...]) -> None:
-    found = asked(lanes, 0)
-    carried = {hop.edge.way: hop.amount for hop in found.hops}
-    for one in lanes:
+    route = quote_over(lanes, 0)
+    carried = {hop.edge.way: hop.amount for hop in route.hops}
+    for candidate in lanes:
         for other in lanes:
-            parallel = (one.origin, one.destination) == (other.origin, other.destination)
-            better = (one.fee_ppm, one.p95_ms), (other.fee_ppm, other.p95_ms)
-            if parallel and better[0] < better[1] and one.p95_ms <= other.p95_ms:
+            parallel = (candidate.origin, candidate.destination) == (
+                other.origin,
+                other.destination,
+            )
+            better = (candidate.fee_ppm, candidate.p95_ms), (other.fee_ppm, other.p95_ms)
+            if parallel and better[0] < better[1] and candidate.p95_ms <= other.p95_ms:
                 assert (
                     carried.get(other, 0) <= TOLERANCE
-                    or carried.get(one, 0) >= one.available - TOLERANCE
+                    or carried.get(candidate, 0) >= candidate.available - TOLERANCE
                 )
 
 
@@ -109,34 +112,34 @@ def funnel() -> tuple[Lane, Lane, Lane, Lane]:
 def test_no_more_is_sent_than_the_next_hop_can_carry() -> None:
     cheap, costly, narrow, direct = funnel()
     for amount in (4 * 10**9, 10**11, 10**13):
-        found = asked_for(amount)
-        carried = {hop.edge.way: hop.amount for hop in found.hops}
+        route = funnel_quote(amount)
+        carried = {hop.edge.way: hop.amount for hop in route.hops}
         assert carried[narrow] == narrow.capacity
         assert (carried[cheap], carried[direct]) == (cheap.capacity, direct.capacity)
         rest = narrow.capacity - output_for(edges_of(cheap)[0], cheap.capacity)
         (edge,) = edges_of(costly)
         assert output_for(edge, carried[costly]) == rest > output_for(edge, carried[costly] - 1)
-        assert found.sent == sum(carried[one] for one in (cheap, costly, direct))
-        assert found.certificate.gap_ppb < 1000
+        assert route.sent == sum(carried[first_hop] for first_hop in (cheap, costly, direct))
+        assert route.certificate.gap_ppb < 1000
 
 
-def asked_for(amount: int) -> Quote:
+def funnel_quote(amount: int) -> Quote:
     return quote(Graph((), funnel()), RouteRequest(START, END, amount))
 
 
 def test_the_check_rejects_a_plan_that_strands_funds() -> None:
     graph, request = Graph((), funnel()), RouteRequest(START, END, 10**11)
-    found = asked_for(10**11)
-    assert check_quote(graph, request, found, 1000) is None
+    route = funnel_quote(10**11)
+    assert check_quote(graph, request, route, 1000) is None
     _, costly, _, _ = funnel()
     hops = tuple(
         replace(hop, amount=costly.capacity, min_out=output_for(hop.edge, costly.capacity))
         if hop.edge.way == costly
         else hop
-        for hop in found.hops
+        for hop in route.hops
     )
-    more = costly.capacity - next(hop.amount for hop in found.hops if hop.edge.way == costly)
-    wasteful = replace(found, hops=hops, sent=found.sent + more)
+    more = costly.capacity - next(hop.amount for hop in route.hops if hop.edge.way == costly)
+    wasteful = replace(route, hops=hops, sent=route.sent + more)
     fault = check_quote(graph, request, wasteful, 1000)
     assert fault is not None
     assert fault.startswith("the plan leaves")
@@ -149,14 +152,14 @@ def test_the_output_of_one_input_unit_may_be_left_over() -> None:
     narrow = replace(lane(1, fee_ppm=0, capacity=3 * 10**17 + 12_345), asset=WETH)
     graph, end = Graph((pool,), (narrow,)), Place(AWAY, WETH)
     request = RouteRequest(START, end, 10**9)
-    found = quote(graph, request)
-    bought, carried = found.hops
-    assert (carried.amount, found.delivered) == (narrow.capacity, narrow.capacity)
+    route = quote(graph, request)
+    bought, carried = route.hops
+    assert (carried.amount, route.delivered) == (narrow.capacity, narrow.capacity)
     assert output_for(bought.edge, bought.amount - 1) < narrow.capacity < bought.min_out
-    assert check_quote(graph, request, found, 10**9) is None
+    assert check_quote(graph, request, route, 10**9) is None
     two = bought.amount + 2
     hops = (replace(bought, amount=two, min_out=output_for(bought.edge, two)), carried)
-    fault = check_quote(graph, request, replace(found, hops=hops, sent=two), 10**9)
+    fault = check_quote(graph, request, replace(route, hops=hops, sent=two), 10**9)
     assert fault is not None
     assert fault.startswith("the plan leaves")
 
@@ -164,9 +167,9 @@ def test_the_output_of_one_input_unit_may_be_left_over() -> None:
 def test_a_path_that_only_strands_funds_is_not_used() -> None:
     cheap, _, narrow, _ = funnel()
     flows = dict.fromkeys([*edges_of(cheap), *edges_of(replace(narrow, fee_fixed=3 * 10**9))], 1.0)
-    found = size_route(flows, (START, END), 10**11, ())
-    assert (found.delivered, stranded(found.hops, END)) == (0, {})
-    assert found.sent == 0
+    route = size_route(flows, (START, END), 10**11, ())
+    assert (route.delivered, stranded(route.hops, END)) == (0, {})
+    assert route.sent == 0
 
 
 @settings(max_examples=30, deadline=None)

@@ -70,8 +70,8 @@ def drawn_act(rng: random.Random) -> Act:
 class Env:
     """A model of balances, shipments and a clock that checks arbitrary policy requests."""
 
-    def __init__(self, kept: RoutingLimits) -> None:
-        self.limits, self.now = kept, 10**6
+    def __init__(self, limits: RoutingLimits) -> None:
+        self.limits, self.now = limits, 10**6
         self.balances = dict.fromkeys(PLACES, 4_000 * 10**6)
         self.known: list[Shipment] = []
         self.sent: list[tuple[int, Shipment]] = []
@@ -79,7 +79,8 @@ class Env:
     def board(self, quotes: dict[tuple[bytes, Crossing], QuotedLane]) -> RoutingState:
         rows = inventories(self.balances, self.known, {}, {})
         return RoutingState(
-            self.limits, ME, self.now, {place: one.available for place, one in rows.items()},
+            self.limits, ME, self.now,
+            {place: inventory.available for place, inventory in rows.items()},
             quotes, {USDC: PRICE}, self.known, (), lambda _: False, {HOME: 1, AWAY: 1},
         )  # fmt: skip
 
@@ -96,37 +97,39 @@ class Env:
         args = {"amount": amount, "asset": USDC, "destination": crossing.destination}
         named = tuple((args | {"least_out": least}).items())
         step = Step("move", crossing.origin, StepKind.BRIDGE, venue, named)
-        found = approve_shipment(self.board({(venue, crossing): quoted}), b"t", [step], ttl_ms, "")
-        if isinstance(found, ApprovedShipment):
-            one = found.shipment
+        verdict = approve_shipment(
+            self.board({(venue, crossing): quoted}), b"t", [step], ttl_ms, ""
+        )
+        if isinstance(verdict, ApprovedShipment):
+            shipment = verdict.shipment
             assert lane.p95_ms <= min(ttl_ms, self.limits.deadline_s * 1000)
-            assert 0 < one.amount <= min(room, self.balances[one.origin])
-            assert max(least, 1) <= one.quoted_out <= one.amount
+            assert 0 < shipment.amount <= min(room, self.balances[shipment.origin])
+            assert max(least, 1) <= shipment.quoted_out <= shipment.amount
             assert coin is not None, "the native fee is known"
-            cost = one.amount - one.quoted_out + coin
-            assert cost * 10**6 <= one.amount * self.limits.cost_ppm
-            assert sum(send.value for send in found.sends) <= self.limits.coin_wei
-            self.known.append(one)
-            self.sent.append((self.now, one))
+            cost = shipment.amount - shipment.quoted_out + coin
+            assert cost * 10**6 <= shipment.amount * self.limits.cost_ppm
+            assert sum(send.value for send in verdict.sends) <= self.limits.coin_wei
+            self.known.append(shipment)
+            self.sent.append((self.now, shipment))
         self.checked()
         self.end(after)
         self.now += 10_000 * after
 
     def end(self, how: int) -> None:
         """Advance the oldest open shipment to the state that `how` selects; 0 leaves it as is."""
-        place = next((at for at, one in enumerate(self.known) if one.open), None)
+        place = next((at for at, shipment in enumerate(self.known) if shipment.open), None)
         if place is None or how == 0:
             return
-        one = self.known[place]
+        shipment = self.known[place]
         state = (ShipmentState.SENT, ShipmentState.ARRIVED, ShipmentState.DROPPED)[how - 1]
-        if one.state is ShipmentState.SENT and state is ShipmentState.DROPPED:
+        if shipment.state is ShipmentState.SENT and state is ShipmentState.DROPPED:
             return
-        if one.state is ShipmentState.WANTED and state is not ShipmentState.DROPPED:
-            self.balances[one.origin] -= one.amount
+        if shipment.state is ShipmentState.WANTED and state is not ShipmentState.DROPPED:
+            self.balances[shipment.origin] -= shipment.amount
         if state is ShipmentState.ARRIVED:
-            self.balances[one.destination] += one.quoted_out
+            self.balances[shipment.destination] += shipment.quoted_out
         self.known[place] = replace(
-            one, state=state, ended_ms=0 if state is ShipmentState.SENT else self.now
+            shipment, state=state, ended_ms=0 if state is ShipmentState.SENT else self.now
         )
 
     def checked(self) -> None:
@@ -145,7 +148,7 @@ class Env:
                 if now - limits.window_s * 1000 < at <= now and one.id not in dropped
             )  # fmt: skip
             assert window <= limits.window_usd * USD
-        assert all(one >= 0 for one in self.balances.values()), "nothing is spent twice"
+        assert all(balance >= 0 for balance in self.balances.values()), "nothing is spent twice"
 
 
 @settings(max_examples=200, deadline=None)
@@ -188,6 +191,9 @@ def test_valid_requests_are_permitted() -> None:
     env = Env(RoutingLimits())
     env.ask(_act(after=2))
     env.ask(_act())
-    assert [one.state for one in env.known] == [ShipmentState.ARRIVED, ShipmentState.WANTED]
+    assert [shipment.state for shipment in env.known] == [
+        ShipmentState.ARRIVED,
+        ShipmentState.WANTED,
+    ]
     assert inventories(env.balances, env.known, {env.known[1].id: NO_OBSERVATION}, {})[PLACES[0]]
     assert ChainId(1) == HOME

@@ -41,13 +41,13 @@ def cheapest(offered: tuple[Lane, ...], need: int) -> float | None:
     best: float | None = None
     for many in range(1, len(offered) + 1):
         for chosen in combinations(offered, many):
-            cost = float(sum(one.fee_fixed + GAS for one in chosen))
+            cost = float(sum(way.fee_fixed + GAS for way in chosen))
             left = float(need)
-            for one in sorted(chosen, key=lambda one: (one.fee_ppm + failure_ppm(one), one.bridge)):
-                keeps = (PPM - one.fee_ppm) / PPM
-                part = min(left, (one.available - one.fee_fixed) * keeps)
+            for way in sorted(chosen, key=lambda way: (way.fee_ppm + failure_ppm(way), way.bridge)):
+                keeps = (PPM - way.fee_ppm) / PPM
+                part = min(left, (way.available - way.fee_fixed) * keeps)
                 left -= part
-                cost += part / keeps * (one.fee_ppm + failure_ppm(one)) / PPM
+                cost += part / keeps * (way.fee_ppm + failure_ppm(way)) / PPM
             if left <= 0 and (best is None or cost < best):
                 best = cost
     return best
@@ -58,17 +58,17 @@ def cheapest(offered: tuple[Lane, ...], need: int) -> float | None:
 def test_no_set_of_lanes_is_cheaper(offered: tuple[Lane, ...], share: int) -> None:
     need = AMOUNT * share // 100
     task = RebalancingProblem(((HOME, 2 * AMOUNT),), ((AWAY, need),), gas=((HOME, GAS),))
-    best, found = cheapest(offered, need), rebalance(offered, task)
+    best, plan = cheapest(offered, need), rebalance(offered, task)
     if best is None:
-        assert found.status == "infeasible"
+        assert plan.status == "infeasible"
         return
-    if found.status == "infeasible":  # allowed only by a margin of rounding and fees
+    if plan.status == "infeasible":  # allowed only by a margin of rounding and fees
         assert cheapest(offered, need + 100 * len(offered)) is None
         return
-    assert found.status == "optimal"
-    assert found.bound <= best * 1.000001 + 2
-    assert found.cost <= best * 1.001 + 1000  # the model slightly overweights fixed fees
-    assert found.cost >= best * 0.9999 - 1000
+    assert plan.status == "optimal"
+    assert plan.bound <= best * 1.000001 + 2
+    assert plan.cost <= best * 1.001 + 1000  # the model slightly overweights fixed fees
+    assert plan.cost >= best * 0.9999 - 1000
 
 
 def ring(bent: int = 0) -> tuple[tuple[Lane, ...], RebalancingProblem]:
@@ -94,28 +94,28 @@ def ring(bent: int = 0) -> tuple[tuple[Lane, ...], RebalancingProblem]:
 
 def test_the_plan_does_not_depend_on_the_order_or_on_the_clock() -> None:
     ways, task = ring()
-    found = rebalance(ways, task)
-    assert found.status == "optimal"
-    assert found == rebalance(ways[::-1], task) == rebalance(ways, task)
-    assert found != rebalance(ring(200)[0], task)
+    plan = rebalance(ways, task)
+    assert plan.status == "optimal"
+    assert plan == rebalance(ways[::-1], task) == rebalance(ways, task)
+    assert plan != rebalance(ring(200)[0], task)
 
 
 def test_a_search_that_hits_the_node_limit_reports_it() -> None:
     ways, task = ring()
     assert rebalance(ways, task, nodes=0) == Rebalance((), 0, 0, "limit")
-    cut, whole = rebalance(ways, task, nodes=1), rebalance(ways, task)
-    assert cut.bound <= whole.cost
-    assert not cut.moves or cut.cost >= whole.bound
+    cut, complete = rebalance(ways, task, nodes=1), rebalance(ways, task)
+    assert cut.bound <= complete.cost
+    assert not cut.moves or cut.cost >= complete.bound
 
 
 def test_a_binding_cvar_limit_is_respected() -> None:
     tight, task = ring()
     sure = BridgeClass.CANONICAL
     ways = tuple(  # six cheap multisig lanes and six costly canonical lanes
-        replace(one, capacity=2 * AMOUNT, security=BridgeClass.MULTISIG)
+        replace(way, capacity=2 * AMOUNT, security=BridgeClass.MULTISIG)
         if place < 6
-        else replace(one, capacity=2 * AMOUNT, security=sure, fee_ppm=700, verifier=b"c" * 32)
-        for place, one in enumerate(tight)
+        else replace(way, capacity=2 * AMOUNT, security=sure, fee_ppm=700, verifier=b"c" * 32)
+        for place, way in enumerate(tight)
     )
     task = replace(task, cvar_ppm=0, cases=scenarios(hazards_of(ways)))
     free = rebalance(ways, task)
@@ -123,11 +123,11 @@ def test_a_binding_cvar_limit_is_respected() -> None:
     costs = [free.cost]
     for share in (95, 85, 75):
         limit = tail * share // 100
-        found = rebalance(ways, replace(task, cvar_limit=limit))
-        assert found.status == "optimal"
-        assert cvar(exposure_of(found.moves), task.cases, task.alpha_ppm) <= limit
-        assert found.bound <= found.cost
-        costs.append(found.cost)
+        plan = rebalance(ways, replace(task, cvar_limit=limit))
+        assert plan.status == "optimal"
+        assert cvar(exposure_of(plan.moves), task.cases, task.alpha_ppm) <= limit
+        assert plan.bound <= plan.cost
+        costs.append(plan.cost)
     assert costs[-1] > costs[0], "the limit was binding"
     nothing = rebalance(ways, replace(task, cvar_limit=1))
     assert nothing == Rebalance((), 0, 0, "infeasible")
@@ -135,8 +135,8 @@ def test_a_binding_cvar_limit_is_respected() -> None:
 
 def test_a_plan_reported_as_optimal_is_optimal(monkeypatch: pytest.MonkeyPatch) -> None:
     """HiGHS uses absolute tolerances, so without scaling its bound exceeds a real plan's cost."""
-    found = rebalance(*lanes(4, 4, seed=11))
-    assert found.status == "optimal"
+    plan = rebalance(*lanes(4, 4, seed=11))
+    assert plan.status == "optimal"
     monkeypatch.setattr(milp, "_SCALE", 1.0)
     unscaled = rebalance(*lanes(4, 4, seed=11))
-    assert unscaled.bound > found.cost >= found.bound
+    assert unscaled.bound > plan.cost >= plan.bound

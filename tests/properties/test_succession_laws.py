@@ -85,12 +85,14 @@ class Chain(ModelChain):
             self.set_balance(account, token, self.balances.get((account, token), 0) + amount)
 
 
-class Handing(ClearingEnv):
+class MigratingEnv(ClearingEnv):
     """An environment in which each vault migrates to a successor."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self.chains: dict[ChainId, Chain] = {one: Chain(one, self.network) for one in (A, B)}  # type: ignore[assignment]
+        self.chains: dict[ChainId, Chain] = {
+            chain_id: Chain(chain_id, self.network) for chain_id in (A, B)
+        }  # type: ignore[assignment]
         for chain in self.chains.values():
             chain.mine()
 
@@ -102,9 +104,9 @@ class Handing(ClearingEnv):
     def owned(self, account: bytes, asset: bytes) -> int:
         """Return an account's total balance in all vaults."""
         return sum(
-            part.get((account, self.token(one.id, asset)), 0)
-            for one in self.chains.values()
-            for part in (one.balances, one.next_balances)
+            part.get((account, self.token(chain.id, asset)), 0)
+            for chain in self.chains.values()
+            for part in (chain.balances, chain.next_balances)
         )
 
 
@@ -112,13 +114,13 @@ class Run(laws.Run):
     """A history in which every chain's vault migrates once."""
 
     def __init__(self, seed: int, still: bool) -> None:
-        super().__init__(seed, still, Handing())
+        super().__init__(seed, still, MigratingEnv())
         self.moments = {chain: self.random.randint(0, 50) for chain in (A, B)}
         self.steps = 0
 
     @property
-    def handing(self) -> Handing:
-        assert isinstance(self.env, Handing)
+    def handing(self) -> MigratingEnv:
+        assert isinstance(self.env, MigratingEnv)
         return self.env
 
     def step(self) -> None:
@@ -134,11 +136,11 @@ class Run(laws.Run):
         super().step()
 
     def deposit_or_ask(self, place: ChainId) -> None:
-        who = self._who()
+        account = self._who()
         if self.random.random() < 0.5:
-            self.env.deposit(who, place, self.random.randint(1, 10**9))
-        elif amount := self.env.balance(who, place) // self.random.randint(1, 5):
-            self.env.request_withdraw(who, place, amount)
+            self.env.deposit(account, place, self.random.randint(1, 10**9))
+        elif amount := self.env.balance(account, place) // self.random.randint(1, 5):
+            self.env.request_withdraw(account, place, amount)
 
     def _bring(self, decision: Decision) -> None:
         """Submit a decision, unless its tokens were migrated, in which case it cannot execute."""
@@ -153,47 +155,47 @@ class Run(laws.Run):
         super()._bring(decision)
 
     def move(self, chain: Chain) -> None:
-        who = self.random.choice(EVERYBODY)
+        account = self.random.choice(EVERYBODY)
         token = self.env.token(chain.id, self.random.choice([USDC, WETH]))
-        before = [self.handing.owned(who, asset) for asset in (USDC, WETH)]
-        if not laws.attempt(lambda: chain.move(who, token)):
+        before = [self.handing.owned(account, asset) for asset in (USDC, WETH)]
+        if not laws.attempt(lambda: chain.move(account, token)):
             self.counts["moved"] += 1
-        assert laws.attempt(lambda: chain.move(who, token)) == "nothing to move"
-        assert [self.handing.owned(who, asset) for asset in (USDC, WETH)] == before
+        assert laws.attempt(lambda: chain.move(account, token)) == "nothing to move"
+        assert [self.handing.owned(account, asset) for asset in (USDC, WETH)] == before
 
     def check(self) -> None:
         super().check()
         tables = {chain: model.table for chain, model in self.env.chains.items()}
         legs = accounts(NETWORK, tables, self.env.snapshot.state.rules)
-        for who in EVERYBODY:
-            found = Counter[bytes]()
-            for leg in legs.get(who, ()):
+        for account in EVERYBODY:
+            collateral = Counter[bytes]()
+            for leg in legs.get(account, ()):
                 if leg.kind is LegKind.COLLATERAL:
-                    found[leg.market] += leg.size
+                    collateral[leg.market] += leg.size
             for asset in (USDC, WETH):
-                assert found[asset] == self.handing.owned(who, asset), (
+                assert collateral[asset] == self.handing.owned(account, asset), (
                     "state differs from the vaults"
                 )
 
     def finish(self) -> None:
         """Migrate the remaining balances. Check that old vaults are empty and totals unchanged."""
-        before = {who: self.handing.owned(who, USDC) for who in EVERYBODY}
+        before = {account: self.handing.owned(account, USDC) for account in EVERYBODY}
         for chain in self.handing.chains.values():
-            for who, token in [key for key, amount in chain.balances.items() if amount]:
-                chain.move(who, token)
+            for account, token in [key for key, amount in chain.balances.items() if amount]:
+                chain.move(account, token)
             assert not any(chain.balances.values())
-        assert before == {who: self.handing.owned(who, USDC) for who in EVERYBODY}
+        assert before == {account: self.handing.owned(account, USDC) for account in EVERYBODY}
         self.env.view()
         self.check()
 
 
 def run(seed: int, still: bool, steps: int = 60) -> Counter[str]:
-    one = Run(seed, still)
+    history = Run(seed, still)
     for _ in range(steps):
-        one.step()
-        one.check()
-    one.finish()
-    return one.counts
+        history.step()
+        history.check()
+    history.finish()
+    return history.counts
 
 
 @settings(max_examples=12, deadline=None, derandomize=True)
@@ -232,8 +234,8 @@ def test_control_a_vault_that_is_missed_or_counted_twice_is_caught(
     right = vault.vaults
 
     def wrong(spec: ChainSpec, records: vault.Events) -> tuple[ChainSpec, ...]:
-        found = right(spec, records)
-        return {"no successor": found[:1], "no former": found[-1:], "twice": (*found, found[-1])}[
+        specs = right(spec, records)
+        return {"no successor": specs[:1], "no former": specs[-1:], "twice": (*specs, specs[-1])}[
             fault
         ]
 

@@ -27,11 +27,11 @@ def vectors() -> dict[str, Any]:
 
 def test_taproot_outputs_and_addresses() -> None:
     for case in vectors()["scriptPubKey"]:
-        given, tree = case["given"], case["given"]["scriptTree"]
+        inputs, tree = case["given"], case["given"]["scriptTree"]
         root = case["intermediary"]["merkleRoot"] or ""
         if isinstance(tree, dict) and tree["leafVersion"] == 192:
             assert leaf_hash(bytes.fromhex(tree["script"])).hex() == root
-        inner = bytes.fromhex(given["internalPubkey"])
+        inner = bytes.fromhex(inputs["internalPubkey"])
         tweak = tap_tweak(inner, bytes.fromhex(root))
         assert tweak == int(case["intermediary"]["tweak"], 16)
         output = tweaked_key(TAPROOT_SUITE, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,)).raw[
@@ -47,20 +47,20 @@ def test_taproot_sighashes() -> None:
     (case,) = vectors()["keyPathSpending"]
     transaction, *_ = read_transaction(Reader(bytes.fromhex(case["given"]["rawUnsignedTx"])))
     spent = [
-        BitcoinOutput(one["amountSats"], bytes.fromhex(one["scriptPubKey"]))
-        for one in case["given"]["utxosSpent"]
+        BitcoinOutput(utxo["amountSats"], bytes.fromhex(utxo["scriptPubKey"]))
+        for utxo in case["given"]["utxosSpent"]
     ]
-    made = transaction.sighashes(spent)
+    sighashes = transaction.sighashes(spent)
     checked = 0
-    for one in case["inputSpending"]:
-        if one["given"]["hashType"] == 0:
-            at = one["given"]["txinIndex"]
-            assert made[at].hex() == one["intermediary"]["sigHash"]
+    for spending in case["inputSpending"]:
+        if spending["given"]["hashType"] == 0:
+            at = spending["given"]["txinIndex"]
+            assert sighashes[at].hex() == spending["intermediary"]["sigHash"]
             checked += 1
     assert checked
-    whole, *_ = read_transaction(Reader(bytes.fromhex(case["auxiliary"]["fullySignedTx"])))
-    assert whole.encode().hex() == case["auxiliary"]["fullySignedTx"]
-    assert whole.txid != transaction.txid  # one input is legacy, and the txid covers its script
+    signed, *_ = read_transaction(Reader(bytes.fromhex(case["auxiliary"]["fullySignedTx"])))
+    assert signed.encode().hex() == case["auxiliary"]["fullySignedTx"]
+    assert signed.txid != transaction.txid  # one input is legacy, and the txid covers its script
 
 
 @pytest.mark.parametrize(
@@ -104,13 +104,13 @@ def test_a_mainnet_block_is_accepted_only_with_its_own_witnesses() -> None:
     header = BitcoinHeader.of(raw[:80])
     block = read_block(BITCOIN, 702_861, header, raw)
     assert block.vsize == 998_201
-    whole = [transaction for _, transaction in block.transactions]
-    at = next(at for at, one in enumerate(whole) if at and one.witnesses)
-    padded = whole[at].signed([(*stack, bytes(100)) for stack in whole[at].witnesses])
-    for altered, why in (
-        ([replace(one, witnesses=()) for one in whole], "witnesses are missing"),
-        ([*whole[:at], padded, *whole[at + 1 :]], "do not match"),
+    transactions = [transaction for _, transaction in block.transactions]
+    at = next(at for at, tx in enumerate(transactions) if at and tx.witnesses)
+    padded = transactions[at].signed([(*stack, bytes(100)) for stack in transactions[at].witnesses])
+    for altered, message in (
+        ([replace(tx, witnesses=()) for tx in transactions], "witnesses are missing"),
+        ([*transactions[:at], padded, *transactions[at + 1 :]], "do not match"),
     ):
-        body = compact_size(len(altered)) + b"".join(one.encode() for one in altered)
-        with pytest.raises(ValueError, match=why):
+        body = compact_size(len(altered)) + b"".join(tx.encode() for tx in altered)
+        with pytest.raises(ValueError, match=message):
             read_block(BITCOIN, 702_861, header, header.raw + body)

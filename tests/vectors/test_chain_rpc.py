@@ -32,12 +32,12 @@ HEAD = 54
 @cache
 def pairs() -> dict[str, tuple[Any, Any]]:
     """Return (request, response) by the name of the pair."""
-    found = {}
+    by_name = {}
     for path in sorted(shared_path("vectors/jsonrpc").glob("*/*.io")):
         lines = [line for line in path.read_text().splitlines() if line[:2] in (">>", "<<")]
         request, response = (json.loads(line[3:]) for line in lines[:2])
-        found[f"{path.parent.name}/{path.stem}"] = request, response
-    return found
+        by_name[f"{path.parent.name}/{path.stem}"] = request, response
+    return by_name
 
 
 def result(name: str) -> Any:
@@ -48,7 +48,7 @@ def result(name: str) -> Any:
 def blocks() -> tuple[dict[str, Any], ...]:
     """Return the chain's blocks in JSON-RPC form, built from their RLP."""
     raw, at = shared_path("vectors/jsonrpc/chain.rlp").read_bytes(), 0
-    made = [result("eth_getBlockByNumber/get-genesis")]
+    chain_blocks = [result("eth_getBlockByNumber/get-genesis")]
     while at < len(raw):
         (header, *_), _, at = rlp.codec.consume_item(raw, at)
         fields = [*codec._HEADER, *codec._FORKS][: len(header)]
@@ -56,8 +56,8 @@ def blocks() -> tuple[dict[str, Any], ...]:
             name: codec.to_hex(value) if length != 0 else hex(int.from_bytes(value, "big"))
             for (name, length), value in zip(fields, header, strict=True)
         }
-        made.append({**block, "hash": codec.to_hex(keccak(codec.header_rlp(block)))})
-    return tuple(made)
+        chain_blocks.append({**block, "hash": codec.to_hex(keccak(codec.header_rlp(block)))})
+    return tuple(chain_blocks)
 
 
 class Replayed:
@@ -86,7 +86,7 @@ class Replayed:
             number = tags[params[0]] if params[0] in tags else int(params[0], 16)
             return blocks()[number] if number <= HEAD else None
         if method == "eth_getBlockByHash":
-            return next((one for one in blocks() if one["hash"] == params[0]), None)
+            return next((block for block in blocks() if block["hash"] == params[0]), None)
         for request, response in pairs().values():
             if request["method"] == method and _same(method, request["params"], params):
                 return outcome(self.name, response)
@@ -147,16 +147,16 @@ REFUSED = {
 def test_every_response_is_decoded_or_refused() -> None:
     seen = set()
     for name in pairs():
-        found, method = result(name), name.split("/")[0]
-        if isinstance(found, RpcError):
-            reverted = found.reason is Reason.REVERTED
-            assert reverted or found.refusal is REFUSED[name], name
+        response, method = result(name), name.split("/")[0]
+        if isinstance(response, RpcError):
+            reverted = response.reason is Reason.REVERTED
+            assert reverted or response.refusal is REFUSED[name], name
             seen.add(name)
-        elif method == "eth_getTransactionReceipt" and found and "root" in found:
+        elif method == "eth_getTransactionReceipt" and response and "root" in response:
             with pytest.raises(ValueError, match="status"):  # pre-Byzantium receipts have no status
-                codec.receipt(CHAIN, found)
+                codec.receipt(CHAIN, response)
         elif method in READ:
-            READ[method](found)
+            READ[method](response)
     assert seen >= REFUSED.keys()
 
 
@@ -189,7 +189,7 @@ async def test_the_chain_is_followed_and_its_state_proofs_verify(
         shown = response["result"]
         assert proof.balance == int(shown["balance"], 16)
         assert [value for _, value in proof.slots] == [
-            int(one["value"], 16) for one in shown["storageProof"]
+            int(slot["value"], 16) for slot in shown["storageProof"]
         ]
         older = (await chain.ancestors(head.ref, HEAD - 1))[0]
         with pytest.raises(RemoteFault) as caught:

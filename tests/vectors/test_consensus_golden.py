@@ -150,9 +150,9 @@ def test_a_vote_matches_a_wallets_eip_712_signature() -> None:
     }
     message = encode_typed_data(full_message=data)
     wallet = Account.from_key(keccak(b"golden 1")).sign_message(message)
-    ours = vote(Kind.NOTARIZE, 1).signature
-    vs = int.from_bytes(ours[32:], "big")
-    assert (int.from_bytes(ours[:32], "big"), vs & ((1 << 255) - 1)) == (wallet.r, wallet.s)
+    signature = vote(Kind.NOTARIZE, 1).signature
+    vs = int.from_bytes(signature[32:], "big")
+    assert (int.from_bytes(signature[:32], "big"), vs & ((1 << 255) - 1)) == (wallet.r, wallet.s)
     assert 27 + (vs >> 255) == wallet.v
 
 
@@ -199,10 +199,10 @@ def test_evidence_matches_the_arguments_of_the_bonds_contract() -> None:
         COMMITTEE.config, vote(Kind.NULLIFY, 2, NO_DIGEST), vote(Kind.FINALIZE, 2)
     )  # fmt: skip
     assert verify_evidence(COMMITTEE, Ecdsa(), pair)
-    epoch, config, view, *words = slash_arguments(pair)
+    epoch, config, view, *votes = slash_arguments(pair)
     assert (epoch, config, view) == (3, COMMITTEE.config, 9)
-    assert [word[:2] for word in words] == [(2, NO_DIGEST), (3, DIGEST)]
-    for kind, digest, (r, vs) in words:
+    assert [argument[:2] for argument in votes] == [(2, NO_DIGEST), (3, DIGEST)]
+    for kind, digest, (r, vs) in votes:
         signed = vote_hash(COMMITTEE, Kind(kind), view, digest)
         assert recover(signed, r + vs) == SIGNERS[2].address
     other = replace(pair, second=vote(Kind.FINALIZE, 1))

@@ -15,6 +15,6 @@ def test_a_record_of_the_first_release_replays(tmp_path: Path) -> None:
     record = tmp_path / "flight.bin"
     record.write_bytes(lzma.decompress(packed.read_bytes()))
     result = CliRunner().invoke(app, ["replay", str(record), "--json"])
-    found = json.loads(result.stdout)
-    assert (found["identical"], found["difference"]) == (True, "")
-    assert found["final_blocks"] == 12
+    report = json.loads(result.stdout)
+    assert (report["identical"], report["difference"]) == (True, "")
+    assert report["final_blocks"] == 12

@@ -42,23 +42,25 @@ def one_session(noble: Noble, suite: Suite, seed: int) -> tuple[bool, bool]:
         return group.encode_scalar(number).hex()
 
     draw = seeded((seed, suite.name, "nonces"))
-    made: dict[Identifier, SigningNonces] = {}
+    signer_nonces: dict[Identifier, SigningNonces] = {}
     signer_secrets: dict[str, list[str]] = {}
     for number in signers:
         i = Identifier(number)
         secret = shares[i].signing_share.reveal()
         pair = suite.h3(draw(32) + secret), suite.h3(draw(32) + secret)
         points = group.base_point(pair[0]), group.base_point(pair[1])
-        made[i] = SigningNonces(*pair, SigningCommitments(i, *points))
+        signer_nonces[i] = SigningNonces(*pair, SigningCommitments(i, *points))
         signer_secrets[named(i)] = [
             item.hex() for item in (secret, pair[0].reveal(), pair[1].reveal())
         ]
-    commitments = sorted_commitments([nonces.commitments for nonces in made.values()])
+    commitments = sorted_commitments([nonces.commitments for nonces in signer_nonces.values()])
     session = SigningSession(key, SigningPackage(message, commitments))
-    zs: dict[Identifier, SignatureShare] = {i: sign(session, shares[i], made[i]) for i in made}
+    zs: dict[Identifier, SignatureShare] = {
+        i: sign(session, shares[i], signer_nonces[i]) for i in signer_nonces
+    }
     signature = aggregate(session, zs)
     assert isinstance(signature, Signature)
-    mine = {named(i): group.encode_scalar(share.z).hex() for i, share in zs.items()}
+    our_shares = {named(i): group.encode_scalar(share.z).hex() for i, share in zs.items()}
     answer = noble.ask(
         "session",
         suite=suite.name,
@@ -71,11 +73,11 @@ def one_session(noble: Noble, suite: Suite, seed: int) -> tuple[bool, bool]:
         ],
         check=seed % 10 == 0,
         signers=signer_secrets,
-        shares=mine,
+        shares=our_shares,
         message=message.hex(),
     )
     assert answer == {
-        "shares": mine,
+        "shares": our_shares,
         "signature": signature.encode().hex(),
         "accepts": True,
         "plain": True,
@@ -98,8 +100,10 @@ def test_participants_of_both_implementations_generate_one_key(
 ) -> None:
     suite, group = SUITES[name], SUITES[name].group
     ids = [Identifier(i) for i in range(1, 6)]
-    ours, theirs = (ids[:2], ids[2:]) if round_number == 0 else (ids[:4], ids[4:])
-    participants = {i: Participant(suite, i, ids, 3, seeded((name, round_number, i))) for i in ours}
+    our_ids, noble_ids = (ids[:2], ids[2:]) if round_number == 0 else (ids[:4], ids[4:])
+    participants = {
+        i: Participant(suite, i, ids, 3, seeded((name, round_number, i))) for i in our_ids
+    }
 
     def named(i: int) -> str:
         return group.encode_scalar(i).hex()
@@ -113,7 +117,7 @@ def test_participants_of_both_implementations_generate_one_key(
     }
     packages = {i: member.round1() for i, member in participants.items()}
     for identifier, (points, proof) in noble.ask(
-        "round1", suite=name, min=3, max=5, numbers=theirs
+        "round1", suite=name, min=3, max=5, numbers=noble_ids
     ).items():
         i = Identifier(group.decode_scalar(bytes.fromhex(identifier)))
         commitment = tuple(group.decode(bytes.fromhex(point)) for point in points)
@@ -126,16 +130,16 @@ def test_participants_of_both_implementations_generate_one_key(
     received = noble.ask("round2", suite=name, packages=our_packages)
     key = None
     for i, member in participants.items():
-        shares = {j: dealt[j][i] for j in ours if j != i}
-        shares |= {j: group.secret(bytes.fromhex(received[named(j)][named(i)])) for j in theirs}
+        shares = {j: dealt[j][i] for j in our_ids if j != i}
+        shares |= {j: group.secret(bytes.fromhex(received[named(j)][named(i)])) for j in noble_ids}
         key_share = member.finalize(shares)
         assert isinstance(key_share, KeyShare)
         assert key in (None, key_share.group)
         key = key_share.group
     assert key is not None
-    to_them = {named(j): {named(i): dealt[i][j].reveal().hex() for i in ours} for j in theirs}
+    to_them = {named(j): {named(i): dealt[i][j].reveal().hex() for i in our_ids} for j in noble_ids}
     results = noble.ask("round3", suite=name, packages=our_packages, shares=to_them)
-    for j in theirs:
+    for j in noble_ids:
         result = results[named(j)]
         assert result["key"] == key.verifying_key.raw.hex()
         expected = {named(i): point.raw.hex() for i, point in key.verifying_shares.items()}

@@ -36,12 +36,12 @@ def load(name: str) -> dict[str, Any]:
 
 def group_of(suite: Suite, inputs: dict[str, Any]) -> tuple[GroupKey, dict[int, KeyShare]]:
     raw = inputs.get("group_public_key") or inputs.get("verifying_key_key")
-    held = {
+    raw_shares = {
         int(item["identifier"]): bytes.fromhex(item["participant_share"])
         for item in inputs["participant_shares"]
     }
     group = suite.group
-    secrets = {i: group.secret(share) for i, share in held.items()}
+    secrets = {i: group.secret(share) for i, share in raw_shares.items()}
     public = make_shares((i, group.base_point(secret)) for i, secret in secrets.items())
     key = GroupKey(suite, 2, group.decode(bytes.fromhex(str(raw))), public)
     return key, {i: KeyShare(Identifier(i), secret, key) for i, secret in secrets.items()}
@@ -71,13 +71,13 @@ def test_signing(name: str, suite: Suite) -> None:
         factor = session.binding_factors[Identifier(int(item["identifier"]))]
         assert group.encode_scalar(factor).hex() == item["binding_factor"]
         assert suite.h1(bytes.fromhex(item["binding_factor_input"])) == factor
-    made: dict[Identifier, SignatureShare] = {}
+    signature_shares: dict[Identifier, SignatureShare] = {}
     for item in vector["round_two_outputs"]["outputs"]:
         i = Identifier(int(item["identifier"]))
-        made[i] = sign(session, shares[i], nonces[i])
-        assert group.encode_scalar(made[i].z).hex() == item["sig_share"]
-        assert verify_share(session, made[i])
-    signature = aggregate(session, made)
+        signature_shares[i] = sign(session, shares[i], nonces[i])
+        assert group.encode_scalar(signature_shares[i].z).hex() == item["sig_share"]
+        assert verify_share(session, signature_shares[i])
+    signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
     assert signature.encode().hex() == vector["final_output"]["sig"]
     assert verify(key, message, signature)
@@ -114,15 +114,15 @@ def test_key_generation(prefix: str, suite: Suite) -> None:
         if "signing_key" not in item or "coefficient" not in item:
             continue
         fixed = [group.secret(bytes.fromhex(item[k])) for k in ("signing_key", "coefficient")]
-        mine = Participant(suite, i, ids, 2, seeded(i), coefficients=fixed)
-        assert mine.round1().commitment == packages[i].commitment
-        dealt = mine.round2({j: packages[j] for j in ids if j != i})
+        participant = Participant(suite, i, ids, 2, seeded(i), coefficients=fixed)
+        assert participant.round1().commitment == packages[i].commitment
+        dealt = participant.round2({j: packages[j] for j in ids if j != i})
         assert isinstance(dealt, dict)
         received = {
             Identifier(int(j)): group.secret(bytes.fromhex(share))
             for j, share in item["signing_shares"].items()
         }
-        share = mine.finalize(received)
+        share = participant.finalize(received)
         assert isinstance(share, KeyShare)
         assert share.signing_share.reveal().hex() == item["signing_share"]
         assert share.group.verifying_key.raw.hex() == inputs["verifying_key"]

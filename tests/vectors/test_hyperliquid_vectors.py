@@ -30,16 +30,18 @@ def test_every_recorded_liquidation_price_is_reproduced_within_a_millionth():
     )
     assert len(rows) == 22
     for row in rows:
-        size, theirs = Decimal(row["szi"]), Decimal(row["liquidationPx"] or 0)
+        size, venue_price = Decimal(row["szi"]), Decimal(row["liquidationPx"] or 0)
         holding = MarginHolding(
             row["coin"], row["coin"], size, Decimal(row["positionValue"]) / abs(size),
-            tiers=tiers_of([(Decimal(0), int(row["maxLeverage"]))]), reported=theirs,
+            tiers=tiers_of([(Decimal(0), int(row["maxLeverage"]))]), reported=venue_price,
         )  # fmt: skip
         other = Decimal(row["maintenance"]) - holding.margin()[0] if row["maintenance"] else 0
         account = MarginAccount(
             "hyperliquid", "", (holding,), Decimal(row["equity"]), Decimal(other)
         )
-        assert abs((account.liquidation_price(holding) or 0) - theirs) <= theirs / 10**6, row
+        assert (
+            abs((account.liquidation_price(holding) or 0) - venue_price) <= venue_price / 10**6
+        ), row
         assert not account.reconciled().mismatch
 
 
@@ -52,7 +54,9 @@ def test_prices_of_an_earlier_formula_are_noticed_and_the_venues_figure_is_shown
 
 def test_equity_equals_maintenance_margin_at_the_liquidation_price_across_tiers():
     rng = random.Random(1)
-    tiered = [one for one in recorded_markets().by_coin.values() if len(one.tiers) > 1]
+    tiered = [
+        candidate for candidate in recorded_markets().by_coin.values() if len(candidate.tiers) > 1
+    ]
     crossings = 0
     for _ in range(300):
         market, size = (
@@ -86,20 +90,25 @@ def test_every_recorded_signature_is_reproduced():
     vectors = recorded("signatures")
     assert len(vectors) == 30
     kinds = {name: kind for kind, (name, _) in signing.USER_ACTIONS.items()}
-    for one in vectors:
-        if one["scheme"] == "l1":
-            terms = one["action"], one["nonce"], one["vaultAddress"], one["expiresAfter"]
-            digest = signing.agent_digest(*terms, mainnet=one["mainnet"])
+    for vector in vectors:
+        if vector["scheme"] == "l1":
+            terms = (
+                vector["action"],
+                vector["nonce"],
+                vector["vaultAddress"],
+                vector["expiresAfter"],
+            )
+            digest = signing.agent_digest(*terms, mainnet=vector["mainnet"])
         else:
-            action = one["action"] | {"type": kinds[one["type"]]}
+            action = vector["action"] | {"type": kinds[vector["type"]]}
             digest = signing.user_digest(action)
             assert digest == _hash_eip191_message(
                 encode_typed_data(full_message=signing.typed_data(action))
             )
-        ours = signing.signature_json(ecdsa.sign(bytes.fromhex(one["key"][2:]), digest))
-        assert ours == {
+        signature = signing.signature_json(ecdsa.sign(bytes.fromhex(vector["key"][2:]), digest))
+        assert signature == {
             key: value if key == "v" else hex(int(value, 16))
-            for key, value in one["signature"].items()
+            for key, value in vector["signature"].items()
         }
 
 

@@ -48,7 +48,7 @@ def names(struct: str) -> list[str]:
     return [field.split(" ")[1] for field in TYPES[struct].split(",")]
 
 
-def wallet(struct: str, values: tuple[Any, ...], *inner: str) -> tuple[bytes, bytes]:
+def wallet_hashes(struct: str, values: tuple[Any, ...], *inner: str) -> tuple[bytes, bytes]:
     """Return (struct hash, digest) computed by eth_account's encoder."""
     types = {
         name: [
@@ -58,9 +58,9 @@ def wallet(struct: str, values: tuple[Any, ...], *inner: str) -> tuple[bytes, by
         for name in (struct, *inner)
     }
     domain = {**DOMAIN, "verifyingContract": "0x" + A.hex()}
-    made = encode_typed_data(domain, types, dict(zip(names(struct), values, strict=True)))
-    digest = keccak(b"\x19" + made.version + made.header + made.body)
-    return bytes(made.body), digest
+    message = encode_typed_data(domain, types, dict(zip(names(struct), values, strict=True)))
+    digest = keccak(b"\x19" + message.version + message.header + message.body)
+    return bytes(message.body), digest
 
 
 def hexed(raw: bytes) -> str:
@@ -84,27 +84,32 @@ def test_type_strings_match_the_standard(name: str, mine: str) -> None:
 
 def test_a_signed_order_hashes_as_a_wallet_hashes_it() -> None:
     data = ORDER.encode()
-    mine = GaslessOrder(A, B, 7, 31_501, 1_000, 2_000, data)
+    gasless = GaslessOrder(A, B, 7, 31_501, 1_000, 2_000, data)
     values = (hexed(A), hexed(B), 7, 31_501, 1_000, 2_000, type_hash(order.ORDER), data)
-    assert (mine.struct_hash(), mine.digest()) == wallet("GaslessCrossChainOrder", values)
+    assert (gasless.struct_hash(), gasless.digest()) == wallet_hashes(
+        "GaslessCrossChainOrder", values
+    )
 
 
 def test_the_other_structs_hash_as_a_wallet_hashes_them() -> None:
     data = ORDER.encode()
     onchain = OnchainOrder(2_000, data)
     values = (2_000, type_hash(order.ORDER), data)
-    assert onchain.struct_hash() == wallet("OnchainCrossChainOrder", values)[0]
+    assert onchain.struct_hash() == wallet_hashes("OnchainCrossChainOrder", values)[0]
     fields = (hexed(A), 100, W[0], 90, W[1], W[2], 31_502, W[3])
-    assert ORDER.struct_hash() == wallet("Order", fields)[0]
+    assert ORDER.struct_hash() == wallet_hashes("Order", fields)[0]
     output, fill = Output(W[0], 1, W[1], 5), FillInstruction(9, W[2], b"data")
-    assert output.struct_hash() == wallet("Output", (W[0], 1, W[1], 5))[0]
-    assert fill.struct_hash() == wallet("FillInstruction", (9, W[2], b"data"))[0]
+    assert output.struct_hash() == wallet_hashes("Output", (W[0], 1, W[1], 5))[0]
+    assert fill.struct_hash() == wallet_hashes("FillInstruction", (9, W[2], b"data"))[0]
     resolved = ResolvedOrder(B, 1, 2, 3, W[4], (output,), (output, output), (fill,))
     row = dict(zip(names("Output"), (W[0], 1, W[1], 5), strict=True))
-    one = dict(zip(names("FillInstruction"), (9, W[2], b"data"), strict=True))
-    whole = (hexed(B), 1, 2, 3, W[4], [row], [row, row], [one])
+    fill_row = dict(zip(names("FillInstruction"), (9, W[2], b"data"), strict=True))
+    resolved_values = (hexed(B), 1, 2, 3, W[4], [row], [row, row], [fill_row])
     inner = ("Output", "FillInstruction")
-    assert resolved.struct_hash() == wallet("ResolvedCrossChainOrder", whole, *inner)[0]
+    assert (
+        resolved.struct_hash()
+        == wallet_hashes("ResolvedCrossChainOrder", resolved_values, *inner)[0]
+    )
 
 
 def test_the_abi_matches_the_standard() -> None:

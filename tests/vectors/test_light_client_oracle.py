@@ -51,7 +51,7 @@ def _spec_results(oracle: Path, job: dict[str, Any]) -> list[list[Any]]:
 
 def _updates(env: BeaconEnv, rng: random.Random) -> list[tuple[bytes, int]]:
     """Return updates over three periods, some with few or wrong signers or a flipped bit."""
-    made = []
+    updates = []
     for _ in range(UPDATES):
         env.grow(rng.randrange(1, 9))
         env.beacon.faults.participation = rng.choice((4, 40, 60, 70, 100))
@@ -59,8 +59,8 @@ def _updates(env: BeaconEnv, rng: random.Random) -> list[tuple[bytes, int]]:
         raw = bytearray(env.update().encode())
         if rng.random() < 0.25:
             raw[rng.randrange(len(raw))] ^= 1 << rng.randrange(8)
-        made.append((bytes(raw), env.now))
-    return made
+        updates.append((bytes(raw), env.now))
+    return updates
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
@@ -81,7 +81,7 @@ def test_every_update_has_the_same_result_as_in_the_specification(oracle: Path, 
             "updates": [(raw.hex(), now) for raw, now in updates],
         },
     )
-    ours = []
+    actual = []
     for raw, now in updates:
         try:
             verdict = client.process(decode_update(raw, SIZE), now)
@@ -89,7 +89,7 @@ def test_every_update_has_the_same_result_as_in_the_specification(oracle: Path, 
         except ValueError:
             refused = True
         final = client.finalized.beacon.root().hex()
-        ours.append([refused, final, client.optimistic.beacon.slot])
-    assert ours == expected
-    assert {True, False} == {row[0] for row in ours}
-    assert len({row[1] for row in ours}) > 3
+        actual.append([refused, final, client.optimistic.beacon.slot])
+    assert actual == expected
+    assert {True, False} == {row[0] for row in actual}
+    assert len({row[1] for row in actual}) > 3

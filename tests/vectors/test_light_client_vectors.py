@@ -120,8 +120,8 @@ def test_a_row_in_the_released_format_opens() -> None:
 
 def test_no_vector_is_left_out() -> None:
     folder = shared_path("vectors/beacon")
-    found = [str(path.parent.relative_to(folder)) for path in folder.rglob("steps.yaml")]
-    assert sorted(found) == sorted(CASES)
+    on_disk = [str(path.parent.relative_to(folder)) for path in folder.rglob("steps.yaml")]
+    assert sorted(on_disk) == sorted(CASES)
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -129,7 +129,7 @@ def test_every_file_decodes_and_encodes_to_the_same_bytes(name: str) -> None:
     case = Case(shared_path(f"vectors/beacon/{name}"))
     raw = case.raw("bootstrap")
     assert decode_bootstrap(raw, SIZE).encode() == raw
-    files = sorted(each.name.split(".")[0] for each in case.folder.glob("update_*"))
+    files = sorted(path.name.split(".")[0] for path in case.folder.glob("update_*"))
     assert files
     for file in files:
         raw = case.raw(file)

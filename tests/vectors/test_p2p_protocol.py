@@ -15,9 +15,9 @@ DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "reference/wire-protoc
 def test_example_bytes_are_current(name: str) -> None:
     section = DOCUMENT.read_text().split(f"\n#### {name}\n", 1)
     assert len(section) == 2, f"docs/reference/wire-protocol.md has no example of {name}"
-    found = re.search(r"```\n([0-9a-f\n]+)```", section[1])
-    assert found is not None
-    assert bytes.fromhex(found.group(1).replace("\n", "")) == examples()[name]
+    example = re.search(r"```\n([0-9a-f\n]+)```", section[1])
+    assert example is not None
+    assert bytes.fromhex(example.group(1).replace("\n", "")) == examples()[name]
 
 
 def test_every_reason_with_penalty_points_is_listed() -> None:

@@ -23,7 +23,7 @@ CONFIG = {"max_volume": 40_000_000_000, "window_ms": 4_000}
 """Sets a volume cap, so that decisions depend on the state carried between views."""
 
 
-def fall(path: Path) -> bytes:
+def record_price_fall(path: Path) -> bytes:
     """Return the record of the built-in policy in a falling market."""
     start = generate_view(2_000 * PRICE_UNIT, 1_700_000_000_000, 16, 7)
     released = tuple(replace(task, max_size=Wide(2**100)) for task in start.tasks)
@@ -43,7 +43,7 @@ def fall(path: Path) -> bytes:
 def test_the_record_matches_the_golden_file(
     golden: Callable[[str, bytes], None], tmp_path: Path
 ) -> None:
-    golden("policy_record", fall(tmp_path / "a.fkrec"))
+    golden("policy_record", record_price_fall(tmp_path / "a.fkrec"))
 
 
 @pytest.mark.parametrize("hash_seed", [0, 3])
@@ -51,15 +51,15 @@ async def test_the_committed_record_replays_byte_for_byte(tmp_path: Path, hash_s
     path = tmp_path / "elsewhere.fkrec"
     path.write_bytes(bytes.fromhex("".join(FILE.read_text().split())))
     kinds = {
-        type(one)
+        type(decision)
         for entry in RecordReader(path)
         if isinstance(entry, Decided)
-        for one in entry.decisions
+        for decision in entry.decisions
     }
     assert kinds == {Act, Skip}
     target = "policies.liquidation:Liquidation"
-    found = await replay(PolicySpec("x", target, CONFIG, hash_seed=hash_seed), path)
-    assert (found.views, found.different) == (8, ())
+    report = await replay(PolicySpec("x", target, CONFIG, hash_seed=hash_seed), path)
+    assert (report.views, report.different) == (8, ())
     other = await replay(PolicySpec("x", target, {**CONFIG, "target_ppm": 1_100_000}), path)
     assert other.different, "a different configuration gives different decisions"
-    assert other.digest != found.digest
+    assert other.digest != report.digest

@@ -149,6 +149,6 @@ def test_state_stored_by_the_first_release_round_trips(home: str, tmp_path: Path
         "flow": FlowState.decode,
     }
     for name, decode in opened.items():
-        found = decode(book.rules[name])
-        assert found is None or found.encode() == book.rules[name]
+        decoded = decode(book.rules[name])
+        assert decoded is None or decoded.encode() == book.rules[name]
     rows.close()
