@@ -69,7 +69,7 @@ class Aging:
         self.index.mark_agreed(self.block - 2)
         first = self.block * 10_000
         logs = [
-            *_ended(self.block - 1),
+            *_closing_events(self.block - 1),
             *_opening_events(self.block),
             *(((HEADED, _word(first + n)), bytes(64)) for n in range(headers)),
             *(((LEAF_USED_TOPIC, _word(first + n)), b"") for n in range(used)),
@@ -81,11 +81,11 @@ class Aging:
         ref = BlockRef(CHAIN, BlockNumber(self.block), _word(self.block))
         self.kept.add(
             self.block,
-            [ChainLog(ref, at, b"", CONTRACT, *one) for at, one in enumerate(logs)],
+            [ChainLog(ref, at, b"", CONTRACT, *event) for at, event in enumerate(logs)],
             ref.hash,
         )
-        told = [IndexedLog(CONTRACT, *one, ref.number) for one in logs]
-        self.index.append(ref.number, ref.hash, 0, told)
+        indexed_logs = [IndexedLog(CONTRACT, *event, ref.number) for event in logs]
+        self.index.append(ref.number, ref.hash, 0, indexed_logs)
         if self.kept.is_fold_due(self.block - 2):
             self.kept.fold(self.block - 2)
 
@@ -93,11 +93,11 @@ class Aging:
         """Return all ledger changes of one transaction."""
         key, at = _word(hour), BlockNumber(hour)
         attempt = Attempt(key, bytes(400), FeeOffer(Wei(1), Wei(2)), 21_000, hour)
-        seen = Receipt(key, BlockRef(CHAIN, at, key), True, 21_000, Wei(1), ())
+        receipt = Receipt(key, BlockRef(CHAIN, at, key), True, 21_000, Wei(1), ())
         until = BEGAN + hour * 3600 + 600
         intent = Intent(key, CHAIN, SenderRole.SETTLEMENT, CONTRACT, bytes(600), until, Wei(10**16))
         moves = [
-            StateChange(key, state, receipt=seen) for state in (TaskState.MINED, TaskState.FINAL)
+            StateChange(key, state, receipt=receipt) for state in (TaskState.MINED, TaskState.FINAL)
         ]
         return [NewTask(intent), SignedTransaction(key, CONTRACT, hour, attempt), *moves]
 
@@ -139,7 +139,7 @@ def _opening_events(block: int) -> list[EventData]:
     ]
 
 
-def _ended(block: int) -> list[EventData]:
+def _closing_events(block: int) -> list[EventData]:
     """Return the events that end them in the next block, with ten tasks and a penalty."""
     first = block * 10_000
     return [
@@ -152,7 +152,7 @@ def _ended(block: int) -> list[EventData]:
     ]
 
 
-def _lived(days: int, *, folds: bool) -> tuple[tuple[float, ...], tuple[float, ...]]:
+def _measure_aged(days: int, *, folds: bool) -> tuple[tuple[float, ...], tuple[float, ...]]:
     """Return the measurements after three quarters of the days, and after all of them."""
     with tempfile.TemporaryDirectory() as folder:
         aging = Aging(Path(folder) / "keeper.db", folds=folds)
@@ -166,9 +166,9 @@ def _lived(days: int, *, folds: bool) -> tuple[tuple[float, ...], tuple[float, .
 
 def aged() -> None:
     """Compare the state after 1,040 and 780 days; linear growth would add a third."""
-    first, last = _lived(1_040, folds=True)  # every window is full, and the heap has settled
+    first, last = _measure_aged(1_040, folds=True)  # every window is full, and the heap has settled
     for name, before, after in zip(("memory", "files", "start"), first, last, strict=True):
         at_most(f"network.aged.{name}", after / before, "x of three quarters of the time", FLAT)
-    first, last = _lived(104, folds=False)
+    first, last = _measure_aged(104, folds=False)
     grown = min(after / before for before, after in zip(first, last, strict=True))
     at_least("network.aged.control", grown, "x where tables do not fold", FLAT)

@@ -89,21 +89,21 @@ async def _follow(block_s: float, final_s: int, step: int) -> tuple[int, float, 
     endpoint = Endpoint(block_s, final_s, step)
     spec = ChainSpec(ChainId(7), (("Vault", b"\\xaa" * 20),), start_block=endpoint.final)
     watcher = Watcher(spec, EvmChain(ChainId(7), [endpoint]))
-    late: list[float] = []
+    delays: list[float] = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         await trio.sleep(600)
-        calls, calls_before, since = endpoint.calls, trio.current_time(), {endpoint.final: 0.0}
-        while trio.current_time() < calls_before + HOUR_S:
+        calls, started, since = endpoint.calls, trio.current_time(), {endpoint.final: 0.0}
+        while trio.current_time() < started + HOUR_S:
             since.setdefault(endpoint.final, trio.current_time())
             newest = watcher.index.newest
             if newest is not None and since.get(newest.number):
-                late.append(trio.current_time() - since[newest.number])
+                delays.append(trio.current_time() - since[newest.number])
                 since[newest.number] = 0.0
             await trio.sleep(0.25)
-        made = endpoint.calls - calls
+        idle_calls = endpoint.calls - calls
         nursery.cancel_scope.cancel()
-    return made, sum(late) / len(late), max(late)
+    return idle_calls, sum(delays) / len(delays), max(delays)
 
 
 def pace(ok: list[bool]) -> None:
@@ -121,7 +121,7 @@ def pace(ok: list[bool]) -> None:
             at_most(f"{name}: final → indexed, longest / finality", longest / final_s, "", 0.1)
         )
     market = Fees(Wei(5_000_000), Wei(1_000_000))  # Base in August 2026
-    for lane in SenderRole:
-        offer = fees.first_offer(FEE_SCHEDULES[lane], market)
+    for role in SenderRole:
+        offer = fees.first_offer(FEE_SCHEDULES[role], market)
         ratio = (market.base + offer.tip) / (market.base + market.tip)
-        ok.append(at_most(f"{lane.value}: paid / least that was mined", ratio, "×", 1.25))
+        ok.append(at_most(f"{role.value}: paid / least that was mined", ratio, "×", 1.25))

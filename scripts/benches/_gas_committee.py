@@ -27,8 +27,8 @@ def _signed(env: ContractEnv, t: int, n: int, view: int) -> tuple[int, bytes, tu
     nonces = [generate_nonces(shares[i], seeded(("gas", t, i))) for i in chosen]
     package = SigningPackage(digest, sorted_commitments([n.commitments for n in nonces]))
     session = SigningSession(group, package)
-    made = {i: sign(session, shares[i], n) for i, n in zip(chosen, nonces, strict=True)}
-    signature = aggregate(session, made)
+    signature_shares = {i: sign(session, shares[i], n) for i, n in zip(chosen, nonces, strict=True)}
+    signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
     return int.from_bytes(group.x_only, "big"), digest, signature.evm()
 
@@ -44,7 +44,7 @@ def gas_figures(sizes: tuple[tuple[int, int], ...] = SIZES) -> Figures:
         name = f"{t}/{n}"
         only = env.call("Committee", "verify_bip340", px, digest, *evm)
         registry = env.call("Committee", "verify_seal", 1, 5, ROOT, *evm)
-        taken = env.call("Committee", "take", (1, 5, ROOT, *evm))
+        with_replay_slot = env.call("Committee", "take", (1, 5, ROOT, *evm))
         fields, sigs = voted(ROOT, signers=range(t))
         votes = env.call("Committee", "verify_votes", *fields, sigs)
         assert only.value
@@ -52,6 +52,6 @@ def gas_figures(sizes: tuple[tuple[int, int], ...] = SIZES) -> Figures:
         assert votes.value
         figures[f"verify only {name}"] = (only.execution, 4_600)
         figures[f"verify with registry {name}"] = (registry.execution, 9_200)
-        figures[f"verify with replay slot {name}"] = (taken.execution, 32_000)
+        figures[f"verify with replay slot {name}"] = (with_replay_slot.execution, 32_000)
         figures[f"{t} x ecrecover {name}"] = (votes.execution, None)
     return figures

@@ -68,10 +68,12 @@ async def _deploy(folder: Path, anvils: dict[ChainId, Anvil]) -> Cluster:
         for chain, (_, block_s, final_s, step) in CHAINS.items()
     }
     network, parameters = b"\1" * 32, main_set(Parameters.devnet(list(anvils)), timings)
-    wallets = {chain: BatchSender(one.rpc, chain, one.key(0)) for chain, one in anvils.items()}
+    wallets = {
+        chain: BatchSender(anvil.rpc, chain, anvil.key(0)) for chain, anvil in anvils.items()
+    }
     specs = []
     for chain, (_, block_s, final_s, _) in CHAINS.items():
-        made = await deploy_chain(
+        chain_spec = await deploy_chain(
             wallets[chain],
             network,
             parameters,
@@ -82,8 +84,8 @@ async def _deploy(folder: Path, anvils: dict[ChainId, Anvil]) -> Cluster:
             receivers=[account_id(network, bytes(19) + bytes([at])) for at in range(4)],
             finality_depth=round(final_s / block_s),
         )
-        feeds = tuple(replace(feed, heartbeat_s=HEARTBEAT_S) for feed in made.feeds)
-        specs.append(replace(made, feeds=feeds))
+        feeds = tuple(replace(feed, heartbeat_s=HEARTBEAT_S) for feed in chain_spec.feeds)
+        specs.append(replace(chain_spec, feeds=feeds))
     now_ms, encoded = 1000 * int(time.time()), parameters.encode()
     spec = NetworkSpec(
         network,
@@ -113,12 +115,12 @@ async def _inline(work: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
     return work(*arguments)
 
 
-async def _until(what: str, holds: Callable[[], Any]) -> None:
+async def _until(description: str, condition: Callable[[], Any]) -> None:
     for _ in range(2 * FINAL_S // 10):
-        if holds():
+        if condition():
             return
         await trio.sleep(10)
-    raise SystemExit(f"{what} did not happen")
+    raise SystemExit(f"{description} did not happen")
 
 
 def _relayed(node: Node) -> int:
@@ -130,17 +132,17 @@ async def _measure(cluster: Cluster, node: Node, providers: dict[ChainId, Provid
         return {} if node.epochs.work is None else node.epochs.work.status()
 
     await _until("key generation", lambda: node.epochs.generated)
-    made: Any = node.epochs.generated
+    generated_key: Any = node.epochs.generated
     await install_committee(
         {
             chain: BatchSender(providers[chain].chain, chain, anvil.key(0))
             for chain, anvil in cluster.chains.items()
         },
         cluster.contracts,
-        epoch=made["epoch"],
-        group_key=int(made["group_key"], 16),
-        config=bytes.fromhex(made["config"][2:]),
-        members=[bytes.fromhex(member[2:]) for member in made["members"]],
+        epoch=generated_key["epoch"],
+        group_key=int(generated_key["group_key"], 16),
+        config=bytes.fromhex(generated_key["config"][2:]),
+        members=[bytes.fromhex(member[2:]) for member in generated_key["members"]],
     )
     await _until("the first seal", lambda: status().get("sealed_view"))
     await trio.sleep(FINAL_S)  # until the first credits are final
@@ -149,14 +151,15 @@ async def _measure(cluster: Cluster, node: Node, providers: dict[ChainId, Provid
         provider.meter.reset()
     await trio.sleep(MEASURED_S)
     views, sent = status()["sealed_view"] - view, _relayed(node) - sent
-    troubles = [watcher.last_error for watcher in node.watchers.values() if watcher.last_error]
-    if troubles or views < 0.9 * MEASURED_S * 1000 / TICK_MS or sent < 2:
-        raise SystemExit(f"the member does not work: {views} views, {sent} sent, {troubles}")
+    errors = [watcher.last_error for watcher in node.watchers.values() if watcher.last_error]
+    if errors or views < 0.9 * MEASURED_S * 1000 / TICK_MS or sent < 2:
+        raise SystemExit(f"the member does not work: {views} views, {sent} sent, {errors}")
     calls = {
         CHAINS[chain][0]: {
-            method: count * 86_400 // MEASURED_S for method, count in one.meter.calls.most_common()
+            method: count * 86_400 // MEASURED_S
+            for method, count in provider.meter.calls.most_common()
         }
-        for chain, one in providers.items()
+        for chain, provider in providers.items()
     }
     sys.stdout.write(json.dumps(calls) + "\n")
 
@@ -165,17 +168,17 @@ async def main(folder: Path) -> None:
     """Print chain name → method → calls a day, as JSON."""
     binary = ensure_anvil(CACHE)
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_reaper())
+        reaper = await stack.enter_async_context(run_reaper())
         anvils = {
             chain: await stack.enter_async_context(
-                run_anvil(binary, AnvilSpec(chain, block_time_s=None, accounts=20), guard)
+                run_anvil(binary, AnvilSpec(chain, block_time_s=None, accounts=20), reaper)
             )
             for chain in CHAINS
         }
         cluster = await _deploy(folder, anvils)
-        desk = TraderActions(cluster, make_traders(cluster, 1, 8, PRICE))
-        await desk.fund()
-        await desk.deposit_and_request_credit()
+        traders = TraderActions(cluster, make_traders(cluster, 1, 8, PRICE))
+        await traders.fund()
+        await traders.deposit_and_request_credit()
         keeper = KeeperProcess(0, folder / "keeper", free_port(), free_port())
         providers = {
             chain: Provider(_profile(*timing[1:]), anvils[chain].rpc)

@@ -36,12 +36,12 @@ def recovery_s() -> float:
     return min(recoveries_s(50) for _ in range(20))
 
 
-async def watch_pace(took: list[float]) -> None:
+async def watch_pace(samples: list[float]) -> None:
     """Sample the time of a recovery until cancelled, because it varies with the load."""
     while True:
         await trio.sleep(0.5)
         recoveries_s(10)  # warm up the CPU caches
-        took.append(recoveries_s(20))
+        samples.append(recoveries_s(20))
 
 
 def resident_mb(pid: int) -> float:
@@ -59,7 +59,7 @@ def private_mb(pid: int) -> float:
 def cpu_s(pid: int) -> float:
     """Return the CPU time of a process and its children, the ended ones included."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    own = sum(int(one) for one in fields[11:15]) / os.sysconf("SC_CLK_TCK")
+    own = sum(int(ticks) for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK")
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
     return own + sum(cpu_s(int(child)) for child in children)
 

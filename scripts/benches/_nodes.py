@@ -36,7 +36,7 @@ MESHED_S = 2.5
 
 
 @dataclass
-class Holdings:
+class ResourceSamples:
     """Periodic samples of a node's memory in MiB, tasks and streams."""
 
     memory: list[float] = field(default_factory=list)
@@ -96,9 +96,9 @@ def streams_of(network: Libp2pNetwork) -> int:
 
 
 def drift(series: Sequence[float]) -> float:
-    """Return by how much the typical value of the last quarter is above that of the second.
+    """Return the median of the last quarter minus that of the second.
 
-    A moment does not count: a link that a crowded machine lost and made again is no leak.
+    Medians ignore brief changes, such as a reconnection on a loaded machine.
     """
     quarter = len(series) // 4
     late, early = series[-quarter:], series[quarter : 2 * quarter]
@@ -112,7 +112,7 @@ def percentile_ms(values: Sequence[float], share: float) -> float:
 
 
 def _child(
-    index: int, size: int, ports: list[int], job: Job, told: int, tell: int
+    index: int, size: int, ports: list[int], job: Job, start_reader: int, ready_writer: int
 ) -> dict[str, Any]:
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     known = tuple(
@@ -130,9 +130,9 @@ def _child(
             with trio.fail_after(LINKED_S):
                 while not all(map(network.is_linked, members - {network.me})):  # noqa: ASYNC110
                     await trio.sleep(0.05)
-            os.write(tell, b".")
-            os.close(tell)  # at end of file, a node that has not written is dead
-            start = await trio.to_thread.run_sync(os.read, told, 8)
+            os.write(ready_writer, b".")
+            os.close(ready_writer)  # at end of file, a node that has not written is dead
+            start = await trio.to_thread.run_sync(os.read, start_reader, 8)
             node = Node(index, size, network, struct.unpack(">d", start)[0])
             await node.until(0.0)
             cpu = time.process_time()
@@ -144,7 +144,7 @@ def _child(
     return trio.run(main)
 
 
-class Crowded(Exception):
+class NodeStartError(Exception):
     """The nodes failed before the measurement began."""
 
 
@@ -152,31 +152,31 @@ def run(size: int, job: Job) -> list[dict[str, Any]]:
     """Fork `size` nodes, run a job on all from a common moment on, and return their results.
 
     Raises:
-        Crowded: a node found no full mesh in time, or ended early.
+        NodeStartError: a node found no full mesh in time, or ended early.
     """
     ports = free_ports(size)
-    ready, tell = os.pipe()
+    ready, ready_writer = os.pipe()
     children, starts, results = [], [], []
     for index in range(size):
-        told, start = os.pipe()
+        start_reader, start = os.pipe()
         reads, writes = os.pipe()
         child = os.fork()
         if child == 0:
             try:
-                result = _child(index, size, ports, job, told, tell)
+                result = _child(index, size, ports, job, start_reader, ready_writer)
                 os.write(writes, json.dumps(result).encode())
             finally:
                 os._exit(0)
-        os.close(told)
+        os.close(start_reader)
         os.close(writes)
         children.append(child)
         starts.append(start)
         results.append(os.fdopen(reads))
-    os.close(tell)
+    os.close(ready_writer)
     try:
         for _ in range(size):
             if not os.read(ready, 1):
-                raise Crowded(f"{size} nodes were not linked within {LINKED_S:g} s")
+                raise NodeStartError(f"{size} nodes were not linked within {LINKED_S:g} s")
         moment = struct.pack(">d", time.monotonic() + MESHED_S)
         for start in starts:
             os.write(start, moment)
@@ -194,6 +194,6 @@ def run(size: int, job: Job) -> list[dict[str, Any]]:
 def _result(source: TextIO) -> dict[str, Any]:
     text = source.read()
     if not text:
-        raise Crowded("a node ended early")
+        raise NodeStartError("a node ended early")
     result: dict[str, Any] = json.loads(text)
     return result

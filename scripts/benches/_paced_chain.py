@@ -90,10 +90,12 @@ class PacedChain:
             self._number(query.get("blockHash") or query[end]) for end in ("fromBlock", "toBlock")
         )
         low, high = self._source[first - 1] + 1 if first else 0, self._source[last]
-        wanted = {name: query[name] for name in query.keys() & {"address", "topics"}}
-        wanted |= {"fromBlock": hex(low), "toBlock": hex(high)}
+        log_filter = {name: query[name] for name in query.keys() & {"address", "topics"}}
+        log_filter |= {"fromBlock": hex(low), "toBlock": hex(high)}
         return (
-            [self._placed(log) for log in self._ask("eth_getLogs", wanted)] if low <= high else []
+            [self._placed(log) for log in self._ask("eth_getLogs", log_filter)]
+            if low <= high
+            else []
         )
 
     def _answer(self, method: str, params: Sequence[Any]) -> Any:

@@ -47,8 +47,8 @@ ATTEMPTS, LOOPBACK_S, WARM_UP = 2, 20.0, 4
 # virtual time
 
 
-class Timed(Keeper):
-    """Notes when it proposed and when it finalised."""
+class TimedKeeper(Keeper):
+    """Records when each view is proposed and finalised."""
 
     def send(self, to: int | None, message: Message) -> None:
         """Note when this member proposes."""
@@ -57,7 +57,7 @@ class Timed(Keeper):
         super().send(to, message)
 
     def finalize(self, effect: Finalized) -> None:
-        """Note when."""
+        """Record the time of finality."""
         super().finalize(effect)
         FINAL.setdefault(effect.view, []).append(self.cluster.now)
 
@@ -66,7 +66,7 @@ PROPOSED: dict[int, float] = {}
 FINAL: dict[int, list[float]] = {}
 
 
-class Dead(Keeper):
+class CrashedKeeper(Keeper):
     """A crashed member, which sends nothing."""
 
     def send(self, to: int | None, message: Message) -> None:
@@ -82,30 +82,30 @@ def time_to_finality(size: int, goal_ms: float) -> None:
     timing = Timing(0.0, tick_s=0.5, bound_s=0.1, grace_s=0.05, skip_s=2.0, heartbeat_s=1.0)
     seeds, seconds = (1, 20.0) if size > 10 else (128, 60.0)
     last: list[float] = []
-    each: list[float] = []
+    per_member: list[float] = []
     sent = 0
     for seed in range(1, seeds + 1):
         PROPOSED.clear()
         FINAL.clear()
-        cluster = Cluster(size, seed, faults=CALM, timing=timing, keeper=Timed).run(seconds)
+        cluster = Cluster(size, seed, faults=CALM, timing=timing, keeper=TimedKeeper).run(seconds)
         sent += cluster.sent
         for view, times in FINAL.items():
-            each += [at - PROPOSED[view] for at in times]
+            per_member += [at - PROPOSED[view] for at in times]
             if len(times) == size:
                 last.append(max(times) - PROPOSED[view])
     name = f"agreement.final_everywhere.n{size}"
     at_most(f"{name}.p50", percentile_ms(last, 0.5), "ms", goal_ms)
     figure(f"{name}.p99", percentile_ms(last, 0.99), "ms")
-    figure(f"agreement.final_on_a_keeper.n{size}.p50", percentile_ms(each, 0.5), "ms")
+    figure(f"agreement.final_on_a_keeper.n{size}.p50", percentile_ms(per_member, 0.5), "ms")
     figure(f"agreement.messages_per_view.n{size}", sent / len(last), "messages, all members")
 
 
 def views_with_f_dead() -> None:
     """Count what is finalised in a minute of virtual time while f members are dead."""
     timing = Timing(0.0, tick_s=0.1, bound_s=0.1, grace_s=0.02, skip_s=1.0, heartbeat_s=0.5)
-    dead = dict.fromkeys(range(0, 30, 3), Dead)
+    dead = dict.fromkeys(range(0, 30, 3), CrashedKeeper)
     cluster = Cluster(31, 1, faults=CALM, timing=timing, byzantine_members=dead).run(60.0)
-    finals = min(len(one.finals) for one in cluster.honest)
+    finals = min(len(keeper.finals) for keeper in cluster.honest)
     at_least("agreement.finals_in_60s.n31_f_dead", finals, "views", 300)
 
 
@@ -125,9 +125,9 @@ def slow_links(size: int) -> None:
     """Count missed deadlines of a member in a minute on links of half a second to a second."""
     MISSED.clear()
     timing = Timing(0.0, tick_s=0.5, bound_s=0.15, grace_s=0.05, skip_s=3.0, heartbeat_s=1.0)
-    weather = NetworkFaults(calm_at=0.0, delay=(0.5, 1.0))
-    cluster = Cluster(size, 1, faults=weather, timing=timing, keeper=DeadlineCounter).run(60.0)
-    finals = min(len(one.finals) for one in cluster.keepers)
+    faults = NetworkFaults(calm_at=0.0, delay=(0.5, 1.0))
+    cluster = Cluster(size, 1, faults=faults, timing=timing, keeper=DeadlineCounter).run(60.0)
+    finals = min(len(keeper.finals) for keeper in cluster.keepers)
     name = f"agreement.slow_links.n{size}"
     figure(f"{name}.finals", finals, "views in 60 s")
     at_most(f"{name}.deadlines_missed", len(MISSED) / size, "a member in 60 s", 8)
@@ -150,7 +150,7 @@ def joint_restarts(runs: int = 1000) -> None:
 # CPU with real signatures
 
 
-class Trusting:
+class UnverifyingSigner:
     """Signs but skips verification, for the members whose CPU is not measured."""
 
     def __init__(self, inner: EcdsaSigner) -> None:
@@ -170,13 +170,13 @@ class Trusting:
         return True
 
 
-class Real(Keeper):
+class RecordingKeeper(Keeper):
     """Uses real signatures, and records member 0's inputs for a separate measurement."""
 
     @property
     def signer(self) -> VoteSigner:
         """Return a real signer that checks nothing."""
-        return Trusting(EcdsaSigner(keccak(b"bench %d" % self.index)))
+        return UnverifyingSigner(EcdsaSigner(keccak(b"bench %d" % self.index)))
 
     def deliver(self, sender: int, message: Message) -> None:
         """Record the messages that member 0 receives."""
@@ -185,13 +185,13 @@ class Real(Keeper):
         super().deliver(sender, message)
 
     def wake(self) -> None:
-        """Keep when member 0 wakes."""
+        """Record when member 0 wakes."""
         if self.index == 0:
             RECEIVED.append((self.cluster.now, 0, b""))
         super().wake()
 
     def send(self, to: int | None, message: Message) -> None:
-        """Keep member 0's own observations."""
+        """Record member 0's own observations."""
         if self.index == 0 and isinstance(message, SignedObservation):
             RECEIVED.append((self.cluster.now, 0, encode(message)))
         super().send(to, message)
@@ -223,7 +223,9 @@ def cpu_of_a_view(size: int = 31) -> None:
     RECEIVED.clear()
     timing = Timing(0.0, tick_s=0.5, bound_s=0.1, grace_s=0.05, skip_s=2.0, heartbeat_s=1.0)
     committee = bench_committee(size)
-    Cluster(size, 1, faults=CALM, timing=timing, keeper=Real, committee=committee).run(15.0)
+    Cluster(size, 1, faults=CALM, timing=timing, keeper=RecordingKeeper, committee=committee).run(
+        15.0
+    )
     spent, wire = min(_replay(committee, timing) for _ in range(REPLAYS))
     once = recovery_ms()
     figure("agreement.ecdsa_recovery", once * 1000, "us of CPU, same run")
@@ -262,7 +264,7 @@ def _replay(committee: Committee, timing: Timing) -> tuple[float, float]:
 # real libp2p on loopback
 
 
-class _Noting(ToyApplication):
+class _TimedApplication(ToyApplication):
     """Notes when a leader makes its proposal."""
 
     def __init__(self, genesis: bytes, proposed: dict[int, float]) -> None:
@@ -275,7 +277,7 @@ class _Noting(ToyApplication):
         return super().propose(candidate)
 
 
-def taking_part(seconds: float) -> Job:
+def member_job(seconds: float) -> Job:
     """Return a job: a member with real signatures and a log that is synced to disk."""
 
     async def job(node: Node) -> dict[str, Any]:
@@ -294,7 +296,7 @@ def taking_part(seconds: float) -> Job:
         with tempfile.TemporaryDirectory() as folder:
             log = StoreLog(Store(Path(folder) / "log.db"))
             log.write((OpenedLog(committee.config),))
-            application = _Noting(committee.config, proposed)
+            application = _TimedApplication(committee.config, proposed)
             core = Consensus(committee, node.index, signer, application, log, timing)
             service = ConsensusService(core, node.network, log, on_effect, lambda seen: True)
             async with trio.open_nursery() as nursery:
@@ -314,7 +316,7 @@ def loopback(size: int, seconds: float) -> None:
     """Print the time to finality between processes; the best attempt counts."""
     best: list[float] = []
     for _ in range(ATTEMPTS):
-        results = run(size, taking_part(seconds))
+        results = run(size, member_job(seconds))
         proposed = dict(item for result in results for item in result["proposed"])
         finals = [dict(result["final"]) for result in results]
         everywhere = set.intersection(*(set(final) for final in finals)) & set(proposed)

@@ -166,9 +166,9 @@ async def member(
     folder: Path,
     timing: Timing,
 ) -> None:
-    """Run one keeper: agreement, hearing, bidder."""
+    """Run one keeper's consensus service, bid pool and bidder."""
     signer, env = bench.signers[index], bench.env
-    members = tuple(one.address for one in committee.members)
+    members = tuple(seat.address for seat in committee.members)
     setting = replace(env.setting, config=committee.config, members=members)
     application = SnapshotApplication(setting, env)
     bid_pool = BidPool(NETWORK_ID, 1, committee.config, lambda keeper: int(keeper in members))

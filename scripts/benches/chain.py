@@ -43,10 +43,10 @@ CACHE = Path(__file__).resolve().parents[2] / ".cache" / "anvil"
 ECHO = bytes.fromhex("ec" * 20)
 ECHO_CODE = "0x366000600037366000f3"
 """Returns its call data."""
-LOUD = bytes.fromhex("10" * 20)
+EMITTER = bytes.fromhex("10" * 20)
 POSITION = type_hash("Position(bytes32,bytes32,int256,int256,int256)")
 ACCOUNTS = 1_000
-LOUD_CODE = (
+EMITTER_CODE = (
     f"0x61{ACCOUNTS:04x}5b7f{symbol('ETH-USD').hex()}817f{POSITION.hex()}6060 6000a3"
     "6001900380600357 00"
 ).replace(" ", "")
@@ -86,7 +86,9 @@ async def _rate_trio(call: Callable[[], Awaitable[Any]], count: int) -> float:
     return count / (time.perf_counter() - started)
 
 
-async def _ours(name: str, call: Callable[[], Awaitable[Any]], count: int) -> tuple[float, float]:
+async def _measure_transport(
+    name: str, call: Callable[[], Awaitable[Any]], count: int
+) -> tuple[float, float]:
     await _timed(call, 50)
     p50 = statistics.median(await _timed(call, 200)) * 1e3
     rate = max([await _rate_trio(call, count) for _ in range(2)])
@@ -128,7 +130,7 @@ async def _sync_web3(url: str) -> tuple[float, float]:
 
 
 async def transports(url: str, ipc: str, ok: list[bool]) -> None:
-    """Calls/s and p50 of every way to ask."""
+    """Measure the calls per second and the p50 latency of each transport."""
     data = _call_data()
     params = [{"to": codec.to_hex(ECHO), "data": codec.to_hex(data)}, "latest"]
 
@@ -140,12 +142,12 @@ async def transports(url: str, ipc: str, ok: list[bool]) -> None:
         http, ws, unix = HttpRpc(url), SocketRpc(url.replace("http", "ws")), SocketRpc(ipc)
         for mux in (ws, unix):
             nursery.start_soon(mux.run)
-        p50, rate = await _ours("transport http", partial(raw, http), 8_000)
-        await _ours("transport websocket", partial(raw, ws), 8_000)
-        await _ours("transport ipc", partial(raw, unix), 8_000)
+        p50, rate = await _measure_transport("transport http", partial(raw, http), 8_000)
+        await _measure_transport("transport websocket", partial(raw, ws), 8_000)
+        await _measure_transport("transport ipc", partial(raw, unix), 8_000)
         chain = EvmChain(CHAIN, [http], DepthFinality(1))
         at = (await chain.head()).ref
-        await _ours("chain port call at a hash", partial(_port_call, chain, at), 4_000)
+        await _measure_transport("chain port call at a hash", partial(_port_call, chain, at), 4_000)
         their_p50, their_rate = await trio.to_thread.run_sync(_async_web3, url)
         figure("AsyncWeb3: p50", their_p50, "ms")
         figure(f"AsyncWeb3: calls/s, {TASKS} tasks", their_rate, "1/s")
@@ -168,16 +170,16 @@ async def proofs(url: str, ok: list[bool]) -> None:
     rpc = HttpRpc(url)
     chain = EvmChain(CHAIN, [rpc], DepthFinality(1))
     head = await chain.head()
-    found = await rpc.call("eth_getProof", [codec.to_hex(ECHO), [], hex(head.ref.number)])
-    nodes = [codec.data(node) for node in found["accountProof"]]
+    proof = await rpc.call("eth_getProof", [codec.to_hex(ECHO), [], hex(head.ref.number)])
+    nodes = [codec.data(node) for node in proof["accountProof"]]
     await rpc.aclose()
     key = keccak(ECHO)
     trie: Any = HexaryTrie
-    theirs = _per_second(lambda: trie.get_from_proof(head.state_root, key, _items(nodes)))
-    bare = _per_second(lambda: mpt.prove(head.state_root, key, nodes))
-    figure("account proofs verified", bare, "1/s")
-    figure("account proofs verified by trie", theirs, "1/s")
-    ok.append(at_least("account proofs, ours / trie", bare / theirs, "×", 2))
+    trie_rate = _per_second(lambda: trie.get_from_proof(head.state_root, key, _items(nodes)))
+    own_rate = _per_second(lambda: mpt.prove(head.state_root, key, nodes))
+    figure("account proofs verified", own_rate, "1/s")
+    figure("account proofs verified by trie", trie_rate, "1/s")
+    ok.append(at_least("account proofs, ours / trie", own_rate / trie_rate, "×", 2))
 
 
 def _items(nodes: list[bytes]) -> list[Any]:
@@ -211,12 +213,12 @@ async def account_root(url: str, ok: list[bool]) -> None:
     for nonce in range(16):
         offer = FeeOffer(Wei(10**9), Wei(10**10))
         gas = 20_000_000
-        raw = signer.sign(UnsignedTransaction(CHAIN, nonce, LOUD, b"", 0, gas, offer))[1]
+        raw = signer.sign(UnsignedTransaction(CHAIN, nonce, EMITTER, b"", 0, gas, offer))[1]
         await chain.endpoints.call("eth_sendRawTransactionSync", [codec.to_hex(raw)])
         header = await chain.head()
         started, busy = time.perf_counter(), time.process_time()
-        logs = await chain.logs([LOUD, ECHO], header.ref)
-        records = [Record(one.address, one.topics, one.data) for one in logs]
+        logs = await chain.logs([EMITTER, ECHO], header.ref)
+        records = [Record(log.address, log.topics, log.data) for log in logs]
         index.append(header.ref.number, header.ref.hash, header.timestamp, records)
         assert index.newest is not None
         assert len(index.newest.table) == ACCOUNTS
@@ -224,7 +226,7 @@ async def account_root(url: str, ok: list[bool]) -> None:
         times.append(time.perf_counter() - started)
         cpu.append(time.process_time() - busy)
         started = time.perf_counter()
-        assert await proving.logs([LOUD, ECHO], header.ref) == logs
+        assert await proving.logs([EMITTER, ECHO], header.ref) == logs
         proven_times.append(time.perf_counter() - started)
     await chain.aclose()
     await proving.aclose()
@@ -243,7 +245,7 @@ def large_index(ok: list[bool]) -> None:
 
     def position(account: int, size: int) -> Record:
         topics = (POSITION, account.to_bytes(32, "big"), symbol("ETH-USD"))
-        return Record(LOUD, topics, size.to_bytes(96, "big"))
+        return Record(EMITTER, topics, size.to_bytes(96, "big"))
 
     rare = [Record(ECHO, (POSITION, n.to_bytes(32, "big")), b"") for n in range(10)]
     table = EMPTY_TABLE.apply([position(n, 0) for n in range(RECORDS)] + rare)
@@ -257,9 +259,11 @@ def large_index(ok: list[bool]) -> None:
         return sorted(k for bucket in table.buckets for k in bucket if k.startswith(prefix))
 
     assert len(scan()) == len(list(table.records(ECHO, POSITION))) == len(rare)
-    theirs = _per_second(scan, batch=1)
-    ours = _per_second(lambda: list(table.records(ECHO, POSITION)))
-    ok.append(at_least("ten records among 100,000, read / scanned for", ours / theirs, "×", 100))
+    scan_rate = _per_second(scan, batch=1)
+    read_rate = _per_second(lambda: list(table.records(ECHO, POSITION)))
+    ok.append(
+        at_least("ten records among 100,000, read / scanned for", read_rate / scan_rate, "×", 100)
+    )
 
 
 async def main() -> None:
@@ -271,7 +275,7 @@ async def main() -> None:
         ipc = f"{folder}/anvil.ipc"
         spec = AnvilSpec(CHAIN, block_time_s=None, accounts=256, extra=("--ipc", ipc))
         async with run_anvil(ensure_anvil(CACHE), spec) as anvil:
-            for address, code in ((ECHO, ECHO_CODE), (LOUD, LOUD_CODE)):
+            for address, code in ((ECHO, ECHO_CODE), (EMITTER, EMITTER_CODE)):
                 await anvil.rpc.call("anvil_setCode", [codec.to_hex(address), code])
             await anvil.mine()
             await account_root(anvil.url, ok)

@@ -29,13 +29,13 @@ def spent_ms(t: int, n: int, count: int) -> tuple[float, float, int]:
     for run in range(RUNS):
         members = [BatchSigner(shares[i], 1, seeded((run, i))) for i in group.identifiers]
         job = SigningJob(draw(32), tuple(SigningItem(draw(32), tweaks) for _ in range(count)))
-        for one in members:
-            one.allow(job)
+        for signer in members:
+            signer.allow(job)
         used, read = [0.0] * n, [0] * n
         start = time.process_time()
         effects = members[0].coordinate(Instant(0.0), job.name)
         used[0] += time.process_time() - start
-        queue: list[tuple[int, Effect]] = [(0, one) for one in effects]
+        queue: list[tuple[int, Effect]] = [(0, initial) for initial in effects]
         done = False
         while queue:
             sender, effect = queue.pop(0)
@@ -45,9 +45,9 @@ def spent_ms(t: int, n: int, count: int) -> tuple[float, float, int]:
                 read[to] += len(raw)
                 start = time.process_time()
                 message: BatchMessage = decode(raw)
-                made = members[to].receive(sender, message, Instant(0.0))
+                replies = members[to].receive(sender, message, Instant(0.0))
                 used[to] += time.process_time() - start
-                queue += [(to, one) for one in made]
+                queue += [(to, reply) for reply in replies]
         assert done, "the members did not sign"
         best = [min(best[0], used[1]), min(best[1], used[0])]
         sent = read[1]
@@ -56,17 +56,17 @@ def spent_ms(t: int, n: int, count: int) -> tuple[float, float, int]:
 
 def main() -> None:
     """Print every figure."""
-    once = recovery_ms()
-    figure("ECDSA recovery", once * 1000, "us")
+    unit_ms = recovery_ms()
+    figure("ECDSA recovery", unit_ms * 1000, "us")
     for t, n in SIZES:
         signer, coordinator, sent = spent_ms(t, n, MAX_DIGESTS)
         name = f"{t}/{n}, a coin of {MAX_DIGESTS}"
-        each = signer / MAX_DIGESTS / once
+        per_input = signer / MAX_DIGESTS / unit_ms
         if (t, n) in GOAL:
-            at_most(f"signer {name}", each, "recoveries", GOAL[t, n])
+            at_most(f"signer {name}", per_input, "recoveries", GOAL[t, n])
         else:
-            figure(f"signer {name}", each, "recoveries")
-        figure(f"coordinator {name}", coordinator / MAX_DIGESTS / once, "recoveries")
+            figure(f"signer {name}", per_input, "recoveries")
+        figure(f"coordinator {name}", coordinator / MAX_DIGESTS / unit_ms, "recoveries")
         figure(f"sent to a signer {name}", sent / MAX_DIGESTS, "bytes")
 
 

@@ -19,13 +19,13 @@ SEEDS = 3
 def main() -> None:
     """Print a line per day and policy, and whether the closer earns twice as much."""
     data = shared_path("data")
-    for day in (name for name, one in DAYS.items() if one.files):
+    for day in (name for name, scenario in DAYS.items() if scenario.files):
         results = policies.run(day, "closer", "liquidation", rivals="crowd", seeds=SEEDS, data=data)
         means = []
         for scores in results.scores:
-            net = sum(one.net for one in scores) // SEEDS
-            won = sum(one.win_ppm for one in scores) // SEEDS
-            worst = max(one.worst_bad_debt for one in scores)
+            net = sum(score.net for score in scores) // SEEDS
+            won = sum(score.win_ppm for score in scores) // SEEDS
+            worst = max(score.worst_bad_debt for score in scores)
             means.append(net)
             name = f"{day}_{scores[0].policy}".replace("-", "_")
             figure(name, net / 1e6, "USD")

@@ -31,9 +31,9 @@ def fresh_environment(home: Path) -> dict[str, str]:
             (home / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(Path.home() / name, home / name)
     dropped = ("PYTHONPATH", "VIRTUAL_ENV", "XDG_CACHE_HOME", "PIP_CACHE_DIR", "npm_config_cache")
-    kept = {name: value for name, value in os.environ.items() if name not in dropped}
-    path = [part for part in kept["PATH"].split(os.pathsep) if ".venv" not in Path(part).parts]
-    return kept | {"HOME": str(home), "PATH": os.pathsep.join(path)}
+    inherited = {name: value for name, value in os.environ.items() if name not in dropped}
+    path = [part for part in inherited["PATH"].split(os.pathsep) if ".venv" not in Path(part).parts]
+    return inherited | {"HOME": str(home), "PATH": os.pathsep.join(path)}
 
 
 def measure(folder: Path) -> None:

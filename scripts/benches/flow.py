@@ -51,11 +51,11 @@ def gas_of(count: int, net: Net, deposit: int) -> tuple[dict[str, list[int]], in
         for index in range(count)
         for env in (net.envs[index % CHAINS],)
     ]
-    made = Flow.of(NETWORK, terms, legs)
+    flow = Flow.of(NETWORK, terms, legs)
     spent: dict[str, list[int]] = {}
     for step in ("pledge", "prepare") if deposit else ("prepare",):
         spent[step] = [
-            net.send(index % CHAINS, "Escrow", step, *made.entry(index), sender="alice").gas
+            net.send(index % CHAINS, "Escrow", step, *flow.entry(index), sender="alice").gas
             for index in range(count)
         ]
     net.mine(LAG + 1)
@@ -67,8 +67,8 @@ def gas_of(count: int, net: Net, deposit: int) -> tuple[dict[str, list[int]], in
     for decision in net.decided:
         net.bring(decision)
     spent["pay"] = [
-        net.send(leg.index % CHAINS, "Escrow", "pay", made.id, leg.struct, sender="anyone").gas
-        for leg in made.legs
+        net.send(leg.index % CHAINS, "Escrow", "pay", flow.id, leg.struct, sender="anyone").gas
+        for leg in flow.legs
     ]
     return spent, views
 
@@ -78,23 +78,23 @@ def gas_of_reductions(net: Net) -> tuple[int, int]:
     size, legs = 10 * E8, []
     for env in net.envs[:2]:
         give_credit(env, "alice", 100_000 * USD)
-    for at, held in enumerate((size, -size)):
-        net.trade(at, "alice", held)
+    for at, position in enumerate((size, -size)):
+        net.trade(at, "alice", position)
         at_chain = net.envs[at].at
         place = (ChainId(net.envs[at].chain), at_chain["Escrow"], net.envs[at].actor("alice"))
         leg = FlowLeg(
             *place, ZERO_ADDRESS, size // 2, bytes(32), vault=at_chain["Perps"], market=ETH_USD
         )
         legs.append(leg)
-    made = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, net.envs[0].now + 600), legs)
+    flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, net.envs[0].now + 600), legs)
     locks = [
-        net.send(at, "Escrow", "prepare", *made.entry(at), sender="alice").gas for at in range(2)
+        net.send(at, "Escrow", "prepare", *flow.entry(at), sender="alice").gas for at in range(2)
     ]
     net.settle_down()
     for decision in net.decided:
         net.bring(decision)
     pays = [
-        net.send(at, "Escrow", "pay", made.id, made.legs[at].struct, sender="anyone").gas
+        net.send(at, "Escrow", "pay", flow.id, flow.legs[at].struct, sender="anyone").gas
         for at in range(2)
     ]
     return max(locks), max(pays)
@@ -103,15 +103,15 @@ def gas_of_reductions(net: Net) -> tuple[int, int]:
 def contracts() -> bool:
     """Print gas and views on the committed bytecode; return whether every goal is met."""
     envs = [small_env(FIRST + at) for at in range(CHAINS)]
-    good, dearest = [], {}
+    good, max_gas = [], {}
     for count in (2, 4, 8, 16):
         with rolled_back(envs):
             spent, views = gas_of(count, Net(envs), deposit=0)
-        dearest[count] = max(spent["prepare"])
-        good.append(figure(f"prepare, one of {count} legs", dearest[count], "gas"))
+        max_gas[count] = max(spent["prepare"])
+        good.append(figure(f"prepare, one of {count} legs", max_gas[count], "gas"))
         good.append(figure(f"pay, one of {count} legs", max(spent["pay"]), "gas"))
         good.append(at_most(f"views from final legs to outcomes, {count} legs", views, "views", 1))
-    ratio, more = dearest[16] / dearest[2], (dearest[16] - dearest[2]) / 14
+    ratio, more = max_gas[16] / max_gas[2], (max_gas[16] - max_gas[2]) / 14
     good.append(at_most("prepare, gas per leg at 16 legs over 2", ratio, "ratio", 1.05))
     # a sibling is a word of calldata, and is hashed: one more for twice as many legs
     good.append(at_most("prepare, gas that one more leg of the flow adds", more, "gas", 200))
@@ -129,17 +129,17 @@ def contracts() -> bool:
 def devnet() -> bool:
     """Print how long flows take from open to committed; return whether all committed."""
     with tempfile.TemporaryDirectory(prefix="flowkeeper-bench-") as folder:
-        taken = trio.run(commit_flows, Path(folder))
+        durations = trio.run(commit_flows, Path(folder))
     good = [
         at_least(
-            "flows committed on three chains", len(taken["open_to_committed_s"]), "flows", FLOWS
+            "flows committed on three chains", len(durations["open_to_committed_s"]), "flows", FLOWS
         )
     ]
-    for name, values in taken.items():
-        what, _, unit = name.rpartition("_")
+    for name, values in durations.items():
+        label, _, unit = name.rpartition("_")
         for share in (50, 95):
             value = quantile(values, share * 10_000)
-            good.append(figure(f"{what.replace('_', ' ')}, p{share}", value, unit))
+            good.append(figure(f"{label.replace('_', ' ')}, p{share}", value, unit))
     return all(good)
 
 
@@ -150,34 +150,34 @@ async def commit_flows(folder: Path) -> dict[str, list[float]]:
         parties = [
             Party(f"party {at}", cluster.hub.key(FIRST_ACCOUNT + at)) for at in range(CHAINS)
         ]
-        floor = FlowActors(cluster, parties)
+        actors = FlowActors(cluster, parties)
         chains = sorted(cluster.chains)
-        await floor.fund({(chain, one.address): 10**9 for chain in chains for one in parties})
+        await actors.fund({(chain, party.address): 10**9 for chain in chains for party in parties})
         flows = []
         for number in range(FLOWS):
             legs = [
                 FlowLeg(
                     chain=chain,
-                    escrow=floor.contract(chain, "Escrow"),
+                    escrow=actors.contract(chain, "Escrow"),
                     payer=parties[at].address,
-                    token=floor.token(chain),
+                    token=actors.token(chain),
                     amount=100 + number,
                     receiver=word(parties[(at + 1) % CHAINS].address),
                 )
                 for at, chain in enumerate(chains)
             ]
-            terms = FlowTerms(EPOCH, number, 0, await floor.now() + 600)
+            terms = FlowTerms(EPOCH, number, 0, await actors.now() + 600)
             flow = make_flow(cluster.spec.id, terms, legs)
-            await floor.pledge_or_lock(flow, "prepare")
+            await actors.pledge_or_lock(flow, "prepare")
             flows.append(flow)
 
             async def settled(flow: Flow = flow) -> bool:
-                return set((await floor.outcomes(flow)).values()) == {COMMIT}
+                return set((await actors.outcomes(flow)).values()) == {COMMIT}
 
             await until("a commit on every chain", settled, 60)
         await trio.sleep(2 * cluster.spec.tick_ms / 1000)  # what was sealed last is on disk
         facts = await read_chains(cluster)
-        return times(floor, facts, await read_store(cluster.keepers[0]), flows)
+        return times(actors, facts, await read_store(cluster.keepers[0]), flows)
 
 
 def print_step(text: str) -> None:

@@ -64,13 +64,15 @@ class Bench:
         self.group, self.shares = deal(t, n, suite, ("bench", t))
         self.draw = seeded(("bench nonces", t))
         self.chosen = self.group.identifiers[:t]
-        made = {i: generate_nonces(self.shares[i], self.draw) for i in self.chosen}
-        entries = tuple(PublishedNonce(NonceHandle(1, 0), made[i].commitments) for i in self.chosen)
+        nonces = {i: generate_nonces(self.shares[i], self.draw) for i in self.chosen}
+        entries = tuple(
+            PublishedNonce(NonceHandle(1, 0), nonces[i].commitments) for i in self.chosen
+        )
         self.request = messages.encode(suite, SignRequest(1, 1, MESSAGE, 0, entries))
         commitments = sorted_commitments([entry.commitments for entry in entries])
         self.package = SigningPackage(MESSAGE, commitments)
         session = SigningSession(self.group, self.package)
-        signed = {i: sign(session, self.shares[i], made[i]) for i in self.chosen}
+        signed = {i: sign(session, self.shares[i], nonces[i]) for i in self.chosen}
         fresh = {i: generate_nonces(self.shares[i], self.draw).commitments for i in self.chosen}
         self.answers = [
             messages.encode(
@@ -137,8 +139,8 @@ class Bench:
 def dkg_ms(t: int, n: int, suite: Suite = TAPROOT_SUITE) -> float:
     """CPU of one participant of a key generation."""
     ids = [Identifier(i) for i in range(1, n + 1)]
-    crew = {i: Participant(suite, i, ids, t, seeded(("dkg", i))) for i in ids[1:]}
-    others = {i: member.round1() for i, member in crew.items()}
+    participants = {i: Participant(suite, i, ids, t, seeded(("dkg", i))) for i in ids[1:]}
+    others = {i: member.round1() for i, member in participants.items()}
     best = float("inf")
     for run in range(3):
         start = time.process_time()
@@ -148,7 +150,7 @@ def dkg_ms(t: int, n: int, suite: Suite = TAPROOT_SUITE) -> float:
         used = time.process_time() - start
         assert isinstance(dealt, dict)
         received: dict[Identifier, Secret] = {}
-        for i, member in crew.items():
+        for i, member in participants.items():
             coefficients = member._coefficients
             received[i] = suite.group.polynomial(coefficients, ids[0])
         start = time.process_time()
@@ -165,18 +167,18 @@ def ceremony_ms(t: int, n: int) -> float:
     net = Ceremonies(t, n)
     net.perform = lambda member, effects: None  # type: ignore[method-assign]  # delivered below
     start = time.process_time()
-    words = [(i, e) for i, m in enumerate(net.members) for e in m.start(0.0)]  # type: ignore[arg-type]  # an Instant
+    pending = [(i, e) for i, m in enumerate(net.members) for e in m.start(0.0)]  # type: ignore[arg-type]  # an Instant
     done = 0
-    while words:
+    while pending:
         sent: list[tuple[int, object]] = []
-        for sender, effect in words:
+        for sender, effect in pending:
             if isinstance(effect, Completed):
                 done += 1
             if isinstance(effect, Broadcast):
                 for i, member in enumerate(net.members):
                     if i != sender and isinstance(member, Ceremony):
                         sent += [(i, e) for e in member.receive(sender, effect.message)]
-        words = sent  # type: ignore[assignment]  # effects
+        pending = sent  # type: ignore[assignment]  # effects
     assert done == n
     return (time.process_time() - start) * 1000 / n
 
@@ -204,13 +206,15 @@ def main() -> None:
         at_most(f"nonce pair {name}", bench.commit_ms(), "ms", 0.06)
         limited(f"signer {name}", bench.signer_ms(), SIGNER_MS.get(size))
         limited(f"coordinator {name}", bench.coordinator_ms(), COORDINATOR_MS.get(size))
-        whole, generation = bench.whole_ms(), dkg_ms(t, n)
-        figure(f"whole signing {name}", whole, "ms")
+        signing_ms, generation = bench.whole_ms(), dkg_ms(t, n)
+        figure(f"whole signing {name}", signing_ms, "ms")
         limited(f"DKG per participant {name}", generation, DKG_MS.get(size))
         figure(f"ceremony per member {name}", ceremony_ms(t, n), "ms")
         if reason is None:
             peer = noble(t, n)
-            at_least(f"whole signing, noble / ours {name}", peer["signing"] / whole, "x", RATIO)
+            at_least(
+                f"whole signing, noble / ours {name}", peer["signing"] / signing_ms, "x", RATIO
+            )
             figure(f"DKG, noble / ours {name}", peer["dkg"] / generation, "x")
     at_most("Ed25519 signer 11/16", Bench(11, 16, ED25519).signer_ms(), "ms", 3.0)
     if reason is not None:

@@ -23,10 +23,10 @@ from p2p.identity import peer_id_text
 from p2p.port import Role, StreamProtocol, Topic
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._nodes import (
-    Crowded,
-    Holdings,
     Job,
     Node,
+    NodeStartError,
+    ResourceSamples,
     age,
     drift,
     percentile_ms,
@@ -61,8 +61,8 @@ def rounds(pace_s: float, count: int) -> Job:
         needed = quorum(node.size)
 
         def send(kind: int, number: int, at: float) -> None:
-            room = BYTES if kind == PROPOSE else 64
-            body = struct.pack(">BId", kind, number, at) + bytes(room)
+            padding = BYTES if kind == PROPOSE else 64
+            body = struct.pack(">BId", kind, number, at) + bytes(padding)
             node.network.broadcast(body + signer.sign(keccak(body)))
             receive(kind, number, at)
 
@@ -123,7 +123,7 @@ def stream(rate: float, seconds: float, gossip: bool) -> Job:
 
     async def job(node: Node) -> dict[str, Any]:
         trips: list[float] = []
-        holdings, count = Holdings(), int(rate * seconds)
+        holdings, count = ResourceSamples(), int(rate * seconds)
 
         async def listen() -> None:
             while True:
@@ -177,7 +177,7 @@ def js_stream(size: int, rate: float, seconds: float) -> list[dict[str, Any]]:
 
 
 @dataclass
-class Seen:
+class StreamSummary:
     """The summary of a stream run."""
 
     deliveries: int
@@ -188,7 +188,7 @@ class Seen:
     memory: float
 
     @classmethod
-    def of(cls, results: list[dict[str, Any]]) -> "Seen":
+    def of(cls, results: list[dict[str, Any]]) -> "StreamSummary":
         """Summarise all nodes' results; times in ms, CPU in ms per remote delivery."""
         trips = [trip for result in results for trip in result["trips"]]
         due = sum(result["sent"] for result in results) * (len(results) - 1)
@@ -208,7 +208,9 @@ class Seen:
         figure(f"{name} memory of a node", self.memory, "MiB")
 
 
-def best_of(measure: Callable[[], Seen], is_good: Callable[[Seen], bool]) -> Seen:
+def best_of(
+    measure: Callable[[], StreamSummary], is_good: Callable[[StreamSummary], bool]
+) -> StreamSummary:
     """Return the first good attempt, or else that of the least CPU."""
     tries = []
     for _ in range(ATTEMPTS):
@@ -222,23 +224,25 @@ def compare(size: int, js: bool) -> None:
     """Print direct, gossip and js figures of one size, with the goals that apply to it."""
     rate = RATES[size]
     direct = best_of(
-        lambda: Seen.of(run(size, stream(rate, STREAM_S, False))),
+        lambda: StreamSummary.of(run(size, stream(rate, STREAM_S, False))),
         lambda seen: size > 7 or (seen.cpu <= 0.4 and seen.lost == 0),
     )
     gossip = best_of(
-        lambda: Seen.of(run(size, stream(rate, STREAM_S, True))),
+        lambda: StreamSummary.of(run(size, stream(rate, STREAM_S, True))),
         lambda seen: size != 7 or (seen.p99 <= 50 and seen.lost == 0),
     )
     direct.show(f"direct n={size}", rate)
     at_most(f"direct n={size} lost", direct.lost, "share", 0)
     figure(f"direct n={size} p99", direct.p99, "ms")
-    (at_most if size <= 7 else _plain)(f"direct n={size} CPU per delivery", direct.cpu, "ms", 0.4)
+    (at_most if size <= 7 else _without_goal)(
+        f"direct n={size} CPU per delivery", direct.cpu, "ms", 0.4
+    )
     gossip.show(f"gossip n={size}", rate)
-    (at_most if size == 7 else _plain)(f"gossip n={size} lost", gossip.lost, "share", 0)
-    (at_most if size == 7 else _plain)(f"gossip n={size} p99", gossip.p99, "ms", 50)
+    (at_most if size == 7 else _without_goal)(f"gossip n={size} lost", gossip.lost, "share", 0)
+    (at_most if size == 7 else _without_goal)(f"gossip n={size} p99", gossip.p99, "ms", 50)
     figure(f"gossip n={size} CPU per delivery", gossip.cpu, "ms")
     if js:
-        peer = Seen.of(js_stream(size, rate, STREAM_S))
+        peer = StreamSummary.of(js_stream(size, rate, STREAM_S))
         peer.show(f"js-libp2p gossip n={size}", rate)
         figure(f"js-libp2p gossip n={size} lost", peer.lost, "share")
         figure(f"js-libp2p gossip n={size} p99", peer.p99, "ms")
@@ -247,29 +251,29 @@ def compare(size: int, js: bool) -> None:
         at_most(f"gossip n={size} CPU against js-libp2p", gossip.cpu / peer.cpu, "ratio", 0.8)
 
 
-def _plain(name: str, value: float, unit: str, limit: float) -> bool:
+def _without_goal(name: str, value: float, unit: str, limit: float) -> bool:
     del limit
     return figure(name, value, unit)
 
 
-# what traffic and garbage do to a node
+# resource use under load and under invalid traffic
 
 
 def soak(seconds: float) -> None:
     """Print how memory, tasks and streams change under gossip and direct traffic."""
-    results = run(4, both(20, seconds))
-    for what, unit, limit in (
+    results = run(4, mixed_traffic(20, seconds))
+    for resource, unit, limit in (
         ("memory", "MiB", 5.0),
         ("tasks", "tasks", 0.0),
         ("streams", "", 0.0),
     ):
-        moved = max(abs(drift(result[what])) for result in results)
-        at_most(f"{what} drift over {seconds:g} s of traffic", moved, unit, limit)
+        moved = max(abs(drift(result[resource])) for result in results)
+        at_most(f"{resource} drift over {seconds:g} s of traffic", moved, unit, limit)
     at_most("memory of a node after the soak", max(r["rss"] for r in results), "MiB", 110)
 
 
-def both(rate: float, seconds: float) -> Job:
-    """Return a job: gossip at a rate, the same on direct streams, and questions in between."""
+def mixed_traffic(rate: float, seconds: float) -> Job:
+    """Return a job that sends gossip and direct messages at a rate, with requests in between."""
 
     async def job(node: Node) -> dict[str, Any]:
         other = id_of((node.index + 1) % node.size)
@@ -310,11 +314,11 @@ def flood() -> None:
             await link.write(b"\x00\x00\x00\x0a\x02\x01" + bytes(8))
             await trio.sleep(0.0005)
 
-    arena = AttackTarget()
+    target = AttackTarget()
     try:
-        seen = arena.attack(garbage, Role.COMMITTEE, seconds=3).attacked
+        seen = target.attack(garbage, Role.COMMITTEE, seconds=3).attacked
     finally:
-        arena.stop()
+        target.stop()
     ratio = seen["p99"] / max(seen["twin_p99"], FLOOR_S)
     at_most("honest p99 in a flood of garbage against an unharmed twin", ratio, "ratio", 2)
 
@@ -338,7 +342,7 @@ def main() -> None:
     for step in steps:
         try:
             step()
-        except Crowded as error:
+        except NodeStartError as error:
             figure(f"not measured: {error}", 0, "", "a machine with room", ok=False)
 
 

@@ -35,12 +35,12 @@ INVARIANTS = ("limit exceeded", "paid twice", "money unaccounted", "no alert", "
 
 def crash_days() -> list[bool]:
     """Replay the days as `keeper guard backtest` does, also for loans that open from 1.05."""
-    found = [DATA / day for day in DAYS if (DATA / day).exists()]
-    goals = [at_least("guard_crash_days", len(found), "days", len(DAYS))]
+    files = [DATA / day for day in DAYS if (DATA / day).exists()]
+    goals = [at_least("guard_crash_days", len(files), "days", len(DAYS))]
     settings, baseline = settings_of(None, None, None), settings_of(None, "auto", None)
     openings = {"": (highest_trigger(settings, BLOCK_S) + MARGIN_PPM) / PPM, "_from_1_05": 1.05}
     totals: Counter[str] = Counter()
-    for day in found:
+    for day in files:
         with as_record(day, None, Opening(1, step_s=BLOCK_S)) as record:
             prices = list(prices_in(record))
         for suffix, lowest in openings.items():
@@ -49,11 +49,11 @@ def crash_days() -> list[bool]:
             guarded = replay(cases, settings, prices)
             fixed = replay(cases, baseline, prices, rule=FIXED_RULE)
             totals[f"unguarded_lost{suffix}"] += guarded.unguarded_lost
-            for name, one in (("", guarded), ("fixed_rule_", fixed)):
-                late = one.lost_after_late_transfer
-                totals[f"{name}lost{suffix}"] += one.lost
+            for name, outcome in (("", guarded), ("fixed_rule_", fixed)):
+                late = outcome.lost_after_late_transfer
+                totals[f"{name}lost{suffix}"] += outcome.lost
                 totals[f"{name}savable_lost_after_late_transfer{suffix}"] += late
-                totals[f"{name}savable_lost{suffix}"] += one.lost_though_savable - late
+                totals[f"{name}savable_lost{suffix}"] += outcome.lost_though_savable - late
     for name, count in totals.items():
         if name.startswith("savable_lost") and "late" not in name:
             goals.append(at_most(f"guard_{name}", count, "loans", 0))

@@ -29,7 +29,7 @@ SEEDS, STEP_S, EVERY, LIMIT_S = 5, 10, 12, 20.0
 UNIT = 10**18
 
 
-def played(seed: int) -> tuple[HedgingSimulator, list[MarketView]]:
+def simulate_day(seed: int) -> tuple[HedgingSimulator, list[MarketView]]:
     """Return a day as the policy plays it, and the views it saw."""
     with as_record("sample", opening=Opening(1, 1, STEP_S)) as record:
         start, ticks = load_with_settings(record, Settings())
@@ -61,12 +61,12 @@ class Rows:
         self.high.append(high)
 
 
-def cheapest(views: Sequence[MarketView]) -> float:
+def cost_lower_bound(views: Sequence[MarketView]) -> float:
     """Return a proven lower bound of what the day's hedging costs, in dollars.
 
     Four variables a view and venue: coins sold, coins bought back, whether it trades, coins short.
     """
-    places = [one.venue for one in views[0].venues]
+    places = [quote.venue for quote in views[0].venues]
     count = len(places)
     total = len(views) * count * 4
     cost, upper, rows = np.zeros(total), np.full(total, np.inf), Rows()
@@ -74,43 +74,43 @@ def cheapest(views: Sequence[MarketView]) -> float:
         books = ViewIndex(view)
         price = books.prices[ETH].price / 1e8
         after = views[min(at + 1, len(views) - 1)]
-        held = sum(int(one.available) for one in view.inventory) / UNIT
+        inventory = sum(int(balance.available) for balance in view.inventory) / UNIT
         now = [(at * count + place) * 4 for place in range(count)]
         for first, venue in zip(now, view.venues, strict=True):
             gas = books.gas_cost(venue.chain, GAS_UNITS)
             assert gas is not None, "the environment knows what gas costs"
             stopped = books.stopped(1, venue.chain, ETH, venue.account)
-            room = VENUE_CAPACITY / 1e6 / price
+            capacity = VENUE_CAPACITY / 1e6 / price
             cost[first] = cost[first + 1] = venue.fee_ppm / PPM * price
             cost[first + 2] = (venue.fee_fixed + gas) / 1e6
             share = (after.now_ms - view.now_ms) / DAY_MS
             cost[first + 3] = -venue.funding_ppm / PPM * price * share
-            upper[first + 2], upper[first + 3] = 0 if stopped else 1, room
+            upper[first + 2], upper[first + 3] = 0 if stopped else 1, capacity
             before = [(first + 3 - count * 4, -1.0)] if at else []
             rows.add([(first + 3, 1), (first, -1), (first + 1, 1), *before], 0, 0)
-            rows.add([(first, 1), (first + 1, 1), (first + 2, -room)], -np.inf, 0)
+            rows.add([(first, 1), (first + 1, 1), (first + 2, -capacity)], -np.inf, 0)
         band = BAND / 1e6 / price
-        rows.add([(first + 3, 1.0) for first in now], held - band, held + band)
+        rows.add([(first + 3, 1.0) for first in now], inventory - band, inventory + band)
     above, places_in, values = zip(*rows.cells, strict=True)
     matrix = coo_matrix((values, (above, places_in)), shape=(len(rows.low), total)).tocsr()
-    whole = np.zeros(total)
-    whole[2::4] = 1
-    found = milp(
+    integrality = np.zeros(total)
+    integrality[2::4] = 1
+    solution = milp(
         cost,
-        integrality=whole,
+        integrality=integrality,
         bounds=Bounds(np.zeros(total), upper),
         constraints=LinearConstraint(matrix, np.array(rows.low), np.array(rows.high)),
         options={"time_limit": LIMIT_S, "mip_rel_gap": 0.01},
     )
-    return float(found.mip_dual_bound)
+    return float(solution.mip_dual_bound)
 
 
 def main() -> None:
     """Print a line a day, and the figures of all."""
     inside, paid, best = [], 0.0, 0.0
     for seed in range(1, SEEDS + 1):
-        env, views = played(seed)
-        spent, lower = -env.score.net / 1e6, cheapest(views[::EVERY])
+        env, views = simulate_day(seed)
+        spent, lower = -env.score.net / 1e6, cost_lower_bound(views[::EVERY])
         figure(f"hedge.day{seed}.cost", spent, "USD")
         figure(f"hedge.day{seed}.cheapest", lower, "USD")
         inside.append(env.score.inside_ppm)

@@ -41,7 +41,7 @@ EVERY_S = 400.0
 """The time between shocks; prices must calm down before traders can open positions."""
 STARTS = 20
 LOADED = "loaded in"
-TELLS = f"""
+TIMED_KEEPER = f"""
 import sys, time
 import keeper.cli.run
 from keeper.cli.main import main
@@ -53,7 +53,7 @@ OPTIONS = Options()
 
 
 @dataclass
-class Taken:
+class ResourceUse:
     """Memory of the keepers that keep running and size of all files in MB, and relative start CPU.
 
     Memory excludes file-backed pages, which the kernel can reclaim at any time.
@@ -82,16 +82,18 @@ async def _shock(cluster: Cluster, feeds: Feeds, traders: list[Trader]) -> list[
     return lost
 
 
-async def _live(cluster: Cluster, feeds: Feeds, traders: list[Trader], seconds: float) -> int:
+async def _run_shocks(cluster: Cluster, feeds: Feeds, traders: list[Trader], seconds: float) -> int:
     """Play shock after shock; return how many positions were liquidated."""
     end, liquidated, away = time.monotonic() + seconds, 0, set[bytes]()
     while (started := time.monotonic()) < end:
         lost = await _shock(cluster, feeds, traders)
         liquidated += len({trader.account for trader in lost} - away)
         await trio.sleep(max(0.0, min(end, started + EVERY_S) - time.monotonic()))
-        desk = TraderActions(cluster, lost)
+        actions = TraderActions(cluster, lost)
         try:
-            await take_positions(cluster, desk, desk, replace(OPTIONS, traders=len(lost)), progress)
+            await take_positions(
+                cluster, actions, actions, replace(OPTIONS, traders=len(lost)), progress
+            )
             away = set()
         except LocalError as fault:  # a breaker that a shock has tripped: they come back later
             progress(f"positions are not taken: {fault}")
@@ -112,27 +114,27 @@ async def _start(cluster: Cluster, keeper: KeeperProcess) -> tuple[float, float]
         [keeper],
     )
     assert keeper.process is not None
-    taken = cpu_s(keeper.process.pid)
+    total_cpu_s = cpu_s(keeper.process.pid)
     log_text = (keeper.home / "keeper.log").read_text().rpartition(LOADED)[2]
-    return float(log_text.split(maxsplit=1)[0]), taken
+    return float(log_text.split(maxsplit=1)[0]), total_cpu_s
 
 
-async def _measure(cluster: Cluster) -> Taken:
-    *living, restarted = cluster.keepers
-    taken = Taken()
-    for keeper in living:
+async def _measure(cluster: Cluster) -> ResourceUse:
+    *running, restarted = cluster.keepers
+    usage = ResourceUse()
+    for keeper in running:
         assert keeper.process is not None
-        taken.memory += private_mb(keeper.process.pid)
+        usage.memory += private_mb(keeper.process.pid)
     for keeper in cluster.keepers:
-        files = (one for one in keeper.home.rglob("*") if one.is_file())
-        taken.files += sum(one.stat().st_size for one in files if one.suffix != ".log") / 1e6
-    restarted.command = [sys.executable, "-c", TELLS]
+        files = (file for file in keeper.home.rglob("*") if file.is_file())
+        usage.files += sum(file.stat().st_size for file in files if file.suffix != ".log") / 1e6
+    restarted.command = [sys.executable, "-c", TIMED_KEEPER]
     starts = [await _start(cluster, restarted) for _ in range(STARTS)]
-    taken.start = sum(whole for _, whole in starts) / sum(loaded for loaded, _ in starts)
-    return taken
+    usage.start = sum(total for _, total in starts) / sum(loaded for loaded, _ in starts)
+    return usage
 
 
-async def _both(seconds: float) -> tuple[Taken, Taken, int]:
+async def _measure_halves(seconds: float) -> tuple[ResourceUse, ResourceUse, int]:
     with tempfile.TemporaryDirectory() as folder:
         async with (
             run_cluster(
@@ -147,18 +149,18 @@ async def _both(seconds: float) -> tuple[Taken, Taken, int]:
         ):
             await cluster.wait("a sealed view", all_sealed, 60)
             traders = make_traders(cluster, OPTIONS.seed, OPTIONS.traders, feeds.prices[MARKET])
-            desk = TraderActions(cluster, traders)
-            await take_positions(cluster, desk, desk, OPTIONS, progress)
-            liquidated = await _live(cluster, feeds, traders, seconds / 2)
+            actions = TraderActions(cluster, traders)
+            await take_positions(cluster, actions, actions, OPTIONS, progress)
+            liquidated = await _run_shocks(cluster, feeds, traders, seconds / 2)
             first = await _measure(cluster)
             progress(f"{first}")
-            liquidated += await _live(cluster, feeds, traders, seconds / 2)
+            liquidated += await _run_shocks(cluster, feeds, traders, seconds / 2)
             return first, await _measure(cluster), liquidated
 
 
 def main(minutes: float = MINUTES) -> None:
     """Print every figure."""
-    first, second, liquidated = trio.run(_both, minutes * 60)
+    first, second, liquidated = trio.run(_measure_halves, minutes * 60)
     figure("hours.liquidated", liquidated, "positions")
     figure("hours.memory", second.memory / 3, "MB a keeper")
     at_most("hours.memory.growth", second.memory / first.memory, "x of the first half", FLAT)

@@ -35,14 +35,14 @@ def updates(ok: list[bool]) -> None:
     bootstrap = env.beacon.bootstrap(root)
     assert bootstrap is not None
     raw = bootstrap.encode()
-    spec, made = env.beacon.spec, list[LightClient]()
+    spec, clients = env.beacon.spec, list[LightClient]()
 
     def start() -> None:
         trusted = from_bootstrap(spec, root, decode_bootstrap(raw, SIZE))
-        made.append(LightClient(spec, trusted, env.now))
+        clients.append(LightClient(spec, trusted, env.now))
 
     figure("bootstrap", _cpu_ms(start), "ms")
-    (client,) = made
+    (client,) = clients
 
     def take(body: bytes, *, whole: bool) -> None:
         decode = decode_update if whole else decode_finality_update

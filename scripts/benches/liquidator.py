@@ -64,12 +64,12 @@ MORPHO_MARKETS = 50
 class CrowdRpc:
     """Replaces synthetic addresses in calls by real ones."""
 
-    def __init__(self, made: Lending) -> None:
-        self._rpc, self._people = made.harness.anvil.rpc, made.harness.accounts
+    def __init__(self, deployment: Lending) -> None:
+        self._rpc, self._people = deployment.harness.anvil.rpc, deployment.harness.accounts
         self.call = self._rpc.call
 
-    def _real(self, found: re.Match[str]) -> str:
-        return self._people[FAR if int(found[1], 16) % 100 else NEAR][2:].lower()
+    def _real(self, match: re.Match[str]) -> str:
+        return self._people[FAR if int(match[1], 16) % 100 else NEAR][2:].lower()
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Return the chain's responses."""
@@ -165,12 +165,14 @@ class Market:
 
     async def change_position(self) -> None:
         """Queue a deposit of collateral for a real borrower."""
-        made, user = self.made, self.made.harness.accounts[BUSY]
+        deployment, user = self.made, self.made.harness.accounts[BUSY]
         if self.morpho:
             first = self.morpho[0]
             await self.send(first.blue, "supplyCollateral", first.market, 10**15, user, b"")
         else:
-            await self.send(made.aave.pool, "supply", made.weth.address, 10**15, user, 0)
+            await self.send(
+                deployment.aave.pool, "supply", deployment.weth.address, 10**15, user, 0
+            )
 
     async def send(self, contract: Any, *call: Any, sender: str = "") -> None:
         """Queue a transaction for the next block."""
@@ -185,7 +187,7 @@ class Market:
 
     async def mine(self) -> None:
         """Make blocks, with ordinary price updates and position changes."""
-        made, rng, due = self.made, random.Random(1), trio.current_time()
+        deployment, rng, due = self.made, random.Random(1), trio.current_time()
         for number in range(10**6):
             await trio.sleep_until(due := due + self.block_s)
             async with self.turn:
@@ -195,28 +197,30 @@ class Market:
                     await self.change_position()
                 if self.relay is not None:
                     await self.relay.forward()
-                await made.harness.anvil.mine()
+                await deployment.harness.anvil.mine()
 
     async def fall(self, dollars: int, *also: tuple[Any, ...]) -> tuple[float, int]:
         """Move the oracle and the pool in the next block; return that block's time and number."""
-        made, anvil = self.made, self.made.harness.anvil
+        deployment, anvil = self.made, self.made.harness.anvil
         async with self.turn:
             self.dollars = dollars
             await self.set_price(dollars * E8)
             root = int(
-                (dollars * USD / ETHER) ** (0.5 if made.weth.raw < made.usdc.raw else -0.5) * 2**96
+                (dollars * USD / ETHER)
+                ** (0.5 if deployment.weth.raw < deployment.usdc.raw else -0.5)
+                * 2**96
             )
             swap = (
-                made.weth.address,
-                made.usdc.address,
+                deployment.weth.address,
+                deployment.usdc.address,
                 500,
-                made.harness.deployer,
+                deployment.harness.deployer,
                 2**40,
                 10**30,
                 0,
                 root,
             )
-            await self.send(made.dex.router, "exactInputSingle", swap)
+            await self.send(deployment.dex.router, "exactInputSingle", swap)
             for call in also:
                 await self.send(*call)
         height, began = await anvil.rpc.call("eth_blockNumber"), trio.current_time()
@@ -234,9 +238,10 @@ class Market:
             cast(IndexedVenue, await open_venue(spec, chain, bytes(20))),
             await chain.head(),
         )
-        ids = [each.id for each in self.morpho[1:]] or [b""]
+        ids = [morpho.id for morpho in self.morpho[1:]] or [b""]
         models = [
-            ids[0] + bytes.fromhex(self.made.harness.accounts[who][2:]) for who in (FAR, NEAR)
+            ids[0] + bytes.fromhex(self.made.harness.accounts[account_index][2:])
+            for account_index in (FAR, NEAR)
         ]
         await venue.refresh(models, BlockReader(chain, head))
         await chain.aclose()
@@ -286,27 +291,29 @@ class Market:
                     await running.process.stop()
 
 
-async def aave_loans(made: Lending) -> None:
+async def aave_loans(deployment: Lending) -> None:
     """List twelve more reserves, and open the real accounts' loans."""
-    harness, aave = made.harness, made.aave
+    harness, aave = deployment.harness, deployment.aave
     others = [await harness.token(f"C{number}", 18) for number in range(12)]
     for token in others:
         await aave.list_reserve(token, await harness.feed(2_000 * E8), (8_000, 8_300, 10_500))
     debts = {FAR: 6_000, NEAR: 15_000, FIRST: 15_900, SECOND: 15_000, BUSY: 1_000}
-    for who, debt in debts.items():
-        held = others[0] if who in (FAR, NEAR) else made.weth
-        await aave.borrow(harness.accounts[who], held, 10 * ETHER, made.usdc, debt * USD)
+    for account_index, debt in debts.items():
+        collateral = others[0] if account_index in (FAR, NEAR) else deployment.weth
+        await aave.borrow(
+            harness.accounts[account_index], collateral, 10 * ETHER, deployment.usdc, debt * USD
+        )
 
 
-async def morpho_loans(made: Lending) -> list[Morpho]:
+async def morpho_loans(deployment: Lending) -> list[Morpho]:
     """Create Morpho Blue's markets, and open the real accounts' loans."""
-    harness = made.harness
-    first = await deploy_morpho(harness, made.usdc, made.weth, 10**6 * USD, CACHE)
+    harness = deployment.harness
+    first = await deploy_morpho(harness, deployment.usdc, deployment.weth, 10**6 * USD, CACHE)
     await first.price(ETHER, 2_000 * USD)
-    for who, debt in {FIRST: 16_500, SECOND: 15_000, BUSY: 1_000}.items():
-        await first.borrow(harness.accounts[who], 10 * ETHER, debt * USD)
-    await made.usdc.tx("mint", harness.deployer, MORPHO_MARKETS * 10**6 * USD)
-    await made.weth.tx("approve", first.blue.address, MAX_UINT)
+    for account_index, debt in {FIRST: 16_500, SECOND: 15_000, BUSY: 1_000}.items():
+        await first.borrow(harness.accounts[account_index], 10 * ETHER, debt * USD)
+    await deployment.usdc.tx("mint", harness.deployer, MORPHO_MARKETS * 10**6 * USD)
+    await deployment.weth.tx("approve", first.blue.address, MAX_UINT)
     markets = [first]
     for number in range(1, MORPHO_MARKETS):
         oracle = await harness.copy_to(first.oracle, f"0x{0xABC000 + number:040x}", slots=1)
@@ -314,8 +321,8 @@ async def morpho_loans(made: Lending) -> list[Morpho]:
         markets.append(replace(first, oracle=oracle, market=params))
         await first.blue.tx("createMarket", params)
         await first.blue.tx("supply", params, 10**6 * USD, 0, harness.deployer, b"")
-        for who, debt in {FAR: 6_000, NEAR: 16_000}.items():
-            await markets[-1].borrow(harness.accounts[who], 10 * ETHER, debt * USD)
+        for account_index, debt in {FAR: 6_000, NEAR: 16_000}.items():
+            await markets[-1].borrow(harness.accounts[account_index], 10 * ETHER, debt * USD)
     return markets
 
 
@@ -324,21 +331,21 @@ async def market(block_s: float, *, morpho: bool = False) -> AsyncIterator[Marke
     """Run the chain."""
     row = section_of(PLACE)
     extra = ("--number", str(row["first_block"]))
-    async with lending(ensure_anvil(CACHE), CHAIN, row, extra=extra) as made:
-        harness = made.harness
-        markets = await morpho_loans(made) if morpho else []
+    async with lending(ensure_anvil(CACHE), CHAIN, row, extra=extra) as deployment:
+        harness = deployment.harness
+        markets = await morpho_loans(deployment) if morpho else []
         if not morpho:
-            await aave_loans(made)
-        for token in (made.weth, made.usdc):
+            await aave_loans(deployment)
+        for token in (deployment.weth, deployment.usdc):
             await token.tx("mint", harness.deployer, 10**31)
-            await token.tx("approve", made.dex.router.address, MAX_UINT)
+            await token.tx("approve", deployment.dex.router.address, MAX_UINT)
         call = close_contract.deploy(CHAIN)
         await harness.send("0x" + call.to.hex(), "0x" + call.data.hex())
         await harness.anvil.mine(700)
         await harness.anvil.rpc.call("evm_setAutomine", [False])
         with TemporaryDirectory() as folder:
             async with trio.open_nursery() as nursery:
-                running = Market(made, Path(folder), block_s, trio.Lock(), morpho=markets)
+                running = Market(deployment, Path(folder), block_s, trio.Lock(), morpho=markets)
                 nursery.start_soon(running.mine)
                 yield running
                 nursery.cancel_scope.cancel()
@@ -404,16 +411,23 @@ async def memory(count: int = 1_000_000) -> None:
 async def lost_race() -> None:
     """Count the blocks from a rival's liquidation to this keeper's next one, through a relay."""
     async with market(2) as chain:
-        made, rpc = chain.made, chain.made.harness.anvil.rpc
-        relay, people = PrivateRelay(rpc), made.harness.accounts
+        deployment, rpc = chain.made, chain.made.harness.anvil.rpc
+        relay, accounts = PrivateRelay(rpc), deployment.harness.accounts
         async with serve(relay) as url, chain.keeper(100, url):
             await trio.sleep(4)
             await chain.fall(1_890)
             with trio.fail_after(30):
                 while not relay.held:
                     await trio.sleep(0.05)
-                pair = made.weth.address, made.usdc.address
-                rival = (made.aave.pool, "liquidationCall", *pair, people[FIRST], MAX_UINT, False)
+                pair = deployment.weth.address, deployment.usdc.address
+                rival = (
+                    deployment.aave.pool,
+                    "liquidationCall",
+                    *pair,
+                    accounts[FIRST],
+                    MAX_UINT,
+                    False,
+                )
                 _, lost = await chain.fall(1_790, rival)
                 chain.relay = relay
                 topics = ["0x" + calls.LIQUIDATION_CALL.hex()]

@@ -53,12 +53,12 @@ def throughput() -> None:
         raw = positions.dump(book)
         first = end_to_end(raw, engine)
         assert first == end_to_end(raw, NUMPY if engine == PYTHON else PYTHON)
-        whole = count / cpu(partial(end_to_end, raw, engine))
+        rate = count / cpu(partial(end_to_end, raw, engine))
         name = f"margin.end_to_end.{engine}"
         if engine in goals:
-            at_least(name, whole, "accounts/s", goals[engine])
+            at_least(name, rate, "accounts/s", goals[engine])
         else:
-            figure(name, whole, "accounts/s")
+            figure(name, rate, "accounts/s")
         alone = cpu(partial(assess, book, _books.marks(), engine))
         figure(f"margin.tick.{engine}", count / alone, "accounts/s")
         figure(f"margin.watched.{engine}", first / count, "share")
@@ -80,10 +80,10 @@ def million() -> None:
     margins = evaluate_book(book, _books.marks(), engine)
     seconds = cpu(lambda: stress.curve(margins), 2)
     at_most("margin.risk_curve.1M", seconds, "s", 0.6)
-    found = stress.curve(margins)
+    curve = stress.curve(margins)
     depth = 10**15
-    one = cpu(lambda: [found.cascade_ppm(50_000 + i, depth) for i in range(100)], 2) / 100
-    at_most("margin.cascade.1M", one * 1_000, "ms", 1.0)
+    cascade_s = cpu(lambda: [curve.cascade_ppm(50_000 + i, depth) for i in range(100)], 2) / 100
+    at_most("margin.cascade.1M", cascade_s * 1_000, "ms", 1.0)
     again = cpu(lambda: evaluate_book(book, _books.marks(), engine), 2)
     figure("margin.whole_model.1M", again, "s")
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 2**20

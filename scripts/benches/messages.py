@@ -79,7 +79,7 @@ class Fault:
 
 async def play(faults: list[Fault], receiver: Receiver) -> bool:
     """Inject the faults in turn; print the figures and return whether all goals are met."""
-    held = []
+    goals_met = []
     for fault in faults:
         before = len(receiver.came)
         for moment, title, act in (
@@ -89,14 +89,14 @@ async def play(faults: list[Fault], receiver: Receiver) -> bool:
             await act()
             at = time.monotonic()
             took = await _received_at(receiver, before, title) - at
-            held.append(at_most(f"messages.{fault.name}.{moment}", took, "s", LIMIT_S))
+            goals_met.append(at_most(f"messages.{fault.name}.{moment}", took, "s", LIMIT_S))
         await trio.sleep(AFTER_S)
         titles = [title for _, title in receiver.came[before:] if not title.endswith(SLOW)]
         print(fault.name, titles, file=sys.stderr)
-        held.append(
+        goals_met.append(
             figure(f"messages.{fault.name}.count", len(titles), "", "= 2", len(titles) == 2)
         )
-    return all(held)
+    return all(goals_met)
 
 
 async def _received_at(receiver: Receiver, since: int, title: str) -> float:
@@ -110,9 +110,9 @@ async def _received_at(receiver: Receiver, since: int, title: str) -> float:
     return float("inf")
 
 
-async def _ready(one: KeeperProcess) -> None:
+async def _ready(keeper: KeeperProcess) -> None:
     with trio.fail_after(TIMEOUT_S):
-        while not ((message := await one.ready()) and message["ready"]):  # noqa: ASYNC110
+        while not ((message := await keeper.ready()) and message["ready"]):  # noqa: ASYNC110
             await trio.sleep(0.2)
 
 
@@ -137,8 +137,8 @@ class Disk:
                 await trio.run_process(["umount", str(self.folder)])
 
     def _mount(self, options: str) -> int:
-        words = ["mount", "-t", "tmpfs", "-o", options, "keeper", str(self.folder)]
-        return subprocess.run(words, check=False).returncode
+        arguments = ["mount", "-t", "tmpfs", "-o", options, "keeper", str(self.folder)]
+        return subprocess.run(arguments, check=False).returncode
 
     async def fill(self) -> None:
         """Fill the disk by shrinking it to its contents."""
@@ -158,28 +158,28 @@ def _home(
     password, port = home.parent / "password", free_port()
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
-    made = home_folder.create(
+    keys = home_folder.create(
         home, None, {anvil.chain: (anvil.url,) for anvil in anvils}, PASSWORD, mode="live",
         p2p_port=None, http_port=port, password_file=password, work=TEST_KDF_COST,
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
         file.write("".join(stage.sections() for stage in stages) + _notify(receiver))
-    return port, made
+    return port, keys
 
 
 def _notify(receiver: Receiver) -> str:
     return f'\n[notify]\nurls = ["{receiver.url}"]\n'
 
 
-async def alone(folder: Path, receiver: Receiver) -> bool:
+async def standalone(folder: Path, receiver: Receiver) -> bool:
     """Measure a keeper without a network."""
     binary = await trio.to_thread.run_sync(ensure_anvil, CACHE)
     disk = Disk(folder / "disk")
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_reaper())
+        reaper = await stack.enter_async_context(run_reaper())
         anvils = [
             await stack.enter_async_context(
-                run_anvil(binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at)), guard)
+                run_anvil(binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at)), reaper)
             )
             for at in range(3)
         ]
@@ -190,8 +190,8 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         home = disk.folder / "home"
         port, keys = _home(home, anvils, stages, receiver)
         urgent, settlement = (
-            to_checksum_address(role_address(keys.operator, lane))
-            for lane in (SenderRole.URGENT, SenderRole.SETTLEMENT)
+            to_checksum_address(role_address(keys.operator, role))
+            for role in (SenderRole.URGENT, SenderRole.SETTLEMENT)
         )
         for anvil in anvils:
             for account in (urgent, settlement):
@@ -199,14 +199,14 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         borrower = stage.harness.accounts[GUARDED]
         for anvil in anvils:
             await command(home, "venue", "deploy-helper", "--chain", str(anvil.chain))
-        words = ("--venue", "aave0", "--floor", "1.25", "--target", "1.3")
-        await command(home, "guard", "add", borrower, *words)
-        one = KeeperProcess(0, home, port, 0, guard=guard)
-        await one.start()
-        stack.push_async_callback(one.stop)
-        await _ready(one)
+        arguments = ("--venue", "aave0", "--floor", "1.25", "--target", "1.3")
+        await command(home, "guard", "add", borrower, *arguments)
+        keeper = KeeperProcess(0, home, port, 0, guard=reaper)
+        await keeper.start()
+        stack.push_async_callback(keeper.stop)
+        await _ready(keeper)
         await trio.sleep(AFTER_S)
-        faults = _of_chains(anvils[1], anvils[2], urgent)
+        faults = _chain_faults(anvils[1], anvils[2], urgent)
         faults.append(
             Fault(
                 "guard_funds",
@@ -229,24 +229,24 @@ async def alone(folder: Path, receiver: Receiver) -> bool:
         return await play(faults, receiver)
 
 
-def _of_chains(one: Anvil, other: Anvil, urgent: str) -> list[Fault]:
+def _chain_faults(first: Anvil, other: Anvil, urgent: str) -> list[Fault]:
     """Return the faults of chains and of gas balances.
 
     Each uses its own chain, because an alert that recurs within minutes takes longer to clear.
     """
-    ice = frozen(one)
+    suspension = frozen(first)
 
     async def freeze() -> None:
-        ice.__enter__()
+        suspension.__enter__()
 
     async def thaw() -> None:
-        ice.__exit__(None, None, None)
+        suspension.__exit__(None, None, None)
 
     def mining(seconds: int) -> Act:
         return partial(other.rpc.call, "evm_setIntervalMining", [seconds])
 
     def holds(wei: int) -> Act:
-        return partial(one.rpc.call, "anvil_setBalance", [urgent, hex(wei)])
+        return partial(first.rpc.call, "anvil_setBalance", [urgent, hex(wei)])
 
     silent = "A chain cannot be read", "The chain is read again"
     return [
@@ -272,26 +272,26 @@ async def member(folder: Path, receiver: Receiver) -> bool:
             await first.start()
             await _ready(first)
             await trio.sleep(AFTER_S)
-            done = await play(_of_keepers(cluster, feeds), receiver)
+            done = await play(_network_faults(cluster, feeds), receiver)
             nursery.cancel_scope.cancel()
     return done
 
 
-def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
+def _network_faults(cluster: Cluster, feeds: Feeds) -> list[Fault]:
     """Return the faults of prices and of the other keepers."""
     others = cluster.keepers[2:]
 
     async def leave() -> None:
-        for one in others:
-            one.kill()
-            assert one.process is not None
-            await one.process.wait()
+        for keeper in others:
+            keeper.kill()
+            assert keeper.process is not None
+            await keeper.process.wait()
 
     async def come_back() -> None:
-        for one in others:
-            await one.start()
+        for keeper in others:
+            await keeper.start()
         with trio.fail_after(TIMEOUT_S):  # one more makes a quorum
-            while not any([await one.ready() for one in others]):  # noqa: ASYNC110
+            while not any([await keeper.ready() for keeper in others]):  # noqa: ASYNC110
                 await trio.sleep(0.1)
 
     return [
@@ -299,8 +299,8 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
             "breaker",
             "A breaker has tripped",
             "The breaker has been reset",
-            partial(_shown, cluster, feeds, -200_000, True),
-            partial(_shown, cluster, feeds, 250_000, False),
+            partial(_move_price_and_wait, cluster, feeds, -200_000, True),
+            partial(_move_price_and_wait, cluster, feeds, 250_000, False),
         ),
         Fault(
             "quorum", "Consensus has no quorum", "Consensus has a quorum again", leave, come_back
@@ -308,7 +308,9 @@ def _of_keepers(cluster: Cluster, feeds: Feeds) -> list[Fault]:
     ]
 
 
-async def _shown(cluster: Cluster, feeds: Feeds, change_ppm: int, tripped: bool) -> None:
+async def _move_price_and_wait(
+    cluster: Cluster, feeds: Feeds, change_ppm: int, tripped: bool
+) -> None:
     """Move the price, and wait until the keepers agree that the breaker has tripped or reset."""
     await feeds.move(MARKET, change_ppm)
     with trio.fail_after(TIMEOUT_S):
@@ -316,19 +318,19 @@ async def _shown(cluster: Cluster, feeds: Feeds, change_ppm: int, tripped: bool)
             await trio.sleep(0.1)
 
 
-async def _tripped(one: KeeperProcess) -> bool:
-    page: Any = await get_json("127.0.0.1", one.http_port, "/overview")
+async def _tripped(keeper: KeeperProcess) -> bool:
+    page: Any = await get_json("127.0.0.1", keeper.http_port, "/overview")
     return bool(page["risk"]["breakers"])
 
 
 async def main() -> int:
     """Print the figures; return 1 if a goal is missed."""
-    receiver, held = Receiver(), []
-    for measure in (alone, member):
+    receiver, goals_met = Receiver(), []
+    for measure in (standalone, member):
         with tempfile.TemporaryDirectory() as folder:
-            held.append(await measure(Path(folder), receiver))
+            goals_met.append(await measure(Path(folder), receiver))
     receiver.close()
-    return int(not all(held))
+    return int(not all(goals_met))
 
 
 if __name__ == "__main__":

@@ -73,14 +73,16 @@ async def _cost(tick_ms: int, seconds: float) -> Cost:
             Path(folder), CACHE, keepers=4, chains=2, announce=progress, tick_ms=tick_ms
         ) as cluster:
             await liquidation.run(cluster, liquidation.Options(shock_ppm=0, kill=False), progress)
-            pids = [one.process.pid for one in cluster.keepers if one.process is not None]
-            one = cluster.keepers[0]
-            before, first, start = sum(map(cpu_s, pids)), await _view_of(one), time.monotonic()
-            pace: list[float] = []
+            pids = [
+                process.process.pid for process in cluster.keepers if process.process is not None
+            ]
+            keeper = cluster.keepers[0]
+            before, first, start = sum(map(cpu_s, pids)), await _view_of(keeper), time.monotonic()
+            recovery_times: list[float] = []
             with trio.move_on_after(seconds):
-                await watch_pace(pace)
-            recovery = fmean(pace)
-            spent, views = sum(map(cpu_s, pids)) - before, await _view_of(one) - first
+                await watch_pace(recovery_times)
+            recovery = fmean(recovery_times)
+            spent, views = sum(map(cpu_s, pids)) - before, await _view_of(keeper) - first
             took, memory = time.monotonic() - start, max(map(resident_mb, pids))
             return Cost(spent / took / len(pids) / recovery, views / took, memory, recovery)
 
@@ -122,7 +124,7 @@ async def _shock_s(traders: int) -> float:
 
 
 def shock() -> None:
-    """Ten times the traders, sixteen times the liquidations."""
+    """Compare 600 traders with 60, which gives sixteen times the liquidations."""
     few, many = trio.run(_shock_s, 60), trio.run(_shock_s, 600)
     figure("network.shock.60", few, "s")
     figure("network.shock.600", many, "s")
@@ -130,7 +132,7 @@ def shock() -> None:
 
 
 def crowd() -> None:
-    """More than thirty times the traders."""
+    """Measure a shock with 2,000 traders."""
     at_most("network.crowd.2000", trio.run(_shock_s, 2_000), "s", 60)
 
 
@@ -138,8 +140,10 @@ async def _sealed_s(size: int) -> float:
     """Return how long so many keepers take to seal a view, from their start."""
     start = time.monotonic()
 
-    def sealed(seen: object) -> bool:
-        return isinstance(seen, dict) and all(one.get("sealed_view", 0) for one in seen.values())
+    def sealed(statuses: object) -> bool:
+        return isinstance(statuses, dict) and all(
+            status.get("sealed_view", 0) for status in statuses.values()
+        )
 
     async def run(cluster: Cluster) -> None:
         await cluster.wait("a sealed view", sealed, 300)
@@ -184,13 +188,15 @@ async def _loaded(processes: int, seconds: float) -> tuple[int, int, float]:
                     break
                 before = now
             took = time.monotonic() - calm
-            seen = [await keeper.status() or {} for keeper in cluster.keepers]
-            refused = sum(peer["standing"] != "good" for one in seen for peer in one["peers"])
+            statuses = [await keeper.status() or {} for keeper in cluster.keepers]
+            refused = sum(
+                peer["standing"] != "good" for status in statuses for peer in status["peers"]
+            )
             return refused, views, took
 
 
 def load() -> None:
-    """A busy machine."""
+    """Measure refused members and recovery time on an overloaded machine."""
     refused, views, took = trio.run(_loaded, LOAD, LOAD_S)
     at_most("network.load.refused", refused, "members", 0)
     at_least("network.load.views", views, "views", LOAD_S / 60)
@@ -232,10 +238,10 @@ async def _restarted(processes: int) -> tuple[int, int]:
                     await keeper.start()
             first = await _view_of(cluster.keepers[0])
             await trio.sleep(AFTER_LOAD_S)
-            seen = (await cluster.wait("every status", lambda _: True, 10)).values()
-            newest = max(one["final_view"] for one in seen)
-            gap = newest - min(one["sealed_view"] for one in seen)
-            return gap, min(one["final_view"] for one in seen) - first
+            statuses = (await cluster.wait("every status", lambda _: True, 10)).values()
+            newest = max(status["final_view"] for status in statuses)
+            gap = newest - min(status["sealed_view"] for status in statuses)
+            return gap, min(status["final_view"] for status in statuses) - first
 
 
 def restart() -> None:

@@ -1,4 +1,4 @@
-"""How long a newcomer waits from `keeper init` to a first decision on a chain with a real Aave."""
+"""Measure the time from `keeper init` to the first decision, on a chain with real Aave."""
 
 import tempfile
 import time
@@ -17,12 +17,12 @@ MAX_S = 120
 async def measure(home: Path) -> None:
     """Type the README's lines after the setup, and print what each takes."""
     _, init, add, _ = lines()
-    async with newcomer(ensure_anvil(CACHE), home) as somebody:
+    async with newcomer(ensure_anvil(CACHE), home) as user:
         began = last = time.monotonic()
         for name, work in (
-            ("init", lambda: somebody.types(somebody.init(init))),
-            ("venue_add", lambda: somebody.types(add)),
-            ("run_to_decision", somebody.decides),
+            ("init", lambda: user.types(user.init(init))),
+            ("venue_add", lambda: user.types(add)),
+            ("run_to_decision", user.decides),
         ):
             await work()
             now = time.monotonic()

@@ -92,23 +92,31 @@ async def keeper(
 
 async def idle(keepers: Sequence[Keeper]) -> list[bool]:
     """Count the billed calls of keepers that have nothing to do."""
-    for one in keepers:
-        one.base.meter.reset()
-        one.arbitrum.meter.reset()
+    for instance in keepers:
+        instance.base.meter.reset()
+        instance.arbitrum.meter.reset()
     await trio.sleep(IDLE_S)
     goals = []
-    for one in keepers:
-        reads = [row.began for row in one.base.meter.timeline if "eth_call" in row.methods]
+    for instance in keepers:
+        reads = [row.began for row in instance.base.meter.timeline if "eth_call" in row.methods]
         goals += [
-            at_most(f"night_calls_base_{one.name}", one.base.meter.calls_a_day(), "a day", 20_000),
             at_most(
-                f"night_calls_funds_chain_{one.name}",
-                one.arbitrum.meter.calls_a_day(),
+                f"night_calls_base_{instance.name}",
+                instance.base.meter.calls_a_day(),
+                "a day",
+                20_000,
+            ),
+            at_most(
+                f"night_calls_funds_chain_{instance.name}",
+                instance.arbitrum.meter.calls_a_day(),
                 "a day",
                 1_000,
             ),
             at_most(
-                f"night_read_interval_{one.name}", (reads[-1] - reads[0]) / (len(reads) - 1), "s", 5
+                f"night_read_interval_{instance.name}",
+                (reads[-1] - reads[0]) / (len(reads) - 1),
+                "s",
+                5,
             ),
         ]
     return goals
@@ -127,21 +135,23 @@ async def rescue(stage: Stage, keepers: Sequence[Keeper]) -> list[bool]:
     took: dict[str, float] = {}
     while len(took) < len(keepers) and trio.current_time() - fell < RESCUE_S:
         await trio.sleep(0.25)
-        for one in keepers:
-            if one.name not in took and await stage.aave.health(one.owner) > 14 * 10**17:
-                took[one.name] = trio.current_time() - fell
+        for instance in keepers:
+            if instance.name not in took and await stage.aave.health(instance.owner) > 14 * 10**17:
+                took[instance.name] = trio.current_time() - fell
     goals = []
-    for one in keepers:
-        goals.append(at_least(f"night_rescued_{one.name}", one.name in took, "", 1))
-        if one.name in took:
-            figure(f"night_rescue_{one.name}", took[one.name], "s")
+    for instance in keepers:
+        goals.append(at_least(f"night_rescued_{instance.name}", instance.name in took, "", 1))
+        if instance.name in took:
+            figure(f"night_rescue_{instance.name}", took[instance.name], "s")
             sends = [
-                row for row in one.base.meter.timeline if "eth_sendRawTransaction" in row.methods
+                row
+                for row in instance.base.meter.timeline
+                if "eth_sendRawTransaction" in row.methods
             ]
             batched = sends[0].methods.count("eth_sendRawTransaction") > 1
             repayment = 0 if batched else 1  # the approval is sent first
-            trips = one.base.meter.round_trips(fell, repayment)
-            goals.append(at_most(f"night_round_trips_{one.name}", trips, "", 4))
+            trips = instance.base.meter.round_trips(fell, repayment)
+            goals.append(at_most(f"night_round_trips_{instance.name}", trips, "", 4))
     await stage.price(2_000)
     return goals
 
@@ -156,7 +166,7 @@ async def processes(folder: Path) -> list[bool]:
             groups = [(plan, [owner]) for plan, owner in zip(FREE_PLANS, firsts, strict=False)]
             groups.append((FREE_PLANS[0], [firsts[-1], *owners[:99]]))
             keepers = [
-                await stack.enter_async_context(keeper(stage, folder, *one)) for one in groups
+                await stack.enter_async_context(keeper(stage, folder, *group)) for group in groups
             ]
             goals = await idle(keepers) + await rescue(stage, keepers)
         async with keeper(stage, folder, "alchemy-paid", [last, *owners[: MANY - 1]]) as large:

@@ -35,15 +35,15 @@ def load(browser: Browser, url: str) -> float:
 async def main() -> None:
     """Measure."""
     with tempfile.TemporaryDirectory() as folder:
-        shops = []
+        dashboards = []
         for traders in (ACCOUNTS, FEW):
             home = Path(folder) / str(traders)
             home.mkdir()
-            shops.append(DashboardFixture(home, traders))
-            shops[-1].report()
-            shops[-1].poll()
-        shop, small = shops
-        async with served(shop.overview) as url, served(small.overview) as other:
+            dashboards.append(DashboardFixture(home, traders))
+            dashboards[-1].report()
+            dashboards[-1].poll()
+        large, small = dashboards
+        async with served(large.overview) as url, served(small.overview) as other:
 
             def visit() -> tuple[list[float], list[float], float]:
                 with chromium(Path(folder)) as browser:
@@ -51,9 +51,9 @@ async def main() -> None:
                     times = [load(browser, url) for _ in range(5)]
                     spent = 0.0
                     for _ in range(LOOKS):
-                        trio.from_thread.run_sync(shop.view)
+                        trio.from_thread.run_sync(large.view)
                         started = time.process_time()
-                        trio.from_thread.run_sync(shop.poll)
+                        trio.from_thread.run_sync(large.poll)
                         time.sleep(POLL_S)
                         spent += time.process_time() - started
                     return few, times, spent / (LOOKS * POLL_S)

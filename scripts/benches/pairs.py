@@ -57,26 +57,26 @@ def path_through(
 
 def crash_outcomes(*, mirrored: bool, paths: int = 10, seed: int = 1) -> list[PairOutcome]:
     """Replay all crash days."""
-    found = []
+    outcomes = []
     for file in sorted(DATA.glob("*_USD_????-??-??.json*.xz")):
         candles, rng = candles_in(file), np.random.default_rng(seed)
         for _ in range(paths * (WICK not in file.name)):
             path = path_through(candles, rng, mirrored=mirrored)
             starts = np.linspace(0, len(path.prices) // 5, 10)
-            found += [replay_pair(path, int(start), PairTerms()) for start in starts]
-    return found
+            outcomes += [replay_pair(path, int(start), PairTerms()) for start in starts]
+    return outcomes
 
 
 def ordinary_outcomes(days_held: int) -> list[PairOutcome]:
     """Open a pair on every day, and hold it for some days if no crash day is among them."""
     candles, rng = candles_in(DATA / MONTHS), np.random.default_rng(1)
     days = candles[:, 0].astype(np.int64).astype("datetime64[ms]").astype("datetime64[D]")
-    found = []
+    outcomes = []
     for day in np.unique(days)[: 1 - days_held or None]:
         if not any(day <= np.datetime64(crash) < day + days_held for crash in CRASH_DAYS_IN_MONTHS):
-            held = candles[(day <= days) & (days < day + days_held)]
-            found.append(replay_pair(path_through(held, rng), 0, PairTerms()))
-    return found
+            holding_period = candles[(day <= days) & (days < day + days_held)]
+            outcomes.append(replay_pair(path_through(holding_period, rng), 0, PairTerms()))
+    return outcomes
 
 
 def main() -> int:

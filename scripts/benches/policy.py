@@ -41,10 +41,10 @@ BOOTS = 15
 BUDGET_MS = 200
 TRIES = 4
 RUNS = 1_000
-ALONE = 60
+SINGLE_CORE_RUNS = 60
 """Runs on one core, before and again after those on all."""
 EVENING = Settings(first=1_260, ticks=240)
-"""Of a day of minutes: its fall, and what comes before and after."""
+"""The part of a day of one-minute ticks that surrounds its price fall."""
 MAX_RECOVERIES = 7.1
 """CPU of one tick over 1,000 accounts: a third of the 21.4 that 0.1.0 took on the same day."""
 
@@ -76,10 +76,10 @@ def view_of(accounts: int, tasks: int, number: int) -> MarketView:
 def quietest(times: list[float], window: int) -> float:
     """Return the lowest median of consecutive measurements, to approximate an idle machine."""
     windows = [sorted(times[at : at + window]) for at in range(0, len(times), window)]
-    return min(one[len(one) // 2] for one in windows)
+    return min(samples[len(samples) // 2] for samples in windows)
 
 
-async def through_the_pipe(accounts: int, tasks: int, goal_ms: float) -> None:
+async def decision_latency(accounts: int, tasks: int, goal_ms: float) -> None:
     """Measure decisions of the built-in policy in its child."""
     host = PolicyHost(PolicySpec("liquidation", "policies.liquidation:Liquidation", budget_ms=5000))
     views = [view_of(accounts, tasks, number) for number in range(1, ROUNDS + 1)]
@@ -98,7 +98,7 @@ async def through_the_pipe(accounts: int, tasks: int, goal_ms: float) -> None:
 
 
 async def boots() -> None:
-    """Measure from nothing to a policy that is ready."""
+    """Measure the time to start a policy process."""
     times = []
     for _ in range(BOOTS):
         host = PolicyHost(PolicySpec("liquidation", "policies.liquidation:Liquidation"))
@@ -139,7 +139,7 @@ class Lag:
             self.worst = max(self.worst, trio.current_time() - before - 0.001)
 
 
-async def sins() -> None:
+async def hostile_policies() -> None:
     """Measure the event loop's lag under each hostile policy; the best of a few tries counts."""
     from keeper.cli.run import tune_garbage_collector  # the other parts measure memory
 
@@ -147,14 +147,17 @@ async def sins() -> None:
     view, worst = view_of(100, 20, 1), 0.0
     for name, decision, cause in SINS:
         tries = [
-            await sin(name, {"budget_ms": 1500, **decision}, cause, view) for _ in range(TRIES)
+            await hostile_policy_lag(name, {"budget_ms": 1500, **decision}, cause, view)
+            for _ in range(TRIES)
         ]
         at_most(f"policy_lag_{name.lower()}", min(tries), "ms", 20)
         worst = max(worst, min(tries))
     at_most("policy_lag_of_the_worst_sin", worst, "ms", 20)
 
 
-async def sin(name: str, decision: dict[str, int], cause: str, view: MarketView) -> float:
+async def hostile_policy_lag(
+    name: str, decision: dict[str, int], cause: str, view: MarketView
+) -> float:
     """Return the loop's lag while one hostile policy is started, asked twice and ended."""
     budget_ms, mem_mb = decision["budget_ms"], decision.get("mem_mb", 0)
     spec = PolicySpec(name, plugin(name), budget_ms=budget_ms, mem_mb=mem_mb)
@@ -209,15 +212,15 @@ async def day(folder: Path) -> None:
     small = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss
     yardstick, before, started = recovery_us(), children_cpu(), time.perf_counter()
     score = await run_policy(spec_of("liquidation"), record, Settings(), ticks)
-    wall, taken = time.perf_counter() - started, children_cpu() - before
+    wall, cpu_s = time.perf_counter() - started, children_cpu() - before
     yardstick = (yardstick + recovery_us()) / 2
     large = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss
     figure("policy_backtest_views", score.ticks, "views", ">= 86400", score.ticks >= 86_400)
     figure("policy_backtest_executed", score.executed, "tasks", ">= 1", score.executed >= 1)
     figure("policy_backtest_day_wall", wall, "s")
-    at_most("policy_backtest_day_1000_accounts_one_core", taken, "s", 40)
-    figure("policy_backtest_tick_accounts", ticks * 1_000 / taken, "a second")
-    per_tick = taken / ticks * 1e6 / yardstick
+    at_most("policy_backtest_day_1000_accounts_one_core", cpu_s, "s", 40)
+    figure("policy_backtest_tick_accounts", ticks * 1_000 / cpu_s, "a second")
+    per_tick = cpu_s / ticks * 1e6 / yardstick
     at_most("policy_backtest_tick", per_tick, "ECDSA recoveries", MAX_RECOVERIES)
     at_most("policy_backtest_memory_of_4_times_the_ticks", large / small, "times", 1.15)
 
@@ -234,8 +237,8 @@ def sweep(record: Path, runs: int, at_once: int) -> float:
     """Run so many settings, and return the CPU seconds that they took."""
     before = children_cpu()
     choices = {"min_profit": [10**3 * number for number in range(runs)]}
-    found = policies.sweep(record, "closer", choices, at_once=at_once, settings=EVENING)
-    assert len({row["min_profit"] for row in found.rows}) == runs
+    results = policies.sweep(record, "closer", choices, at_once=at_once, settings=EVENING)
+    assert len({row["min_profit"] for row in results.rows}) == runs
     return children_cpu() - before
 
 
@@ -248,18 +251,18 @@ def sweeps(folder: Path) -> None:
     series_of(folder / "day.csv")
     record = folder / "small.fkrec"
     convert(folder / "day.csv", record, 100, 1, 60_000)
-    alone = sweep(record, ALONE, 1)
-    held = [resource.getrusage(who).ru_maxrss for who in (0, resource.RUSAGE_CHILDREN)]
+    alone = sweep(record, SINGLE_CORE_RUNS, 1)
+    peaks = [resource.getrusage(scope).ru_maxrss for scope in (0, resource.RUSAGE_CHILDREN)]
     idle, own, started = idle_s(), time.process_time(), time.perf_counter()
-    taken = sweep(record, RUNS, cores())
+    cpu_s = sweep(record, RUNS, cores())
     idle, own, wall = idle_s() - idle, time.process_time() - own, time.perf_counter() - started
-    held_now = [resource.getrusage(who).ru_maxrss for who in (0, resource.RUSAGE_CHILDREN)]
-    alone += sweep(record, ALONE, 1)
+    peaks_after = [resource.getrusage(scope).ru_maxrss for scope in (0, resource.RUSAGE_CHILDREN)]
+    alone += sweep(record, SINGLE_CORE_RUNS, 1)
     figure("policy_sweep_wall_of_1000_runs", wall, "s")
-    scaling = RUNS / (taken + idle) / (2 * ALONE / alone)
+    scaling = RUNS / (cpu_s + idle) / (2 * SINGLE_CORE_RUNS / alone)
     at_least("policy_sweep_scaling", scaling, "of the cores", 0.9)
-    at_most("policy_sweep_done_for_all", own / (taken - own), "of a run", 0.05)
-    growth = max(now / before for now, before in zip(held_now, held, strict=True))
+    at_most("policy_sweep_done_for_all", own / (cpu_s - own), "of a run", 0.05)
+    growth = max(now / before for now, before in zip(peaks_after, peaks, strict=True))
     at_most("policy_sweep_memory_of_1000_runs", growth, "times 60", 1.15)
 
 
@@ -274,12 +277,12 @@ async def measure(part: str) -> None:
             case "sweeps":
                 sweeps(Path(name))
             case "host":
-                await through_the_pipe(100, 5, 0.3)
-                await through_the_pipe(5_000, 50, 6.0)
+                await decision_latency(100, 5, 0.3)
+                await decision_latency(5_000, 50, 6.0)
                 await boots()
                 await kills()
             case _:
-                await sins()
+                await hostile_policies()
 
 
 if __name__ == "__main__":

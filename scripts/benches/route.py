@@ -49,24 +49,24 @@ def cpu(run: Callable[[], T], times: int = 3) -> tuple[float, T]:
 def network(pools: int, tokens: int, weighted: bool, seed: int = 1) -> Problem:
     """Return products as CFMMRouter.jl's bench makes them, or half products, half weighted."""
     rng = np.random.default_rng(seed)
-    made: list[Pool] = []
+    generated: list[Pool] = []
     for place in range(pools):
         first, second = map(int, rng.choice(tokens, 2, replace=False))
         low, high = (100, 200) if weighted else (1, 1000)
         reserves = (float(rng.uniform(low, high)), float(rng.uniform(low, high)))
         gamma = 0.997 if weighted or rng.integers(2) else 1.0
         if weighted and place % 2:
-            made.append(WeightedPool((first, second), reserves, (0.8, 0.2), gamma))
+            generated.append(WeightedPool((first, second), reserves, (0.8, 0.2), gamma))
         else:
-            made.append(ConstantProduct((first, second), reserves, gamma))
-    return arbitrage(tuple(map(float, rng.uniform(0.1, 1.0, tokens))), tuple(made))
+            generated.append(ConstantProduct((first, second), reserves, gamma))
+    return arbitrage(tuple(map(float, rng.uniform(0.1, 1.0, tokens))), tuple(generated))
 
 
 def ticked(pools: int, tokens: int, seed: int = 1) -> Problem:
     """Return Uniswap v3 pools of five ranges each, near the prices of their tokens."""
     rng = np.random.default_rng(seed)
     prices = rng.uniform(0.1, 1.0, tokens)
-    made: list[Pool] = []
+    generated: list[Pool] = []
     for _ in range(pools):
         first, second = map(int, rng.choice(tokens, 2, replace=False))
         price = float(prices[first] / prices[second] * rng.uniform(0.9, 1.1))
@@ -75,15 +75,15 @@ def ticked(pools: int, tokens: int, seed: int = 1) -> Problem:
             Range(float(low), float(high), float(rng.uniform(100, 2000)))
             for low, high in pairwise(edges)
         )
-        made.append(ConcentratedPool((first, second), price, ranges, 0.997))
-    return arbitrage(tuple(map(float, prices)), tuple(made))
+        generated.append(ConcentratedPool((first, second), price, ranges, 0.997))
+    return arbitrage(tuple(map(float, prices)), tuple(generated))
 
 
 def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], RebalancingProblem]:
     """Return a seeded bridge network and a task: half of the chains have, half need."""
     rng = np.random.default_rng(seed)
     kinds = list(BridgeClass)
-    made = []
+    routes = []
     for bridge in range(bridges):
         kind = kinds[bridge % len(kinds)]
         slow = (7_200_000, 1_800_000, 300_000, 60_000)[kind]
@@ -92,7 +92,7 @@ def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], Rebal
                 if origin == other or rng.random() > 0.6:
                     continue
                 late = int(slow * rng.uniform(0.5, 1.5))
-                made.append(
+                routes.append(
                     Lane(
                         bytes([bridge + 1]) * 20,
                         ChainId(origin + 1),
@@ -115,11 +115,11 @@ def lanes(chains: int, bridges: int, seed: int) -> tuple[tuple[Lane, ...], Rebal
     surplus = tuple((ChainId(at + 1), total * 3 // (2 * half)) for at in range(half))
     gas = tuple((ChainId(at + 1), int(rng.integers(1, 40)) * 10**6) for at in range(chains))
     exposure = tuple((bytes([at + 1]) * 32, total * 2 // 3) for at in range(min(bridges, 5)))
-    cases = scenarios(hazards_of(made))
+    cases = scenarios(hazards_of(routes))
     task = RebalancingProblem(
         surplus, need, 10_000_000, gas, exposure, cases, 950_000, total // 2, 50_000
     )
-    return tuple(made), task
+    return tuple(routes), task
 
 
 def pools() -> None:
@@ -129,12 +129,14 @@ def pools() -> None:
         "mixed": network(10_000, 200, True),
         "ticks": ticked(10_000, 200),
     }
-    for kind, made in mixes.items():
-        market = market_of(made)
-        spent, found = cpu(partial(solve_dual, market))
+    for kind, mix in mixes.items():
+        market = market_of(mix)
+        spent, solution = cpu(partial(solve_dual, market))
         at_most(f"route.dual.{kind}.10000", spent * 1e3, "ms", 15.0)
-        at_most(f"route.dual.{kind}.10000.gap", abs(found.gap) * 1e9, "ppb", OPTIMALITY_GAP * 1e9)
-        figure(f"route.dual.{kind}.10000.shortfall", found.shortfall * 1e9, "ppb")
+        at_most(
+            f"route.dual.{kind}.10000.gap", abs(solution.gap) * 1e9, "ppb", OPTIMALITY_GAP * 1e9
+        )
+        figure(f"route.dual.{kind}.10000.shortfall", solution.shortfall * 1e9, "ppb")
     market = market_of(network(4_642, 136, True))
     dual, first = cpu(partial(solve_dual, market))
     conic, second = cpu(partial(solve_conic, market), 1)
@@ -144,8 +146,8 @@ def pools() -> None:
     gap = abs(first.value - second.value) / abs(second.value)
     at_most("route.dual_against_clarabel.4642", gap * 1e9, "ppb", 1000)
     problem = network(4_642, 136, True)
-    found = solve_dual(market_of(problem))
-    sealed = certify(problem, found, int(found.value))
+    solution = solve_dual(market_of(problem))
+    sealed = certify(problem, solution, int(solution.value))
     spent, fault = cpu(partial(lambda: (check_bound(problem, sealed),)))
     figure("route.check.4642", spent * 1e3, "ms", "", fault == (None,))
 
@@ -156,9 +158,9 @@ def moves() -> None:
         times, optimal = [], 0
         for seed in range(5):
             offered, task = lanes(chains, bridges, seed)
-            spent, found = cpu(partial(rebalance, offered, task), 1)
+            spent, plan = cpu(partial(rebalance, offered, task), 1)
             times.append(spent)
-            optimal += found.status == "optimal"
+            optimal += plan.status == "optimal"
         name = f"route.milp.{chains}x{bridges}"
         at_most(f"{name}.median", sorted(times)[2], "s", limit)
         at_most(f"{name}.worst", max(times), "s", limit)

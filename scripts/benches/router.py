@@ -20,12 +20,12 @@ def main() -> None:
     totals = [0, 0]
     for day in days:
         name = Path(day).name.partition(".")[0].replace("-", "_").lower()
-        (ours,), (simple,) = policies.run(day, "routing", BASELINE).scores
-        for label, score in (("routing", ours), ("baseline", simple)):
+        (routing,), (simple,) = policies.run(day, "routing", BASELINE).scores
+        for label, score in (("routing", routing), ("baseline", simple)):
             figure(f"{name}_{label}_net", score.net / 1e6, "USD")
             figure(f"{name}_{label}_missed", score.lost, "liquidations")
-        at_least(f"{name}_ratio", ours.net / simple.net, "times", 0.99)
-        totals = [totals[0] + ours.net, totals[1] + simple.net]
+        at_least(f"{name}_ratio", routing.net / simple.net, "times", 0.99)
+        totals = [totals[0] + routing.net, totals[1] + simple.net]
     at_least("total_ratio", totals[0] / totals[1], "times", 1)
 
 

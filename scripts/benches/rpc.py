@@ -73,12 +73,12 @@ def ledger() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         direct = max(direct_commits_per_second(folder) for _ in range(RUNS))
-        one = max(trio.run(writes_per_second, folder, 1) for _ in range(RUNS))
+        single = max(trio.run(writes_per_second, folder, 1) for _ in range(RUNS))
         many = max(trio.run(writes_per_second, folder, WRITERS) for _ in range(RUNS))
     figure("ledger: durable writes, one writer, direct commits", direct, "1/s")
-    figure("ledger: durable writes, one writer, group commit", one, "1/s")
+    figure("ledger: durable writes, one writer, group commit", single, "1/s")
     at_least(f"ledger: durable writes, {WRITERS} writers", many, "1/s", 5_000)
-    at_least(f"ledger: {WRITERS} writers against one", many / max(one, direct), "×", 3)
+    at_least(f"ledger: {WRITERS} writers against one", many / max(single, direct), "×", 3)
 
 
 if __name__ == "__main__":

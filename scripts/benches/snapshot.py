@@ -108,12 +108,12 @@ def npm_peer(rows: list[list[str]]) -> dict[str, object] | None:
         subprocess.run([npm, "install", "--no-audit", "--no-fund", package], cwd=folder, check=True)
     script = folder / "bench.mjs"
     script.write_text(NODE_SCRIPT)
-    return ask([node, str(script)], {"kinds": KINDS, "rows": rows})
+    return run_peer([node, str(script)], {"kinds": KINDS, "rows": rows})
 
 
 def python_peer(python: str, module: str, rows: list[list[str]]) -> dict[str, object]:
     """Return the measurements of a Python peer."""
-    return ask([python, "-c", PYTHON_SCRIPT], {"kinds": KINDS, "rows": rows, "module": module})
+    return run_peer([python, "-c", PYTHON_SCRIPT], {"kinds": KINDS, "rows": rows, "module": module})
 
 
 def multiproof_python() -> str | None:
@@ -129,7 +129,7 @@ def multiproof_python() -> str | None:
     return str(python)
 
 
-def ask(command: list[str], data: dict[str, object]) -> dict[str, object]:
+def run_peer(command: list[str], data: dict[str, object]) -> dict[str, object]:
     """Return the JSON a peer prints."""
     done = subprocess.run(
         command, input=json.dumps(data), capture_output=True, text=True, check=True, timeout=300
@@ -144,26 +144,26 @@ def peers() -> None:
     book = _books.book(LEAVES)
     rows = rows_of(book)
     leaves = state_leaves(book)
-    roots = {"0x" + merkle_root(given).hex() for given in (leaves, sorted(leaves))}
-    ours = best_cpu(lambda: merkle_root(state_leaves(book)))
-    figure("snapshot.tree.10k", ours * 1_000, "ms")
+    roots = {"0x" + merkle_root(ordering).hex() for ordering in (leaves, sorted(leaves))}
+    own_s = best_cpu(lambda: merkle_root(state_leaves(book)))
+    figure("snapshot.tree.10k", own_s * 1_000, "ms")
     multiproof = multiproof_python()
-    found = {
+    peer_results = {
         "npm": (npm_peer(rows), 40.0),
         "multiproof": (python_peer(multiproof, "multiproof", rows) if multiproof else None, 25.0),
         "murky": (python_peer(sys.executable, "murky_tree", rows), 8.0),
     }
-    for name, (peer, goal) in found.items():
+    for name, (peer, goal) in peer_results.items():
         if peer is None:
             sys.stderr.write(f"{name} is not available here\n")
             at_least(f"snapshot.tree.10k.vs_{name}", 0.0, "x", goal)
             continue
         assert peer["root"] in roots, f"{name} finds another root"  # multiproof always sorts
-        at_least(f"snapshot.tree.10k.vs_{name}", float(str(peer["seconds"])) / ours, "x", goal)
+        at_least(f"snapshot.tree.10k.vs_{name}", float(str(peer["seconds"])) / own_s, "x", goal)
     tree = Tree(state_leaves(book))
     proof = best_cpu(lambda: [tree.proof(i * 37) for i in range(200)]) / 200
     figure("snapshot.proof", proof * 1e6, "us")
-    npm = found["npm"][0]
+    npm = peer_results["npm"][0]
     if npm is not None:
         figure("snapshot.proof.vs_npm", float(str(npm["proof"])) / proof, "x")
     leaf = tree.leaf(5)
@@ -187,11 +187,11 @@ def incremental() -> None:
         tree.update(changes)
         best = min(best, time.process_time() - start)
     at_most("snapshot.update.1000_of_1M", best * 1_000, "ms", 10.0)
-    one = best_cpu(lambda: tree.update({5: keccak(str(time.process_time()).encode())}))
-    figure("snapshot.update.1_of_1M", one * 1e6, "us")
+    single_update_s = best_cpu(lambda: tree.update({5: keccak(str(time.process_time()).encode())}))
+    figure("snapshot.update.1_of_1M", single_update_s * 1e6, "us")
 
 
-def coin(net: ClearingEnv, number: int, amount: int) -> IndexedLog:
+def balance_log(net: ClearingEnv, number: int, amount: int) -> IndexedLog:
     """Return the log that sets an account's balance of a token."""
     topics = (BALANCE, trader(number), net.token(A).rjust(32, b"\0"))
     return IndexedLog(address(A, "Vault"), topics, encode(["uint256"], [amount]))
@@ -205,8 +205,10 @@ def crowd(traders: int, resting: int = 0) -> ClearingEnv:
         size = 10**8 if i % 2 else -(10**8)
         values = encode(["int256"] * 3, [size, -20 * size, 0])
         positions.append(IndexedLog(address(B, "Perps"), (POSITION, trader(i), ETH), values))
-    held = [(i, 1_000 * USD if i < traders else 1) for i in range(traders + resting)]
-    net.chains[A].table = net.chains[A].table.apply([coin(net, *one) for one in held])
+    balances = [(i, 1_000 * USD if i < traders else 1) for i in range(traders + resting)]
+    net.chains[A].table = net.chains[A].table.apply(
+        [balance_log(net, *balance) for balance in balances]
+    )
     net.chains[B].table = net.chains[B].table.apply(positions)
     open_requests(net, range(traders, traders + resting))
     net.view()  # registers the new accounts
@@ -245,7 +247,9 @@ def dust(count: int = 20_000) -> None:
         net.prices[USDC] += 100
 
     def deposit(number: int, amount: int, net: ClearingEnv) -> None:
-        net.chains[A].table = net.chains[A].table.apply([coin(net, number + net.number, amount)])
+        net.chains[A].table = net.chains[A].table.apply(
+            [balance_log(net, number + net.number, amount)]
+        )
 
     changes: dict[str, Callable[[ClearingEnv], None]] = {
         "quiet": lambda net: None,

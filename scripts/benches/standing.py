@@ -30,13 +30,13 @@ def cpu_ms(run: Callable[[], T], times: int = 5) -> tuple[T, float]:
     runs = []
     for _ in range(times):
         start = time.process_time()
-        found = run()
-        runs.append((time.process_time() - start, found))
-    best, found = min(runs, key=lambda each: each[0])
-    return found, best * 1e3
+        result = run()
+        runs.append((time.process_time() - start, result))
+    best, result = min(runs, key=lambda timing: timing[0])
+    return result, best * 1e3
 
 
-def checked(text: str) -> str | None:
+def verification_error(text: str) -> str | None:
     """Return the verification error of a file, or None."""
     return fault(read_file(text), GROUP_KEY)
 
@@ -51,19 +51,19 @@ def main() -> None:
     book = sheet(ACCOUNTS, rich=34)
     _, sealing = cpu_ms(lambda: merkle_root([row.leaf(EPOCH) for row in book.rows]))
     at_most("standing.keeper.view", sealing / unit, "recoveries", 40 / RECOVERY_MS)
-    whole, reading = cpu_ms(lambda: parse_table(table_to_json(book)), 1)
+    table, reading = cpu_ms(lambda: parse_table(table_to_json(book)), 1)
     figure("standing.sheet.read", reading, "ms")
     for dollars in (250_000, 25_000, 1_000):
         claim = Statement(NETWORK, VIEW, dollars, 130, "A Lender", keccak(SECRET))
         message = encode_typed_data(full_message=typed_data(claim, SECRET))
         signed = bytes(Account.sign_message(message, trader(3).secret).signature)
         draw = random.Random(1).randrange
-        made, proving = cpu_ms(partial(prove, whole, claim, signed, draw))
-        text = file_text(made)
-        wrong, checking = cpu_ms(partial(checked, text))
-        assert wrong is None, wrong
+        proof, proving = cpu_ms(partial(prove, table, claim, signed, draw))
+        text = file_text(proof)
+        error, checking = cpu_ms(partial(verification_error, text))
+        assert error is None, error
         name = f"standing.{dollars}"
-        figure(f"{name}.candidates", len(made.candidates), "accounts")
+        figure(f"{name}.candidates", len(proof.candidates), "accounts")
         at_most(f"{name}.prove", proving / unit, "recoveries", 50 / RECOVERY_MS)
         at_most(f"{name}.verify", checking / unit, "recoveries", 60 / RECOVERY_MS)
         at_most(f"{name}.file", len(text) / 1_000, "kB", 100)

@@ -58,15 +58,15 @@ def _work(name: str, seconds: int, seeds: list[str], scratch: Path) -> None:
             reader.feed(data, scratch)
         except Exception as error:  # noqa: BLE001  saved as a finding, so that fuzzing can go on
             frames = traceback.extract_tb(error.__traceback__)
-            last = [one for one in frames if one.filename.startswith(os.getcwd())][-1]
+            last = [frame for frame in frames if frame.filename.startswith(os.getcwd())][-1]
             place = f"{type(error).__name__}-{Path(last.filename).stem}-{last.lineno}"
             saved = folder / f"finding-{place}"
             if not saved.exists() or len(data) < saved.stat().st_size:
                 saved.write_bytes(data)
 
     limits = [f"-max_total_time={seconds}", "-timeout=10", "-rss_limit_mb=2048", "-max_len=65536"]
-    words = [*limits, f"-artifact_prefix={folder}/finding-", str(folder / "corpus"), *seeds]
-    atheris.Setup([sys.argv[0], *words], attempt, custom_mutator=_mutate)
+    arguments = [*limits, f"-artifact_prefix={folder}/finding-", str(folder / "corpus"), *seeds]
+    atheris.Setup([sys.argv[0], *arguments], attempt, custom_mutator=_mutate)
     atheris.Fuzz()
 
 

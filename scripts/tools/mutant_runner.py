@@ -81,15 +81,19 @@ class Statement:
 def statements(path: str) -> dict[int, Statement]:
     """Return the innermost statement on each line of a file."""
     source = Path(path).read_text()
-    lines, found = source.splitlines(), {}
+    lines, by_line = source.splitlines(), {}
 
     def visit(parent: ast.AST, scope: str, traced: bool) -> None:
         for node in ast.iter_child_nodes(parent):
             if isinstance(node, ast.stmt):
-                one = Statement(path, scope, lines[node.lineno - 1].strip(), traced)
-                found.update(dict.fromkeys(range(node.lineno, (node.end_lineno or 0) + 1), one))
+                statement = Statement(path, scope, lines[node.lineno - 1].strip(), traced)
+                by_line.update(
+                    dict.fromkeys(range(node.lineno, (node.end_lineno or 0) + 1), statement)
+                )
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                compiled = any("njit" in ast.unparse(one) for one in node.decorator_list)
+                compiled = any(
+                    "njit" in ast.unparse(decorator) for decorator in node.decorator_list
+                )
                 visit(node, f"{scope}.{node.name}".lstrip("."), not compiled)
             elif isinstance(node, ast.ClassDef):
                 visit(node, f"{scope}.{node.name}".lstrip("."), traced)
@@ -97,7 +101,7 @@ def statements(path: str) -> dict[int, Statement]:
                 visit(node, scope, traced)
 
     visit(ast.parse(source), "", False)
-    return found
+    return by_line
 
 
 def test_files() -> list[str]:
@@ -207,10 +211,10 @@ class _Recorder:
         self.coverage.stop()
         data, keys = self.coverage.get_data(), defaultdict(set)
         for measured in data.measured_files():
-            found = statements(os.path.relpath(measured))
+            by_line = statements(os.path.relpath(measured))
             for line, contexts in data.contexts_by_lineno(measured).items():
-                for context in contexts if line in found and found[line].traced else ():
-                    keys[context].add(found[line].key)
+                for context in contexts if line in by_line and by_line[line].traced else ():
+                    keys[context].add(by_line[line].key)
         tests = {
             test: (cpu_s, sorted(keys[test].union(*(keys[name] for name in fixtures))))
             for test, (cpu_s, fixtures) in self.tests.items()
@@ -269,7 +273,7 @@ def run(path: str, code: str, cpu_s: dict[str, float]) -> tuple[int, str]:
         selection = _Selection(cpu_s, 120 if "njit" in code else 10, folder)  # Numba compiles
         # One file at a time, because importing a test file often costs more than its tests.
         files = dict.fromkeys(test.partition("::")[0] for test in cpu_s)
-        return next(filter(None, (_pytest(selection, folder, "-x", one) for one in files)), 0)
+        return next(filter(None, (_pytest(selection, folder, "-x", file) for file in files)), 0)
 
     _preload()
     if module_of(path) in sys.modules:
@@ -296,8 +300,8 @@ class Index:
                 for key in keys:
                     self.by_statement[key].append(test)
 
-    def _executing(self, found: Iterable[Statement]) -> set[str]:
-        return {test for one in found for test in self.by_statement.get(one.key, ())}
+    def _executing(self, targets: Iterable[Statement]) -> set[str]:
+        return {test for statement in targets for test in self.by_statement.get(statement.key, ())}
 
     def tests_of(self, statement: Statement) -> list[str]:
         """Return the tests that may notice a change of a statement, the quickest first.

@@ -56,17 +56,17 @@ class Mutant:
 
     def __str__(self) -> str:
         line, before, after = self._change
-        where = f"{self.path}:{line} {self.statement.scope}"
-        return f"{self.name} {where}\n  - {before.strip()}\n  + {after.strip()}"
+        location = f"{self.path}:{line} {self.statement.scope}"
+        return f"{self.name} {location}\n  - {before.strip()}\n  + {after.strip()}"
 
 
 def listed() -> Iterator[Mutant]:
     """Yield the hand-written mutants."""
-    for one in RECORDS["listed"]:
-        source = Path(one["file"]).read_text()
-        if source.count(one["old"]) != 1:
-            sys.exit(f"error: {one['file']} changed; update {one['fault']!r} in mutants.toml")
-        yield Mutant(one["file"], source.replace(one["old"], one["new"]))
+    for entry in RECORDS["listed"]:
+        source = Path(entry["file"]).read_text()
+        if source.count(entry["old"]) != 1:
+            sys.exit(f"error: {entry['file']} changed; update {entry['fault']!r} in mutants.toml")
+        yield Mutant(entry["file"], source.replace(entry["old"], entry["new"]))
 
 
 def _is_behaviour(node: Any) -> bool:
@@ -83,9 +83,9 @@ def _is_behaviour(node: Any) -> bool:
 def _places(path: str, seed: int) -> Iterator[tuple[str, str, Any]]:
     """Yield each syntax node of a file with a random rank that ignores line numbers."""
     source = Path(path).read_text()
-    lines, found, seen = source.splitlines(), statements(path), Counter()
+    lines, by_line, seen = source.splitlines(), statements(path), Counter()
     for node in ast_nodes(get_ast(source)):
-        if statement := found.get(line := node.start_pos[0]):
+        if statement := by_line.get(line := node.start_pos[0]):
             key = f"{seed}:{statement.key}:{lines[line - 1].strip()}:{node.type}"
             seen[key] += 1
             yield digest(f"{key}:{seen[key]}"), path, node
@@ -110,8 +110,10 @@ def sample(folders: Iterable[str], seed: int) -> Iterator[Mutant]:
     for rank, path, node in sorted(places, key=lambda place: place[:2]):
         if not _is_behaviour(node):
             continue
-        counts = [(one, len(list(one.mutation_positions(node)))) for one in operators]
-        if not (fitting := [one for one in counts if one[1]]):
+        counts = [
+            (candidate, len(list(candidate.mutation_positions(node)))) for candidate in operators
+        ]
+        if not (fitting := [pair for pair in counts if pair[1]]):
             continue
         rng, source = random.Random(rank), Path(path).read_text()
         operator, count = rng.choice(fitting)

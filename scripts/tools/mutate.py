@@ -69,18 +69,18 @@ class Judge:
 
     def survivors(self, tested: list[Mutant]) -> list[Mutant]:
         """Test mutants, print a line for each, and return those that no test catches."""
-        found = []
+        surviving = []
         for mutant in tested:
             if catcher := self.catcher(mutant):
                 self.catchers[mutant.path].add(catcher)
                 print(f"caught {mutant.name} {mutant.path} by {catcher}", flush=True)
                 continue
-            found.append(mutant)
+            surviving.append(mutant)
             if mutant.equivalence:
                 print(f"equivalent {mutant.name} {mutant.path}: {mutant.equivalence}", flush=True)
             else:
                 print(f"SURVIVED {len(self._tests(mutant))} tests: {mutant}", flush=True)
-        return found
+        return surviving
 
     def verify(self) -> None:
         """Exit unless the tests that caught mutants pass when their file is loaded unchanged."""
@@ -97,11 +97,13 @@ class Judge:
 def report(sample: list[Mutant], survivors: list[Mutant]) -> bool:
     """Print the figures of a sample, and return whether they meet the goals."""
     for package, folder in PACKAGES.items():
-        counts = Counter(one in survivors for one in sample if one.path.startswith(f"{folder}/"))
+        counts = Counter(
+            mutant in survivors for mutant in sample if mutant.path.startswith(f"{folder}/")
+        )
         if counts:
             figure(f"caught_in_{package}", counts[False], f"of {counts.total()}")
     caught = at_least("mutants_caught", 100 - 100 * len(survivors) / len(sample), "%", GOAL_PERCENT)
-    unexplained = sum(not one.equivalence for one in survivors)
+    unexplained = sum(not mutant.equivalence for mutant in survivors)
     return at_most("survivors_not_equivalent", unexplained, "mutants", 0) and caught
 
 
@@ -120,13 +122,13 @@ def main() -> int:
     if unknown := set(options.packages) - set(PACKAGES):
         parser.error(f"unknown package {min(unknown)}")
     folders = tuple(PACKAGES[name] for name in options.packages or PACKAGES)
-    listed = [one for one in mutants.listed() if one.path.startswith(folders)]
+    listed = [mutant for mutant in mutants.listed() if mutant.path.startswith(folders)]
     sample = list(itertools.islice(mutants.sample(folders, options.seed), options.count))
     if options.only:
-        if unknown := set(options.only) - {one.name for one in (*listed, *sample)}:
+        if unknown := set(options.only) - {mutant.name for mutant in (*listed, *sample)}:
             parser.error(f"mutant {min(unknown)} is not in this sample")
-        listed = [one for one in listed if one.name in options.only]
-        sample = [one for one in sample if one.name in options.only]
+        listed = [mutant for mutant in listed if mutant.name in options.only]
+        sample = [mutant for mutant in sample if mutant.name in options.only]
     if options.list:
         print(*listed, *sample, sep="\n")
         return 0
