@@ -23,7 +23,7 @@ class Blocks:
 
     def at(self, number: int) -> Header:
         """Return a block; some clients give all of a second the same time."""
-        name = [keccak(one.to_bytes(8, "big")) for one in (number, max(0, number - 1))]
+        name = [keccak(height.to_bytes(8, "big")) for height in (number, max(0, number - 1))]
         time = Timestamp(GENESIS + int(number * self.block_s))
         ref = BlockRef(CHAIN, BlockNumber(number), name[0])
         return Header(ref, name[1], time, bytes(32), bytes(32), Wei(1), 1, 0)
@@ -69,8 +69,8 @@ class Stood(Blocks):
     """A chain that stood still for days before its newest blocks; two blocks make one final."""
 
     def at(self, number: int) -> Header:
-        made = super().at(number)
-        return replace(made, timestamp=Timestamp(made.timestamp + 432_000 * (number > BEFORE)))
+        header = super().at(number)
+        return replace(header, timestamp=Timestamp(header.timestamp + 432_000 * (number > BEFORE)))
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
         newest = await super().head(level)

@@ -82,7 +82,9 @@ async def test_a_dead_one_is_asked_last_until_it_recovers(
     assert endpoints.ranked()[0].rpc.name == "dead", "it is the quicker one"
 
 
-async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
+async def test_an_outage_of_all_endpoints_is_reported(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     endpoints = Endpoints(
         [Fake("a", delay=9), Fake("b", endpoint_down("b", "refused"))], attempt_s=1
     )
@@ -96,8 +98,8 @@ async def test_all_down_says_so(autojump_clock: trio.testing.MockClock) -> None:
     with pytest.raises(RemoteFault, match=r"no endpoint answers: .*refused") as caught:
         await endpoints.all_answers(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN
-    found = await endpoints.broadcast("eth_sendRawTransaction", ["0x"])
-    assert all(isinstance(each, RemoteFault) for each in found)
+    answers = await endpoints.broadcast("eth_sendRawTransaction", ["0x"])
+    assert all(isinstance(each, RemoteFault) for each in answers)
 
 
 async def test_a_revert_is_an_answer(autojump_clock: trio.testing.MockClock) -> None:
@@ -135,7 +137,7 @@ async def test_a_quorum_does_not_wait_for_the_last(
     assert trio.current_time() - started < 0.1
 
 
-async def test_a_limited_endpoint_rests_and_has_no_vote(
+async def test_a_rate_limited_endpoint_gets_a_cooldown_and_no_vote(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """Two free plans at their limit do not outvote the paid one, and are left alone as they ask."""
@@ -148,7 +150,7 @@ async def test_a_limited_endpoint_rests_and_has_no_vote(
         assert caught.value.refusals <= {EndpointRefusal.RATE}
         assert "in cooldown for" in str(caught.value) or "too many requests" in str(caught.value)
     assert [each.lies for each in endpoints.health] == [0, 0, 0]
-    assert [one.asked for one in free] == [1, 1]
+    assert [endpoint.asked for endpoint in free] == [1, 1]
     assert await endpoints.first_answer(value) == 7
     await trio.sleep(31)
     free[0].value = 7
@@ -156,7 +158,9 @@ async def test_a_limited_endpoint_rests_and_has_no_vote(
     assert [each.lies for each in endpoints.health] == [0, 0, 0]
 
 
-async def test_without_a_word_it_rests_ever_longer(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_cooldown_grows_without_a_retry_after(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     fake = Fake("a", RpcError("a", 429, "Too Many Requests", status=429))
     endpoints = Endpoints([fake])
     for _ in range(600):

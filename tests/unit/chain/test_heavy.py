@@ -51,8 +51,8 @@ class Slow:
     async def aclose(self) -> None: ...
 
     async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
-        (found,) = await self.batch([(method, params)])
-        return found
+        (result,) = await self.batch([(method, params)])
+        return result
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         await trio.sleep(3.0)

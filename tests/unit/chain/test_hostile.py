@@ -235,7 +235,7 @@ class Mining(Scripted):
 
 
 @pytest.mark.parametrize(("reverts", "ok"), [(2, True), (3, False)])
-async def test_a_revert_without_a_word_is_asked_for_again(reverts: int, ok: bool) -> None:
+async def test_a_revert_without_a_reason_is_requested_again(reverts: int, ok: bool) -> None:
     answers = {
         "eth_call": "0x",
         "eth_estimateGas": "0x5208",
@@ -270,7 +270,7 @@ async def test_a_silent_endpoint_costs_no_time(autojump_clock: trio.testing.Mock
     assert len(silent.asked) > 5, "but it is asked, and may come back"
 
 
-async def test_a_broadcast_reaches_whoever_is_out_of_favour(
+async def test_a_broadcast_reaches_endpoints_with_an_open_circuit(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """One that takes transactions and keeps them to itself must not be the only one to have it."""
@@ -285,7 +285,7 @@ async def test_a_broadcast_reaches_whoever_is_out_of_favour(
     assert slow.answered == ["eth_sendRawTransaction"]
 
 
-async def test_a_private_relay_alone_sees_what_is_sent(
+async def test_only_the_private_relay_receives_a_transaction(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     public = Scripted("public", {"eth_getTransactionByHash": None, "eth_sendRawTransaction": "0x"})
@@ -412,7 +412,7 @@ def logged(**changes: Any) -> dict[str, Any]:
         {"blockHash": "0x" + "09" * 32},
     ],
 )
-async def test_logs_that_nobody_asked_for_are_a_lie(
+async def test_logs_outside_the_filter_are_rejected(
     changes: dict[str, Any], autojump_clock: trio.testing.MockClock
 ) -> None:
     endpoint = Scripted("a", {"eth_getBlockByHash": BLOCK, "eth_getBlockByNumber": BLOCK})
@@ -428,7 +428,7 @@ async def test_logs_that_nobody_asked_for_are_a_lie(
             await chain.history([OURS], BlockNumber(1), at, [TOPIC])
 
 
-async def test_a_receipt_in_a_block_that_finality_excludes_is_a_lie() -> None:
+async def test_a_receipt_in_a_block_that_finality_excludes_is_rejected() -> None:
     first = numbered(5, bytes(32))
     second = numbered(6, codec.data(first["hash"]))
     endpoint = Scripted("a", {"eth_getTransactionReceipt": {**RECEIPT, "blockHash": first["hash"]}})
@@ -451,7 +451,7 @@ async def test_a_receipt_in_a_block_that_finality_excludes_is_a_lie() -> None:
 # finality --------------------------------------------------------------------------------------
 
 
-async def test_what_a_light_client_proved_is_asked_of_nobody() -> None:
+async def test_data_proven_by_a_light_client_is_not_requested() -> None:
     final = codec.header(CHAIN, BLOCK)
     proven = [final]
     nobody = Scripted("nobody", {})

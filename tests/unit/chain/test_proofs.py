@@ -37,7 +37,7 @@ def test_rlp_has_one_spelling(raw: str) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_rlp_never_accepts_what_it_would_not_write(raw: bytes) -> None:
+def test_rlp_accepts_only_canonical_encodings(raw: bytes) -> None:
     try:
         item = rlp.decode(raw)
     except ValueError:
@@ -112,8 +112,8 @@ def test_accounts_and_slots() -> None:
     address = b"\xaa" * 20
     root, trie = build({address: account})
     proof = proof_of(trie, address)
-    found = mpt.prove_account(root, address, proof)
-    assert found == (5, 10**18, storage_root, mpt.EMPTY_CODE)
+    proven = mpt.prove_account(root, address, proof)
+    assert proven == (5, 10**18, storage_root, mpt.EMPTY_CODE)
     slot = proof_of(storage, (3).to_bytes(32, "big"))
     assert mpt.prove_slot(storage_root, 3, slot) == 77
     absent = hashed_only(proof_of(storage, (4).to_bytes(32, "big")))

@@ -82,8 +82,8 @@ def response(body: bytes, status: str = "200 OK", extra: bytes = b"") -> bytes:
 
 def answer(request: Any) -> bytes:
     if isinstance(request, list):
-        found = [{"jsonrpc": "2.0", "id": r["id"], "result": r["method"]} for r in request]
-        return json.dumps(found[::-1]).encode()
+        replies = [{"jsonrpc": "2.0", "id": r["id"], "result": r["method"]} for r in request]
+        return json.dumps(replies[::-1]).encode()
     return json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": request["method"]}).encode()
 
 
@@ -122,7 +122,7 @@ def test_the_host_is_named_as_in_the_address(url: str, host: str) -> None:
     assert "secret" not in rpc.name + host
 
 
-async def test_a_provider_gets_its_key_and_nobody_else_sees_it() -> None:
+async def test_a_key_is_sent_to_its_provider_and_never_shown() -> None:
     """Keys stand in the path, the query, or a header after #; providers repeat them in errors."""
     heads: list[bytes] = []
 
@@ -157,12 +157,12 @@ ODD = (b"soon", b"9" * 400, b"Fri, 31 Dec 2100 23:59:59 +" + b"9" * 30)
 
 def test_no_key_is_shown_in_part() -> None:
     about = frames.ResponseContext(redact=lambda text: text.replace("SECRETKEY", "…"))
-    said = frames.redacted_error("x", 1, "." * 495 + "SECRETKEY", None, about)
-    assert "SECR" not in str(said)
+    error = frames.redacted_error("x", 1, "." * 495 + "SECRETKEY", None, about)
+    assert "SECR" not in str(error)
 
 
 @pytest.mark.parametrize("after", [b"7", b"Fri, 31 Dec 2100 23:59:59 GMT", *ODD])
-async def test_a_server_says_how_long_it_wants_to_be_left_alone(after: bytes) -> None:
+async def test_retry_after_is_parsed(after: bytes) -> None:
     async def busy(stream: trio.abc.Stream) -> None:
         await read_request(stream)
         page = response(b"<html>slow down</html>", "429 x", b"Retry-After: " + after + b"\r\n")
@@ -258,7 +258,7 @@ async def test_a_flood_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
         assert caught.value.reason is Reason.MALFORMED
 
 
-async def test_nobody_there() -> None:
+async def test_a_refused_connection_is_an_endpoint_fault() -> None:
     async with client(9) as rpc:
         with pytest.raises(RemoteFault) as caught:
             await rpc.call("eth_x")
@@ -402,7 +402,7 @@ async def test_heads_are_subscribed_to_after_a_failed_first_connection(autojump_
         nursery.cancel_scope.cancel()
 
 
-async def test_a_connection_that_died_without_a_word_is_given_up(
+async def test_a_silent_connection_is_closed_and_reopened(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """A router that forgets a connection tells neither side."""
@@ -487,16 +487,16 @@ async def test_ipc_frames_split_anywhere_and_come_in_any_order(tmp_path: Path) -
             await stream.send_all(out[at : at + 5])
         await trio.sleep_forever()
 
-    found: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     async with unix_served(tmp_path / "s", server) as rpc:
 
         async def ask(name: str) -> None:
-            found[name] = await rpc.call(name)
+            result[name] = await rpc.call(name)
 
         async with trio.open_nursery() as nursery:
             for name in ("a", "b", "c"):
                 nursery.start_soon(ask, name)
-    assert found == {"a": "a", "b": "b", "c": "c"}
+    assert result == {"a": "a", "b": "b", "c": "c"}
 
 
 async def test_a_batch_that_is_refused_as_a_whole_is_not_waited_for(tmp_path: Path) -> None:
@@ -517,7 +517,7 @@ async def test_a_batch_that_is_refused_as_a_whole_is_not_waited_for(tmp_path: Pa
         assert await AdaptiveBatcher(rpc).batch([(name, []) for name in "abcde"]) == list("abcde")
 
 
-async def test_ipc_reconnects_and_fails_what_was_open(tmp_path: Path) -> None:
+async def test_ipc_reconnects_and_fails_pending_calls(tmp_path: Path) -> None:
     visits = 0
 
     async def server(stream: trio.abc.Stream) -> None:
@@ -553,7 +553,7 @@ async def test_an_answer_with_an_impossible_number_is_nobodys(tmp_path: Path, nu
 
 
 @pytest.mark.parametrize("key", [[], {}, 7, None])
-async def test_a_subscription_without_a_name_is_none(tmp_path: Path, key: Any) -> None:
+async def test_a_subscription_without_an_id_is_ignored(tmp_path: Path, key: Any) -> None:
     async def server(stream: trio.abc.Stream) -> None:
         (request,) = await receive_lines(stream, 1)
         await stream.send_all(json.dumps({"id": request["id"], "result": key}).encode() + b"\n")
@@ -591,7 +591,7 @@ async def test_an_endpoint_without_subscriptions_is_no_error(tmp_path: Path) -> 
         await rpc.follow_heads(lambda: None)
 
 
-def test_an_rpc_error_says_who_and_what() -> None:
+def test_an_rpc_error_names_the_endpoint_and_the_cause() -> None:
     error = RpcError("http://x:1", -32000, "execution reverted: no", "0x")
     assert error.reason is Reason.REVERTED
     assert str(error) == "http://x:1: reverted: -32000: execution reverted: no"

@@ -27,8 +27,8 @@ TO = b"\x00\x14" + b"\x99" * 20
     ids=["clean", "with a line end", "quoted", "with a checksum", "broken, in capitals"],
 )
 def test_a_descriptor_is_parsed_in_any_common_form(saved: str) -> None:
-    found = parse_descriptor(saved)
-    assert (found.locking, found.owner) == (HOME.locking, OWNER)
+    parsed = parse_descriptor(saved)
+    assert (parsed.locking, parsed.owner) == (HOME.locking, OWNER)
 
 
 @pytest.mark.parametrize(
@@ -42,12 +42,12 @@ def test_another_descriptor_is_refused(text: str) -> None:
 
 def test_the_exit_is_signed_by_the_owner_on_the_script_path() -> None:
     coins = [(Outpoint(bytes([at]) * 32, at), COIN) for at in range(3)]
-    made = exit_transaction(parse_descriptor(HOME.descriptor), coins, SECRET, TO, 10)
-    (paid,) = made.outputs
-    assert 3 * COIN - paid.value == 10 * made.vsize
+    exit_tx = exit_transaction(parse_descriptor(HOME.descriptor), coins, SECRET, TO, 10)
+    (paid,) = exit_tx.outputs
+    assert 3 * COIN - paid.value == 10 * exit_tx.vsize
     spent = [BitcoinOutput(COIN, HOME.locking)] * 3
-    digests = made.sighashes(spent, leaf_hash(HOME.exit))
-    for (signature, script, control), digest in zip(made.witnesses, digests, strict=True):
+    digests = exit_tx.sighashes(spent, leaf_hash(HOME.exit))
+    for (signature, script, control), digest in zip(exit_tx.witnesses, digests, strict=True):
         assert (script, control) == (HOME.exit, HOME.control)
         assert PublicKeyXOnly(OWNER).verify(signature, digest)
 

@@ -68,8 +68,8 @@ def test_deposits_to_a_replaced_key_count_once_they_are_swept() -> None:
     env.block(env.pay((1, COIN)), env.pay((2, COIN), committee=1))
     assert (env.balance(1), env.balance(2)) == (0, COIN - kept_back(env))
     moves = env.view()
-    assert {one.account for one in moves} == {ACCOUNTS[0], ACCOUNTS[1]}
-    env.block(*[env.spends(one)[0].transaction for one in moves])
+    assert {move.account for move in moves} == {ACCOUNTS[0], ACCOUNTS[1]}
+    env.block(*[env.spends(move)[0].transaction for move in moves])
     assert env.balance(1) == env.balance(0) > 0
     assert {coin.committee for who in range(3) for coin in env.coins(who)} == {KEYS[1]}
     env.block(asked=[NewKey(3, KEYS[2])])

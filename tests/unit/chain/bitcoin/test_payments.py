@@ -22,7 +22,7 @@ LEAF, OTHER = b"\x01" * 32, b"\x02" * 32
 def paid(transaction: Transaction) -> int:
     """Return what a transaction pays to the payee."""
     to = pay_to_key_hash(PAYEE)
-    return sum(one.value for one in transaction.outputs if one.locking == to)
+    return sum(output.value for output in transaction.outputs if output.locking == to)
 
 
 def test_a_payout_is_paid_in_full_and_the_change_returns_to_the_account() -> None:
@@ -31,10 +31,10 @@ def test_a_payout_is_paid_in_full_and_the_change_returns_to_the_account() -> Non
     env.block(asked=[NewKey(2, KEYS[1])])
     env.decide(LEAF, "Release", 0, 2 * COIN, PAYEE)
     moves = env.view()
-    assert [one.account for one in moves if one.leaf != LEAF] == [
+    assert [move.account for move in moves if move.leaf != LEAF] == [
         ACCOUNTS[1]
     ]  # no other is pending
-    (payment,) = [one for one in moves if one.leaf == LEAF]
+    (payment,) = [move for move in moves if move.leaf == LEAF]
     (spend,) = env.spends(payment)
     assert len(spend.transaction.inputs) == 2  # the small UTXO is consolidated
     assert paid(spend.transaction) == 2 * COIN
@@ -43,7 +43,7 @@ def test_a_payout_is_paid_in_full_and_the_change_returns_to_the_account() -> Non
     env.block(spend.transaction)
     (rest,) = env.coins(0)
     assert (rest.value, rest.committee) == (COIN - spend.fee, KEYS[1])
-    assert [one.account for one in env.view()] == [ACCOUNTS[1]]
+    assert [move.account for move in env.view()] == [ACCOUNTS[1]]
 
 
 def test_uneconomical_change_goes_to_the_fee() -> None:
@@ -65,13 +65,15 @@ def test_an_unmined_payment_is_fee_bumped_and_pays_once(name: str) -> None:
     fees = []
     for _ in range(80):
         (payment,) = env.view()
-        made = env.spends(payment)
-        assert [one.outpoint for one in made[0].transaction.inputs] == [
+        attempts = env.spends(payment)
+        assert [tx_input.outpoint for tx_input in attempts[0].transaction.inputs] == [
             coin.outpoint for coin in payment.coins
         ]
-        assert [paid(one.transaction) for one in made] == [COIN] + [0] * (len(made) - 1)
-        versions.add(made[0].transaction.txid)
-        fees.append(sum(one.fee for one in made))
+        assert [paid(tx_input.transaction) for tx_input in attempts] == [COIN] + [0] * (
+            len(attempts) - 1
+        )
+        versions.add(attempts[0].transaction.txid)
+        fees.append(sum(tx_input.fee for tx_input in attempts))
         env.block()
     assert fees == sorted(fees)
     assert payment.raised == MAX_FEE_BUMPS
@@ -97,7 +99,7 @@ def test_many_utxos_are_consolidated_until_they_cover_the_payout() -> None:
     for _ in range(6):
         for payment in env.view():
             assert len(payment.coins) <= MAX_INPUTS
-            env.block(*[one.transaction for one in env.spends(payment)])
+            env.block(*[spend.transaction for spend in env.spends(payment)])
             if payment.leaf == LEAF:
                 return
     pytest.fail("it was never paid")
@@ -155,8 +157,8 @@ COINS = [b"coin %d" % at for at in range(4)]
 
 
 def may(lock: BitcoinLock, leaf: bytes, coins: list[bytes], payout: bytes, unspent: list[bytes]):
-    (found,) = lock.acquire([Claim(leaf, tuple(coins), payout)], unspent)
-    return found
+    (acquired,) = lock.acquire([Claim(leaf, tuple(coins), payout)], unspent)
+    return acquired
 
 
 def test_a_decision_keeps_one_payout_across_restarts(tmp_path: Path) -> None:

@@ -40,9 +40,9 @@ def without_work(raw: bytes) -> bytes:
     """Return the same header with a nonce that meets no target."""
     nonce = 0
     while True:
-        found = raw[:76] + struct.pack("<I", nonce)
-        if int.from_bytes(EASY.work_hash(found), "little") > EASY.work_limit:
-            return found
+        candidate = raw[:76] + struct.pack("<I", nonce)
+        if int.from_bytes(EASY.work_hash(candidate), "little") > EASY.work_limit:
+            return candidate
         nonce += 1
 
 
@@ -134,9 +134,9 @@ COINBASE = Transaction(
 
 
 def block_of(transactions: list[Transaction]) -> tuple[BitcoinHeader, bytes]:
-    root = merkle_root_of([one.txid for one in transactions])
+    root = merkle_root_of([transaction.txid for transaction in transactions])
     header = BitcoinHeader.of(bytes(36) + root + bytes(12))
-    raws = b"".join(one.encode() for one in transactions)
+    raws = b"".join(transaction.encode() for transaction in transactions)
     return header, header.raw + compact_size(len(transactions)) + raws
 
 
@@ -144,8 +144,8 @@ def test_an_incomplete_or_reordered_block_is_rejected() -> None:
     transactions = [COINBASE, *map(payment, range(6))]
     header, raw = block_of(transactions)
     block = read_block(EASY, 1, header, raw)
-    assert [one for _, one in block.transactions] == transactions
-    fewer = header.raw + compact_size(6) + b"".join(one.encode() for one in transactions[:-1])
+    assert [entry for _, entry in block.transactions] == transactions
+    fewer = header.raw + compact_size(6) + b"".join(entry.encode() for entry in transactions[:-1])
     with pytest.raises(ValueError, match="Merkle root"):
         read_block(EASY, 1, header, fewer)
     swapped = [transactions[1], COINBASE, *transactions[2:]]
@@ -154,7 +154,7 @@ def test_an_incomplete_or_reordered_block_is_rejected() -> None:
             EASY,
             1,
             header,
-            header.raw + compact_size(7) + b"".join(one.encode() for one in swapped),
+            header.raw + compact_size(7) + b"".join(entry.encode() for entry in swapped),
         )
     with pytest.raises(ValueError, match="truncated"):
         read_block(EASY, 1, header, raw[:-1])
@@ -163,11 +163,11 @@ def test_an_incomplete_or_reordered_block_is_rejected() -> None:
 def test_a_duplicated_last_transaction_is_rejected() -> None:
     transactions = [COINBASE, payment(1), payment(2)]
     header, _ = block_of(transactions)
-    ids = [one.txid for one in transactions]
+    ids = [transaction.txid for transaction in transactions]
     row = [sha256d(ids[0] + ids[1]), sha256d(ids[2] + ids[2])]
     assert sha256d(row[0] + row[1]) == header.root  # the control: the same root with it twice
     twice = [*transactions, transactions[2]]
-    raw = header.raw + compact_size(4) + b"".join(one.encode() for one in twice)
+    raw = header.raw + compact_size(4) + b"".join(transaction.encode() for transaction in twice)
     with pytest.raises(ValueError, match="repeated"):
         read_block(EASY, 1, header, raw)
 

@@ -38,10 +38,10 @@ def test_addresses_are_those_of_the_descriptor() -> None:
     for _ in range(8):
         group, _ = deal(2, 3, seed=draw(8))
         for owner in (OWNER_KEY, NO_EXIT_KEY):
-            found = vault_address(BITCOIN, group.x_only, draw(32), owner)
-            theirs = Descriptor.from_string(found.descriptor)
-            assert theirs.script_pubkey().data == found.locking
-            assert theirs.address() == address(BITCOIN, found.locking)
+            derived = vault_address(BITCOIN, group.x_only, draw(32), owner)
+            theirs = Descriptor.from_string(derived.descriptor)
+            assert theirs.script_pubkey().data == derived.locking
+            assert theirs.address() == address(BITCOIN, derived.locking)
 
 
 def test_addresses_are_unique_per_network_key_account_and_owner() -> None:
@@ -83,20 +83,20 @@ def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
     draw, seen = seeded("parities"), set()
     while len(seen) < 8:
         group, shares = deal(2, 3, seed=draw(8))
-        found = vault_address(BITCOIN, group.x_only, draw(32), OWNER_KEY)
-        inner = tweaked_group(group, found.tweaks[:1])
-        outer = tweaked_group(group, found.tweaks)
-        assert outer.verifying_key.raw == found.output
+        derived = vault_address(BITCOIN, group.x_only, draw(32), OWNER_KEY)
+        inner = tweaked_group(group, derived.tweaks[:1])
+        outer = tweaked_group(group, derived.tweaks)
+        assert outer.verifying_key.raw == derived.output
         seen.add(tuple(key.verifying_key.raw[0] for key in (group, inner, outer)))
         message = draw(32)
-        signers = [tweaked_share(shares[i], outer, found.tweaks) for i in (1, 3)]
+        signers = [tweaked_share(shares[i], outer, derived.tweaks) for i in (1, 3)]
         nonces = [generate_nonces(share, draw) for share in signers]
         package = SigningPackage(message, sorted_commitments([n.commitments for n in nonces]))
         session = SigningSession(outer, package)
         made = [sign(session, *pair) for pair in zip(signers, nonces, strict=True)]
         signature = aggregate(session, {share.identifier: share for share in made})
         assert isinstance(signature, Signature)
-        assert PublicKeyXOnly(found.output[1:]).verify(signature.bip340(), message)
+        assert PublicKeyXOnly(derived.output[1:]).verify(signature.bip340(), message)
         other = vault_address(BITCOIN, group.x_only, draw(32), OWNER_KEY)
         assert not PublicKeyXOnly(other.output[1:]).verify(signature.bip340(), message)
         assert not PublicKeyXOnly(group.x_only).verify(signature.bip340(), message)
@@ -107,24 +107,24 @@ def test_transactions_and_sighashes_match_embit() -> None:
     own = vault_address(BITCOIN, group.x_only, bytes(32), OWNER_KEY)
     spent = [BitcoinOutput(70_000, own.locking), BitcoinOutput(5_000, own.locking)]
     inputs = tuple(Input(Outpoint(bytes([at]) * 32, at), EXIT_AFTER) for at in (1, 2))
-    made = Transaction(
+    transaction = Transaction(
         inputs,
         (BitcoinOutput(60_000, b"\x00\x14" + bytes(20)), BitcoinOutput(0, op_return_script(b"x"))),
     )
-    theirs = EmbitTransaction.parse(made.encode())
-    assert theirs.txid() == made.txid[::-1]
-    scripts, values = [embit_script.Script(one.locking) for one in spent], [70_000, 5_000]
-    for at, digest in enumerate(made.sighashes(spent)):
+    theirs = EmbitTransaction.parse(transaction.encode())
+    assert theirs.txid() == transaction.txid[::-1]
+    scripts, values = [embit_script.Script(output.locking) for output in spent], [70_000, 5_000]
+    for at, digest in enumerate(transaction.sighashes(spent)):
         assert theirs.sighash_taproot(at, scripts, values) == digest
-    for at, digest in enumerate(made.sighashes(spent, leaf_hash(own.exit))):
+    for at, digest in enumerate(transaction.sighashes(spent, leaf_hash(own.exit))):
         leaf = embit_script.Script(own.exit)
         assert theirs.sighash_taproot(at, scripts, values, ext_flag=1, script=leaf) == digest
-    signed = made.signed([(bytes(64),), (bytes(64), own.exit, own.control)])
+    signed = transaction.signed([(bytes(64),), (bytes(64), own.exit, own.control)])
     assert EmbitTransaction.parse(signed.encode()).serialize() == signed.encode()
     assert read_transaction(Reader(signed.encode())) == (
         signed,
-        made.txid,
-        len(made.encode()),
+        transaction.txid,
+        len(transaction.encode()),
     )
 
 

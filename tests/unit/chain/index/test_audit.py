@@ -68,18 +68,18 @@ async def test_matching_logs_and_state_pass_the_audit() -> None:
 
 @pytest.mark.parametrize("slot", STATE)
 async def test_a_mismatch_in_any_kind_of_slot_is_detected(slot: tuple[bytes, int]) -> None:
-    found = await wrong({**STATE, slot: STATE[slot] ^ 2}, EMPTY_TABLE.apply(LOGS))
-    assert len(found) == 1
-    assert "by proof" in found[0]
+    mismatches = await wrong({**STATE, slot: STATE[slot] ^ 2}, EMPTY_TABLE.apply(LOGS))
+    assert len(mismatches) == 1
+    assert "by proof" in mismatches[0]
 
 
 async def test_a_fabricated_event_is_detected() -> None:
     made_up = IndexedLog(VAULT, (BALANCE_TOPIC, BOB, word(TOKEN)), encode(["uint256"], [10**12]))
-    (found,) = await wrong(STATE, EMPTY_TABLE.apply([*LOGS, made_up]))
-    assert BOB.hex() in found
+    (mismatches,) = await wrong(STATE, EMPTY_TABLE.apply([*LOGS, made_up]))
+    assert BOB.hex() in mismatches
     elsewhere = replace(LOGS[3], topics=(POSITION_TOPIC, BOB, symbol("MADE-UP")))
-    (found,) = await wrong(STATE, EMPTY_TABLE.apply([*LOGS, elsewhere]))
-    assert BOB.hex() in found
+    (mismatches,) = await wrong(STATE, EMPTY_TABLE.apply([*LOGS, elsewhere]))
+    assert BOB.hex() in mismatches
 
 
 async def test_the_audit_cycles_through_the_whole_index() -> None:

@@ -115,9 +115,9 @@ class Chain(SimulatedChain):
         self.asked += max(0, last.number - first + 1)
         await super().history(addresses, first, last, topics)
         return tuple(
-            ChainLog(replace(last, number=number), at, b"", one.address, one.topics, one.data)
+            ChainLog(replace(last, number=number), at, b"", log.address, log.topics, log.data)
             for number in range(first, last.number + 1)
-            for at, one in enumerate((balance(number % 50, number), used(number)))
+            for at, log in enumerate((balance(number % 50, number), used(number)))
         )
 
 
@@ -145,7 +145,7 @@ async def test_a_restart_reads_only_new_blocks() -> None:
     again = await started(chain, IndexStore(store, SPEC))
     assert chain.asked == 10
     logs = await chain.history((), 0, (await chain.head()).ref)
-    whole = FOLDING.apply(IndexedLog(one.address, one.topics, one.data) for one in logs)
+    whole = FOLDING.apply(IndexedLog(log.address, log.topics, log.data) for log in logs)
     assert again.root == whole.root != first.root
     assert list(again.records(VAULT, BALANCE)) == list(whole.records(VAULT, BALANCE))
 
@@ -164,8 +164,8 @@ async def test_stored_events_of_an_orphaned_block_are_not_used() -> None:
 async def test_a_restart_after_empty_blocks_needs_no_endpoint() -> None:
     store, chain = Store(":memory:"), SimulatedChain(CHAIN, DepthFinality(0))
     chain.mine(5)
-    kept, ref, one = IndexStore(store, SPEC), (await chain.head()).ref, balance(1, 5)
-    kept.add(2, [ChainLog(replace(ref, number=2), 0, b"", VAULT, one.topics, one.data)])
+    kept, ref, log = IndexStore(store, SPEC), (await chain.head()).ref, balance(1, 5)
+    kept.add(2, [ChainLog(replace(ref, number=2), 0, b"", VAULT, log.topics, log.data)])
     kept.add(5, [])
     table = kept.table(5)
     cut = SeenHead(CHAIN, 5, ref.hash, table.root, 0)

@@ -9,12 +9,12 @@ from keeper.chain.index.lag import CutLag
 
 def reports(indexed_at):
     """Return whether a lag is reported in each second, with a cut at a new block every second."""
-    lag, found = CutLag(), []
+    lag, lines = CutLag(), []
     for now in range(300):
         lag.on_cut(now, now)
         lag.on_indexed(indexed_at(now), now)
-        found.append(bool(lag.report(now)))
-    return found
+        lines.append(bool(lag.report(now)))
+    return lines
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ def test_short_lags_are_not_reported(indexed_at):
 
 @pytest.mark.parametrize("behind", [lambda now: now - 5, lambda now: now - now % 20])
 def test_a_lasting_or_recurring_lag_is_reported_without_flapping(behind):
-    found = reports(lambda now: behind(now) if now < 200 else now)
-    assert [key for key, _ in groupby(found)] == [False, True, False]
-    assert all(found[25:200])
-    assert not any(found[210:])
+    lines = reports(lambda now: behind(now) if now < 200 else now)
+    assert [key for key, _ in groupby(lines)] == [False, True, False]
+    assert all(lines[25:200])
+    assert not any(lines[210:])

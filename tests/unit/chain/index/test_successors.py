@@ -72,7 +72,7 @@ class Chain(SimulatedChain):
 
 async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[int, bytes]:
     """Mine blocks, and return the root at every block that the watcher indexed."""
-    found = {}
+    totals = {}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watcher.run)
         with trio.fail_after(20):
@@ -83,9 +83,9 @@ async def roots(watcher: Watcher, chain: Chain, last: int, step: int) -> dict[in
         for number in range(last + 1):
             block = watcher.index._find(number)
             if block is not None:
-                found[number] = block.root
+                totals[number] = block.root
         nursery.cancel_scope.cancel()
-    return found
+    return totals
 
 
 @pytest.mark.parametrize("step", [1, 3, 12])
@@ -112,11 +112,11 @@ async def test_each_unit_is_counted_in_one_vault() -> None:
         block = watcher.index._find(number)
         assert block is not None
         found: dict[bytes, int] = {}
-        for one in vaults(SPEC, block.table):
-            for account, _, amount in balances(one, block.table):
+        for vault in vaults(SPEC, block.table):
+            for account, _, amount in balances(vault, block.table):
                 found[account] = found.get(account, 0) + amount
         assert found == owned
         assert totals(SPEC, block.table) == {TOKEN: sum(owned.values())}
     newest = watcher.index.newest
     assert newest is not None
-    assert [one.vault for one in vaults(SPEC, newest.table)] == [OLD, NEXT, LAST]
+    assert [vault.vault for vault in vaults(SPEC, newest.table)] == [OLD, NEXT, LAST]

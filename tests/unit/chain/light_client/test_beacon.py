@@ -25,9 +25,9 @@ from tests.support.light_client import SIZE, BeaconEnv
 
 @pytest.fixture
 def env() -> BeaconEnv:
-    made = BeaconEnv()
-    made.grow(30)
-    return made
+    beacon = BeaconEnv()
+    beacon.grow(30)
+    return beacon
 
 
 def test_a_finalized_header_follows_the_committee_through_three_periods(env: BeaconEnv) -> None:
@@ -132,8 +132,8 @@ def test_an_equivocation_stops_the_client_for_good(env: BeaconEnv) -> None:
     client = env.client()
     env.grow(8)
     env.beacon.faults.equivocating = True
-    one, other = env.update(), env.update()
-    assert client.process(one, env.now).finalized
+    first, other = env.update(), env.update()
+    assert client.process(first, env.now).finalized
     before = client.finalized
     assert client.process(other, env.now).reason is Reason.EQUIVOCATION
     assert client.equivocation is not None

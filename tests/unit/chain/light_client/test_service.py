@@ -33,9 +33,9 @@ def _service(
 
 @pytest.fixture(params=[None, 0, 5], ids=["fulu", "gloas", "across_the_fork"])
 def env(request: pytest.FixtureRequest) -> BeaconEnv:
-    made = BeaconEnv(gloas_epoch=request.param)
-    made.grow(30)
-    return made
+    beacon = BeaconEnv(gloas_epoch=request.param)
+    beacon.grow(30)
+    return beacon
 
 
 async def test_it_follows_over_periods_and_anchors_the_newest_final_block(env: BeaconEnv) -> None:
