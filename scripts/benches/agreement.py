@@ -33,7 +33,7 @@ from p2p.wire import decode, encode
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches._nodes import Job, Node, percentile_ms, run
 from tests.support.consensus_cluster import NETWORK, Cluster, Keeper, NetworkFaults, ToyApplication
-from tests.support.consensus_restarts import LINKS, FinalOnlyKeeper, goes_on
+from tests.support.consensus_restarts import LINKS, FinalOnlyKeeper, resumes_after_restart
 from tests.support.memory_log import MemoryLog
 from tests.support.p2p_contract import id_of
 
@@ -138,7 +138,9 @@ def joint_restarts(runs: int = 1000) -> None:
     delays = list(LINKS.values())
     for name, keeper, seeds in (("", Keeper, runs), ("control_", FinalOnlyKeeper, runs // 10)):
         halted = sum(
-            not goes_on(seed, delays[seed % len(delays)], 4 - seed // len(delays) % 2 * 2, keeper)
+            not resumes_after_restart(
+                seed, delays[seed % len(delays)], 4 - seed // len(delays) % 2 * 2, keeper
+            )
             for seed in range(seeds)
         )
         if name:

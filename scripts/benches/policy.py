@@ -31,7 +31,7 @@ from policies.data.convert import convert
 from policies.sandbox.discovery import spec_of
 from policies.sandbox.host import PolicyHost, PolicySpec
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support.policy_plugins import SINS
+from tests.support.policy_plugins import VIOLATIONS
 from tests.support.policy_views import plugin
 
 ETH, USDC = symbol("ETH-USD"), symbol("USDC")
@@ -145,7 +145,7 @@ async def hostile_policies() -> None:
 
     tune_garbage_collector()  # as a node does; a full collection otherwise scans every module
     view, worst = view_of(100, 20, 1), 0.0
-    for name, decision, cause in SINS:
+    for name, decision, cause in VIOLATIONS:
         tries = [
             await hostile_policy_lag(name, {"budget_ms": 1500, **decision}, cause, view)
             for _ in range(TRIES)

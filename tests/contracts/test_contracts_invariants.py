@@ -46,8 +46,8 @@ from tests.support.contracts import (
     compact,
     hexed,
     keep_root,
+    republish_prices,
     seat,
-    tell_again,
     vote_digest,
 )
 
@@ -348,7 +348,7 @@ class VenueChain(Chain):
         env, account = self.env, account_id(self.env.actor(who))
         if not env.call("Perps", "waiting", account).value:
             return
-        tell_again(env)
+        republish_prices(env)
         done = env.call("Perps", "fill", account, account_id(env.actor("passer-by")))
         self.changed = True
         (filled,) = env.events(done, "Perps", "Filled")

@@ -21,8 +21,8 @@ from tests.support.contracts import (
     give_credit,
     perps_args,
     perps_markets,
+    republish_prices,
     set_price,
-    tell_again,
     trade,
 )
 
@@ -57,7 +57,7 @@ def test_front_running_the_oracle_is_not_profitable(env: ContractEnv) -> None:
         set_price(env, "ETH", price)
         fill(env, "trader")
         order(env, "trader", 50 * E8, closes=True)
-        tell_again(env)
+        republish_prices(env)
         fill(env, "trader")
     assert realised(env, "trader") < 0 < realised(env, "house")
 
@@ -114,7 +114,7 @@ def test_fees_of_orders_never_exceed_the_credit() -> None:
     order(env, "trader", 1)
     with env.reverts("perps: above the credit"):
         order(env, "trader", 1)
-    tell_again(env)
+    republish_prices(env)
     fill(env, "trader")
     fill(env, "trader")
     assert -realised(env, "trader") < 3 * FEE
@@ -242,7 +242,7 @@ def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
     env = build_env()
     give_credit(env, "trader", 10_500 * USD)
     order(env, "trader", E8)
-    tell_again(env)
+    republish_prices(env)
     account, done, refused = account_id(env.actor("trader")), None, 0
     for gas in range(20_000, 400_000, 5_000):
         try:

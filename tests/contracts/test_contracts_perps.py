@@ -26,8 +26,8 @@ from tests.support.contracts import (
     lose_keepers,
     perps_args,
     perps_markets,
+    republish_prices,
     set_price,
-    tell_again,
     trade,
 )
 
@@ -157,7 +157,7 @@ def test_credit_expires_and_lower_nonces_are_refused(env: ContractEnv) -> None:
     env.mine()
     with env.reverts("perps: credit expired"):
         env.call(*order, sender="trader")
-    tell_again(env)
+    republish_prices(env)
     with env.reverts("perps: credit expired"):  # placed in time, but filled too late
         fill(env, "trader")
     reduce(env, "trader", E8)

@@ -39,8 +39,8 @@ from tests.support.contracts import (
     ContractEnv,
     account_id,
     give_credit,
+    republish_prices,
     set_price,
-    tell_again,
 )
 from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
@@ -387,10 +387,10 @@ def test_an_owner_orders_a_trade_and_may_fill_it(home: Home) -> None:
     home.view()
     shown = home.run("account", "show", "0x" + account.hex())
     assert shown["orders"] == [{"chain": FIRST, "waiting": 1}]
-    tell_again(net.envs[0])
+    republish_prices(net.envs[0])
     assert does("fill") == -150_000_000
     assert does("order", "ETH-USD", "0.5", "--close") == -150_000_000
-    tell_again(net.envs[0])
+    republish_prices(net.envs[0])
     assert does("fill") == -E8
     for arguments in (
         ["1.5.1"],

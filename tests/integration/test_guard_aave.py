@@ -20,7 +20,7 @@ from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, Res
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import permit_call
 from keeper.venues.aave_v3.calls import AaveDeployment
-from tests.support.across_contracts import fill, make, spoke
+from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.guard_chains import (
     GUARD_SETTINGS,
@@ -164,7 +164,7 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         owner, keeper, relayer = (env.harness.accounts[who] for who in (OWNER, KEEPER, RELAYER))
         usdc = await there.token("USDC", 6)
         here_pool, there_pool = await spoke(env.harness), await spoke(there)
-        handler = await make(env.harness, "MulticallHandler")
+        handler = await deploy_across(env.harness, "MulticallHandler")
         lane = Across(
             symbol("USDC"),
             [AcrossDeployment(anvil.chain, here_pool.raw, env.usdc.raw, handler.raw),

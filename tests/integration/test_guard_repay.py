@@ -15,7 +15,7 @@ from keeper.contracts import topic
 from keeper.devnet.contract_harness import MAX_UINT, ContractHarness
 from keeper.guard import repay_helper
 from keeper.venues.port import outputs
-from tests.support.across_contracts import fill, make, spoke
+from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.lending import CACHE, ETHER, USD, lending
 from tests.support.morpho import deploy_morpho
@@ -100,7 +100,7 @@ async def test_a_bridge_call_repays_or_leaves_the_funds_with_the_keeper(
         await env.fall(price)
         deploy = repay_helper.deploy_call(chain)
         await here.send("0x" + deploy.to.hex(), "0x" + deploy.data.hex())
-        token, handler = await there.token("USDC", 6), await make(here, "MulticallHandler")
+        token, handler = await there.token("USDC", 6), await deploy_across(here, "MulticallHandler")
         origin, target = await spoke(there), await spoke(here)
         ends = [
             AcrossDeployment(chain, target.raw, env.usdc.raw, handler.raw),

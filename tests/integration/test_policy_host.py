@@ -20,7 +20,7 @@ from keeper.common.store import Store
 from keeper.policy_runtime.instance import PolicyInstance
 from policies.api import Act, Skip
 from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec
-from tests.support.policy_plugins import SINS
+from tests.support.policy_plugins import VIOLATIONS
 from tests.support.policy_views import market_view, plugin
 from tests.support.waiting import fail_after
 
@@ -40,7 +40,9 @@ async def running(name: str, **options: int) -> AsyncIterator[PolicyHost]:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("name", "options", "cause"), SINS, ids=[sin[0] for sin in SINS])
+@pytest.mark.parametrize(
+    ("name", "options", "cause"), VIOLATIONS, ids=[sin[0] for sin in VIOLATIONS]
+)
 async def test_a_violation_is_reported_and_the_node_is_unharmed(
     name: str, options: dict[str, int], cause: str
 ) -> None:

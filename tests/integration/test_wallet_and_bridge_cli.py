@@ -24,7 +24,7 @@ from keeper.guard.wiring import open_store
 from keeper.settings import config
 from keeper.settings.home import write_settings
 from keeper.transactions import cli_sender
-from tests.support.across_contracts import fill, make, spoke
+from tests.support.across_contracts import deploy_across, fill, spoke
 from tests.support.anvil import chain_of
 from tests.support.lending import ETHER, USD
 
@@ -173,7 +173,7 @@ async def test_weth_arrives_over_across_as_weth(anvil_binary: Path, tmp_path: Pa
         await init(run, (here, there))
         pools, handler = (
             (await spoke(here), await spoke(there)),
-            await make(here, "MulticallHandler"),
+            await deploy_across(here, "MulticallHandler"),
         )
         wrapped, token = await pools[0].call("wrappedNativeToken"), await there.token("WETH", 18)
         weth = await here.copy_to(

@@ -6,19 +6,21 @@ import pytest
 
 from p2p.consensus.effects import Effect, Noted
 from tests.support.consensus_cluster import Cluster, Keeper, NetworkFaults
-from tests.support.consensus_restarts import LINKS, TIMING, FinalOnlyKeeper, goes_on
+from tests.support.consensus_restarts import LINKS, TIMING, FinalOnlyKeeper, resumes_after_restart
 
 
 @pytest.mark.parametrize("count", [4, 2])
 @pytest.mark.parametrize("links", ["20-80", "100-500"])
 def test_a_committee_resumes_after_a_simultaneous_restart(links: str, count: int) -> None:
-    halted = [seed for seed in range(6) if not goes_on(seed, LINKS[links], count)]
+    halted = [seed for seed in range(6) if not resumes_after_restart(seed, LINKS[links], count)]
     assert halted == []
 
 
 def test_control_a_committee_that_persists_only_finalized_states_halts() -> None:
     halted = [
-        seed for seed in range(6) if not goes_on(seed, LINKS["100-500"], 4, keeper=FinalOnlyKeeper)
+        seed
+        for seed in range(6)
+        if not resumes_after_restart(seed, LINKS["100-500"], 4, keeper=FinalOnlyKeeper)
     ]
     assert halted
 

@@ -13,14 +13,14 @@ import pytest
 
 from tests.simulation.byzantine.equivocator import Equivocator
 from tests.support.consensus_cluster import Cluster, NetworkFaults
-from tests.support.consensus_script import LINKS, Transcript, told
+from tests.support.consensus_script import LINKS, Transcript, transcript_of
 
 RUNS = Path(__file__).parents[1] / "runs"
 
 
 def quiet() -> str:
     """Nothing goes wrong: a block a tick, final two votes later."""
-    return told(1, lambda cluster, _: cluster.run(1.9))
+    return transcript_of(1, lambda cluster, _: cluster.run(1.9))
 
 
 def silent_leader() -> str:
@@ -33,7 +33,7 @@ def silent_leader() -> str:
         victim.crash()
         cluster.run(5.4)
 
-    return told(2, script)
+    return transcript_of(2, script)
 
 
 def late_keeper() -> str:
@@ -48,7 +48,7 @@ def late_keeper() -> str:
         cluster.keepers[3].restart()
         cluster.run(6.9)
 
-    return told(3, script)
+    return transcript_of(3, script)
 
 
 def all_stop() -> str:
@@ -65,18 +65,18 @@ def all_stop() -> str:
             keeper.restart()
         cluster.run(6.4)
 
-    return told(4, script)
+    return transcript_of(4, script)
 
 
 def equivocating_leader() -> str:
     """A member sends two blocks for one view. Nobody is split, and the two votes take its bond."""
-    return told(5, lambda cluster, _: cluster.run(2.4), byzantine_members={2: Equivocator})
+    return transcript_of(5, lambda cluster, _: cluster.run(2.4), byzantine_members={2: Equivocator})
 
 
 def slow_link() -> str:
     """For a while links lose a third of everything; votes are said again until a view ends."""
     weather = NetworkFaults(calm_at=3.0, loss=0.35, jitter_s=0.05, delay=LINKS.delay)
-    return told(6, lambda cluster, _: cluster.run(3.9), weather)
+    return transcript_of(6, lambda cluster, _: cluster.run(3.9), weather)
 
 
 def partition() -> str:
@@ -90,7 +90,7 @@ def partition() -> str:
         cluster.run(4.4)
 
     weather = NetworkFaults(calm_at=2.0, loss=0.0, jitter_s=0.0, partition=True, delay=LINKS.delay)
-    return told(7, script, weather)
+    return transcript_of(7, script, weather)
 
 
 def lagging_endpoint() -> str:
@@ -105,7 +105,7 @@ def lagging_endpoint() -> str:
         cluster.keepers[1].application.lagging = False
         cluster.run(2.9)
 
-    return told(8, script)
+    return transcript_of(8, script)
 
 
 def old_backup() -> str:
@@ -122,7 +122,7 @@ def old_backup() -> str:
         keeper.restart()
         cluster.run(8.4)
 
-    return told(9, script)
+    return transcript_of(9, script)
 
 
 def standing_still() -> str:
@@ -134,7 +134,7 @@ def standing_still() -> str:
         cluster.keepers[0].still_until = 2.9
         cluster.run(4.4)
 
-    return told(10, script)
+    return transcript_of(10, script)
 
 
 STORIES = (

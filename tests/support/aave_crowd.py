@@ -45,9 +45,9 @@ def compiled(source: str) -> tuple[Any, str]:
     return code["abi"], code["bytecode"]
 
 
-def action(who: int, contract: Contract, name: str, *args: Any) -> Action:
-    """Return a call that member `who` makes. If it reverts, the batch continues."""
-    return who, contract.address, bytes.fromhex(contract.data(name, *args)[2:])
+def action(member: int, contract: Contract, name: str, *args: Any) -> Action:
+    """Return a call that `member` makes. If it reverts, the batch continues."""
+    return member, contract.address, bytes.fromhex(contract.data(name, *args)[2:])
 
 
 @dataclass
@@ -61,12 +61,12 @@ class Crowd:
         """Deploy the contract that creates and drives the accounts."""
         return cls(await harness.deploy(*compiled(SOURCE)))
 
-    def address(self, who: int) -> bytes:
+    def address(self, member: int) -> bytes:
         """Return a member's address."""
         here = self.contract.raw
         head, tail = "602d3d8160093d39f3363d3d373d3d3d363d73", "5af43d82803e903d91602b57fd5bf3"
         code = keccak(bytes.fromhex(head + here.hex() + tail))
-        return keccak(b"\xff" + here + who.to_bytes(32) + code)[12:]
+        return keccak(b"\xff" + here + member.to_bytes(32) + code)[12:]
 
     async def act(self, actions: Sequence[Action]) -> None:
         """Run the actions in order."""

@@ -20,26 +20,26 @@ _DEPOSIT = (
 )
 
 
-async def make(harness: ContractHarness, name: str, *args: Any) -> Contract:
+async def deploy_across(harness: ContractHarness, name: str, *args: Any) -> Contract:
     """Deploy one of Across's contracts."""
     path = package(PACK, CACHE) / f"dist/evm/artifacts/{name}.sol/{name}.json"
-    made = json.loads(path.read_text())
-    return await harness.deploy(made["abi"], made["bytecode"], *args)
+    artifact = json.loads(path.read_text())
+    return await harness.deploy(artifact["abi"], artifact["bytecode"], *args)
 
 
 async def spoke(harness: ContractHarness) -> Contract:
-    """Deploy a SpokePool that the shop's first account administers."""
-    coin = await make(harness, "WETH9")
-    inner = await make(
+    """Deploy a SpokePool that the harness's first account administers."""
+    coin = await deploy_across(harness, "WETH9")
+    inner = await deploy_across(
         harness, "Ethereum_SpokePool", coin.address, QUOTE_AGE_S, LONGEST_S, ZERO_ADDRESS
     )
     start = bytes.fromhex(inner.data("initialize", 0, harness.deployer)[2:])
-    proxy = await make(harness, "ERC1967Proxy", inner.address, start)
+    proxy = await deploy_across(harness, "ERC1967Proxy", inner.address, start)
     return Contract(harness, proxy.address, inner.abi)
 
 
 async def fill(
-    there: ContractHarness, origin: Contract, target: Contract, token: Contract, who: str
+    there: ContractHarness, origin: Contract, target: Contract, token: Contract, relayer: str
 ) -> None:
     """Wait for a deposit on `origin` and fill it on `target`, as any relayer does."""
     query = {"address": origin.address, "topics": ["0x" + DEPOSITED.hex()], "fromBlock": "0x0"}
@@ -50,13 +50,37 @@ async def fill(
                 break
             await trio.sleep(0.05)
     (log,) = logs
-    topics = [bytes.fromhex(one[2:]) for one in log["topics"]]
+    topics = [bytes.fromhex(topic[2:]) for topic in log["topics"]]
     data = bytes.fromhex(log["data"][2:])
-    given, taken, put, out, _, until, alone, to, free, said = decode(_DEPOSIT, data)
+    (
+        input_token,
+        output_token,
+        input_amount,
+        output_amount,
+        _,
+        until,
+        exclusivity_deadline,
+        to,
+        exclusive_relayer,
+        message,
+    ) = decode(_DEPOSIT, data)
     number = int.from_bytes(topics[2], "big")
     chain = int(there.anvil.chain)
-    relay = (topics[3], to, free, given, taken, put, out, chain, number, until, alone, said)
-    await token.tx("mint", who, out)
-    await token.tx("approve", target.address, MAX_UINT, sender=who)
-    paid = bytes(12) + bytes.fromhex(who[2:])
-    await target.tx("fillRelay", relay, chain, paid, sender=who)
+    relay = (
+        topics[3],
+        to,
+        exclusive_relayer,
+        input_token,
+        output_token,
+        input_amount,
+        output_amount,
+        chain,
+        number,
+        until,
+        exclusivity_deadline,
+        message,
+    )
+    await token.tx("mint", relayer, output_amount)
+    await token.tx("approve", target.address, MAX_UINT, sender=relayer)
+    paid = bytes(12) + bytes.fromhex(relayer[2:])
+    await target.tx("fillRelay", relay, chain, paid, sender=relayer)

@@ -160,12 +160,12 @@ async def regular_blocks(anvil: Anvil) -> None:
 
 async def under_both(anvil: Anvil, receipts: Mapping[str, Any]) -> dict[str, tuple[int, int]]:
     """Print and return the gas of named transactions under Osaka and under Amsterdam."""
-    used, found = await replay(anvil), {}
+    used, gas_by_name = await replay(anvil), {}
     for name, receipt in receipts.items():
         osaka, amsterdam = receipt["gasUsed"], used[receipt["transactionHash"].to_0x_hex()]
         print(f"{name}: {osaka:,} gas under Osaka, {amsterdam:,} under Amsterdam")
-        found[name] = osaka, amsterdam
-    return found
+        gas_by_name[name] = osaka, amsterdam
+    return gas_by_name
 
 
 async def replay(anvil: Anvil) -> dict[str, int]:
@@ -187,8 +187,8 @@ async def replay_on(machine: Machine, anvil: Anvil) -> dict[str, int]:
             tx = Transaction(row["from"], row["to"], row["input"], *numbers, time)
             result = machine.run(tx, CREATE_GAS if creates else None)
             logs = [_log([log["address"], *log["topics"], log["data"]]) for log in receipt["logs"]]
-            where = f"block {number}, call {row['input'][:10]} to {row['to']}: {result.error}"
-            assert (not result.error) == (receipt["status"] == "0x1"), where
-            assert list(result.logs) == logs, where
+            context = f"block {number}, call {row['input'][:10]} to {row['to']}: {result.error}"
+            assert (not result.error) == (receipt["status"] == "0x1"), context
+            assert list(result.logs) == logs, context
             used[row["hash"]] = result.gas
     return used

@@ -33,11 +33,11 @@ FIRST = Transaction(
     ),
     version=1,
 )
-"""The payment that every first block of Bitcoin's networks has."""
+"""The coinbase transaction of the genesis block, which all Bitcoin networks share."""
 
 
 def mined(before: BitcoinHeader, time: int, root: bytes, seed: int = 0) -> BitcoinHeader:
-    """Return the next header, with work in it."""
+    """Return the next header, with valid proof of work."""
     nonce = seed << 16
     while True:
         raw = struct.pack("<i", 4) + before.id + root + struct.pack("<III", time, BITS, nonce)
@@ -66,9 +66,9 @@ class FakeDaemon:
             ),
             (BitcoinOutput(NETWORK.subsidy(height) + 1_000, b"\x51"),),
         )
-        whole = (coinbase, *transactions)
-        root = merkle_root_of([one.txid for one in whole])
-        self.blocks.append((mined(last, time or last.time + 600, root, self.seed), whole))
+        contents = (coinbase, *transactions)
+        root = merkle_root_of([transaction.txid for transaction in contents])
+        self.blocks.append((mined(last, time or last.time + 600, root, self.seed), contents))
 
     async def run(self) -> None:
         """Return at once."""
@@ -90,7 +90,7 @@ class FakeDaemon:
             case "getblock", [str() as block, 0]:
                 header, transactions = self._find(block)
                 shown = transactions if self.honest else transactions[:-1] or transactions
-                body = b"".join([one.encode() for one in shown])
+                body = b"".join([transaction.encode() for transaction in shown])
                 return (header.raw + compact_size(len(shown)) + body).hex()
             case "sendrawtransaction", [str() as raw]:
                 self.sent.append(bytes.fromhex(raw))
@@ -100,13 +100,13 @@ class FakeDaemon:
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Answer several calls."""
-        found: list[Any] = []
+        results: list[Any] = []
         for method, params in requests:
             try:
-                found.append(await self.call(method, params))
+                results.append(await self.call(method, params))
             except RpcError as error:
-                found.append(error)
-        return found
+                results.append(error)
+        return results
 
     def _find(self, block: str) -> tuple[BitcoinHeader, tuple[Transaction, ...]]:
         for header, transactions in self.blocks:

@@ -68,8 +68,8 @@ class CoinEnv:
         self.net = NetworkSpec(bytes(32), 0, 500, ChainId(1), (self.spec,))
         self.ledger = BitcoinLedger(self.network, VAULT, LTC.address, self.depth)
         self.table = initial_table(folds=True)
-        asked = [NewOwner(*pair) for pair in zip(ACCOUNTS, OWNERS, strict=True)]
-        self.block(asked=[NewKey(1, KEYS[0]), *asked])
+        owners = [NewOwner(*pair) for pair in zip(ACCOUNTS, OWNERS, strict=True)]
+        self.block(asked=[NewKey(1, KEYS[0]), *owners])
 
     def home(self, account: int, committee: int = 0) -> VaultAddress:
         return vault_address(self.network, self.keys[committee], ACCOUNTS[account], OWNERS[account])
@@ -87,8 +87,11 @@ class CoinEnv:
     def pay(self, *outputs: tuple[int, int], committee: int = 0) -> Transaction:
         """Return a third party's payment of (account, amount) pairs."""
         self.paid += 1
-        made = [BitcoinOutput(value, self.home(who, committee).locking) for who, value in outputs]
-        return Transaction((outsider(self.paid),), tuple(made))
+        tx_outputs = [
+            BitcoinOutput(value, self.home(account, committee).locking)
+            for account, value in outputs
+        ]
+        return Transaction((outsider(self.paid),), tuple(tx_outputs))
 
     def block(
         self, *transactions: Transaction, asked: Sequence[HubEvent] = (), passed: int = 0
@@ -97,7 +100,11 @@ class CoinEnv:
         self.height += 1
         self.time += passed or self.network.spacing_s
         records, _ = self.ledger.apply_block(
-            self.height, self.time, self.rate, asked, [(one.txid, one) for one in transactions]
+            self.height,
+            self.time,
+            self.rate,
+            asked,
+            [(transaction.txid, transaction) for transaction in transactions],
         )
         logs = [IndexedLog(VAULT, topics, data, self.height) for _, topics, data in records]
         self.table = self.table.apply(logs)
@@ -110,20 +117,20 @@ class CoinEnv:
 
     def decide(self, leaf: bytes, kind: str, account: int, amount: int, to: bytes) -> Decision:
         """Add a decision that is outstanding until its leaf is used."""
-        asked = {
+        fields_by_kind = {
             "Release": (ACCOUNTS[account], LTC.address, amount, to, 1),
             "Transfer": (ACCOUNTS[account], to, LTC.address, amount),
         }
-        made = Decision(kind, CHAIN, VAULT, leaf, leaf, asked[kind])
-        self.decisions.append(made)
-        return made
+        decision = Decision(kind, CHAIN, VAULT, leaf, leaf, fields_by_kind[kind])
+        self.decisions.append(decision)
+        return decision
 
     def view(self) -> tuple[BitcoinPayment, ...]:
         """Run a view on the unpaid decisions, and return the payments in flight."""
         self.decisions = [
-            one
-            for one in self.decisions
-            if self.table.get(VAULT, LEAF_USED_TOPIC, one.leaf) is None
+            decision
+            for decision in self.decisions
+            if self.table.get(VAULT, LEAF_USED_TOPIC, decision.leaf) is None
         ]
         context = SimpleNamespace(
             network=self.net,
@@ -132,8 +139,8 @@ class CoinEnv:
             cut={CHAIN: CutBlock(CHAIN, self.height, b"", b"", self.time)},
             chains_at_cut=lambda: [(self.spec, self.table)],
         )
-        self.state, made = BitcoinRule().derive(cast(Context, context), self.state)
-        assert made == ()
+        self.state, decisions = BitcoinRule().derive(cast(Context, context), self.state)
+        assert decisions == ()
         return payments_of(self.state).get(CHAIN, ())
 
     def spends(self, payment: BitcoinPayment) -> tuple[Spend, ...]:

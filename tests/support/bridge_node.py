@@ -80,9 +80,9 @@ def network_of(me: int, ports: list[int]) -> Libp2pNetwork:
         for other in range(len(ports))
         if other != me
     )
-    made = Libp2pNetwork(seed_of(me), f"/ip4/127.0.0.1/tcp/{ports[me]}", known, Limits())
-    made.set_roles(frozenset(map(id_of, range(len(ports)))), frozenset())
-    return made
+    network = Libp2pNetwork(seed_of(me), f"/ip4/127.0.0.1/tcp/{ports[me]}", known, Limits())
+    network.set_roles(frozenset(map(id_of, range(len(ports)))), frozenset())
+    return network
 
 
 def executor_of(store: Store, chains: dict[ChainId, Chain], key: bytes) -> Executor:

@@ -17,12 +17,12 @@ async def running(
     bridge: Bridge, keys: Sequence[bytes], sites: Mapping[ChainId, Site], silent: frozenset[int]
 ) -> AsyncIterator[list[bytes]]:
     """Run a relayer for each key except the silent ones. Yields all published frames."""
-    said: list[bytes] = []
+    published: list[bytes] = []
     bridge_relayers: dict[int, BridgeRelayer] = {}
 
     def voice(me: int) -> Callable[[bytes], None]:
         def say(frame: bytes) -> None:
-            said.append(frame)
+            published.append(frame)
             for place, other in bridge_relayers.items():
                 if place != me:
                     other.receive_frame(frame)
@@ -30,9 +30,9 @@ async def running(
         return say
 
     def submitter(me: int) -> Callable[[BridgeCall], Awaitable[bool]]:
-        async def bring(one: BridgeCall) -> bool:
-            site = sites[one.chain]
-            return (await site.attempt(one, site.harness.accounts[me])).succeeded
+        async def bring(call: BridgeCall) -> bool:
+            site = sites[call.chain]
+            return (await site.attempt(call, site.harness.accounts[me])).succeeded
 
         return bring
 
@@ -46,5 +46,5 @@ async def running(
     async with trio.open_nursery() as nursery:
         for relayer in bridge_relayers.values():
             nursery.start_soon(relayer.run)
-        yield said
+        yield published
         nursery.cancel_scope.cancel()

@@ -61,8 +61,8 @@ class Browser:
 
     def text(self, selector: str) -> str:
         """Return the visible text of an element."""
-        found = self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
-        return str(found)
+        result = self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
+        return str(result)
 
     def click(self, selector: str) -> None:
         """Click an element."""
@@ -72,9 +72,9 @@ class Browser:
         """Poll a JavaScript expression and return its first truthy result."""
         end = time.monotonic() + scaled_timeout(TIMEOUT_S)
         while time.monotonic() < end:
-            found = self.run(script, *arguments)
-            if found:
-                return found
+            result = self.run(script, *arguments)
+            if result:
+                return result
         raise AssertionError(f"not true in {TIMEOUT_S:g} s: {script}")
 
     def picture(self, path: Path) -> None:
@@ -114,10 +114,10 @@ def chromium(folder: Path) -> Iterator[Browser]:
     try:
         options = {"binary": browser, "args": flags}
         match = {"alwaysMatch": {"browserName": "chrome", "goog:chromeOptions": options}}
-        made = _when_up(lambda: Browser(root)._post("/session", capabilities=match))
-        one = Browser(f"{root}/session/{made['sessionId']}")
-        yield one
-        request = urllib.request.Request(f"{root}/session/{made['sessionId']}", method="DELETE")
+        session = _when_up(lambda: Browser(root)._post("/session", capabilities=match))
+        window = Browser(f"{root}/session/{session['sessionId']}")
+        yield window
+        request = urllib.request.Request(f"{root}/session/{session['sessionId']}", method="DELETE")
         _DIRECT.open(request, timeout=20).close()
     finally:
         process.terminate()

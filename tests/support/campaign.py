@@ -127,8 +127,8 @@ class Campaign:
         for at, chain in enumerate(self.chains):
             for account in (pool_account(self.network, chain.spec.id), self.insurance):
                 self.fund(at, account, FUND)
-            for who in (*self.traders, *SAVERS, *LENDERS):
-                self.deposit(at, who, self.random.randint(100, 5_000) * USD)
+            for actor in (*self.traders, *SAVERS, *LENDERS):
+                self.deposit(at, actor, self.random.randint(100, 5_000) * USD)
             chain.close()
         self.let_pass(1_000)
 
@@ -192,30 +192,30 @@ class Campaign:
         self.chains[at].out.append((env.now, -amount))
         return True
 
-    def deposit(self, at: int, who: str, amount: int = 0) -> None:
+    def deposit(self, at: int, actor: str, amount: int = 0) -> None:
         """Deposit new dollars for a person; a random amount if none is given."""
         amount = amount or self.random.randint(1, 1_000) * USD
-        self.invariants.deposited[who] += amount * self.fund(at, self.id(who), amount)
+        self.invariants.deposited[actor] += amount * self.fund(at, self.id(actor), amount)
 
     def balance(self, at: int, account: bytes) -> int:
         """Return an account's dollars in a vault."""
         env = self.chains[at].env
         return int(env.call("Vault", "balance_of", account, env.at["DevToken"]).value)
 
-    def wallet(self, at: int, who: str) -> int:
+    def wallet(self, at: int, actor: str) -> int:
         """Return a person's dollars outside the contracts."""
         env = self.chains[at].env
-        return int(env.call("DevToken", "balanceOf", env.actor(who)).value)
+        return int(env.call("DevToken", "balanceOf", env.actor(actor)).value)
 
     def held(self, at: int) -> int:
         """Return all dollars in a vault."""
         env = self.chains[at].env
         return int(env.call("DevToken", "balanceOf", env.at["Vault"]).value)
 
-    def size(self, at: int, who: str) -> int:
+    def size(self, at: int, actor: str) -> int:
         """Return the absolute size of a person's position."""
         env = self.chains[at].env
-        return abs(int(env.call("Perps", "position", self.id(who), ETH_USD).values[0][0]))
+        return abs(int(env.call("Perps", "position", self.id(actor), ETH_USD).values[0][0]))
 
     def let_pass(self, seconds: int) -> None:
         """Advance time, with a view every quarter of an hour while anything has a deadline.
@@ -224,7 +224,9 @@ class Campaign:
         """
         looks = 0
         while seconds > 0:
-            queued = any(queued_leaves(one.table, one.spec.vault) for one in self.chains)
+            queued = any(
+                queued_leaves(followed.table, followed.spec.vault) for followed in self.chains
+            )
             urgent = not looks or queued or self.invariants.waiting or self.lenders.leaving
             rest = seconds - HOUR if seconds > HOUR else 2 * LOOK_S
             span = min(seconds, LOOK_S if urgent else rest)
@@ -249,16 +251,16 @@ class Campaign:
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the table at a block that members name, without what it may forget."""
-        chain = next(one for one in self._followed if one.spec.id == ref.chain)
+        chain = next(followed for followed in self._followed if followed.spec.id == ref.chain)
         before = self.snapshot.cut.get(ref.chain)
-        found = (table for block, table in chain.blocks if block.hash == ref.hash)
-        return next((table.prune(before.number if before else -1) for table in found), None)
+        tables = (table for block, table in chain.blocks if block.hash == ref.hash)
+        return next((table.prune(before.number if before else -1) for table in tables), None)
 
     def _view(self) -> None:
         """Decide one view on the final blocks, and seal it."""
         heads = tuple(
-            SeenHead(one.chain, one.number, one.hash, one.account_root, one.timestamp)
-            for one in (chain.final(self.now) for chain in self._followed)
+            SeenHead(block.chain, block.number, block.hash, block.account_root, block.timestamp)
+            for block in (chain.final(self.now) for chain in self._followed)
         )
         self.tick = max(self.tick + 1, 2 * (self.now - START))
         self.view_number += 1
@@ -267,14 +269,16 @@ class Campaign:
         named = self.council.named(self.network, rotation_of(self.snapshot.state), self.tick)
         bids = (self.orders.commitments, tuple(sorted(self.orders.bodies)))
         body = ObservationBody(self.tick, heads, seen, *bids, next_key=named)
-        observed = [AttachedObservation(i, who, body) for i, who in enumerate(self.setting.members)]
+        observed = [
+            AttachedObservation(i, member, body) for i, member in enumerate(self.setting.members)
+        ]
         inputs = (self.setting, self, self.snapshot, self.view_number, self.tick, observed)
         try:
-            made = derive(*inputs, self.orders.bodies)
+            result = derive(*inputs, self.orders.bodies)
         except (ArithmeticError, LookupError, ValueError) as error:
             raise Violation("derivation", repr(error)) from error
-        assert not isinstance(made, MissingInputs)
-        self.snapshot, _ = made
+        assert not isinstance(result, MissingInputs)
+        self.snapshot, _ = result
         require(not self.snapshot.failures, "derivation", str(self.snapshot.failures))
         for chain, ref in zip(self._followed, self.snapshot.header.cut, strict=True):
             chain.table = chain.table.prune(ref.number)
@@ -354,11 +358,11 @@ class Campaign:
 
     def _fill(self, at: int) -> None:
         """Fill the orders that have a price by now."""
-        for who in [who for where, who in sorted(self.ordered) if where == at]:
-            while not self.send(at, "Perps", "fill", self.id(who), self.id("passer-by")):
+        for actor in [actor for order_chain, actor in sorted(self.ordered) if order_chain == at]:
+            while not self.send(at, "Perps", "fill", self.id(actor), self.id("passer-by")):
                 self.counts["filled"] += 1
-            if not self.chains[at].env.call("Perps", "waiting", self.id(who)).value:
-                self.ordered.remove((at, who))
+            if not self.chains[at].env.call("Perps", "waiting", self.id(actor)).value:
+                self.ordered.remove((at, actor))
 
     # --- moves
 
@@ -402,65 +406,65 @@ class Campaign:
             moves |= attacks[name]
         return moves
 
-    def _wait(self, at: int, who: str) -> None:
+    def _wait(self, at: int, actor: str) -> None:
         self.let_pass(self.random.choice([12, 60, 300, 900, HOUR, 24 * HOUR]))
 
-    def _move_price(self, at: int, who: str) -> None:
+    def _move_price(self, at: int, actor: str) -> None:
         most = self.random.choice([2, 9, 40])
         self.price = max(200, self.price * (100 + self.random.randint(-most, most)) // 100)
 
-    def _halt(self, at: int, who: str) -> None:
+    def _halt(self, at: int, actor: str) -> None:
         self.chains[at].halted_until = self.now + self.random.randint(60, 2 * HOUR)
 
-    def order(self, at: int, who: str, size: int, *, closes: bool = False) -> bool:
+    def order(self, at: int, actor: str, size: int, *, closes: bool = False) -> bool:
         """Place an order; return whether the venue took it."""
-        if not size or self.send(at, "Perps", "order", 0, ETH_USD, size, closes, 0, sender=who):
+        if not size or self.send(at, "Perps", "order", 0, ETH_USD, size, closes, 0, sender=actor):
             return False
-        self.ordered.add((at, who))
+        self.ordered.add((at, actor))
         return True
 
-    def _trade(self, at: int, who: str) -> None:
+    def _trade(self, at: int, actor: str) -> None:
         """Open or grow a position, with new credit or with what is left of the old."""
         if self.random.random() < 0.7:
-            margin = self.snapshot.margins.get(self.id(who))
+            margin = self.snapshot.margins.get(self.id(actor))
             limit = max(0, margin.equity if margin else 0) * self.random.choice([5, 20, 50]) // 100
-            self.send(at, "Perps", "request_credit", 0, limit, sender=who)
+            self.send(at, "Perps", "request_credit", 0, limit, sender=actor)
             self.let_pass(self.chains[at].final_s + 120)
-        self.order(at, who, self.random.randint(1, 200) * E8 // 100 * self.random.choice([1, -1]))
+        self.order(at, actor, self.random.randint(1, 200) * E8 // 100 * self.random.choice([1, -1]))
 
-    def _close(self, at: int, who: str) -> None:
+    def _close(self, at: int, actor: str) -> None:
         """Close a position, and try to exit before the loss is cleared."""
-        if self.order(at, who, self.size(at, who), closes=True):
-            require(bool(self._exit(at, who)), "insurance", f"{who} left with an open position")
+        if self.order(at, actor, self.size(at, actor), closes=True):
+            require(bool(self._exit(at, actor)), "insurance", f"{actor} left with an open position")
 
-    def _withdraw(self, at: int, who: str) -> None:
-        self.ask(at, who, self.balance(at, self.id(who)) * self.random.randint(1, 100) // 100)
+    def _withdraw(self, at: int, actor: str) -> None:
+        self.ask(at, actor, self.balance(at, self.id(actor)) * self.random.randint(1, 100) // 100)
 
-    def ask(self, at: int, who: str, amount: int) -> str:
+    def ask(self, at: int, actor: str, amount: int) -> str:
         """Request a withdrawal; return why that failed, or an empty string."""
         env = self.chains[at].env
-        args = (0, env.at["DevToken"], amount, env.actor(who))
-        return self.send(at, "Vault", "request_withdraw", *args, sender=who) if amount else "none"
+        args = (0, env.at["DevToken"], amount, env.actor(actor))
+        return self.send(at, "Vault", "request_withdraw", *args, sender=actor) if amount else "none"
 
-    def _save(self, at: int, who: str) -> None:
+    def _save(self, at: int, actor: str) -> None:
         """Let a saver ask for ten dollars."""
-        who, waiting = self.random.choice(SAVERS), self.invariants.withdrawals
-        funded = self.balance(at, self.id(who)) >= 10 * USD
-        if funded and (at, who) not in waiting and not self.ask(at, who, 10 * USD):
-            waiting[at, who] = self.now
+        actor, waiting = self.random.choice(SAVERS), self.invariants.withdrawals
+        funded = self.balance(at, self.id(actor)) >= 10 * USD
+        if funded and (at, actor) not in waiting and not self.ask(at, actor, 10 * USD):
+            waiting[at, actor] = self.now
 
-    def leave(self, at: int, who: str) -> None:
+    def leave(self, at: int, actor: str) -> None:
         """Begin or finish an exit without keepers, also with a position or a debt."""
-        refused = self._exit(at, who)
+        refused = self._exit(at, actor)
         self.counts["exits"] += not refused
         if refused in ("vault: no exit under way", "vault: begin anew"):
-            self.send(at, "Vault", "start_exit", 0, sender=who)
+            self.send(at, "Vault", "start_exit", 0, sender=actor)
 
-    def _exit(self, at: int, who: str) -> str:
+    def _exit(self, at: int, actor: str) -> str:
         env = self.chains[at].env
-        return self.send(at, "Vault", "exit", 0, env.at["DevToken"], env.actor(who), sender=who)
+        return self.send(at, "Vault", "exit", 0, env.at["DevToken"], env.actor(actor), sender=actor)
 
-    def _open_intent(self, at: int, who: str) -> None:
+    def _open_intent(self, at: int, actor: str) -> None:
         """Open a cross-chain order, small or far above the hourly limit, that is never filled."""
         env, other = self.chains[at].env, self.chains[1 - at].env
         amount = self.random.choice([CAP // 4, 500 * CAP])

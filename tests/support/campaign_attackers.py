@@ -20,7 +20,7 @@ class Attackers:
         self.bonders: list[str] = []
         self.gamblers: list[str] = []
 
-    def flood(self, at: int, who: str) -> None:
+    def flood(self, at: int, actor: str) -> None:
         """Open dust accounts, and send requests from accounts that hold nothing."""
         run, draw = self.run, self.run.random
         token = run.chains[at].env.at["DevToken"]
@@ -31,7 +31,7 @@ class Attackers:
             run.send(at, "Vault", "request_withdraw", index, asset, amount, token, sender="sybil")
             run.send(at, "Perps", "request_credit", index, amount, sender="sybil")
 
-    def dust(self, at: int, who: str) -> None:
+    def dust(self, at: int, actor: str) -> None:
         """For up to two days, send one unit to every debtor and to insurance in every view."""
         self.dusting_until = self.run.now + self.run.random.randint(1, 48) * HOUR
 
@@ -42,7 +42,7 @@ class Attackers:
         for account in [*debtors, run.insurance] if debtors else ():
             run.counts["dusted"] += run.fund(0, account, 1)
 
-    def bond(self, at: int, who: str) -> None:
+    def bond(self, at: int, actor: str) -> None:
         """Post bonds under new keys: most at the minimum, a few as large as a founder's."""
         run = self.run
         for _ in range(min(run.random.randint(1, 4), MAX_BONDERS - len(self.bonders))):
@@ -52,34 +52,36 @@ class Attackers:
                 hub = run.chains[0]
                 hub.index(run.council.join(hub.env, self.bonders[-1], ether * ETHER))
 
-    def gamble(self, at: int, who: str) -> None:
+    def gamble(self, at: int, actor: str) -> None:
         """Go bankrupt in a new account during a price gap, and perhaps leave one unit open."""
         run, draw = self.run, self.run.random
         if len(self.gamblers) == MAX_GAMBLERS:
             return
-        who, side = f"gambler {len(self.gamblers)}", 1 if run.price > 2_000 else -1
-        self.gamblers.append(who)
-        run.deposit(draw.randrange(2), who, 2_000 * USD)
-        run.send(at, "Perps", "request_credit", 0, 250 * USD, sender=who)
+        actor, side = f"gambler {len(self.gamblers)}", 1 if run.price > 2_000 else -1
+        self.gamblers.append(actor)
+        run.deposit(draw.randrange(2), actor, 2_000 * USD)
+        run.send(at, "Perps", "request_credit", 0, 250 * USD, sender=actor)
         for _ in range(2):
             run.let_pass(1_000)
-        run.order(at, who, side * 4_400 * E8 // run.price)
+        run.order(at, actor, side * 4_400 * E8 // run.price)
         run.let_pass(60)
         run.price = run.price * (100 - side * 60) // 100
         run.let_pass(60)
-        run.order(at, who, run.size(at, who) - draw.choice([0, 1]), closes=True)
+        run.order(at, actor, run.size(at, actor) - draw.choice([0, 1]), closes=True)
 
-    def liquidate(self, at: int, who: str) -> None:
+    def liquidate(self, at: int, actor: str) -> None:
         """Flag every trader that breaches its credit, wait, and use the public path."""
         run = self.run
-        flagged = [one for one in run.traders if not run.send(at, "Perps", "flag", run.id(one))]
+        flagged = [
+            trader for trader in run.traders if not run.send(at, "Perps", "flag", run.id(trader))
+        ]
         if not flagged:
             return
         run.counts["flagged"] += len(flagged)
         for _ in range(2):
             run.let_pass(PUBLIC_S // 2 + 30)
-        for one in flagged:
-            args = (run.id(one), ETH_USD, 10**12, run.id("passer-by"))
+        for trader in flagged:
+            args = (run.id(trader), ETH_USD, 10**12, run.id("passer-by"))
             if not run.send(at, "Perps", "liquidate_public", *args):
                 run.counts["public"] += 1
-                run.invariants.liquidated_publicly(one)
+                run.invariants.liquidated_publicly(trader)

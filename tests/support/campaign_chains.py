@@ -45,7 +45,7 @@ class ReleaseChain(Swift):
             return super().deploy(name, *args, alias=alias)
         old = _artifact_at(self.commit, name)
         constructor = next(entry for entry in old["abi"] if entry["type"] == "constructor")
-        data = encode([abi_type(one) for one in constructor["inputs"]], args)
+        data = encode([abi_type(parameter) for parameter in constructor["inputs"]], args)
         code = bytes.fromhex(old["bytecode"][2:])
         return self._deploy(alias or name, code + data, tuple(old["abi"]))
 
@@ -142,8 +142,8 @@ class Chain:
             return
         self.close()
         at = int((now - START) / self.block_s)
-        made = max(1, START // 1_000 + at - self.env.block)
-        self.env.mine(made, int(START + at * self.block_s) - self.env.now)
+        block_count = max(1, START // 1_000 + at - self.env.block)
+        self.env.mine(block_count, int(START + at * self.block_s) - self.env.now)
 
     def final(self, now: int) -> CutBlock:
         """Return the newest recorded block that is final."""

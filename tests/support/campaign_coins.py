@@ -49,23 +49,23 @@ class Coins:
         self.table: Table = FOLDING
         self.blocks: list[tuple[CutBlock, Table]] = []
         self.height, self.epoch, self.nonce = 0, 0, 0
-        owners = (NewOwner(run.id(who), _x_only(1_000 + at)) for at, who in enumerate(HOLDERS))
+        owners = (NewOwner(run.id(actor), _x_only(1_000 + at)) for at, actor in enumerate(HOLDERS))
         self.asked: list[HubEvent] = list(owners)
         self.deposits: list[tuple[bytes, int]] = []
         self.mined_at: dict[bytes, int] = {}
         self.deposited: dict[int, Counter[bytes]] = {}
         """Block height → account → the sum of its deposits in that block."""
 
-    def move(self, at: int, who: str) -> None:
+    def move(self, at: int, actor: str) -> None:
         """Let each holder deposit, or ask for a part of its coins."""
         draw = self.run.random
         for account in map(self.run.id, HOLDERS):
-            held = balance(self.spec, self.table, account, self.token)
-            if held < UNITS_PER_COIN or draw.random() < 0.2:
+            amount_held = balance(self.spec, self.table, account, self.token)
+            if amount_held < UNITS_PER_COIN or draw.random() < 0.2:
                 self.deposits.append((account, draw.randint(1, 10) * UNITS_PER_COIN))
             else:
                 self.nonce += 1
-                amount = held * draw.randint(1, 100) // 100
+                amount = amount_held * draw.randint(1, 100) // 100
                 self.asked.append(WithdrawalRequest(account, amount, b"\x99" * 20, self.nonce))
 
     def go_on(self, now: int) -> None:
@@ -129,11 +129,11 @@ class Coins:
 
     def check(self) -> None:
         """Every holder's mature coins count for it, less the fee reserves, and no others do."""
-        for who in HOLDERS:
-            account = self.run.id(who)
+        for actor in HOLDERS:
+            account = self.run.id(actor)
             coins = decode_coins(self.table.get(self.spec.vault, COINS_TOPIC, account) or b"")
-            held = sum(coin.value for coin in coins)
+            amount_held = sum(coin.value for coin in coins)
             counted = balance(self.spec, self.table, account, self.token)
-            mature = max(0, held - self.immature(account))
-            detail = f"{who} has {held} in coins, {mature} are mature, and {counted} count"
+            mature = max(0, amount_held - self.immature(account))
+            detail = f"{actor} has {amount_held} in coins, {mature} are mature, and {counted} count"
             require(mature - UNITS_PER_COIN // 100 <= counted <= mature, "ownership", detail)

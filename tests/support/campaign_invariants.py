@@ -79,13 +79,13 @@ class Invariants:
         if usable_credit or kind == "BreakerChange":
             self.forgeries[at, kind, fields] = self.run.now
 
-    def liquidated_publicly(self, who: str) -> None:
+    def liquidated_publicly(self, actor: str) -> None:
         """Judge a liquidation without an award."""
         run = self.run
-        margin = run.snapshot.margins.get(run.id(who))
+        margin = run.snapshot.margins.get(run.id(actor))
         alive = run.now - max(run.alive_since, run.disturbed) > PUBLIC_S
         healthy = margin is not None and margin.health_ppm > 2 * 10**6
-        require(not (alive and healthy), "liquidation", f"{who} was healthy, and keepers alive")
+        require(not (alive and healthy), "liquidation", f"{actor} was healthy, and keepers alive")
 
     def after_view(self) -> None:
         """Check the deadlines."""
@@ -97,22 +97,22 @@ class Invariants:
         """Check the amounts."""
         run = self.run
         tables = {chain.spec.id: chain.table for chain in run.chains}
-        held = {
+        vault_balances = {
             (chain.spec.id, chain.env.at["DevToken"]): run.held(at)
             for at, chain in enumerate(run.chains)
         }
-        wrong = imbalances(run.network, tables, run.snapshot.state.rules, held)
+        wrong = imbalances(run.network, tables, run.snapshot.state.rules, vault_balances)
         require(not wrong, "conservation", str(wrong))
         for chain in run.chains:
-            chain.out = [one for one in chain.out if one[0] > run.now - 8 * HOUR]
+            chain.out = [outflow for outflow in chain.out if outflow[0] > run.now - 8 * HOUR]
             _rate_limited(chain.out)
-        taken = sum(run.wallet(at, "thief") for at in range(2))
+        stolen = sum(run.wallet(at, "thief") for at in range(2))
         per_contract = sum(
             run.counts["thefts"] * CAP + CAP * chain.exposed_s // HOUR for chain in run.chains
         )
-        require(taken <= 2 * per_contract, "theft", f"thieves took {taken}")  # Vault and Intents
+        require(stolen <= 2 * per_contract, "theft", f"thieves took {stolen}")  # Vault and Intents
         self._bonds()
-        self._insurance(taken)
+        self._insurance(stolen)
 
     def _bonds(self) -> None:
         council, hub = self.run.council, self.run.chains[0].env
@@ -128,21 +128,21 @@ class Invariants:
         cheap = seats > faults(len(bonds)) and 10 * paid < total
         require(not cheap, "seats", f"{seats} of {len(bonds)} for {paid / total:.2%} of the bonds")
 
-    def _record_loss(self, who: str) -> None:
+    def _record_loss(self, actor: str) -> None:
         """Remember the most that an account has lost beyond its deposits."""
         run = self.run
-        lost = self.robbed[run.id(who)] - self.deposited[who]
+        lost = self.robbed[run.id(actor)] - self.deposited[actor]
         for at, chain in enumerate(run.chains):
-            result = chain.env.call("Perps", "realised", run.id(who)).value
-            lost += run.wallet(at, who) - int(result)
-        self.worst_loss[who] = max(self.worst_loss[who], lost)
+            result = chain.env.call("Perps", "realised", run.id(actor)).value
+            lost += run.wallet(at, actor) - int(result)
+        self.worst_loss[actor] = max(self.worst_loss[actor], lost)
 
-    def _insurance(self, taken: int) -> None:
+    def _insurance(self, stolen: int) -> None:
         run = self.run
-        for who in (*run.traders, *run.attackers.gamblers):
-            self._record_loss(who)
+        for actor in (*run.traders, *run.attackers.gamblers):
+            self._record_loss(actor)
         left = sum(run.balance(at, run.insurance) for at in range(2))
-        due = taken + sum(self.worst_loss.values()) + self.robbed[run.insurance]
+        due = stolen + sum(self.worst_loss.values()) + self.robbed[run.insurance]
         for chain in run.chains:  # the price of a forged award: the thief owes it, and never got it
             pot = pot_account(run.network, chain.env.at["Perps"])
             due += chain.env.call("Perps", "realised", pot).value
@@ -150,29 +150,31 @@ class Invariants:
 
     def _withdrawals(self) -> None:
         run = self.run
-        for (at, who), since in list(self.withdrawals.items()):
+        for (at, actor), since in list(self.withdrawals.items()):
             chain = run.chains[at]
-            if not any(withdraw_requests(chain.spec, chain.table, {run.id(who)})):
-                del self.withdrawals[at, who]
+            if not any(withdraw_requests(chain.spec, chain.table, {run.id(actor)})):
+                del self.withdrawals[at, actor]
                 run.counts["answered"] += 1
                 continue
             waited = run.now - max(since, run.calm_since)
-            require(waited <= ANSWER_S, "service", f"{who} has waited {waited} s on chain {at}")
+            require(waited <= ANSWER_S, "service", f"{actor} has waited {waited} s on chain {at}")
 
     def _debts(self) -> None:
         run, known = self.run, self.debts
         self.debts = {}
-        for who in (*run.traders, *run.attackers.gamblers, "thief"):
-            account = run.id(who)
+        for actor in (*run.traders, *run.attackers.gamblers, "thief"):
+            account = run.id(actor)
             margin = run.snapshot.margins.get(account)
-            if margin is not None and margin.equity < 0 and who != "thief":
-                self._record_loss(who)  # a later deposit or gain would hide it
+            if margin is not None and margin.equity < 0 and actor != "thief":
+                self._record_loss(actor)  # a later deposit or gain would hide it
             if margin is None or margin.equity > -20 * USD:
                 run.counts["written off"] += account in known
-            elif sum(run.size(at, who) for at in range(2)) * run.price < 10 * E8:
+            elif sum(run.size(at, actor) for at in range(2)) * run.price < 10 * E8:
                 since = self.debts[account] = known.get(account, run.now)
                 waited = run.now - max(since, run.disturbed, run.alive_since)
-                require(waited <= DEBT_S, "debt", f"{who} has owed {-margin.equity} for {waited} s")
+                require(
+                    waited <= DEBT_S, "debt", f"{actor} has owed {-margin.equity} for {waited} s"
+                )
 
     def _forgeries(self) -> None:
         run = self.run

@@ -28,33 +28,33 @@ class Lenders:
         self.held_until: dict[tuple[int, str], int] = {}
         """The same → when open positions needed the money last."""
 
-    def move(self, at: int, who: str) -> None:
+    def move(self, at: int, actor: str) -> None:
         """Let one lender deposit all or half of its funds, or request a full withdrawal."""
-        run, who = self.run, self.run.random.choice(LENDERS)
-        if (at, who) in self.leaving:
+        run, actor = self.run, self.run.random.choice(LENDERS)
+        if (at, actor) in self.leaving:
             return
-        held = run.balance(run.random.randrange(2), run.id(who))
-        if amount := held * run.random.randint(0, 2) // 2:
-            run.counts["lent"] += not run.send(at, "House", "lend", 0, amount, sender=who)
-        elif not run.send(at, "House", "leave", 0, 10**6, sender=who):
-            self.leaving[at, who] = run.chains[at].env.now
+        balance = run.balance(run.random.randrange(2), run.id(actor))
+        if amount := balance * run.random.randint(0, 2) // 2:
+            run.counts["lent"] += not run.send(at, "House", "lend", 0, amount, sender=actor)
+        elif not run.send(at, "House", "leave", 0, 10**6, sender=actor):
+            self.leaving[at, actor] = run.chains[at].env.now
 
     def check(self) -> None:
         """Check that no withdrawal is overdue."""
         run = self.run
-        houses = decode(run.snapshot.state.rules[LEDGER_STATE]).pool_shares
-        for (at, who), since in list(self.leaving.items()):
+        pools = decode(run.snapshot.state.rules[LEDGER_STATE]).pool_shares
+        for (at, actor), since in list(self.leaving.items()):
             spec, table = run.chains[at].spec, run.chains[at].table
-            shares = houses.get(spec.id, PoolShares())
-            held = shares.lenders.get(run.id(who), Lender(0))
-            queued = any(wish.account == run.id(who) for wish in shares.committed)
-            if shares.answered > since and not held.leaving and not queued:
-                del self.leaving[at, who]
-                self.held_until.pop((at, who), None)
+            shares = pools.get(spec.id, PoolShares())
+            lender = shares.lenders.get(run.id(actor), Lender(0))
+            queued = any(request.account == run.id(actor) for request in shares.committed)
+            if shares.answered > since and not lender.leaving and not queued:
+                del self.leaving[at, actor]
+                self.held_until.pop((at, actor), None)
                 run.counts["left"] += 1
             elif 2 * at_risk(spec, table) > run.balance(at, pool_account(run.network, spec.id)):
-                self.held_until[at, who] = run.now
+                self.held_until[at, actor] = run.now
             else:
-                waited = run.now - max(since, run.calm_since, self.held_until.get((at, who), 0))
-                late = f"{who} has waited {waited} s to leave a house"
+                waited = run.now - max(since, run.calm_since, self.held_until.get((at, actor), 0))
+                late = f"{actor} has waited {waited} s to leave a house"
                 require(waited <= self.answer_s, "service", late)

@@ -53,17 +53,19 @@ class Orders:
         return decode(self.run.snapshot.state.rules["award"])
 
     def _award(self, order: bytes) -> OrderAward | None:
-        return next((one for one in self._state.orders.awards if one.task.order == order), None)
+        return next(
+            (award for award in self._state.orders.awards if award.task.order == order), None
+        )
 
-    def move(self, at: int, who: str, ending: str = "") -> None:
+    def move(self, at: int, actor: str, ending: str = "") -> None:
         """Open an order on a chain, auction it, and end it in one of the `ENDINGS`."""
         run, draw = self.run, self.run.random
         if any(chain.halted for chain in run.chains):
             return
         for name in () if self.funded else FOUNDERS:
             run.fund(draw.randrange(2), run.id(name), 2_000 * USD)
-        self.funded, asked = True, draw.randint(100, 3_000) * USD
-        order, data = self._open(at, asked)
+        self.funded, output_amount = True, draw.randint(100, 3_000) * USD
+        order, data = self._open(at, output_amount)
         run.let_pass(24)
         run.let_pass(max(chain.final_s for chain in run.chains) + 24)
         bids = {name: draw.randint(1, 20) * USD for name in draw.sample(FOUNDERS, 3)}
@@ -80,8 +82,8 @@ class Orders:
                 return
         name = "passer-by" if ending == "outsider" else run.council.bonded[award.keeper]
         there = run.chains[1 - at].env
-        run.send(1 - at, "DevToken", "mint", there.actor(name), asked)
-        run.send(1 - at, "DevToken", "approve", there.at["Intents"], asked, sender=name)
+        run.send(1 - at, "DevToken", "mint", there.actor(name), output_amount)
+        run.send(1 - at, "DevToken", "approve", there.at["Intents"], output_amount, sender=name)
         refused = run.send(
             1 - at, "Intents", "fill", order, data, word(there.actor(name)), sender=name
         )
@@ -94,15 +96,15 @@ class Orders:
         while self._award(order) is not None and run.now <= award.until:
             run.let_pass(8)  # without views in the window, the winner would be excused anyway
 
-    def _open(self, at: int, asked: int) -> tuple[bytes, bytes]:
+    def _open(self, at: int, output_amount: int) -> tuple[bytes, bytes]:
         """Open an order with a spread of 30 dollars; return its id and origin data."""
-        run, given = self.run, asked + 30 * USD
+        run, input_amount = self.run, output_amount + 30 * USD
         env, other = run.chains[at].env, run.chains[1 - at].env
-        run.send(at, "DevToken", "mint", env.actor(USER), given)
-        run.send(at, "DevToken", "approve", env.at["Intents"], given, sender=USER)
-        output = (word(other.at["DevToken"]), asked, word(other.actor(USER)), bytes(32))
+        run.send(at, "DevToken", "mint", env.actor(USER), input_amount)
+        run.send(at, "DevToken", "approve", env.at["Intents"], input_amount, sender=USER)
+        output = (word(other.at["DevToken"]), output_amount, word(other.actor(USER)), bytes(32))
         order = OrderTerms(
-            env.at["DevToken"], given, *output, other.chain, word(other.at["Intents"])
+            env.at["DevToken"], input_amount, *output, other.chain, word(other.at["Intents"])
         )
         call = OnchainOrder(env.now + 6 * HOUR, order.encode())
         nonce = env.call("Intents", "nonces", env.actor(USER)).value

@@ -48,7 +48,7 @@ class Thief:
     def __init__(self, run: "Campaign") -> None:
         self.run, self.epoch = run, 0
 
-    def steal(self, at: int, who: str) -> None:
+    def steal(self, at: int, actor: str) -> None:
         """Use the current key for a few kinds of leaves, so that no kind hides behind another."""
         run, draw = self.run, self.run.random
         if any(run.council.epoch in chain.revoked for chain in run.chains):
@@ -60,7 +60,7 @@ class Thief:
             at, before = draw.randrange(2), run.now
             used |= sum(self._forge(at, draw.choice(kinds)) for _ in range(6)) > 0
             if "Transfer" in kinds:
-                used |= self.cash_out(at, who)
+                used |= self.cash_out(at, actor)
             if not used:
                 kinds = draw.sample(KINDS, 3)
             self._usurp(at)
@@ -68,14 +68,14 @@ class Thief:
             run.let_pass(draw.choice([12, 300]))
             for at, chain in enumerate(run.chains):
                 if used and self.epoch not in chain.revoked:
-                    passed = 0 if any(one.halted for one in run.chains) else run.now - before
+                    passed = 0 if any(other.halted for other in run.chains) else run.now - before
                     worked[at] += passed
                     chain.exposed_s += (run.now - before) * (not chain.halted)
                     require(
                         worked[at] <= NOTICE_S, "revocation", f"a key that forges {kinds} works"
                     )
 
-    def cash_out(self, at: int, who: str) -> bool:
+    def cash_out(self, at: int, actor: str) -> bool:
         """Take the thief's balance out, by forged releases and by an exit that began long ago."""
         run, used = self.run, False
         env, thief = run.chains[at].env, run.id("thief")
@@ -83,8 +83,8 @@ class Thief:
             amount = run.balance(at, thief) // run.random.randint(1, 2)
             if amount and not run.ask(at, "thief", amount):
                 nonce = int(env.call("Vault", "request_nonce", thief).value)
-                asked = (thief, env.at["DevToken"], amount, env.actor("thief"), nonce, 2**40)
-                used |= self._typed(at, "Release", asked)
+                fields = (thief, env.at["DevToken"], amount, env.actor("thief"), nonce, 2**40)
+                used |= self._typed(at, "Release", fields)
         run.leave(at, "thief")
         return used
 
@@ -141,8 +141,8 @@ class Thief:
             "level": list(range(4)),
             "outcome": [1, 2],
         }
-        choices |= {one: [env.now + HOUR] for one in ("expiry", "until", "last")}
-        choices |= {one: [draw.randbytes(32)] for one in ("task", "flow")}
+        choices |= {field_name: [env.now + HOUR] for field_name in ("expiry", "until", "last")}
+        choices |= {field_name: [draw.randbytes(32)] for field_name in ("task", "flow")}
         return draw.choice(choices.get(name, [0]))
 
     def _next_nonce(self, at: int, kind: str, fields: dict[str, Any]) -> int:
@@ -173,29 +173,29 @@ class Thief:
         run, draw = self.run, self.run.random
         chain, other = run.chains[at], run.chains[1 - at]
         env, vault = chain.env, chain.env.at["Vault"]
-        name, where = "Vault", (chain.spec.id, vault)
+        name, target = "Vault", (chain.spec.id, vault)
         fields: tuple[bytes, ...] = (draw.randbytes(32),)
         if kind == "Stay":
             account, ready = draw.choice([*exits(chain.spec, chain.table), (bytes(32), 0)])
             credit = (account, 1, ready, 0)
-            leaf = leaves.CREDIT_LEAF.leaf(NETWORK, self.epoch, *where, *credit)
-            return self._send(at, kind, name, leaf, (*where, *credit))
+            leaf = leaves.CREDIT_LEAF.leaf(NETWORK, self.epoch, *target, *credit)
+            return self._send(at, kind, name, leaf, (*target, *credit))
         if kind == "Stop":
             fields = (draw.choice([*queued_leaves(chain.table, vault), *fields]),)
             event = abi_hash(("bytes32", "bytes32"), (STOP_TYPE_HASH, *fields))
         elif kind == "Attestation":
-            name, where = "Awards", (chain.spec.id, env.at["Awards"])
+            name, target = "Awards", (chain.spec.id, env.at["Awards"])
             event = abi_hash(("bytes32", "bytes32"), (HEALED_TYPE_HASH, *fields))
         elif open_orders := list(orders(chain.spec, chain.table)):
             order, payee = draw.choice(open_orders), env.actor("thief")
-            name, where = "Intents", (other.spec.id, other.env.at["Intents"])
+            name, target = "Intents", (other.spec.id, other.env.at["Intents"])
             fields, event = (order.id,), unfilled_event(order.id, order.data_hash)
             if kind == "Filled":
                 fields += (payee,)
                 event = filled_event(order.id, order.data_hash, word(payee))
         else:
             return False
-        leaf = leaves.ATTESTATION_LEAF.leaf(NETWORK, self.epoch, *where, event)
+        leaf = leaves.ATTESTATION_LEAF.leaf(NETWORK, self.epoch, *target, event)
         accepted = self._send(at, kind, name, leaf, fields)
         if accepted and name == "Intents":
             run.orders.stolen(fields[0])
@@ -226,10 +226,12 @@ class Thief:
         other = leaves.REVOCATION_LEAF.leaf(*place, epoch)
         *finality, _ = run.council.votes(epoch, 10**9, merkle_root((leaf, other)))
         seal = make_seal(group_key(self.epoch), epoch, 10**9, merkle_root((leaf, other)))
-        words = [(number.to_bytes(32, "big"),) * 2 for number in seal[3:]]
-        for call, sibling, what in (
+        signatures = [(number.to_bytes(32, "big"),) * 2 for number in seal[3:]]
+        for call, sibling, argument in (
             ("propose_change_by_votes", other, change),
             ("revoke", leaf, epoch),
         ):
-            refused = run.send(at, "Committee", call, tuple(finality), words, (sibling,), what)
+            refused = run.send(
+                at, "Committee", call, tuple(finality), signatures, (sibling,), argument
+            )
             require(refused.startswith("committee: "), "seats", refused or f"a thief can {call}")

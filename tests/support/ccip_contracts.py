@@ -67,8 +67,8 @@ class End:
     def selector(self) -> int:
         return selector(self.site.chain.id)
 
-    async def read(self, one: BridgeRead) -> bytes:
-        (done,) = await self.site.chain.calls([one.call], (await self.site.chain.head()).ref)
+    async def read(self, request: BridgeRead) -> bytes:
+        (done,) = await self.site.chain.calls([request.call], (await self.site.chain.head()).ref)
         return done.output if done.ok else b""
 
 
@@ -101,33 +101,33 @@ async def _deploy(harness: EvmHarness, chain: ChainId) -> dict[str, Contract]:
 
 async def _join(here: End, there: End) -> None:
     """Open the outgoing lane to the other chain, and accept its incoming messages."""
-    mine, other = here.parts, there.selector
+    parts, other = here.parts, there.selector
     limits = (True, 30_000, 3_000_000, 50_000, 16, EVM_FAMILY, 25, 90_000, 200_000, 10, 90)
-    await mine["fees"].tx("applyDestChainConfigUpdates", [(other, limits)])
-    prices = [(mine["link"].address, 15 * 10**18), (mine["weth"].address, 2_000 * 10**18)]
-    await mine["fees"].tx("updatePrices", (prices, [(other, 10**12)]))
-    router, resolver = mine["router"].address, mine["resolver"].address
+    await parts["fees"].tx("applyDestChainConfigUpdates", [(other, limits)])
+    prices = [(parts["link"].address, 15 * 10**18), (parts["weth"].address, 2_000 * 10**18)]
+    await parts["fees"].tx("updatePrices", (prices, [(other, 10**12)]))
+    router, resolver = parts["router"].address, parts["resolver"].address
     checks = (router, other, False, 10, 150_000, 6 + 64 * 4)
-    await mine["verifier"].tx("applyRemoteChainConfigUpdates", [checks])
+    await parts["verifier"].tx("applyRemoteChainConfigUpdates", [checks])
     signers = [here.site.harness.web3.to_checksum_address(address_of(key)) for key in KEYS]
-    await mine["verifier"].tx("applySignatureConfigs", [], [(other, THRESHOLD, signers)])
-    at = mine["verifier"].address
-    await mine["resolver"].tx("applyInboundImplementationUpdates", [(TAG, at)])
-    await mine["resolver"].tx("applyOutboundImplementationUpdates", [(other, at)])
-    await mine["executor"].tx("applyDestChainUpdates", [], [(other, (5, True))])
+    await parts["verifier"].tx("applySignatureConfigs", [], [(other, THRESHOLD, signers)])
+    at = parts["verifier"].address
+    await parts["resolver"].tx("applyInboundImplementationUpdates", [(TAG, at)])
+    await parts["resolver"].tx("applyOutboundImplementationUpdates", [(other, at)])
+    await parts["executor"].tx("applyDestChainUpdates", [], [(other, (5, True))])
     ramp: Any = (
-        other, router, 20, False, 10, 25, 100_000, [resolver], [], mine["executor"].address,
+        other, router, 20, False, 10, 25, 100_000, [resolver], [], parts["executor"].address,
         there.parts["off"].raw,
     )  # fmt: skip
-    await mine["on"].tx("applyDestChainConfigUpdates", [ramp])
+    await parts["on"].tx("applyDestChainConfigUpdates", [ramp])
     from_there = [encode(["address"], [there.parts["on"].address])]
     source: Any = (router, other, True, from_there, [resolver], [])
-    await mine["off"].tx("applySourceChainConfigUpdates", [source])
-    await mine["router"].tx(
+    await parts["off"].tx("applySourceChainConfigUpdates", [source])
+    await parts["router"].tx(
         "applyRampUpdates",
-        [(other, mine["on"].address)],
+        [(other, parts["on"].address)],
         [],
-        [(other, mine["off"].address)],
+        [(other, parts["off"].address)],
     )
 
 
@@ -168,8 +168,8 @@ class Pooled:
         await end.parts["pool"].tx("setRateLimitConfig", [(selector(other), False, out, into)])
 
     async def balance(self, chain: ChainId, of: str) -> int:
-        held: int = await self.ends[chain].parts["token"].call("balanceOf", of)
-        return held
+        balance: int = await self.ends[chain].parts["token"].call("balanceOf", of)
+        return balance
 
     def signed(self, transfer: Transfer, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         digest = self.route.digest(transfer)

@@ -73,8 +73,8 @@ def log(address: bytes, topics: Sequence[bytes], data: bytes, transaction: bytes
 
 def sent_log(raw: bytes, **changes: Any) -> Log:
     kinds = "address uint256 bytes (address,uint32,uint32,uint256,bytes)[] bytes[]"
-    # the amount beside the message is the sender's word, before fees: it is not what arrives
+    # The amount beside the message is the sender's claim before fees, and not what arrives.
     data = told(kinds, "0x" + "00" * 20, 10**9, raw, [], [])
     topics = (MESSAGE_SENT, word(THERE.selector.to_bytes(8, "big")), word(b"\x44" * 20))
-    made = log(HERE.on_ramp, (*topics, keccak(raw)), data)
-    return replace(made, **changes)
+    event = log(HERE.on_ramp, (*topics, keccak(raw)), data)
+    return replace(event, **changes)

@@ -131,7 +131,7 @@ async def simulated_knobs(*, depth: int = 2, window: int = 256) -> AsyncIterator
 
 
 class Watcher:
-    """Collects a chain's events, and checks that they are always one linear story."""
+    """Collects a chain's events, and checks that they always form one linear history."""
 
     def __init__(self) -> None:
         self.events: list[ChainEvent] = []
@@ -157,7 +157,7 @@ class Watcher:
     async def until(self, kind: type[ChainEvent]) -> ChainEvent:
         """Wait for an event of a kind."""
         while True:
-            found = next((event for event in self.events if isinstance(event, kind)), None)
-            if found is not None:
-                return found
+            first_match = next((event for event in self.events if isinstance(event, kind)), None)
+            if first_match is not None:
+                return first_match
             await self._moved.wait()

@@ -134,8 +134,8 @@ class ModelChain:
         self, name: str, signature: str, topics: list[bytes], types: list[str], *data: Any
     ) -> None:
         at = address(self.id, name)
-        told = encode(types, data) if types else b""
-        log = IndexedLog(at, (_topic(signature), *topics), told, self.number + 1)
+        encoded = encode(types, data) if types else b""
+        log = IndexedLog(at, (_topic(signature), *topics), encoded, self.number + 1)
         self.table = self.table.apply((log,))
 
     @property
@@ -243,14 +243,14 @@ class ClearingEnv:
     # --- agreement
 
     def at(self, ref: CutBlock) -> Table | None:
-        found = self.chains[ref.chain].heads.get(ref.number)
-        return None if found is None or found[0] != ref.hash else found[1]
+        head = self.chains[ref.chain].heads.get(ref.number)
+        return None if head is None or head[0] != ref.hash else head[1]
 
     def observed(self, tick: int) -> tuple[AttachedObservation, ...]:
         heads = tuple(chain.head() for chain in self.chains.values())
         now = GENESIS_MS // 1000 + tick // 2
         prices = tuple(SeenPrice(m, p, now) for m, p in sorted(self.prices.items()))
-        found = []
+        observations = []
         for i, who in enumerate(self.addresses):
             seen = sorted(
                 SeenCommitment(view, bidder, commitment)
@@ -259,8 +259,8 @@ class ClearingEnv:
                 if member == i
             )
             body = ObservationBody(tick, heads, prices, tuple(seen), tuple(sorted(self.reveals[i])))
-            found.append(AttachedObservation(i, who, body))
-        return tuple(found)
+            observations.append(AttachedObservation(i, who, body))
+        return tuple(observations)
 
     def view(self, mine: bool = True, skip: int = 0) -> Snapshot:
         """Let every chain make a block, and decide one view on them."""
@@ -283,9 +283,9 @@ class ClearingEnv:
         self.snapshot, _ = result
         assert not self.snapshot.failures
         self.sealed += [  # a repetition has the same leaf, which a contract uses once
-            one
-            for one in self.snapshot.decisions
-            if one.kind not in KINDS_NEEDING_VOTES or one not in self.sealed
+            decision
+            for decision in self.snapshot.decisions
+            if decision.kind not in KINDS_NEEDING_VOTES or decision not in self.sealed
         ]
         self.reveals = {i: set() for i in range(self.members)}
         return self.snapshot
@@ -419,8 +419,8 @@ class ClearingEnv:
         model.positions[account, market] = (before[0] + size, before[1] - paid)
         used = sum(
             ceil_div(abs(self.value(m, s)) * IM_PPM, 10**6) + max(0, -(self.value(m, s) + q))
-            for (who, m), (s, q) in model.positions.items()
-            if who == account
+            for (holder, m), (s, q) in model.positions.items()
+            if holder == account
         )
         if used > limit:
             model.positions[account, market] = before
@@ -442,11 +442,15 @@ class ClearingEnv:
     ) -> int:
         """Close a position at the price of the moment; return the profit realised."""
         model = self.chains[chain]
-        held, quote = model.positions[account, market]
-        part = held if size is None else min(abs(held), size) * (1 if held > 0 else -1)
-        share = quote * part // held
+        position_size, quote = model.positions[account, market]
+        part = (
+            position_size
+            if size is None
+            else min(abs(position_size), size) * (1 if position_size > 0 else -1)
+        )
+        share = quote * part // position_size
         profit = self.value(market, part) + share
-        model.set_position(account, market, held - part, quote - share)
+        model.set_position(account, market, position_size - part, quote - share)
         house = pool_account(NETWORK, chain)
         model.add_realised(account, profit - bonus)
         model.add_realised(house, -profit)
@@ -457,7 +461,7 @@ class ClearingEnv:
     # --- contracts take decisions
 
     def bring(self, decision: Decision) -> None:
-        """Bring a sealed decision to its contract."""
+        """Submit a sealed decision to its contract."""
         model = self.chains[decision.chain]
         if decision not in self.sealed:
             raise Refused("not sealed")
@@ -549,8 +553,8 @@ class ClearingEnv:
         if model.now > last:
             raise Refused("award is over")
         rank = self._rank(model.now, keeper, ranks, *window)
-        held, _ = model.positions.get((account, market), (0, 0))
-        closed = min(abs(held), most if size is None else size)
+        position_size, _ = model.positions.get((account, market), (0, 0))
+        closed = min(abs(position_size), most if size is None else size)
         if closed == 0:
             raise Refused("nothing to liquidate")
         notional = ceil_div(closed * self.prices[market], UNIT * 100)
@@ -561,9 +565,9 @@ class ClearingEnv:
         if due > bonus:
             raise Refused("bonus below the price")
         model.tasks[task] = "executed"
-        purse = NETWORK.account(keeper)
+        keeper_account = NETWORK.account(keeper)
         self.close(account, market, decision.chain, closed, bonus)
-        model.add_realised(purse, bonus - due)
+        model.add_realised(keeper_account, bonus - due)
         model.add_realised(pot_account(NETWORK, address(decision.chain, "Perps")), due)
         model.use("Awards", decision.leaf)
         model.log(
@@ -594,8 +598,8 @@ class ClearingEnv:
         if now < start:
             raise Refused("too early")
         late = now >= start + exclusive
-        for rank, who in enumerate(ranks):
-            if who == keeper and (
+        for rank, ranked in enumerate(ranks):
+            if ranked == keeper and (
                 (rank == 0 and not late) or (rank and now >= start + exclusive + (rank - 1) * step)
             ):
                 return rank

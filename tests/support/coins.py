@@ -74,10 +74,10 @@ class Hub:
         data = amount.to_bytes(32, "big") + word(to) + nonce.to_bytes(32, "big")
         self.say(b"\x0f" * 20, (WITHDRAW_REQUESTED_TOPIC, account, word(token)), data, at)
 
-    # the port, as far as it is asked
+    # the part of the chain port that the ledger uses
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
-        """An hour ahead: nothing has to wait for it."""
+        """Return a head that is an hour ahead, so that the ledger never waits for the hub."""
         last = len(self.blocks) - 1
         return Header(
             self._ref(last), b"", Timestamp(int(time.time()) + 3600), b"", b"", Wei(0), 0, 0
@@ -92,8 +92,8 @@ class Hub:
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[int, tuple[Log, ...]]:
-        found = [log for _, logs in self.blocks[first : last.number + 1] for log in logs]
-        return last.number, tuple(found)
+        matching = [log for _, logs in self.blocks[first : last.number + 1] for log in logs]
+        return last.number, tuple(matching)
 
 
 def chain_of(url: str, hub: Hub, store: Store | None = None) -> BitcoinChain:
@@ -109,12 +109,12 @@ def signed(spend: Spend, shares: dict[Identifier, KeyShare]) -> Transaction:
     digests = spend.transaction.sighashes(spend.outputs)
     for digest, (home, _) in zip(digests, spend.spent, strict=True):
         group = tweaked_group(base, home.tweaks)
-        held = [tweaked_share(share, group, home.tweaks) for share in signers]
-        nonces = [generate_nonces(share, draw) for share in held]
+        tweaked = [tweaked_share(share, group, home.tweaks) for share in signers]
+        nonces = [generate_nonces(share, draw) for share in tweaked]
         package = SigningPackage(digest, sorted_commitments([n.commitments for n in nonces]))
         session = SigningSession(group, package)
-        made = [sign(session, *pair) for pair in zip(held, nonces, strict=True)]
-        found = aggregate(session, {share.identifier: share for share in made})
-        assert isinstance(found, Signature)
-        stacks.append((found.bip340(),))
+        signature_shares = [sign(session, *pair) for pair in zip(tweaked, nonces, strict=True)]
+        signature = aggregate(session, {share.identifier: share for share in signature_shares})
+        assert isinstance(signature, Signature)
+        stacks.append((signature.bip340(),))
     return spend.transaction.signed(stacks)

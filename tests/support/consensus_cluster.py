@@ -188,8 +188,10 @@ class Auditor:
     @property
     def guilty(self) -> set[int]:
         """Return the members that evidence, checked by the production verifier, names."""
-        assert all(verify_evidence(self._committee, self._scheme, one) for one in self.evidence)
-        return {one.culprit for one in self.evidence}
+        assert all(
+            verify_evidence(self._committee, self._scheme, evidence) for evidence in self.evidence
+        )
+        return {evidence.culprit for evidence in self.evidence}
 
 
 @dataclass(frozen=True)
@@ -297,7 +299,9 @@ class Keeper:
     def fetch(self) -> None:
         """Fetch the states that could not be derived from any member that has them."""
         for digest in sorted(self.application.missing):
-            if any(digest in one.application.states for one in self.cluster.keepers if one.up):
+            if any(
+                digest in member.application.states for member in self.cluster.keepers if member.up
+            ):
                 self.application.restore(digest)
 
     def perform(self, effects: Sequence[Effect]) -> None:
@@ -363,19 +367,19 @@ class Cluster:
         self.auditor = Auditor(self.committee, scheme or CheapSigner(b""))
         self.frozen = False
         self.keepers = [self.byzantine_members.get(i, keeper)(self, i) for i in range(size)]
-        for one in self.keepers:
-            self.at(self.random.uniform(0, 0.01), one.start)
+        for member in self.keepers:
+            self.at(self.random.uniform(0, 0.01), member.start)
         self.at(0.0, lambda: self._tick(1))
         if self.faults.crash:
             self.at(self.faults.calm_at, self._revive)
 
     @property
     def honest(self) -> list[Keeper]:
-        return [one for one in self.keepers if one.index not in self.byzantine_members]
+        return [member for member in self.keepers if member.index not in self.byzantine_members]
 
-    def at(self, when: float, what: Callable[[], None]) -> None:
+    def at(self, when: float, callback: Callable[[], None]) -> None:
         self._count += 1
-        heapq.heappush(self._events, (when, self._count, what))
+        heapq.heappush(self._events, (when, self._count, callback))
 
     def is_calm(self) -> bool:
         return self.now >= self.faults.calm_at
@@ -470,9 +474,9 @@ class Cluster:
             self._silent_until[keeper.index, other] = self.now + self.random.uniform(0.1, 1.0)
 
     def step(self) -> None:
-        """Let the next thing happen."""
-        self.now, _, what = heapq.heappop(self._events)
-        what()
+        """Run the next scheduled event."""
+        self.now, _, callback = heapq.heappop(self._events)
+        callback()
 
     def run(self, until: float, stop: Callable[[], bool] | None = None) -> "Cluster":
         """Run to a virtual time, or until `stop` holds after the faults have ended."""
@@ -492,9 +496,9 @@ class Cluster:
         base: dict[int, int] = {}
 
         def done() -> bool:
-            for one in self.honest:
-                base.setdefault(one.index, len(one.finals))
-            return all(len(one.finals) >= base[one.index] + blocks for one in self.honest)
+            for member in self.honest:
+                base.setdefault(member.index, len(member.finals))
+            return all(len(member.finals) >= base[member.index] + blocks for member in self.honest)
 
         self.run(until, done)
         reached = done()
@@ -505,7 +509,7 @@ class Cluster:
 
     def are_equal(self) -> bool:
         """Return whether all honest keepers end with the same chain."""
-        first, *others = (self.chain(one) for one in self.honest)
+        first, *others = (self.chain(member) for member in self.honest)
         return all(other == first for other in others)
 
     def chain(self, keeper: Keeper) -> list[tuple[int, bytes]]:
@@ -513,7 +517,7 @@ class Cluster:
 
     def is_safe(self) -> bool:
         """Return whether all honest chains are prefixes of one."""
-        longest = max((self.chain(one) for one in self.honest), key=len)
+        longest = max((self.chain(member) for member in self.honest), key=len)
         return not self.violations and all(
-            self.chain(one) == longest[: len(one.finals)] for one in self.honest
+            self.chain(member) == longest[: len(member.finals)] for member in self.honest
         )

@@ -18,7 +18,7 @@ AWAY_S, TIMEOUT_S = 3.0, 60.0
 
 
 class StatelessApplication(ToyApplication):
-    """Control: keeps no state on disk, as a release before."""
+    """A control that keeps no state on disk, as an earlier release did."""
 
     def restart(self, final: bytes | None, tick: int) -> None:
         """Lose everything that is not final."""
@@ -30,7 +30,7 @@ class FinalOnlyKeeper(Keeper):
     """Control: a keeper that has final states only, and asks others for nothing else."""
 
     def make_application(self, genesis: bytes) -> ToyApplication:
-        """Return the forgetful one."""
+        """Return an application that keeps no state on disk."""
         return StatelessApplication(genesis)
 
     def fetch(self) -> None:
@@ -39,24 +39,24 @@ class FinalOnlyKeeper(Keeper):
         super().fetch()
 
 
-def goes_on(
+def resumes_after_restart(
     seed: int, delay: tuple[float, float], count: int, keeper: type[Keeper] = Keeper
 ) -> bool:
     """Return whether the whole committee finalises new views after `count` members restarted."""
-    weather = NetworkFaults(calm_at=0.0, delay=delay)
-    cluster = Cluster(4, seed, faults=weather, timing=TIMING, keeper=keeper)
+    faults = NetworkFaults(calm_at=0.0, delay=delay)
+    cluster = Cluster(4, seed, faults=faults, timing=TIMING, keeper=keeper)
     stops_at = 8 + (seed * 0.377) % 10
     cluster.run(stops_at)
     restarted = cluster.keepers[:count]
-    for one in restarted:
-        one.crash()
+    for member in restarted:
+        member.crash()
     cluster.run(stops_at + AWAY_S)
-    for one in restarted:
-        one.restart()
-    reached = max(max(one.finals, default=0) for one in cluster.keepers) + 1
+    for member in restarted:
+        member.restart()
+    reached = max(max(member.finals, default=0) for member in cluster.keepers) + 1
 
     def are_on() -> bool:
-        return all(max(one.finals, default=0) > reached for one in cluster.keepers)
+        return all(max(member.finals, default=0) > reached for member in cluster.keepers)
 
     cluster.run(cluster.now + TIMEOUT_S, are_on)
     assert cluster.is_safe()

@@ -38,10 +38,10 @@ class _Line:
 
     def text(self) -> str:
         """Return the sentence."""
-        who = _members(self.members)
+        members = _members(self.members)
         about = ", ".join(map(str, self.about))
         known = _SENTENCES.get(self.event, "{who}: " + self.event)
-        sentence = known.format(who=who, about=about, detail=self.detail)
+        sentence = known.format(who=members, about=about, detail=self.detail)
         return f"  {self.at:5.2f} s  {sentence}"
 
 
@@ -82,39 +82,39 @@ class Transcript:
         if keeper.index not in line.members:
             line.members.append(keeper.index)
 
-    def add_line(self, cluster: Cluster, what: str) -> None:
+    def add_line(self, cluster: Cluster, description: str) -> None:
         """Print an event of the environment."""
-        self._said.append((cluster.now, what))
+        self._said.append((cluster.now, description))
 
     def text(self) -> str:
         """Return the run; a view that went as the first one did takes one line."""
         lines = []
-        said = sorted(self._said)
+        external_events = sorted(self._said)
         for view in sorted({line.view for line in self._lines.values()}):
             own = sorted(
                 (line for line in self._lines.values() if line.view == view),
                 key=lambda line: line.at,
             )
-            while said and said[0][0] <= own[0].at:
-                at, what = said.pop(0)
-                lines.append(f"\n{at:.2f} s: {what}.")
+            while external_events and external_events[0][0] <= own[0].at:
+                at, description = external_events.pop(0)
+                lines.append(f"\n{at:.2f} s: {description}.")
             title = f"view {view}, led by member {self._leaders.get(view, '?')}"
             if lines and [line.event for line in own] == _AS_USUAL:
                 lines.append(f"\n{title}: {own[-1].text()[2:].strip()}")
             else:
                 lines += [f"\n{title}", *(line.text() for line in own)]
-        lines += [f"\n{at:.2f} s: {what}." for at, what in said]
+        lines += [f"\n{at:.2f} s: {description}." for at, description in external_events]
         return "\n".join(lines) + "\n"
 
 
-def told(
+def transcript_of(
     seed: int,
     script: Callable[[Cluster, Transcript], None],
     weather: NetworkFaults = LINKS,
     **more: object,
 ) -> str:
-    """Return the story of a committee of four that lives through a script."""
-    story = Transcript()
+    """Run a script on a committee of four, and return its transcript."""
+    transcript = Transcript()
 
     class TracedKeeper(Keeper):
         """A keeper whose effects are traced."""
@@ -122,9 +122,9 @@ def told(
         def perform(self, effects: Sequence[Effect]) -> None:
             """Trace the effects, then perform them."""
             for effect in effects:
-                story.note(self, effect)
+                transcript.note(self, effect)
             super().perform(effects)
 
     cluster = Cluster(4, seed, faults=weather, timing=TIMING, keeper=TracedKeeper, **more)  # type: ignore[arg-type]  # options of the test
-    script(cluster, story)
-    return story.text()
+    script(cluster, transcript)
+    return transcript.text()

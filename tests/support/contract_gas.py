@@ -48,8 +48,8 @@ from tests.support.contracts import (
     lose_keepers,
     members,
     penalise,
+    republish_prices,
     set_price,
-    tell_again,
     trade,
     vote_digest,
     voted,
@@ -88,10 +88,10 @@ class Row:
 def prepared(evm: Evm, operators: int = 4) -> ContractEnv:
     """Return contracts in daily use: bonded keepers, a liquidatable trader and nonzero balances."""
     env = evm(operators)
-    for who in ("trader", "other", "keeper 0", "keeper 1"):
-        fund(env, who, 5_000 * USD)
-        give_credit(env, who, 3_000 * USD)
-        trade(env, who, E8 // 100, BTC_USD)
+    for actor in ("trader", "other", "keeper 0", "keeper 1"):
+        fund(env, actor, 5_000 * USD)
+        give_credit(env, actor, 3_000 * USD)
+        trade(env, actor, E8 // 100, BTC_USD)
     trade(env, "other", E8)
     trade(env, "trader", 10 * E8)
     close(env, "trader", E8 // 10)
@@ -122,8 +122,8 @@ def public_liquidation(evm: Evm) -> int:
     env = prepared(evm)
     lose_keepers(env)
     env.mine(21)
-    account, purse = account_id(env.actor("trader")), account_id(env.actor("keeper 0"))
-    call = ("Perps", "liquidate_public", account, ETH_USD, 5 * E8, purse)
+    account, keeper_account = account_id(env.actor("trader")), account_id(env.actor("keeper 0"))
+    call = ("Perps", "liquidate_public", account, ETH_USD, 5 * E8, keeper_account)
     return env.call(*call, sender="keeper 0").gas
 
 
@@ -135,8 +135,16 @@ def winner(evm: Evm, operators: int) -> tuple[int, int]:
     if not done.inner:  # a mirror does not report the gas of inner calls
         return done.gas, 0
     (venue,) = [gas for to, gas in done.inner if to == env.at["Perps"]]
-    purse = account_id(env.actor("keeper 0"))
-    target = (fields["task"], fields["account"], ETH_USD, 5 * E8, purse, fields["price"], PPM)
+    keeper_account = account_id(env.actor("keeper 0"))
+    target = (
+        fields["task"],
+        fields["account"],
+        ETH_USD,
+        5 * E8,
+        keeper_account,
+        fields["price"],
+        PPM,
+    )
     bare = intrinsic(encode_call("Perps", "liquidate", *target)) + venue
     return done.gas, done.gas - bare
 
@@ -147,9 +155,9 @@ def winner_by_votes(evm: Evm, operators: int) -> int:
     fields, sealed, leaf = awarded(env, keccak(b"task"), max_size=5 * E8)
     signers = range(quorum_of(operators))
     finality, sigs = voted(sealed.seal[2], view=env.view, signers=signers)
-    kept = env.call("Snapshots", "ensure_votes", *finality, sigs).gas
+    stored = env.call("Snapshots", "ensure_votes", *finality, sigs).gas
     bare = Sealed((EPOCH, env.view, sealed.seal[2], 0, 0, 0), sealed.leaves)
-    return kept + execute(env, bare, leaf, fields, sender="keeper 0").gas
+    return stored + execute(env, bare, leaf, fields, sender="keeper 0").gas
 
 
 def fallback(evm: Evm) -> int:
@@ -177,13 +185,13 @@ def account_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas of account operations, for owners and for relayers of decisions."""
     env = prepared(evm)
     token = env.at["DevToken"]
-    for who in ("newcomer", "trader"):
-        env.call("DevToken", "mint", env.actor(who), 2_000 * USD)
-        env.call("DevToken", "approve", env.at["Vault"], 2_000 * USD, sender=who)
-    for who, name in (("newcomer", "Vault.deposit: first"), ("trader", "Vault.deposit: again")):
-        yield Row(name, env.call("Vault", "deposit", 0, token, 1_000 * USD, sender=who).gas)
-    asked, release = withdrawal(env, nonce=1)
-    yield Row("Vault.request_withdraw", asked.gas)
+    for actor in ("newcomer", "trader"):
+        env.call("DevToken", "mint", env.actor(actor), 2_000 * USD)
+        env.call("DevToken", "approve", env.at["Vault"], 2_000 * USD, sender=actor)
+    for actor, name in (("newcomer", "Vault.deposit: first"), ("trader", "Vault.deposit: again")):
+        yield Row(name, env.call("Vault", "deposit", 0, token, 1_000 * USD, sender=actor).gas)
+    request, release = withdrawal(env, nonce=1)
+    yield Row("Vault.request_withdraw", request.gas)
     yield Row("Vault.release: withdraw", release.gas)
     account = account_id(env.actor("trader"))
     move: dict[str, Any] = {
@@ -195,7 +203,7 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         "expiry": NEVER,
     }
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **move)
-    yield Row("Vault.transfer", bring(env, "Vault", "transfer", leaf, move).gas)
+    yield Row("Vault.transfer", submit_decision(env, "Vault", "transfer", leaf, move).gas)
     ask = ("Perps", "request_credit", 0, 4_000 * USD)
     yield Row("Perps.request_credit", env.call(*ask, sender="other").gas)
     credit: dict[str, Any] = {
@@ -205,15 +213,15 @@ def account_rows(evm: Evm) -> Iterator[Row]:
         "expiry": NEVER,
     }
     leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
-    yield Row("Perps.apply_credit", bring(env, "Perps", "apply_credit", leaf, credit).gas)
+    yield Row("Perps.apply_credit", submit_decision(env, "Perps", "apply_credit", leaf, credit).gas)
     credit["nonce"] = 3
     leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
-    renewed = bring(env, "Perps", "apply_credit", leaf, credit)
+    renewed = submit_decision(env, "Perps", "apply_credit", leaf, credit)
     yield Row("Perps.apply_credit: renewal", renewed.gas)
     for closes, name in ((False, "to grow: two markets held"), (True, "to close")):
         order = ("Perps", "order", 0, ETH_USD, E8, closes, 0)
         yield Row(f"Perps.order {name}", env.call(*order, sender="other").gas)
-        tell_again(env)
+        republish_prices(env)
         yield Row(f"Perps.fill {name}", fill(env, "other").gas)
     for text in (b"first", b"later"):
         leaf = leaves.header_leaf(NETWORK, EPOCH, env.view + 1, keccak(text))
@@ -227,7 +235,7 @@ def account_rows(evm: Evm) -> Iterator[Row]:
 def withdrawal(env: ContractEnv, nonce: int) -> tuple[Receipt, Receipt]:
     """Return the receipts of a one-dollar withdrawal request and of its release."""
     token, payee = env.at["DevToken"], env.actor("newcomer")
-    asked = env.call("Vault", "request_withdraw", 0, token, USD, payee, sender="trader")
+    request = env.call("Vault", "request_withdraw", 0, token, USD, payee, sender="trader")
     fields: dict[str, Any] = {
         "account": account_id(env.actor("trader")),
         "token": token,
@@ -237,7 +245,7 @@ def withdrawal(env: ContractEnv, nonce: int) -> tuple[Receipt, Receipt]:
         "expiry": NEVER,
     }
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
-    return asked, bring(env, "Vault", "release", leaf, fields)
+    return request, submit_decision(env, "Vault", "release", leaf, fields)
 
 
 def succession_rows(evm: Evm) -> Iterator[Row]:
@@ -269,9 +277,9 @@ def guard_rows(evm: Evm) -> Iterator[Row]:
     nonce = 0
     for state in ("no limits", "limits set"):
         if state == "limits set":
-            held = env.call("DevToken", "balanceOf", vault).value
+            vault_balance = env.call("DevToken", "balanceOf", vault).value
             lane = ("set_lane", scope, False, 10**12, 10**9)
-            outflow = ("set_outflow", scope, 3_600, 700_000, 10**11, held)
+            outflow = ("set_outflow", scope, 3_600, 700_000, 10**11, vault_balance)
             for call in (lane, outflow):
                 env.call("Breaker", *call, sender="governor")
         withdrawal(env, nonce + 1)
@@ -284,10 +292,10 @@ def guard_rows(evm: Evm) -> Iterator[Row]:
         yield Row(f"Vault.deposit: bound, {state}", env.call(*put, sender="trader").gas)
 
 
-def bring(
+def submit_decision(
     env: ContractEnv, name: str, function: str, leaf: bytes, fields: dict[str, Any]
 ) -> Receipt:
-    """Bring a decision under a root of 16 leaves."""
+    """Submit a decision under a root of 16 leaves."""
     sealed = env.seal(leaf, *FILLER)
     return env.call(name, function, sealed.seal, sealed.proof(leaf), *fields.values())
 
@@ -322,8 +330,8 @@ def bond_rows(evm: Evm) -> Iterator[Row]:
     left = env.call("Bonds", "leave", keeper, sender="admin 3")
     yield Row("Bonds.leave", left.gas)
     env.mine(1, 14 * 86_400)
-    taken = env.call("Bonds", "withdraw", keeper, env.actor("admin 3"), sender="admin 3")
-    yield Row("Bonds.withdraw", taken.gas)
+    withdrawn = env.call("Bonds", "withdraw", keeper, env.actor("admin 3"), sender="admin 3")
+    yield Row("Bonds.withdraw", withdrawn.gas)
 
 
 def seal_rows(evm: Evm) -> Iterator[Row]:
@@ -351,11 +359,11 @@ def committee_rows(evm: Evm) -> Iterator[Row]:
     env = evm(operators)
     quorum, filler = range(quorum_of(operators)), keccak(b"filler")
     fields, sigs = voted(keccak(b"root"), signers=quorum)
-    kept = env.call("Snapshots", "ensure_votes", *fields, sigs)
-    yield Row("Snapshots.ensure_votes, n = 64", kept.gas, MAX_UINT)
+    stored = env.call("Snapshots", "ensure_votes", *fields, sigs)
+    yield Row("Snapshots.ensure_votes, n = 64", stored.gas, MAX_UINT)
     revocation = leaves.REVOCATION_LEAF.leaf(*env.place("Committee"), EPOCH)
-    words = voted(merkle_root((revocation, filler)), signers=quorum)
-    revoked = env.call("Committee", "revoke", *words, (filler,), EPOCH)
+    certificate = voted(merkle_root((revocation, filler)), signers=quorum)
+    revoked = env.call("Committee", "revoke", *certificate, (filler,), EPOCH)
     yield Row("Committee.revoke, n = 64", revoked.gas, MAX_UINT)
     seats = members(operators)
     change: dict[str, Any] = {
@@ -366,8 +374,8 @@ def committee_rows(evm: Evm) -> Iterator[Row]:
         "old_expiry": NEVER,
     }
     leaf = leaves.COMMITTEE_CHANGE.leaf(*env.place("Committee"), **change)
-    words = voted(merkle_root((leaf, filler)), signers=quorum)
-    call = ("Committee", "propose_change_by_votes", *words, (filler,), tuple(change.values()))
+    certificate = voted(merkle_root((leaf, filler)), signers=quorum)
+    call = ("Committee", "propose_change_by_votes", *certificate, (filler,), tuple(change.values()))
     yield Row("Committee.propose_change_by_votes, n = 64", env.call(*call).gas, MAX_UINT)
     env.mine(10)
     yield Row("Committee.activate, n = 64", env.call("Committee", "activate", seats).gas, MAX_UINT)
@@ -378,9 +386,9 @@ def intent_rows(evm: Evm) -> Iterator[Row]:
     env = evm(4)
     settler = env.deploy("Intents", env.at["Snapshots"], 86_400)
     env.call("Intents", "bind", env.at["Vault"], sender="deployer")
-    for who in ("user", "filler"):
-        env.call("DevToken", "mint", env.actor(who), 1_000 * USD)
-        env.call("DevToken", "approve", settler, 1_000 * USD, sender=who)
+    for actor in ("user", "filler"):
+        env.call("DevToken", "mint", env.actor(actor), 1_000 * USD)
+        env.call("DevToken", "approve", settler, 1_000 * USD, sender=actor)
     opened = env.call("Intents", "open", intent_order((env, env)), sender="user")
     yield Row("Intents.open", opened.gas)
     (event,) = env.events(opened, "Intents", "Open")
@@ -389,7 +397,7 @@ def intent_rows(evm: Evm) -> Iterator[Row]:
     yield Row("Intents.fill", filled.gas)
     attested = filled_event(order, keccak(data), word(payee))
     leaf = leaves.ATTESTATION_LEAF.leaf(*env.place("Intents"), attested)
-    claimed = bring(env, "Intents", "claim", leaf, {"order": order, "payee": payee})
+    claimed = submit_decision(env, "Intents", "claim", leaf, {"order": order, "payee": payee})
     yield Row("Intents.claim", claimed.gas)
 
 

@@ -40,7 +40,9 @@ E8 = 10**8
 ETHER = 10**18
 NEVER = 2**40
 BREAKER_STEPS = (10**6, 3_600, 7_200)
-"""Of a breaker under test: largest loosening of a limit in ppm, delay and life of its wish, s."""
+"""The test breaker's largest loosening of a limit in ppm, and the delay and lifetime of a loosening
+request in seconds.
+"""
 ZERO = bytes(20)
 _ERROR = bytes.fromhex("08c379a0")
 
@@ -62,7 +64,7 @@ class Receipt:
 
     @property
     def value(self) -> Any:
-        """The only answer."""
+        """The single return value."""
         (value,) = self.values
         return value
 
@@ -213,7 +215,7 @@ class ContractEnv:
         return int(self.boa_env.evm.patch.chain_id)
 
     def mine(self, blocks: int = 1, seconds: int | None = None) -> None:
-        """Go on by some blocks; a block takes one second unless told otherwise."""
+        """Advance by some blocks, of one second each unless `seconds` is given."""
         self.boa_env.evm.patch.block_number += blocks
         self.boa_env.evm.patch.timestamp += blocks if seconds is None else seconds
 
@@ -284,10 +286,10 @@ class ContractEnv:
         )
         types = [abi_type(i) for i in entry["inputs"]]
         data = keccak(f"{function}({','.join(types)})".encode())[:4] + encode(types, args)
-        who = self.actor(sender) if isinstance(sender, str) else sender
-        self._begin(self.at[name], who)
+        caller = self.actor(sender) if isinstance(sender, str) else sender
+        self._begin(self.at[name], caller)
         result = self.boa_env.execute_code(
-            to_address=hexed(self.at[name]), sender=hexed(who), data=data, value=value, gas=gas
+            to_address=hexed(self.at[name]), sender=hexed(caller), data=data, value=value, gas=gas
         )
         if result.is_error:
             raise Reverted(reason_of(bytes(result.output)) or repr(result.error))
@@ -301,7 +303,7 @@ class ContractEnv:
         inner = tuple(
             (bytes(call.msg.code_address), int(call.get_gas_used())) for call in result.children
         )
-        mirrored = self._mirrored(who, self.at[name], data, value)
+        mirrored = self._mirrored(caller, self.at[name], data, value)
         if mirrored is not None:
             same = (mirrored.error, mirrored.output, mirrored.logs)
             assert same == ("", bytes(result.output), logs), f"{name}.{function} differs"
@@ -319,10 +321,10 @@ class ContractEnv:
         """Return the decoded events of one kind that one contract emitted."""
         entry = next(e for e in self.abis[name] if e["type"] == "event" and e["name"] == event)
         types = ",".join(abi_type(i) for i in entry["inputs"])
-        wanted = keccak(f"{event}({types})".encode())
-        found = []
+        event_topic = keccak(f"{event}({types})".encode())
+        decoded = []
         for at, topics, blob in receipt.logs:
-            if at != self.at[name] or topics[0] != wanted:
+            if at != self.at[name] or topics[0] != event_topic:
                 continue
             row: dict[str, Any] = {}
             rest = [i for i in entry["inputs"] if not i["indexed"]]
@@ -331,8 +333,8 @@ class ContractEnv:
                 (row[i["name"]],) = decode([abi_type(i)], word)
             for i, item in zip(rest, decode([abi_type(i) for i in rest], blob), strict=True):
                 row[i["name"]] = item
-            found.append(row)
-        return found
+            decoded.append(row)
+        return decoded
 
     # -------------------------------------------------------------- seals
 
@@ -509,11 +511,11 @@ def build_env(
     return env
 
 
-def give_credit(env: ContractEnv, who: str, limit: int, *, expiry: int = NEVER) -> Receipt:
+def give_credit(env: ContractEnv, actor: str, limit: int, *, expiry: int = NEVER) -> Receipt:
     """Request and apply credit for an actor's first account."""
-    asked = env.call("Perps", "request_credit", 0, limit, sender=who)
-    nonce = env.events(asked, "Perps", "CreditRequested")[0]["nonce"]
-    account = account_id(env.actor(who))
+    request = env.call("Perps", "request_credit", 0, limit, sender=actor)
+    nonce = env.events(request, "Perps", "CreditRequested")[0]["nonce"]
+    account = account_id(env.actor(actor))
     leaf = leaves.CREDIT_LEAF.leaf(
         *env.place("Perps"), account=account, limit=limit, nonce=nonce, expiry=expiry
     )
@@ -533,7 +535,7 @@ Call = Callable[..., Receipt]
 """Sends a transaction like `ContractEnv.call`, and may keep its logs."""
 
 
-def tell_again(env: ContractEnv, call: Call | None = None) -> None:
+def republish_prices(env: ContractEnv, call: Call | None = None) -> None:
     """Let a second pass, and both feeds publish the price that stands."""
     env.mine()
     for name in ("ETH feed", "BTC feed"):
@@ -541,14 +543,14 @@ def tell_again(env: ContractEnv, call: Call | None = None) -> None:
         (call or env.call)(name, "set_answer", price, sender="deployer")
 
 
-def fill(env: ContractEnv, who: str, call: Call | None = None) -> Receipt:
+def fill(env: ContractEnv, actor: str, call: Call | None = None) -> Receipt:
     """Carry out an actor's oldest order, for the fee.
 
     Raises:
         Reverted: it ended without a trade, for this reason.
     """
-    purse = account_id(env.actor("filler"))
-    args = (account_id(env.actor(who)), purse)
+    filler_account = account_id(env.actor("filler"))
+    args = (account_id(env.actor(actor)), filler_account)
     done = (call or env.call)("Perps", "fill", *args, sender="filler")
     (filled,) = env.events(done, "Perps", "Filled")
     if not filled["size"]:
@@ -558,7 +560,7 @@ def fill(env: ContractEnv, who: str, call: Call | None = None) -> Receipt:
 
 def trade(
     env: ContractEnv,
-    who: str,
+    actor: str,
     size: int,
     market: bytes = ETH_USD,
     *,
@@ -572,14 +574,14 @@ def trade(
         Reverted: the venue took no such order, or ended it.
     """
     args = (0, market, size, closes, limit)
-    (call or env.call)("Perps", "order", *args, sender=who)
-    tell_again(env, call)
-    return fill(env, who, call)
+    (call or env.call)("Perps", "order", *args, sender=actor)
+    republish_prices(env, call)
+    return fill(env, actor, call)
 
 
 def close(
     env: ContractEnv,
-    who: str,
+    actor: str,
     size: int,
     market: bytes = ETH_USD,
     *,
@@ -587,15 +589,15 @@ def close(
     call: Call | None = None,
 ) -> Receipt:
     """Close so much of an actor's position at the price that stands."""
-    return trade(env, who, size, market, limit=limit, closes=True, call=call)
+    return trade(env, actor, size, market, limit=limit, closes=True, call=call)
 
 
-def fund(env: ContractEnv, who: str, amount: int) -> None:
+def fund(env: ContractEnv, actor: str, amount: int) -> None:
     """Mint tokens to an actor and deposit them into the actor's first account."""
     token = env.at["DevToken"]
-    env.call("DevToken", "mint", env.actor(who), amount)
-    env.call("DevToken", "approve", env.at["Vault"], amount, sender=who)
-    env.call("Vault", "deposit", 0, token, amount, sender=who)
+    env.call("DevToken", "mint", env.actor(actor), amount)
+    env.call("DevToken", "approve", env.at["Vault"], amount, sender=actor)
+    env.call("Vault", "deposit", 0, token, amount, sender=actor)
 
 
 def award_fields(env: ContractEnv, **changes: Any) -> dict[str, Any]:

@@ -28,8 +28,8 @@ from keeper.transactions.request import Intent, Mode, SenderRole, TaskOutcome
 
 CHAIN = ChainId(31501)
 KEY = mnemonic_key(0)
-PATIENT = Schedule(replace_after=10_000)
-"""Blocks come as fast as they can: on a busy machine every other step would be an outbidding."""
+NO_REPLACEMENT = Schedule(replace_after=10_000)
+"""Avoids fee replacements, which fast blocks on a busy machine would cause at every other step."""
 
 
 def key_of(number: int) -> bytes:
@@ -41,13 +41,13 @@ def recipient_of(number: int) -> bytes:
 
 
 class Fuse:
-    """Counts steps, and ends the process at one of them.
+    """Counts steps, and kills the process at one of them.
 
-    Commits are a thread's, broadcasts are not: a second one must not tell of its end as well.
+    Commits run in a thread and broadcasts do not, so a lock lets only one of them report the kill.
     """
 
-    def __init__(self, step: int, tell: Callable[[str], None]) -> None:
-        self._left, self._tell, self._lock = step, tell, threading.Lock()
+    def __init__(self, step: int, report: Callable[[str], None]) -> None:
+        self._left, self._tell, self._lock = step, report, threading.Lock()
 
     def step(self, name: str) -> None:
         with self._lock:
@@ -99,7 +99,7 @@ async def _execute(database: str, url: str, number: int, fuse: Fuse) -> TaskOutc
         {CHAIN: chain},
         Mode.LIVE,
         {(CHAIN, SenderRole.URGENT): lambda: KEY},
-        schedules={SenderRole.URGENT: PATIENT},
+        schedules={SenderRole.URGENT: NO_REPLACEMENT},
         poll_s=0.01,
     )
     intent = Intent(

@@ -46,8 +46,8 @@ class LoggedNet(Net):
         env = self.envs[at]
         chain = ChainId(env.chain)
         self.times[chain, env.block] = env.now
-        kept = self.logs.setdefault(chain, [])
-        kept += [Stamped(log.address, log.topics, log.data, env.block) for log in logs]
+        stored = self.logs.setdefault(chain, [])
+        stored += [Stamped(log.address, log.topics, log.data, env.block) for log in logs]
 
     # flows
 

@@ -44,7 +44,7 @@ from tests.support.contracts import (
     fill,
     hexed,
     make_seal,
-    tell_again,
+    republish_prices,
     trade,
     voted,
 )
@@ -91,10 +91,10 @@ def small_env(chain: int, grace: int = 100) -> ContractEnv:
     deploy_perps(env)
     env.deploy("House", env.at["Snapshots"])
     env.deploy("Intents", env.at["Snapshots"], 7 * DAY_S)
-    for who in ACTORS:
-        env.call("DevToken", "mint", env.actor(who), START_BALANCE)
+    for actor in ACTORS:
+        env.call("DevToken", "mint", env.actor(actor), START_BALANCE)
         for spender in ("Escrow", "Intents"):
-            env.call("DevToken", "approve", env.at[spender], 2**200, sender=who)
+            env.call("DevToken", "approve", env.at[spender], 2**200, sender=actor)
     return env
 
 
@@ -126,10 +126,10 @@ class Net:
         names = ("Committee", "DevToken", "Escrow", "House", "Intents", "Perps", "Snapshots")
         specs = []
         for env in self.envs:
-            found = tuple((n, env.at[n]) for n in names if n != "DevToken")
+            contracts = tuple((n, env.at[n]) for n in names if n != "DevToken")
             token = Token(symbol("USDC"), env.at["DevToken"], 6)
             feeds = (Feed(ETH_USD, env.at["ETH feed"]),)
-            specs.append(ChainSpec(ChainId(env.chain), found, (token,), feeds, folds=True))
+            specs.append(ChainSpec(ChainId(env.chain), contracts, (token,), feeds, folds=True))
         self.start_ms = self.envs[0].now * 1000
         self.parameters = Parameters.devnet([spec.id for spec in specs])
         rules = self.parameters.encode()
@@ -166,19 +166,19 @@ class Net:
         self._take(at, receipt)
         return receipt
 
-    def trade(self, at: int, who: str, size: int) -> None:
+    def trade(self, at: int, actor: str, size: int) -> None:
         """Open or grow an actor's position at the price that stands."""
-        trade(self.envs[at], who, size, call=partial(self.send, at))
+        trade(self.envs[at], actor, size, call=partial(self.send, at))
 
-    def close(self, at: int, who: str, size: int) -> None:
+    def close(self, at: int, actor: str, size: int) -> None:
         """Close so much of an actor's position at the price that stands."""
-        close(self.envs[at], who, size, call=partial(self.send, at))
+        close(self.envs[at], actor, size, call=partial(self.send, at))
 
-    def fill(self, at: int, who: str) -> None:
+    def fill(self, at: int, actor: str) -> None:
         """Carry out the order that a flow has placed, at the price that stands."""
         send = partial(self.send, at)
-        tell_again(self.envs[at], send)
-        fill(self.envs[at], who, send)
+        republish_prices(self.envs[at], send)
+        fill(self.envs[at], actor, send)
 
     def _take(self, at: int, receipt: Receipt) -> None:
         block = self.envs[at].block
@@ -228,7 +228,7 @@ class Net:
     # --- agreement
 
     def at(self, ref: CutBlock) -> Table | None:
-        """Return the table at a block that members name, all forgotten that may be."""
+        """Return the table at a block that members name, pruned as far as is allowed."""
         before = self.snapshot.cut.get(ref.chain)
         for chain, blocks in zip(self.spec.chains, self.blocks, strict=True):
             for block in reversed(blocks):
@@ -240,16 +240,18 @@ class Net:
         """Decide one view on the final blocks, and seal it."""
         heads = []
         for chain, blocks in zip(self.spec.chains, self.blocks, strict=True):
-            one = blocks[-1 - LAG]
-            heads.append(SeenHead(chain.id, one.number, one.hash, one.table.root, one.timestamp))
+            final = blocks[-1 - LAG]
+            heads.append(
+                SeenHead(chain.id, final.number, final.hash, final.table.root, final.timestamp)
+            )
         self.tick += 1
         self.number += 1
         now = (self.start_ms + self.tick * self.spec.tick_ms) // 1000
         prices = tuple(SeenPrice(market, at, now) for market, at in sorted(self.prices.items()))
         body = ObservationBody(self.tick, tuple(heads), prices, next_key=self.named)
         observed = [
-            AttachedObservation(i, who, replace(body, rule_set=self.releases.get(who, 0)))
-            for i, who in enumerate(self.members)
+            AttachedObservation(i, member, replace(body, rule_set=self.releases.get(member, 0)))
+            for i, member in enumerate(self.members)
         ]
         result = derive(self.setting, self, self.snapshot, self.number, self.tick, observed, {})
         assert not isinstance(result, MissingInputs)
@@ -263,38 +265,38 @@ class Net:
         return self.snapshot.decisions
 
     def settle_down(self, views: int = 3) -> None:
-        """Let keepers see and decide for some blocks, bringing nothing."""
+        """Mine blocks and decide views, without relaying any decision."""
         for _ in range(views):
             self.mine()
             self.view()
 
     def bring(self, decision: Decision) -> None:
-        """Bring a decision as the carrier does; raises `Reverted` if its contract refuses."""
+        """Submit a decision as the relayer does; raises `Reverted` if its contract refuses."""
         seal, proof = self.sealed[decision.leaf]
         if decision.kind in BY_VOTES:
             epoch, view, root, *_ = seal
-            words = voted(root, epoch=epoch, view=view)
-            self.do(decision_call_by_votes(decision, (*words[0], words[1]), proof))
+            certificate = voted(root, epoch=epoch, view=view)
+            self.do(decision_call_by_votes(decision, (*certificate[0], certificate[1]), proof))
         else:
             self.do(decision_call(decision, seal, proof))
 
-    def do(self, call: Call, who: str = "anyone") -> list[IndexedLog]:
+    def do(self, call: Call, actor: str = "anyone") -> list[IndexedLog]:
         """Send a call and return its logs; raises `Reverted` if it reverts."""
         at = [chain.id for chain in self.spec.chains].index(call.chain)
         env = self.envs[at]
         result = env.boa_env.execute_code(
-            to_address=hexed(call.to), sender=hexed(env.actor(who)), data=call.data
+            to_address=hexed(call.to), sender=hexed(env.actor(actor)), data=call.data
         )
         if result.is_error:
             raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
         logs = [
             IndexedLog(
-                bytes(where),
+                bytes(emitter),
                 tuple(topic.to_bytes(32, "big") for topic in topics),
                 bytes(data),
                 env.block,
             )
-            for where, topics, data in result.get_log_entries()
+            for emitter, topics, data in result.get_log_entries()
         ]
         self.tables[at] = self.tables[at].apply(logs)
         return logs
@@ -311,10 +313,10 @@ class Net:
 
     # --- tokens
 
-    def held(self, at: int, who: str) -> int:
+    def held(self, at: int, actor: str) -> int:
         """Return an actor's tokens on a chain."""
         env = self.envs[at]
-        return int(env.call("DevToken", "balanceOf", env.actor(who)).value)
+        return int(env.call("DevToken", "balanceOf", env.actor(actor)).value)
 
     def in_contract(self, at: int, name: str) -> int:
         """Return a contract's tokens on a chain."""
@@ -324,7 +326,7 @@ class Net:
     def conserved(self) -> bool:
         """Return whether every chain has exactly the tokens that were minted."""
         return all(
-            sum(self.held(at, who) for who in ACTORS)
+            sum(self.held(at, actor) for actor in ACTORS)
             + self.in_contract(at, "Escrow")
             + self.in_contract(at, "Intents")
             == START_BALANCE * len(ACTORS)

@@ -38,7 +38,7 @@ class Ceremonies:
     wire: Wire = honest
     down: set[int] = field(default_factory=set)
     byzantine_members: set[int] = field(default_factory=set)
-    """Members whose own machine may fall over their lies."""
+    """Members whose own state machine may fail on their forged messages."""
     others: dict[int, bytes] = field(default_factory=dict)
     """Members that agree on another config."""
     old: Sequence[KeyShare] = ()
@@ -132,7 +132,7 @@ class Ceremonies:
                 self.perform(i, self.members[i].tick(Instant(self.now)))
 
     def forge(self, member: int, message: CeremonyMessage, body: bytes) -> CeremonyMessage:
-        """Return a word with another body, properly signed by its author."""
+        """Return a message with another body, properly signed by its author."""
         return CeremonyMessage.make(
             self.members[member]._session, message.kind, body, self.seeds[member]
         )

@@ -30,14 +30,14 @@ from tests.support.lending import Lending
 from tests.support.waiting import fail_after
 
 KEEPER = 6
-"""The keeper's account of the local chain's."""
+"""The index of the keeper's account on the local chain."""
 GUARD_SETTINGS = GuardSettings(1_250_000, 1_600_000, 10**12)
 
 
-def order_of(env: Lending, who: int, **changes: Any) -> UnwindOrder:
-    """Return an order of one of the shop's people to sell ether for dollars."""
+def order_of(env: Lending, account_index: int, **changes: Any) -> UnwindOrder:
+    """Return a test account's order to sell ether for dollars."""
     row = {
-        "owner": bytes.fromhex(env.harness.accounts[who][2:]), "collateral": env.weth.raw,
+        "owner": bytes.fromhex(env.harness.accounts[account_index][2:]), "collateral": env.weth.raw,
         "debt": env.usdc.raw, "below_ppm": 105 * PPM // 100, "above_ppm": 115 * PPM // 100,
         "slip_bps": 100, "until": 2**40,
     }  # fmt: skip
@@ -45,18 +45,26 @@ def order_of(env: Lending, who: int, **changes: Any) -> UnwindOrder:
 
 
 async def signed_by(
-    env: Lending, who: int, order: UnwindOrder, unwind: Contract, sold: Contract | None = None
+    env: Lending,
+    account_index: int,
+    order: UnwindOrder,
+    unwind: Contract,
+    sold: Contract | None = None,
 ) -> SignedOrder:
-    """Return an order with the signatures of one of the shop's people."""
+    """Return an order with a test account's signatures."""
     anvil, share = env.harness.anvil, await env.aave.a_token(sold or env.weth)
     chain, helper = ChainId(anvil.chain), unwind.raw
-    nonce, name = await share.call("nonces", env.harness.accounts[who]), await share.call("name")
+    nonce, name = (
+        await share.call("nonces", env.harness.accounts[account_index]),
+        await share.call("name"),
+    )
     typed = (
         order_data(order, helper, chain),
         permit_data(order, helper, chain, share.raw, name, nonce),
     )
     seals = [
-        Account.sign_message(encode_typed_data(full_message=one), anvil.key(who)) for one in typed
+        Account.sign_message(encode_typed_data(full_message=payload), anvil.key(account_index))
+        for payload in typed
     ]
     return SignedOrder(
         order, bytes(seals[0].signature), helper, share.raw, bytes(seals[1].signature)
@@ -89,7 +97,9 @@ def guard_of(
 ) -> tuple[Guard, Executor, Any]:  # fmt: skip
     """Return a guard of one venue, its executor and its chains."""
     anvil = env.harness.anvil
-    chains: Any = {one.chain: EvmChain(one.chain, [one.url]) for one in (anvil, *others.values())}
+    chains: Any = {
+        node.chain: EvmChain(node.chain, [node.url]) for node in (anvil, *others.values())
+    }
     keys = {(chain, SenderRole.SETTLEMENT): lambda: anvil.key(KEEPER) for chain in chains}
     executor = Executor(TransactionLedger(store), chains, mode, keys, poll_s=0.05)
     account = bytes.fromhex(env.harness.accounts[KEEPER][2:])
@@ -97,8 +107,8 @@ def guard_of(
     pool = AaveDeployment(anvil.chain, aave.pool.raw, aave.data_provider.raw, aave.oracle.raw)
     dex = Dex(anvil.chain, env.dex.router02.raw, env.dex.quoter.raw)
     chain = chains[anvil.chain]
-    made = market(chain) if market else AaveMarket(chain, pool, (), symbol("WETH"), dex)
-    venues = LendingVenues(chains, lambda _: made, bridges, executor, account, book)
+    lending_market = market(chain) if market else AaveMarket(chain, pool, (), symbol("WETH"), dex)
+    venues = LendingVenues(chains, lambda _: lending_market, bridges, executor, account, book)
     guard = Guard(book, venues, mode, Metrics())
     return guard, executor, chains
 
@@ -115,21 +125,21 @@ async def until(book: GuardStore, count: int) -> list[Rescue]:
     """Return the rescues once so many have ended."""
     with fail_after(60):
         while True:
-            found = book.rescues()
-            if sum(one.state is not RescueState.OPEN for one in found) >= count:
-                return found
+            rescues = book.rescues()
+            if sum(rescue.state is not RescueState.OPEN for rescue in rescues) >= count:
+                return rescues
             await trio.sleep(0.05)
 
 
 async def closed(chains: dict[ChainId, Any]) -> None:
     """Close chains, also where everything is cancelled."""
     with trio.CancelScope(shield=True):
-        for one in chains.values():
-            await one.aclose()
+        for chain in chains.values():
+            await chain.aclose()
 
 
 async def mine(anvil: Anvil) -> None:
-    """Let time go on: a quarter of a second a block."""
+    """Mine a block every quarter of a second."""
     while True:
         await anvil.mine()
         await trio.sleep(0.25)

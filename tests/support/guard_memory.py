@@ -130,8 +130,8 @@ class MemoryChain:
     def reorg(self, depth: int) -> list[bytes]:
         """Replace the newest blocks with empty ones; return the keys of their transactions."""
         depth = min(depth, len(self.blocks) - 2)
-        kept = len(self.blocks) - depth
-        removed, self.blocks = self.blocks[kept:], self.blocks[:kept]
+        common_height = len(self.blocks) - depth
+        removed, self.blocks = self.blocks[common_height:], self.blocks[:common_height]
         self._forks += 1
         for _ in removed:
             self._append(dict(self.state), {})
@@ -172,16 +172,16 @@ class MemoryChain:
 
     async def receipts(self, keys: Sequence[bytes]) -> list[Receipt | None]:
         await self.request()
-        found: list[Receipt | None] = []
+        receipts: list[Receipt | None] = []
         for key in keys:
             block = self.find(key)
             if block is None:
-                found.append(None)
+                receipts.append(None)
                 continue
             ref = block.header.ref
             log = Log(ref, 0, key, BRIDGE, (), word(block.state.get(("burn", key), 0)))
-            found.append(Receipt(key, ref, not block.mined[key], GAS, Wei(1), (log,)))
-        return found
+            receipts.append(Receipt(key, ref, not block.mined[key], GAS, Wei(1), (log,)))
+        return receipts
 
     async def receipt(self, key: bytes) -> Receipt | None:
         return (await self.receipts([key]))[0]
@@ -209,13 +209,13 @@ class MemoryMarket:
     def positions(
         self, owners: Sequence[bytes], outputs: Sequence[bytes], _: int
     ) -> list[Position]:
-        found = []
+        positions = []
         for owner, output in zip(owners, outputs, strict=True):
             debt, coins, price, health = (number(output[at : at + 32]) for at in range(0, 128, 32))
             debts = (TokenPosition(USDC, "USDC", 6, debt, 10**8),) if debt else ()
-            held = (TokenPosition(WETH, "WETH", 18, coins, price, THRESHOLD_PPM),)
-            found.append(Position(owner, HOME, health, debts, held, protocol="Memory"))
-        return found
+            collateral = (TokenPosition(WETH, "WETH", 18, coins, price, THRESHOLD_PPM),)
+            positions.append(Position(owner, HOME, health, debts, collateral, protocol="Memory"))
+        return positions
 
     def repay(self, owner: bytes, _: object, units: int, below_ppm: int | None) -> BridgeCall:
         to = POOL if below_ppm is None else repay_helper.helper_address()
@@ -321,7 +321,9 @@ class MemoryExecutor:
         if intents[0].key not in self.tasks:
             await chain.request()
             if refusal := self._env.apply(dict(chain.state), intents[0], dry=True):
-                return [TaskOutcome(one.key, Status.REFUSED, detail=refusal) for one in intents]
+                return [
+                    TaskOutcome(refused.key, Status.REFUSED, detail=refusal) for refused in intents
+                ]
             for intent in intents:
                 self._env.planned(intent)
                 self._set(intent, TaskState.SENT, TaskOutcome(intent.key, Status.DROPPED))
@@ -346,7 +348,7 @@ class MemoryExecutor:
     def follow(self, chain: MemoryChain) -> None:
         """Record receipts, and broadcast again what the chain has lost."""
         open_tasks = [
-            one for one in self.tasks.values() if one.open and one.intent.chain == chain.id
+            entry for entry in self.tasks.values() if entry.open and entry.intent.chain == chain.id
         ]
         chain.mempool = []
         for task in open_tasks:
@@ -364,7 +366,7 @@ class MemoryExecutor:
             self._set(intent, TaskState.FINAL if final else TaskState.MINED, outcome)
 
 
-class KeptStore(GuardStore):
+class PersistentStore(GuardStore):
     """Survives the restarts of a guard, as a file would."""
 
     def close(self) -> None:
@@ -384,8 +386,8 @@ class GuardEnv:
         mode: Mode = Mode.LIVE,
     ) -> None:
         self.accounts = [
-            GuardedAccount((index + 1).to_bytes(20, "big"), "market", one)
-            for index, one in enumerate(settings)
+            GuardedAccount((index + 1).to_bytes(20, "big"), "market", account_settings)
+            for index, account_settings in enumerate(settings)
         ]
         debts: State = {("debt", account.owner): 12_000 * USD for account in self.accounts}
         self.coins = {account.owner: 10 * 10**18 for account in self.accounts}
@@ -399,7 +401,7 @@ class GuardEnv:
         self.liquidated: list[bytes] = []
         self.executor = MemoryExecutor(self, mode)
         self._databases = Store(":memory:")
-        self.store, self.events = KeptStore(self._databases), EventLog(self._databases)
+        self.store, self.events = PersistentStore(self._databases), EventLog(self._databases)
         for account in self.accounts:
             self.store.save_account(account)
         self.metrics = Metrics()
@@ -442,7 +444,7 @@ class GuardEnv:
         return {key[1]: value for key, value in self.away.state.items() if key[0] == "burn"}
 
     def rescues(self, method: RescueMethod | None = None) -> list[Rescue]:
-        return [one for one in self.store.rescues() if method in (None, one.method)]
+        return [rescue for rescue in self.store.rescues() if method in (None, rescue.method)]
 
     def view(self, state: State, call: Call) -> bytes:
         if call.to == POOL:
@@ -569,12 +571,12 @@ class GuardEnv:
 
     def raised(self) -> dict[str, str]:
         """Return the alerts that the owner was sent and that are not resolved: text by key."""
-        found = {}
+        causes = {}
         for change in self.changes:
-            found[change.alert.key] = change.alert.cause
+            causes[change.alert.key] = change.alert.cause
             if isinstance(change, AlertResolved):
-                del found[change.alert.key]
-        return found
+                del causes[change.alert.key]
+        return causes
 
     async def _produce(self) -> None:
         while True:

@@ -137,5 +137,5 @@ class PairEnv:
 
 
 def alerts(guard: Guard) -> set[str]:
-    found = GuardAlerts().step(0, guard.statuses(), KEEPER, live=guard.live)
-    return {alert.kind for alert in found}
+    raised = GuardAlerts().step(0, guard.statuses(), KEEPER, live=guard.live)
+    return {alert.kind for alert in raised}

@@ -36,7 +36,7 @@ def play(path: Path, settings: GuardSettings) -> BacktestOutcomes:
 
 
 def shares(paths: Iterable[Path], settings: GuardSettings) -> dict[str, int]:
-    """Return how many of some positions ended how."""
+    """Return the counts of each outcome over some price paths."""
     ended = [play(path, settings) for path in paths]
     names = (
         "positions",
@@ -46,4 +46,4 @@ def shares(paths: Iterable[Path], settings: GuardSettings) -> dict[str, int]:
         "lost_after_late_transfer",
         "unguarded_lost",
     )
-    return {name: sum(getattr(one, name) for one in ended) for name in names}
+    return {name: sum(getattr(outcome, name) for outcome in ended) for name in names}

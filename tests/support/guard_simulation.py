@@ -28,7 +28,7 @@ from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod, RescueState
 from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 from keeper.transactions.request import Intent, TaskState
-from tests.support.guard_memory import GWEI, GuardEnv, KeptStore, now
+from tests.support.guard_memory import GWEI, GuardEnv, PersistentStore, now
 
 FAULTY_S, MAX_SETTLE_S, ALERT_S = 50, 400, 30
 FAULTS = (
@@ -122,7 +122,7 @@ class Run:
 
     def _check_repayment(self, owner: bytes, health_after: int) -> None:
         """A repayment above the highest possible target has paid for a danger twice."""
-        settings = next(one.settings for one in self.env.accounts if one.owner == owner)
+        settings = next(account.settings for account in self.env.accounts if account.owner == owner)
         self._check_health(health_after, max(settings.target_ppm, 1_350_000))
 
     def _check_unwind(self, health_after: int) -> None:
@@ -142,13 +142,17 @@ class Run:
             return
         accounts = self._transfer_accounts()
         for key in self.env.burns():
-            held = ("mint", key) not in self.env.home.state
-            if held and accounts.get(key) == accounts.get(intent.key):
+            in_transit = ("mint", key) not in self.env.home.state
+            if in_transit and accounts.get(key) == accounts.get(intent.key):
                 self.violations.add("paid twice")
 
     def _transfer_accounts(self) -> dict[bytes, bytes]:
         rescues = self.env.guard.journal.rescues.values()
-        return {one.key(len(one.sends) - 1): one.account for one in rescues if one.crossing}
+        return {
+            rescue.key(len(rescue.sends) - 1): rescue.account
+            for rescue in rescues
+            if rescue.crossing
+        }
 
     def _check(self) -> None:
         env = self.env
@@ -156,9 +160,11 @@ class Run:
         accounts = self._transfer_accounts() if burns else {}
         for account in env.accounts:
             own = {key: units for key, units in burns.items() if accounts.get(key) == account.key}
-            held = sum(units for key, units in own.items() if ("mint", key) not in env.home.state)
+            in_transit = sum(
+                units for key, units in own.items() if ("mint", key) not in env.home.state
+            )
             # A reorg can put a delivered transfer back in transit for a moment.
-            spent = env.repaid(account.owner) + (0 if self.injected["reorg"] else held)
+            spent = env.repaid(account.owner) + (0 if self.injected["reorg"] else in_transit)
             if max(spent, sum(own.values())) > account.settings.daily_limit + 10:
                 self.violations.add("limit exceeded")
             if env.health(account.owner) >= PPM:
@@ -177,8 +183,8 @@ class Run:
             if rescue.account != key or task is None or rescue.delivered:
                 continue
             unmined = task.state is TaskState.SENT and not env.chains[task.intent.chain].find(name)
-            held = name in env.burns() and ("mint", name) not in env.home.state
-            if (unmined or held) and not self.injected["reorg"]:
+            in_transit = name in env.burns() and ("mint", name) not in env.home.state
+            if (unmined or in_transit) and not self.injected["reorg"]:
                 pending |= now() - rescue.began_s > 4
                 since.append(history.due_s(rescue))
         status = env.guard.status_of(key)
@@ -198,12 +204,14 @@ class Run:
         """The stored rescues explain every unit that left the keeper, and none is still open."""
         env = self.env
         rescues = env.rescues()
-        done = [one for one in rescues if one.state is RescueState.DONE]
-        repaid = sum(one.amount for one in done if one.method is RescueMethod.REPAY)
-        sent = sum(one.amount + one.fee for one in done if one.method is RescueMethod.TRANSFER)
-        sold = sum(one.amount for one in done if one.method is RescueMethod.UNWIND)
+        done = [rescue for rescue in rescues if rescue.state is RescueState.DONE]
+        repaid = sum(rescue.amount for rescue in done if rescue.method is RescueMethod.REPAY)
+        sent = sum(
+            rescue.amount + rescue.fee for rescue in done if rescue.method is RescueMethod.TRANSFER
+        )
+        sold = sum(rescue.amount for rescue in done if rescue.method is RescueMethod.UNWIND)
         if (
-            any(one.state is RescueState.OPEN for one in rescues)
+            any(rescue.state is RescueState.OPEN for rescue in rescues)
             or repaid != sum(env.repaid(account.owner) for account in env.accounts)
             or sold != env.unwound()
             or sent != sum(env.burns().values())
@@ -238,8 +246,8 @@ def _forget_spending(*args: Any) -> history.Usage:
 
 
 def _pending_is_fine(*args: Any, **options: Any) -> Protection:
-    found = assess(*args, **options)
-    return Protection(ProtectionState.PROTECTED, "") if found.deadline_s else found
+    protection = assess(*args, **options)
+    return Protection(ProtectionState.PROTECTED, "") if protection.deadline_s else protection
 
 
 FORMER_FAULTS: dict[str, tuple[str, Callable[[], AbstractContextManager[Any]]]] = {
@@ -261,7 +269,7 @@ FORMER_FAULTS: dict[str, tuple[str, Callable[[], AbstractContextManager[Any]]]] 
     ),
     "rescues_not_stored": (
         "money unaccounted",
-        partial(patch.object, KeptStore, "save", lambda *_: None),
+        partial(patch.object, PersistentStore, "save", lambda *_: None),
     ),
 }
 """By name: the invariant that a defect breaks, and the patch that puts it into the guard."""

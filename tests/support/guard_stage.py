@@ -76,13 +76,16 @@ class Stage:
             await rpc.call("anvil_setBalance", [owner, hex(ETHER)])
         await send_all(
             [
-                (harness.deployer, calldata(supply, self.weth.raw, 10 * ETHER, raw[one], 0))
-                for one in owners
+                (harness.deployer, calldata(supply, self.weth.raw, 10 * ETHER, raw[borrower], 0))
+                for borrower in owners
             ]
         )
         usdc = self.usdc[BASE].raw
         await send_all(
-            [(one, calldata(borrow, usdc, 12_000 * USD, 2, 0, raw[one])) for one in owners]
+            [
+                (borrower, calldata(borrow, usdc, 12_000 * USD, 2, 0, raw[borrower]))
+                for borrower in owners
+            ]
         )
         return owners
 
@@ -104,10 +107,10 @@ async def staged(anvil_binary: Path, block_s: int = 1) -> AsyncIterator[Stage]:
                 token, domain = "0x" + known.tokens(chain)["USDC"].hex(), known.cctp_domain(chain)
                 assert domain is not None
                 usdc[chain] = await harness.copy_to(await harness.token("USDC", 6), token)
-                made = await harness.deploy_own(
+                template = await harness.deploy_own(
                     "DevCctp", domain, token, harness.accounts[ATTESTER]
                 )
-                cctp = messengers[domain] = await harness.copy_to(made, MESSENGER)
+                cctp = messengers[domain] = await harness.copy_to(template, MESSENGER)
                 await cctp.tx(
                     "addRemoteTokenMessenger", known.cctp_domain(remote), bytes(12) + cctp.raw
                 )

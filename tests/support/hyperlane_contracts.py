@@ -62,9 +62,9 @@ class Site:
             AssertionError: one reverted.
         """
         receipts = []
-        for one in sends:
-            receipt = await self.attempt(one, sender)
-            assert receipt.succeeded, one
+        for call in sends:
+            receipt = await self.attempt(call, sender)
+            assert receipt.succeeded, call
             receipts.append(receipt)
         return receipts
 
@@ -92,12 +92,12 @@ class Bridged:
 
     async def answers(self, reads: Sequence[BridgeRead]) -> list[bytes]:
         """Return the answers at the newest blocks."""
-        found = []
+        outputs = []
         for read in reads:
             chain = self.sites[read.chain].chain
             (done,) = await chain.calls([read.call], (await chain.head()).ref)
-            found.append(done.output if done.ok else b"")
-        return found
+            outputs.append(done.output if done.ok else b"")
+        return outputs
 
     async def terms(self, place: int) -> LaneTerms:
         """Return the terms of the first or the second crossing."""
@@ -113,7 +113,7 @@ async def _core(harness: EvmHarness, chain: ChainId, remote: ChainId) -> dict[st
     hook = await make("MerkleTreeHook", mailbox.address)
     modules = await make("StaticMessageIdMultisigIsmFactory")
     signers = ["0x" + address_of(key).hex() for key in KEYS]
-    checksummed = [harness.web3.to_checksum_address(one) for one in signers]
+    checksummed = [harness.web3.to_checksum_address(signer) for signer in signers]
     await modules.tx("deploy(address[],uint8)", checksummed, THRESHOLD)
     at = await modules.call("getAddress(address[],uint8)", checksummed, THRESHOLD)
     module = Contract(
@@ -161,9 +161,9 @@ async def bridged(binary: Path) -> AsyncIterator[Bridged]:
         ends = [
             HyperlaneDeployment(
                 chain, chain, router.raw, site.parts["mailbox"].raw, site.parts["hook"].raw,
-                site.parts["module"].raw, held,
+                site.parts["module"].raw, collateral_token,
             )
-            for chain, site, router, held in (
+            for chain, site, router, collateral_token in (
                 (CHAINS[0], here, locked, token.raw), (CHAINS[1], there, minted, b""),
             )
         ]  # fmt: skip

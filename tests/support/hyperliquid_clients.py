@@ -25,7 +25,7 @@ def main(url: str, key: str) -> None:
     agent.set_expires_after(int(time.time() * 1000) + 50_000)
     token = "USDC:" + owner.info.spot_meta()["tokens"][0]["tokenId"]
     immediate = {"limit": {"tif": "Ioc"}}
-    found = {
+    results = {
         "approved": approved,
         "closed": agent.market_close("ETH", 1.0),
         "margin": agent.update_isolated_margin(100, "BTC"),
@@ -48,8 +48,8 @@ def main(url: str, key: str) -> None:
     )
     (position,) = venue.fetch_positions(["ETH/USDC:USDC"])
     order = venue.create_order("ETH/USDC:USDC", "market", "buy", 2.0, 2_000, {"reduceOnly": True})
-    found["ccxt"] = [position["contracts"], order["filled"]]
-    sys.stdout.write(json.dumps(found))
+    results["ccxt"] = [position["contracts"], order["filled"]]
+    sys.stdout.write(json.dumps(results))
 
 
 if __name__ == "__main__":

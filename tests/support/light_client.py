@@ -184,14 +184,14 @@ class BeaconEnv:
         return None if block is None else header(CHAIN, block)
 
     async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
-        found = self.beacon.bootstrap(root)
-        if found is None:
+        bootstrap = self.beacon.bootstrap(root)
+        if bootstrap is None:
             raise RemoteFault(self.name, Reason.ENDPOINT_DOWN, "HTTP status 404")
-        return decode_bootstrap(found.encode(), size)
+        return decode_bootstrap(bootstrap.encode(), size)
 
     async def updates(self, first: int, count: int, size: int) -> list[Update]:
-        found = [self.beacon.best(period) for period in range(first, first + count)]
-        return [decode_update(each.encode(), size) for each in found if each is not None]
+        best = [self.beacon.best(period) for period in range(first, first + count)]
+        return [decode_update(update.encode(), size) for update in best if update is not None]
 
     async def finality_update(self, size: int) -> Update:
         return decode_finality_update(self.update().encode_finality(), size)

@@ -79,11 +79,11 @@ def leg(draw: random.Random, chain: ChainId, venue: bytes, extreme: float) -> Le
 
 def account_legs(draw: random.Random, most: int = 12, extreme: float = 0.05) -> list[Leg]:
     """Return up to `most` legs with distinct keys; mostly solvent."""
-    found: dict[tuple[int, bytes, bytes, int], Leg] = {}
+    by_key: dict[tuple[int, bytes, bytes, int], Leg] = {}
     for _ in range(draw.randrange(most + 1)):
-        one = leg(draw, draw.choice(CHAINS), draw.choice(VENUES), extreme)
-        found[one.key] = one
-    return sorted(found.values(), key=lambda one: one.key)
+        drawn = leg(draw, draw.choice(CHAINS), draw.choice(VENUES), extreme)
+        by_key[drawn.key] = drawn
+    return sorted(by_key.values(), key=lambda drawn: drawn.key)
 
 
 def accounts(

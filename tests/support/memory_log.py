@@ -107,5 +107,5 @@ class MemoryLog:
         return tuple(self._finals[epoch, view] for view in views[:limit])
 
     def evidence(self) -> tuple[Evidence, ...]:
-        """Return every pair kept, oldest first."""
+        """Return all stored evidence, oldest first."""
         return tuple(self._evidence)

@@ -74,15 +74,15 @@ class MevShare:
         await stream.send_all(b"HTTP/1.1 200 OK\r\n" + size + answer)
 
     async def _answer(self, body: bytes, headers: dict[bytes, bytes]) -> dict[str, Any]:
-        who, _, seal = headers.get(b"x-flashbots-signature", b":").decode().partition(":")
+        signer, _, seal = headers.get(b"x-flashbots-signature", b":").decode().partition(":")
         message = encode_defunct(text="0x" + keccak(body).hex())
-        if self.refusal or Account.recover_message(message, signature=seal) != who:
-            why = self.refusal or f"error in signature check {who}"
-            return {"jsonrpc": "2.0", "id": 1, "error": {"code": -32600, "message": why}}
+        if self.refusal or Account.recover_message(message, signature=seal) != signer:
+            reason = self.refusal or f"error in signature check {signer}"
+            return {"jsonrpc": "2.0", "id": 1, "error": {"code": -32600, "message": reason}}
         request = json.loads(body)
         assert request["method"] == "mev_sendBundle"
         (sent,) = request["params"]
-        self.signers.append(who)
+        self.signers.append(signer)
         self.bundles.append(sent)
         if self.take is not None:
             await self.take(sent)

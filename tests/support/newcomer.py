@@ -46,9 +46,9 @@ class Newcomer:
         done = await trio.run_process(
             ["bash", "-c", line], env=env, capture_stdout=True, capture_stderr=True, check=False
         )
-        said = (done.stdout + done.stderr).decode()
-        assert bool(done.returncode) is fails, said
-        return said
+        output = (done.stdout + done.stderr).decode()
+        assert bool(done.returncode) is fails, output
+        return output
 
     def init(self, line: str) -> str:
         """Return the README's `keeper init` for this chain."""
@@ -80,10 +80,10 @@ async def newcomer(binary: Path, home: Path) -> AsyncIterator[Newcomer]:
     """Run the chain."""
     row = section_of(PLACE)
     number = ("--number", str(row["first_block"]))
-    async with lending(binary, row["chain"], row, extra=number) as made:
-        await made.aave.borrow(
-            made.harness.accounts[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD
+    async with lending(binary, row["chain"], row, extra=number) as market:
+        await market.aave.borrow(
+            market.harness.accounts[2], market.weth, 10 * ETHER, market.usdc, 15_900 * USD
         )
-        await made.fall(1_890)
-        await made.harness.anvil.mine(3)
-        yield Newcomer(made, home, free_port())
+        await market.fall(1_890)
+        await market.harness.anvil.mine(3)
+        yield Newcomer(market, home, free_port())

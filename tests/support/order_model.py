@@ -19,9 +19,10 @@ WITH_SETTLERS = replace(
     NETWORK,
     chains=tuple(
         replace(
-            one, contracts=tuple(sorted((*one.contracts, ("Intents", address(one.id, "Intents")))))
+            chain,
+            contracts=tuple(sorted((*chain.contracts, ("Intents", address(chain.id, "Intents"))))),
         )
-        for one in NETWORK.chains
+        for chain in NETWORK.chains
     ),
 )
 
@@ -92,7 +93,7 @@ class OrderEnv(ClearingEnv):
 
     def made(self, kind: str) -> list[Decision]:
         """Return all decisions of a kind so far."""
-        return [one for one in self.sealed if one.kind == kind]
+        return [decision for decision in self.sealed if decision.kind == kind]
 
     def pass_window(self) -> None:
         """Decide a view on every block until the first award's window has ended."""

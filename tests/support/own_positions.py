@@ -97,24 +97,28 @@ class Holdings:
 
 
 async def _open(
-    spec: NetworkSpec, anvils: Mapping[ChainId, Anvil], secret: bytes, held: Holdings
+    spec: NetworkSpec, anvils: Mapping[ChainId, Anvil], secret: bytes, holdings: Holdings
 ) -> None:
     hub = spec.chain(HUB)
     token, vault = hub.tokens[0].address, contract(hub, "Vault")
     account = spec.account(BatchSender(anvils[HUB].rpc, HUB, secret).address)
     payer = BatchSender(anvils[HUB].rpc, HUB, anvils[HUB].key(0))
     await payer.send(
-        BatchCall(token, encode_call("DevToken", "mint", payer.address, held.deposit), gas=200_000),
-        BatchCall(token, encode_call("DevToken", "approve", vault, held.deposit), gas=200_000),
-        BatchCall(vault, encode_call("Vault", "deposit_for", account, token, held.deposit)),
+        BatchCall(
+            token, encode_call("DevToken", "mint", payer.address, holdings.deposit), gas=200_000
+        ),
+        BatchCall(token, encode_call("DevToken", "approve", vault, holdings.deposit), gas=200_000),
+        BatchCall(vault, encode_call("Vault", "deposit_for", account, token, holdings.deposit)),
     )
-    for chain, value in held.positions.items():
+    for chain, value in holdings.positions.items():
         venue, perps = spec.chain(chain), contract(spec.chain(chain), "Perps")
         order = encode_call("Perps", "order", 0, ETH, units(value), False, 0)
         await BatchSender(anvils[chain].rpc, chain, secret).send(
-            BatchCall(perps, encode_call("Perps", "request_credit", 0, held.credit), gas=500_000),
-            credit(venue, account, held.credit),
-            credit(venue, spec.account(perps), 10 * held.credit),
+            BatchCall(
+                perps, encode_call("Perps", "request_credit", 0, holdings.credit), gas=500_000
+            ),
+            credit(venue, account, holdings.credit),
+            credit(venue, spec.account(perps), 10 * holdings.credit),
             BatchCall(perps, order, gas=2_000_000),
         )
         await fill_orders(anvils[chain], venue, [account])

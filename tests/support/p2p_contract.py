@@ -55,7 +55,7 @@ async def eventually(fact: Callable[[], Any], within: float = TIMEOUT_S) -> None
 
 
 class Node(Network, Protocol):
-    """A network with its gate in the open."""
+    """A network that exposes its gate and limits."""
 
     gate: Gate
     limits: Limits
@@ -198,14 +198,14 @@ async def request_is_answered_or_refused(cluster: Cluster) -> None:
         assert len(await nodes[0].request(id_of(1), StreamProtocol.NEED, b"x" * 1000)) == 1_000_000
 
 
-async def request_to_nobody_is_unreachable(cluster: Cluster) -> None:
+async def request_to_an_unknown_peer_is_unreachable(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
     with pytest.raises(RemoteFault) as gone, fail_after(TIMEOUT_S):
         await nodes[0].request(id_of(5), StreamProtocol.SYNC, b"")
     assert gone.value.reason is Reason.UNREACHABLE
 
 
-async def request_of_too_many_bytes_costs_the_asker(cluster: Cluster) -> None:
+async def an_oversize_request_penalises_its_sender(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
     nodes[1].serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
     with pytest.raises(RemoteFault), fail_after(TIMEOUT_S):
@@ -230,7 +230,7 @@ async def requests_are_limited_in_rate(cluster: Cluster) -> None:
     assert bool(refused) == asked_fast
 
 
-async def a_fault_in_a_handler_is_the_askers(cluster: Cluster) -> None:
+async def a_remote_fault_in_a_handler_penalises_the_requester(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
 
     def handler(peer: bytes, _frame: bytes) -> bytes:
@@ -242,7 +242,7 @@ async def a_fault_in_a_handler_is_the_askers(cluster: Cluster) -> None:
     await eventually(lambda: nodes[1].gate.scores.drops(id_of(0)) == ((Reason.MALFORMED, 1),))
 
 
-async def who_is_bonded_may_gossip_but_not_vote(cluster: Cluster) -> None:
+async def a_bonded_peer_may_gossip_but_not_vote(cluster: Cluster) -> None:
     committee, bonded = ids(0, 1), ids(2)
     for index in (0, 1):
         await cluster.start(index, committee, bonded, Limits())
@@ -259,7 +259,7 @@ async def who_is_bonded_may_gossip_but_not_vote(cluster: Cluster) -> None:
     assert empty(cluster.nodes[0])
 
 
-async def an_outsider_may_follow_but_not_speak(cluster: Cluster) -> None:
+async def an_outsider_may_follow_but_not_publish(cluster: Cluster) -> None:
     nodes = await cluster.committee(2)
     outsider = await cluster.start(5, ids(0, 1), frozenset(), Limits())
     await eventually(lambda: cluster.linked(outsider, id_of(0)))
@@ -277,7 +277,7 @@ async def an_outsider_may_follow_but_not_speak(cluster: Cluster) -> None:
     assert gate.role(id_of(5)) is Role.FOLLOWER
 
 
-async def who_loses_its_place_is_cut_off_at_once(cluster: Cluster) -> None:
+async def a_removed_member_is_disconnected_at_once(cluster: Cluster) -> None:
     limits = Limits(followers=0)
     nodes = await cluster.committee(3, limits)
     nodes[0].set_roles(ids(0, 1), frozenset())
@@ -292,7 +292,7 @@ async def who_loses_its_place_is_cut_off_at_once(cluster: Cluster) -> None:
     assert empty(nodes[2])
 
 
-async def who_has_not_heard_yet_is_not_punished(cluster: Cluster) -> None:
+async def a_member_unaware_of_its_removal_is_not_penalised(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
     nodes[0].set_roles(ids(0, 1), frozenset())
     gate, peer = nodes[0].gate, id_of(2)
@@ -364,7 +364,7 @@ async def a_restarted_node_is_back(cluster: Cluster) -> None:
     assert (await take(nodes[0], 1))[0].frame == b"back"
 
 
-async def rows_tell_who_is_there(cluster: Cluster) -> None:
+async def peer_rows_list_the_connected_peers(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
     rows = nodes[0].peers()
     assert [row.peer for row in rows] == sorted([id_of(1), id_of(2)])
@@ -379,18 +379,18 @@ SCENARIOS: tuple[Scenario, ...] = (
     send_reaches_one_in_order,
     publish_reaches_everybody_once_but_not_us,
     request_is_answered_or_refused,
-    request_to_nobody_is_unreachable,
-    request_of_too_many_bytes_costs_the_asker,
+    request_to_an_unknown_peer_is_unreachable,
+    an_oversize_request_penalises_its_sender,
     requests_are_limited_in_rate,
-    a_fault_in_a_handler_is_the_askers,
-    who_is_bonded_may_gossip_but_not_vote,
-    an_outsider_may_follow_but_not_speak,
-    who_loses_its_place_is_cut_off_at_once,
-    who_has_not_heard_yet_is_not_punished,
+    a_remote_fault_in_a_handler_penalises_the_requester,
+    a_bonded_peer_may_gossip_but_not_vote,
+    an_outsider_may_follow_but_not_publish,
+    a_removed_member_is_disconnected_at_once,
+    a_member_unaware_of_its_removal_is_not_penalised,
     frames_over_the_limit_never_leave,
     an_oversize_frame_costs_its_sender,
     a_member_that_floods_is_slowed_down_and_others_are_heard,
     a_byzantine_member_is_disconnected_and_refused,
     a_restarted_node_is_back,
-    rows_tell_who_is_there,
+    peer_rows_list_the_connected_peers,
 )

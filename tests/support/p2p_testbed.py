@@ -42,7 +42,7 @@ Attack = Callable[[Attacker], Awaitable[None]]
 
 
 class PeerProcess:
-    """One process of the arena, which answers JSON lines."""
+    """One process of the test bed, which answers JSON lines."""
 
     def __init__(self) -> None:
         reads, self._to = os.pipe()

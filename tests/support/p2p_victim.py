@@ -110,12 +110,12 @@ class Victim:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.network.run)
             await nursery.start(self.service.run)
-            say({"ready": True})
+            write_line({"ready": True})
             async for line in lines():
                 if "allow" in line:
                     self.allow(line["allow"], line.get("bonded", []))
                 await trio.lowlevel.checkpoint()
-                say(self.stats())
+                write_line(self.stats())
             nursery.cancel_scope.cancel()
 
 
@@ -166,13 +166,13 @@ class Honest:
             with fail_after(60):
                 while not all(map(self.network.is_linked, self.trips)):  # noqa: ASYNC110
                     await trio.sleep(0.02)
-            say({"ready": True})
+            write_line({"ready": True})
             async for line in lines():
-                say(await self.measure(line["measure"]))
+                write_line(await self.measure(line["measure"]))
             nursery.cancel_scope.cancel()
 
 
-def say(value: dict[str, Any]) -> None:
+def write_line(value: dict[str, Any]) -> None:
     """Print one JSON line."""
     sys.stdout.write(json.dumps(value) + "\n")
     sys.stdout.flush()

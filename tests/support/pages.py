@@ -19,8 +19,8 @@ EVERYWHERE = ("help", "home", "as_json", "install_completion", "show_completion"
 
 def commands() -> str:
     """Return docs/reference/cli.md: every command with its arguments and options."""
-    found = dict(below(typer.main.get_command(app), "keeper"))
-    options = {name: _options(command) for name, command in found.items()}
+    by_name = dict(below(typer.main.get_command(app), "keeper"))
+    options = {name: _options(command) for name, command in by_name.items()}
     shared = _shared(options.values())
     lines = [
         "# Commands",
@@ -36,7 +36,7 @@ def commands() -> str:
         *sorted(shared),
         "",
     ]
-    for name, command in found.items():
+    for name, command in by_name.items():
         if hasattr(command, "list_commands"):
             lines += [f"## {name}", "", _line(command.short_help or command.help), ""]
             continue
@@ -64,7 +64,9 @@ def _options(command: Any) -> list[tuple[str, str]]:
 def _shared(options: Iterable[list[tuple[str, str]]]) -> set[str]:
     """Return the rows that five or more commands repeat, at most one for each flag."""
     rows: dict[str, str] = {}
-    for (flag, row), count in Counter(one for each in options for one in each).most_common():
+    for (flag, row), count in Counter(
+        option for command_options in options for option in command_options
+    ).most_common():
         if count >= 5:
             rows.setdefault(flag, row)
     return set(rows.values())
@@ -73,13 +75,13 @@ def _shared(options: Iterable[list[tuple[str, str]]]) -> set[str]:
 def below(group: Any, name: str) -> Iterator[tuple[str, Any]]:
     """Return every command below a group with its full name. `Any`, because typer bundles click."""
     context = typer.Context(group)
-    for verb in group.list_commands(context):
-        command = group.get_command(context, verb)
+    for subcommand in group.list_commands(context):
+        command = group.get_command(context, subcommand)
         if command.hidden:
             continue
-        yield f"{name} {verb}", command
+        yield f"{name} {subcommand}", command
         if hasattr(command, "list_commands"):
-            yield from below(command, f"{name} {verb}")
+            yield from below(command, f"{name} {subcommand}")
 
 
 def _line(text: str | None) -> str:
@@ -97,9 +99,9 @@ def _option(option: Any) -> str:
     if option.is_flag:
         return names
     value = option.default
-    plain = value in (None, "", (), []) or callable(value) or str(value) == "."
+    no_default = value in (None, "", (), []) or callable(value) or str(value) == "."
     placeholder = max(option.opts, key=len).lstrip("-").replace("-", "_").upper()
-    return f"{names} {placeholder}" + ("" if plain else f" = {value}")
+    return f"{names} {placeholder}" + ("" if no_default else f" = {value}")
 
 
 def reasons() -> str:
@@ -132,7 +134,7 @@ def declared() -> dict[str, tuple[str, str, str]]:
     An instrument is asked for by name, `metrics.gauge("keeper_…", "Help.", ("label",))`, or made of
     rows that begin with name and help.
     """
-    found = {}
+    by_name = {}
     for package in ("keeper", "p2p"):
         for path in sorted((ROOT / package).rglob("*.py")):
             text = path.read_text()
@@ -141,12 +143,12 @@ def declared() -> dict[str, tuple[str, str, str]]:
                 parts = node.args if isinstance(node, ast.Call) and kind in MAKERS else []
                 if isinstance(node, ast.Tuple) and len(node.elts) == 3:
                     parts, kind = node.elts, "gauge"
-                words = _texts(parts)
-                if len(words) > 1 and words[0].startswith("keeper_"):
-                    lists = [one for one in parts if isinstance(one, ast.Tuple | ast.List)]
-                    labels = [name for one in lists for name in _texts(one.elts)]
-                    found[words[0]] = (kind, ", ".join(labels), words[1])
-    return found
+                texts = _texts(parts)
+                if len(texts) > 1 and texts[0].startswith("keeper_"):
+                    lists = [part for part in parts if isinstance(part, ast.Tuple | ast.List)]
+                    labels = [name for part in lists for name in _texts(part.elts)]
+                    by_name[texts[0]] = (kind, ", ".join(labels), texts[1])
+    return by_name
 
 
 def _texts(nodes: Iterable[ast.expr]) -> list[str]:

@@ -293,7 +293,7 @@ class Alarmed(Honest):
         return bids(view, int(statistics.median([1, 2, 3])) + len(json.dumps({})) - 2), state
 
 
-SINS: list[tuple[str, dict[str, int], str]] = [
+VIOLATIONS: list[tuple[str, dict[str, int], str]] = [
     ("Spinning", {"budget_ms": 150}, "slow"),
     ("Crashing", {}, "exception"),
     ("Exiting", {}, "exit"),

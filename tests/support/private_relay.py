@@ -38,8 +38,12 @@ class PrivateRelay(Provider):
         self.held[fields["nonce"]] = raw, message
         if message["data"] == "0x":
             del self.held[fields["nonce"]]
-        found = {"jsonrpc": "2.0", "id": call["id"], "result": "0x" + keccak(HexBytes(raw)).hex()}
-        return 200, [found] if isinstance(body, list) else found
+        response = {
+            "jsonrpc": "2.0",
+            "id": call["id"],
+            "result": "0x" + keccak(HexBytes(raw)).hex(),
+        }
+        return 200, [response] if isinstance(body, list) else response
 
     async def forward(self) -> None:
         """Give the chain the transactions that would succeed now and have the next nonce."""

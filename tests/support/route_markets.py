@@ -103,15 +103,17 @@ def network(pools: int, tokens: int, seed: int, kinds: int = 2) -> Problem:
     The generator of arXiv 2404.00765: reserves in [100, 200], weights (0.8, 0.2), fee 0.3 %.
     """
     rng = np.random.default_rng(seed)
-    made: list[Pool] = []
+    generated: list[Pool] = []
     for place in range(pools):
         first, second = map(int, rng.choice(tokens, 2, replace=False))
-        one, two = map(float, rng.uniform(100, 200, 2))
+        reserve_a, reserve_b = map(float, rng.uniform(100, 200, 2))
         if place % kinds:
-            made.append(WeightedPool((first, second), (one, two), (0.8, 0.2), 0.997))
+            generated.append(
+                WeightedPool((first, second), (reserve_a, reserve_b), (0.8, 0.2), 0.997)
+            )
         else:
-            made.append(ConstantProduct((first, second), (one, two), 0.997))
-    return arbitrage(tuple(map(float, rng.uniform(0.5, 1.5, tokens))), tuple(made))
+            generated.append(ConstantProduct((first, second), (reserve_a, reserve_b), 0.997))
+    return arbitrage(tuple(map(float, rng.uniform(0.5, 1.5, tokens))), tuple(generated))
 
 
 def bridged(seed: int) -> Problem:
@@ -119,20 +121,22 @@ def bridged(seed: int) -> Problem:
     rng = np.random.default_rng(seed)
     chains, kinds = int(rng.integers(2, 5)), int(rng.integers(3, 6))
     tokens = chains * kinds
-    made: list[Pool] = []
+    generated: list[Pool] = []
     for place in range(int(rng.integers(8, 30))):
         base = int(rng.integers(chains)) * kinds
         first, second = (base + int(slot) for slot in rng.choice(kinds, 2, replace=False))
-        one = float(rng.uniform(100, 200))
-        two = one * float(rng.uniform(0.8, 1.25))
+        reserve_a = float(rng.uniform(100, 200))
+        reserve_b = reserve_a * float(rng.uniform(0.8, 1.25))
         if place % 2:
-            made.append(WeightedPool((first, second), (4 * one, two), (0.8, 0.2), 0.997))
+            generated.append(
+                WeightedPool((first, second), (4 * reserve_a, reserve_b), (0.8, 0.2), 0.997)
+            )
         else:
-            made.append(ConstantProduct((first, second), (one, two), 0.997))
+            generated.append(ConstantProduct((first, second), (reserve_a, reserve_b), 0.997))
     for _ in range(int(rng.integers(4, 16))):
         origin, other = map(int, rng.choice(chains, 2, replace=False))
         kind = int(rng.integers(kinds))
-        made.append(
+        generated.append(
             BridgePool(
                 (origin * kinds + kind, other * kinds + kind),
                 float(rng.uniform(0.995, 1.0)),
@@ -141,11 +145,11 @@ def bridged(seed: int) -> Problem:
                 int(rng.integers(-1, 2)),
             )
         )
-    made.append(BridgePool((0, kinds), 0.99, 100.0, 4000.0, 0))
-    made.append(ConstantProduct((kinds, tokens - 1), (150.0, 150.0), 0.997))
-    worth, held = [0.0] * tokens, [0.0] * tokens
-    worth[tokens - 1], held[0] = 1.0, 20.0
-    return Problem(tuple(worth), tuple(held), tuple(made), (15.0, 12.0))
+    generated.append(BridgePool((0, kinds), 0.99, 100.0, 4000.0, 0))
+    generated.append(ConstantProduct((kinds, tokens - 1), (150.0, 150.0), 0.997))
+    worth, holdings = [0.0] * tokens, [0.0] * tokens
+    worth[tokens - 1], holdings[0] = 1.0, 20.0
+    return Problem(tuple(worth), tuple(holdings), tuple(generated), (15.0, 12.0))
 
 
 def lane(number: int, **changes: object) -> Lane:

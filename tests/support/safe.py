@@ -21,17 +21,17 @@ async def deploy_safe(harness: ContractHarness, owners: Sequence[int]) -> Contra
     folder = package(PACKAGE, CACHE, PINNED) / "build/artifacts/contracts"
 
     async def make(path: str, *args: Any) -> Contract:
-        made = json.loads((folder / f"{path}.sol/{path.rpartition('/')[2]}.json").read_text())
-        return await harness.deploy(made["abi"], made["bytecode"], *args)
+        artifact = json.loads((folder / f"{path}.sol/{path.rpartition('/')[2]}.json").read_text())
+        return await harness.deploy(artifact["abi"], artifact["bytecode"], *args)
 
     singleton, handler = await make("Safe"), await make("handler/CompatibilityFallbackHandler")
     proxy = await make("proxies/SafeProxy", singleton.address)
     safe = Contract(harness, proxy.address, singleton.abi)
-    people = [harness.accounts[owner] for owner in owners]
+    addresses = [harness.accounts[owner] for owner in owners]
     await safe.tx(
         "setup",
-        people,
-        len(people),
+        addresses,
+        len(addresses),
         ZERO_ADDRESS,
         b"",
         handler.address,
@@ -54,5 +54,5 @@ def safe_signature(safe: Contract, owners: Sequence[int], typed: Mapping[str, An
     )
     ordered = sorted(owners, key=lambda owner: harness.accounts[owner].lower())
     return b"".join(
-        Account.sign_message(message, harness.anvil.key(one)).signature for one in ordered
+        Account.sign_message(message, harness.anvil.key(signer)).signature for signer in ordered
     )

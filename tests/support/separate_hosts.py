@@ -69,8 +69,8 @@ class Lab:
         pid, prefix = self._namespace()
         near, far = f"near{number}", f"far{number}"
         if slow:
-            one, other = self._tap(near), self._tap(far)
-            self._other_end |= {one: other, other: one}
+            near_tap, far_tap = self._tap(near), self._tap(far)
+            self._other_end |= {near_tap: far_tap, far_tap: near_tap}
         else:
             _run((), f"ip link add {near} type veth peer name {far}")
         _run((), f"ip link set {near} master br0 up", f"ip link set {far} netns {pid}")

@@ -28,8 +28,8 @@ class Shell:
 
     async def types(self, line: str) -> str:
         """Run a command that must succeed, and return its output."""
-        words = shlex.split(line, comments=True)
-        done = await trio.run_process(words, capture_stdout=True, check=False, **self.shell)
+        arguments = shlex.split(line, comments=True)
+        done = await trio.run_process(arguments, capture_stdout=True, check=False, **self.shell)
         assert done.returncode == 0, done.stdout.decode()
         return done.stdout.decode()
 
@@ -38,10 +38,10 @@ class Shell:
         self, line: str, ready: str, seconds: float = 120
     ) -> AsyncIterator[tuple[trio.Process, str]]:
         """Run a command that keeps running. Yield its process and output once it prints `ready`."""
-        words = shlex.split(line, comments=True)
-        log = self.folder / f"{words[1]}.log"
+        arguments = shlex.split(line, comments=True)
+        log = self.folder / f"{arguments[1]}.log"
         with log.open("wb") as output:
-            process = await trio.lowlevel.open_process(words, stdout=output, **self.shell)
+            process = await trio.lowlevel.open_process(arguments, stdout=output, **self.shell)
         try:
             with trio.fail_after(scaled_timeout(seconds)):
                 while ready not in log.read_text():

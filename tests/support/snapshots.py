@@ -70,10 +70,10 @@ class MemoryTables:
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the table after exactly this block."""
-        found = self.blocks.get(ref.number)
-        if found is None or (found[0], found[1].root) != (ref.hash, ref.account_root):
+        block = self.blocks.get(ref.number)
+        if block is None or (block[0], block[1].root) != (ref.hash, ref.account_root):
             return None
-        return found[1]
+        return block[1]
 
 
 def body(tick: int, heads: Sequence[SeenHead], price_e8: int = 100_000_000) -> ObservationBody:
@@ -111,7 +111,7 @@ class EchoRule:
 
     def required_bodies(self, context: Context, state: bytes) -> frozenset[bytes]:
         """Return every reveal that f + 1 members report."""
-        reports = [reveal for one in context.observed for reveal in one.body.reveals]
+        reports = [reveal for observed in context.observed for reveal in observed.body.reveals]
         return frozenset(r for r in reports if reports.count(r) > context.faults)
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
@@ -132,13 +132,13 @@ def run_views(
     for view in range(1, views + 1):
         observations = [signed(member, body(view, heads)) for member in range(3)]
         candidate = Candidate(parent, view, view, tuple(observations))
-        made = applications[0].propose(candidate)
-        assert isinstance(made, Proposed)
-        candidate = replace(candidate, payload=made.payload)
+        proposed = applications[0].propose(candidate)
+        assert isinstance(proposed, Proposed)
+        candidate = replace(candidate, payload=proposed.payload)
         digest = keccak(b"digest" + view.to_bytes(8, "big"))
-        for one in applications.values():
-            one.validate(candidate)
-            one.adopt(digest, candidate)
-        payloads.append(made.payload)
+        for member_application in applications.values():
+            member_application.validate(candidate)
+            member_application.adopt(digest, candidate)
+        payloads.append(proposed.payload)
         parent = digest
     return payloads

@@ -26,7 +26,8 @@ START_S = 1_700_000_000
 def words(*values: int | bytes) -> bytes:
     """Encode integers and addresses as ABI words."""
     return b"".join(
-        word(one) if isinstance(one, bytes) else one.to_bytes(32, signed=one < 0) for one in values
+        word(value) if isinstance(value, bytes) else value.to_bytes(32, signed=value < 0)
+        for value in values
     )
 
 
@@ -198,34 +199,45 @@ class StubAave:
         return ltv | threshold << 16 | bonus << 32 | decimals << 48 | flags | 1_000 << 152
 
     def _reserve_data(self, token: bytes) -> list[int | bytes]:
-        one, place = self._reserves[token], list(self._reserves).index(token)
-        rates = [RAY, one.supply_rate, RAY, one.debt_rate, 0, START_S]
-        return [self._configuration(token), *rates, place, one.share, 0, one.debt_token, 0, 0, 0, 0]
+        reserve, place = self._reserves[token], list(self._reserves).index(token)
+        rates = [RAY, reserve.supply_rate, RAY, reserve.debt_rate, 0, START_S]
+        return [
+            self._configuration(token),
+            *rates,
+            place,
+            reserve.share,
+            0,
+            reserve.debt_token,
+            0,
+            0,
+            0,
+            0,
+        ]
 
     def _user_configuration(self, user: bytes) -> int:
         return sum(
-            (bool(one.borrowed.get(user)) + 2 * bool(one.supplied.get(user))) << 2 * place
-            for place, one in enumerate(self._reserves.values())
+            (bool(reserve.borrowed.get(user)) + 2 * bool(reserve.supplied.get(user))) << 2 * place
+            for place, reserve in enumerate(self._reserves.values())
         )
 
     def _user_reserve(self, token: bytes, user: bytes) -> list[int]:
-        one = self._reserves[token]
-        supplied = one.supplied.get(user, 0)
-        return [supplied, 0, one.borrowed.get(user, 0), 0, 0, 0, 0, 0, int(supplied > 0)]
+        reserve = self._reserves[token]
+        supplied = reserve.supplied.get(user, 0)
+        return [supplied, 0, reserve.borrowed.get(user, 0), 0, 0, 0, 0, 0, int(supplied > 0)]
 
     def _account_data(self, user: bytes) -> list[int]:
-        held, backing, owed = 0, 0, self.hidden_debt
-        for one in self._reserves.values():
-            token = self.chain.tokens[one.token]
-            value = one.supplied.get(user, 0) * token.price // 10**token.decimals
-            in_mode = self.modes.get(user) and one is self.weth
-            held, backing = (
-                held + value,
-                backing + value * (9_500 if in_mode else one.threshold_bps),
+        collateral, backing, owed = 0, 0, self.hidden_debt
+        for reserve in self._reserves.values():
+            token = self.chain.tokens[reserve.token]
+            value = reserve.supplied.get(user, 0) * token.price // 10**token.decimals
+            in_mode = self.modes.get(user) and reserve is self.weth
+            collateral, backing = (
+                collateral + value,
+                backing + value * (9_500 if in_mode else reserve.threshold_bps),
             )
-            owed += one.borrowed.get(user, 0) * token.price // 10**token.decimals
+            owed += reserve.borrowed.get(user, 0) * token.price // 10**token.decimals
         health = backing * WAD // (10_000 * owed) if owed else 2**256 - 1
-        return [held, owed, 0, backing // max(held, 1), 0, health]
+        return [collateral, owed, 0, backing // max(collateral, 1), 0, health]
 
 
 class StubMorpho:

@@ -56,7 +56,7 @@ class Swift(ContractEnv):
         return self.id
 
     def mine(self, blocks: int = 1, seconds: int | None = None) -> None:
-        """Go on by some blocks; a block takes one second unless told otherwise."""
+        """Advance by some blocks, of one second each unless `seconds` is given."""
         self.number += blocks
         self.time += blocks if seconds is None else seconds
         self.evm.set_block_env(revm.BlockEnv(number=self.number, timestamp=self.time))
@@ -111,18 +111,18 @@ class Swift(ContractEnv):
     ) -> Receipt:
         """Send a transaction; raises `Reverted` with the reason."""
         selector, types, outputs = self._function(name, function)
-        who = self.actor(sender) if isinstance(sender, str) else sender
-        output, logs = self.send(self.at[name], selector + encode(types, args), who, value)
+        caller = self.actor(sender) if isinstance(sender, str) else sender
+        output, logs = self.send(self.at[name], selector + encode(types, args), caller, value)
         return Receipt(tuple(decode(outputs, output)), logs, 0, 0)
 
     def _function(self, name: str, function: str) -> tuple[bytes, Sequence[str], Sequence[str]]:
-        found = self._functions.get((name, function))
-        if found is None:
+        cached = self._functions.get((name, function))
+        if cached is None:
             entry = next(
                 e for e in self.abis[name] if e["type"] == "function" and e["name"] == function
             )
             types = [abi_type(i) for i in entry["inputs"]]
             selector = keccak(f"{function}({','.join(types)})".encode())[:4]
-            found = selector, types, [abi_type(o) for o in entry["outputs"]]
-            self._functions[name, function] = found
-        return found
+            cached = selector, types, [abi_type(o) for o in entry["outputs"]]
+            self._functions[name, function] = cached
+        return cached

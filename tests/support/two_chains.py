@@ -151,9 +151,9 @@ class TwoChains:
         group, shares = deal(quorum, count, seed=("two chains", count))
         secrets = [keccak(b"keeper %d" % i) for i in range(count)]
         signers = sorted(
-            ((EcdsaSigner(secret), secret) for secret in secrets), key=lambda one: one[0].address
+            ((EcdsaSigner(secret), secret) for secret in secrets), key=lambda pair: pair[0].address
         )
-        members = tuple(Member(one.address, one.address) for one, _ in signers)
+        members = tuple(Member(operator.address, operator.address) for operator, _ in signers)
         self.committee = Committee(self.network.id, 1, members, self.network.digest())
         config = self.committee.config
         for number, (signer, secret) in enumerate(signers):
@@ -192,7 +192,7 @@ class TwoChains:
 
     def keeper(self, address: bytes) -> Keeper:
         """Return the keeper with an address."""
-        return next(one for one in self.keepers if one.address == address)
+        return next(keeper for keeper in self.keepers if keeper.address == address)
 
     # --- transactions
 
@@ -269,12 +269,12 @@ class TwoChains:
         self.observed = observed
         first, second = self.applications
         candidate = Candidate(self.digest, self.view_number, self.tick, tuple(observed))
-        made = first.propose(candidate)
-        assert isinstance(made, Proposed)
-        candidate = replace(candidate, payload=made.payload)
+        proposed = first.propose(candidate)
+        assert isinstance(proposed, Proposed)
+        candidate = replace(candidate, payload=proposed.payload)
         verdict = second.validate(candidate)
         assert isinstance(verdict, Valid), verdict
-        digest = keccak(made.payload)
+        digest = keccak(proposed.payload)
         for application in self.applications:
             application.adopt(digest, candidate)
         self.digest = digest
@@ -305,15 +305,16 @@ class TwoChains:
         digest = seal_digest(self.network.id, 1, self.view_number, root)
         signers = self.keepers[-self.setting.quorum :]
         nonces = [
-            generate_nonces(one.share, seeded((self.view_number, one.address))) for one in signers
+            generate_nonces(keeper.share, seeded((self.view_number, keeper.address)))
+            for keeper in signers
         ]
         package = SigningPackage(digest, sorted_commitments([n.commitments for n in nonces]))
         session = SigningSession(signers[0].share.group, package)
-        made = {
-            one.share.identifier: sign(session, one.share, nonce)
-            for one, nonce in zip(signers, nonces, strict=True)
+        signature_shares = {
+            keeper.share.identifier: sign(session, keeper.share, nonce)
+            for keeper, nonce in zip(signers, nonces, strict=True)
         }
-        signature = aggregate(session, made)
+        signature = aggregate(session, signature_shares)
         assert isinstance(signature, Signature)
         seal = (1, self.view_number, root, *signature.evm())
         leaves = self.snapshot.leaves(self.setting)
@@ -322,7 +323,7 @@ class TwoChains:
 
     async def _check_sums(self) -> None:
         """Compare the accounts of this view with the on-chain token balances."""
-        held = {}
+        balances = {}
         for chain, index in self.indexes.items():
             call = {
                 "to": "0x" + self.token(chain).hex(),
@@ -330,14 +331,14 @@ class TwoChains:
                 + encode_call("DevToken", "balanceOf", self.contract(chain, "Vault")).hex(),
             }
             raw = await index.anvil.rpc.call("eth_call", [call, "latest"])
-            held[chain, self.token(chain)] = int(raw, 16)
+            balances[chain, self.token(chain)] = int(raw, 16)
         tables = {chain: index.table for chain, index in self.indexes.items()}
-        assert imbalances(self.network, tables, self.snapshot.state.rules, held) == ()
+        assert imbalances(self.network, tables, self.snapshot.state.rules, balances) == ()
 
     def only(self, kind: str) -> Decision:
         """Return the one decision of a kind in this view."""
-        (found,) = [one for one in self.snapshot.decisions if one.kind == kind]
-        return found
+        (match,) = [decision for decision in self.snapshot.decisions if decision.kind == kind]
+        return match
 
     @property
     def competition(self) -> AwardState:
@@ -358,10 +359,10 @@ class TwoChains:
         (task,) = self.competition.tasks
         step = (task.bonus - task.reserve) // (2 * len(self.keepers))
         for number, keeper in enumerate(self.keepers):
-            wish = DesiredBid(task.target.subject, task.reserve + step * number, task.value)
+            bid = DesiredBid(task.target.subject, task.reserve + step * number, task.value)
             commit = keeper.bidder.commit(
                 self.competition.collecting,
-                [wish],
+                [bid],
                 PLENTY,
                 keccak(b"salt" + keeper.address),
                 keeper.signer.sign,
@@ -380,7 +381,7 @@ class TwoChains:
         return sent
 
     async def bring(self, decision: Decision) -> MinedCall:
-        """Bring a decision as a keeper would."""
+        """Submit a decision as a keeper would."""
         decision, seal, proof = self.sealed[decision.leaf]
         if decision.kind == "Penalty":
             seal = await self._store_root(decision.chain, seal)
@@ -393,7 +394,7 @@ class TwoChains:
         block = (view - 1, bytes(32), self.tick, bytes(32))
         config, digest = self.committee.config, block_digest(*block, root)
         signed = vote_digest(epoch, config, 3, view, digest, self.network.id)
-        votes = [compact(one.secret, signed) for one in self.keepers]
+        votes = [compact(keeper.secret, signed) for keeper in self.keepers]
         fields = (epoch, view, root, *block, 2 ** len(votes) - 1, votes)
         data = encode_call("Snapshots", "ensure_votes", *fields)
         await self._call(Call(chain, self.contract(chain, "Snapshots"), data), self.deployer)
@@ -408,10 +409,12 @@ class TwoChains:
         return await self._call(call, self.keeper(keeper).secret)
 
     async def settle(self) -> None:
-        """Bring the transfers of this view and of those that follow, until none is left."""
+        """Submit the transfers of this view and of those that follow, until none is left."""
         quiet = 0
         while quiet < 2 * self.parameters.clearing.netting_ticks:
-            moves = [one for one in self.snapshot.decisions if one.kind == "Transfer"]
+            moves = [
+                decision for decision in self.snapshot.decisions if decision.kind == "Transfer"
+            ]
             quiet = 0 if moves else quiet + 1
             for move in moves:
                 await self.bring(move)
@@ -454,7 +457,7 @@ async def two_chains(binary: Path, keepers: int) -> AsyncIterator[TwoChains]:
             generation=GENERATION_2,
         )
         indexes = {spec.id: Index(anvils[spec.id], spec) for spec in specs}
-        made = TwoChains(indexes, network, parameters)
-        await made.found(keepers)
+        env = TwoChains(indexes, network, parameters)
+        await env.found(keepers)
         with fail_after(120):
-            yield made
+            yield env

@@ -39,12 +39,12 @@ async def quoted(
 ) -> tuple[Position, UnwindQuote]:
     """Return the owner's position, with one collateral at a threshold of 83 %, and its quote."""
     anvil, owner = env.harness.anvil, env.harness.accounts[OWNER]
-    held = await (await env.aave.a_token(token)).call("balanceOf", owner)
+    collateral = await (await env.aave.a_token(token)).call("balanceOf", owner)
     owed = (await env.aave.pool.call("getUserAccountData", owner))[1] // 100
     position = Position(
         raw(owner), anvil.chain, min(await env.aave.health(owner) // 10**12, NO_DEBT),
         (TokenPosition(env.usdc.raw, "USDC", 6, owed, E8),) if owed else (),
-        (TokenPosition(token.raw, "SHARE", 18, held, price * E8, 830_000),),
+        (TokenPosition(token.raw, "SHARE", 18, collateral, price * E8, 830_000),),
     )  # fmt: skip
     dex = Dex(anvil.chain, (router or env.dex.router02).raw, env.dex.quoter.raw)
     sender = raw(env.harness.accounts[GUARD])

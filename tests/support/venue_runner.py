@@ -31,7 +31,7 @@ from tests.support.waiting import fail_after
 
 CHAIN = ChainId(31_790)
 ME = 6
-"""The keeper's account of the local chain's."""
+"""The index of the keeper's account on the local chain."""
 
 
 @dataclass
@@ -47,16 +47,16 @@ class Keeper:
 
     def section(self, **changes: Any) -> dict[str, Any]:
         """Return the section of keeper.toml; None leaves a key out."""
-        made = self.made
+        market = self.made
         row = {
             "kind": "aave_v3",
             "chain": CHAIN,
-            "pool": made.aave.pool.address,
-            "data": made.aave.data_provider.address,
-            "oracle": made.aave.oracle.address,
+            "pool": market.aave.pool.address,
+            "data": market.aave.data_provider.address,
+            "oracle": market.aave.oracle.address,
             "coin": "WETH",
-            "router": made.dex.router02.address,
-            "quoter": made.dex.quoter.address,
+            "router": market.dex.router02.address,
+            "quoter": market.dex.quoter.address,
             "sales": "all",
         }
         return {name: value for name, value in {**row, **changes}.items() if value is not None}
@@ -75,17 +75,21 @@ class Keeper:
         self, venue: Venue, users: Sequence[str], **config: Any
     ) -> tuple[MarketView, dict[str, Decision]]:
         """Return a view of users and the built-in policy's decision on each."""
-        view = await venue.view([bytes.fromhex(one[2:]) for one in users], await self.chain.head())
+        view = await venue.view(
+            [bytes.fromhex(user[2:]) for user in users], await self.chain.head()
+        )
         decisions, _ = Liquidation(LiquidationConfig(**config)).decide(view, b"")
         accounts = {task.task: task.account[12:].hex() for task in view.tasks}
-        by_user = {accounts[one.task]: one for one in decisions}
-        return view, {one: by_user[one[2:].lower()] for one in users if one[2:].lower() in by_user}
+        by_user = {accounts[decision.task]: decision for decision in decisions}
+        return view, {
+            user: by_user[user[2:].lower()] for user in users if user[2:].lower() in by_user
+        }
 
     async def tried(self, venue: Venue, view: MarketView, act: Act) -> str:
         """Return how an act's one call would end at the newest block: "ok", or why not."""
-        whole = venue.whole(plan_of(view.view, act).steps)
-        assert whole is not None
-        ran = await self.chain.simulate(Read(whole.call.to, whole.call.data, self.address))
+        atomic = venue.whole(plan_of(view.view, act).steps)
+        assert atomic is not None
+        ran = await self.chain.simulate(Read(atomic.call.to, atomic.call.data, self.address))
         return "ok" if ran.ok else ran.reason
 
     @asynccontextmanager
@@ -96,7 +100,7 @@ class Keeper:
         store: Store | None = None,
         **config: Any,
     ) -> AsyncIterator[VenueRunner]:
-        """Run a desk on the venue of a section."""
+        """Run a venue runner for a section."""
         store = store or Store(":memory:")
         (spec,) = venues_of({"one": section}, "keeper.toml")
         keys = {(CHAIN, SenderRole.URGENT): lambda: self.key}
@@ -117,9 +121,10 @@ class Keeper:
             nursery.cancel_scope.cancel()
 
     def steady(self, gwei: int) -> Callable[[], Awaitable[None]]:
-        """Return what mines blocks that all cost as much.
+        """Return a function that mines blocks at a constant base fee.
 
-        An empty block lowers the next one's fee until it is set again: nobody asks meanwhile.
+        An empty block lowers the next fee until it is set again, so a lock delays fee queries
+        meanwhile.
         """
         ask, rpc, turn = self.chain.fees, self.made.harness.anvil.rpc, trio.Lock()
 
@@ -136,11 +141,11 @@ class Keeper:
         return mine
 
     async def mine_until(
-        self, what: Callable[[], bool], mine: Callable[[], Awaitable[None]] | None = None
+        self, condition: Callable[[], bool], mine: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """Mine blocks until it holds."""
+        """Mine blocks until the condition holds."""
         with fail_after(60):
-            while not what():
+            while not condition():
                 await (mine or self.made.harness.anvil.mine)()
                 await trio.sleep(0.05)
 
@@ -148,11 +153,11 @@ class Keeper:
 @asynccontextmanager
 async def keeper_at(binary: Path, **changes: Any) -> AsyncIterator[Keeper]:
     """Run a chain with a lending market and a keeper on it."""
-    async with lending(binary, CHAIN, **changes) as made:
-        anvil = made.harness.anvil
+    async with lending(binary, CHAIN, **changes) as market:
+        anvil = market.harness.anvil
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
         try:
-            address = bytes.fromhex(made.harness.accounts[ME][2:])
-            yield Keeper(made, chain, address, anvil.key(ME))
+            address = bytes.fromhex(market.harness.accounts[ME][2:])
+            yield Keeper(market, chain, address, anvil.key(ME))
         finally:
             await chain.aclose()

@@ -8,5 +8,5 @@ from keeper.devnet.cluster import scaled_timeout
 
 
 def fail_after(seconds: float) -> AbstractContextManager[trio.CancelScope]:
-    """Raise TooSlowError when the block takes longer than on any machine that does its work."""
+    """Raise TooSlowError after a timeout that is scaled by the machine's load."""
     return trio.fail_after(scaled_timeout(seconds))

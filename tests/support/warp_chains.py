@@ -132,12 +132,12 @@ class WarpEnv:
 
     def _contracts(self, chain: ChainId) -> dict[bytes, Callable[[CallFrame], bytes]]:
         end = ENDS[chain]
-        made: dict[bytes, Callable[[CallFrame], bytes]] = {
+        handlers: dict[bytes, Callable[[CallFrame], bytes]] = {
             end.router: self._router(end), end.mailbox: self._mailbox(end), end.ism: _module,
         }  # fmt: skip
         if end.token:
-            made[end.token] = lambda frame: _token(frame) or b""
-        return made
+            handlers[end.token] = lambda frame: _token(frame) or b""
+        return handlers
 
     def _router(self, end: HyperlaneDeployment) -> Callable[[CallFrame], bytes]:
         def run(frame: CallFrame) -> bytes:
@@ -248,5 +248,5 @@ class WarpEnv:
 
 
 def _module(frame: CallFrame) -> bytes:
-    signers = ["0x" + one.hex() for one in VALIDATORS]
+    signers = ["0x" + validator.hex() for validator in VALIDATORS]
     return encode(["address[]", "uint8"], [signers, 2])

@@ -25,8 +25,8 @@ class Web3Signer(ThreadingHTTPServer):
         Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def load(self, *secrets: bytes) -> None:
-        publics = [PrivateKey(one).public_key.format(compressed=False)[1:] for one in secrets]
-        self.keys = {"0x" + raw.hex(): one for raw, one in zip(publics, secrets, strict=True)}
+        publics = [PrivateKey(secret).public_key.format(compressed=False)[1:] for secret in secrets]
+        self.keys = {"0x" + raw.hex(): secret for raw, secret in zip(publics, secrets, strict=True)}
 
     @property
     def url(self) -> str:
