@@ -134,18 +134,26 @@ class Env:
 
     def checked(self) -> None:
         """Recompute every limit from the list of sent shipments."""
-        limits, in_flight = self.limits, [one for one in self.known if one.open]
-        dollars = [(at, -(-3 * one.amount // 1)) for at, one in self.sent]  # µUSD at 3 USD each
+        limits, in_flight = self.limits, [shipment for shipment in self.known if shipment.open]
+        dollars = [
+            (at, -(-3 * shipment.amount // 1)) for at, shipment in self.sent
+        ]  # µUSD at 3 USD each
         assert all(value <= limits.transfer_usd * USD for _, value in dollars)
         assert len(in_flight) <= limits.transfers
         for bridge in BRIDGES:
-            exposure = sum(3 * one.amount for one in in_flight if one.verifier == bridge.verifier)
+            exposure = sum(
+                3 * shipment.amount
+                for shipment in in_flight
+                if shipment.verifier == bridge.verifier
+            )
             assert exposure <= limits.exposure_usd * USD
-        dropped = {one.id for one in self.known if one.state is ShipmentState.DROPPED}
+        dropped = {
+            shipment.id for shipment in self.known if shipment.state is ShipmentState.DROPPED
+        }
         for now, _ in self.sent:
             window = sum(
-                3 * one.amount for at, one in self.sent
-                if now - limits.window_s * 1000 < at <= now and one.id not in dropped
+                3 * shipment.amount for at, shipment in self.sent
+                if now - limits.window_s * 1000 < at <= now and shipment.id not in dropped
             )  # fmt: skip
             assert window <= limits.window_usd * USD
         assert all(balance >= 0 for balance in self.balances.values()), "nothing is spent twice"

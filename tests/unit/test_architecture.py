@@ -55,9 +55,9 @@ def test_every_package_has_a_layer_and_a_docstring() -> None:
 def test_the_number_of_import_edges_is_bounded() -> None:
     pairs = set()
     for path in (
-        found
+        source
         for top in ("keeper", "p2p", "policies", "scripts")
-        for found in ROOT.glob(f"{top}/**/*.py")
+        for source in ROOT.glob(f"{top}/**/*.py")
     ):
         parts = path.relative_to(ROOT).parts
         here = ".".join(parts[:2]).removesuffix(".py") if parts[0] == "keeper" else parts[0]

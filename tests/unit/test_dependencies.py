@@ -21,14 +21,14 @@ def names(requirements):
 
 def imported():
     """Return the third-party top-level modules that the product imports."""
-    found = set()
+    modules = set()
     for path in (path for top in OWN for path in (ROOT / top).rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_bytes())):
             if isinstance(node, ast.Import):
-                found |= {alias.name for alias in node.names}
+                modules |= {alias.name for alias in node.names}
             elif isinstance(node, ast.ImportFrom):
-                found.add(node.module)
-    return {name.partition(".")[0] for name in found} - sys.stdlib_module_names - {*OWN}
+                modules.add(node.module)
+    return {name.partition(".")[0] for name in modules} - sys.stdlib_module_names - {*OWN}
 
 
 def test_every_import_is_declared_and_every_dependency_is_imported():

@@ -1,4 +1,4 @@
-"""A file that the docs or the head of a module names is there: who follows the name finds it."""
+"""Every Python file that the docs or a module docstring mention exists."""
 
 import ast
 import re

@@ -1,4 +1,4 @@
-"""One keeper in CCIP's committee: what it signs, believes, keeps, and when it brings."""
+"""A member of the CCIP verifier committee: signing, frame validation, limits and delivery."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -28,7 +28,7 @@ from tests.support.ccip_lane import HERE, LANE, MESSAGE, THERE, TOKENS, sent_log
 KEYS = tuple(keccak(bytes([place])) for place in range(4))
 COMMITTEE = VerifierCommittee(b"KEEP", tuple(sorted(map(address_of, KEYS))), 3)
 ORDERED = sorted(KEYS, key=address_of)
-"""Keys by rising address: the order of turns and of signatures."""
+"""The keys in ascending order of address, which is the order of turns and of signatures."""
 
 
 def token(committee: VerifierCommittee = COMMITTEE, **changes: Any) -> Ccip:
@@ -50,16 +50,16 @@ def frame_of(key: bytes, name: bytes, selector: int = HERE.selector, tag: bytes 
     return selector.to_bytes(8, "big") + name + sign(key, signed_digest(tag, name))
 
 
-def test_the_threshold_makes_it_ready_with_signatures_by_rising_address() -> None:
-    one = signer(ORDERED[3])
+def test_a_message_is_ready_at_the_threshold_with_signatures_sorted_by_address() -> None:
+    member = signer(ORDERED[3])
     raw = message(5)
-    (signed,) = one.process_logs([sent_log(raw)], [])
+    (signed,) = member.process_logs([sent_log(raw)], [])
     name = signed.id
     assert (name, len(signed.frame)) == (keccak(raw), CCIP_FRAME)
-    assert one.receive(frame_of(ORDERED[1], name)) is None
-    assert one.ready() == ()
-    assert one.receive(frame_of(ORDERED[0], name)) is None
-    (ready,) = one.ready()
+    assert member.receive(frame_of(ORDERED[1], name)) is None
+    assert member.ready() == ()
+    assert member.receive(frame_of(ORDERED[0], name)) is None
+    (ready,) = member.ready()
     assert (ready.id, ready.turn) == (name, (3 - 5) % 4)
     assert (ready.send.chain, ready.send.to) == (THERE.chain, THERE.off_ramp)
     kinds = ("bytes", "address[]", "bytes[]", "uint32")
@@ -69,39 +69,39 @@ def test_the_threshold_makes_it_ready_with_signatures_by_rising_address() -> Non
     digest = signed_digest(b"KEEP", name)
     for place, key in enumerate((ORDERED[0], ORDERED[1], ORDERED[3])):
         part = proof[6 + 64 * place : 70 + 64 * place]
-        mine = sign(key, digest)
-        flipped = (CURVE_ORDER - int.from_bytes(mine[32:64], "big")).to_bytes(32, "big")
-        assert part == (mine[:64] if mine[64] == 27 else mine[:32] + flipped)
+        signature = sign(key, digest)
+        flipped = (CURVE_ORDER - int.from_bytes(signature[32:64], "big")).to_bytes(32, "big")
+        assert part == (signature[:64] if signature[64] == 27 else signature[:32] + flipped)
     assert {turn for key in KEYS for turn in [_turn(key, raw)]} == {0, 1, 2, 3}
 
 
 def _turn(key: bytes, raw: bytes) -> int:
-    one = signer(key)
-    one.process_logs([sent_log(raw)], [])
+    member = signer(key)
+    member.process_logs([sent_log(raw)], [])
     for other in KEYS:
-        one.receive(frame_of(other, keccak(raw)))
-    return one.ready()[0].turn
+        member.receive(frame_of(other, keccak(raw)))
+    return member.ready()[0].turn
 
 
-def test_frames_that_come_before_the_block_is_final_count_later() -> None:
+def test_frames_that_arrive_before_finality_count_later() -> None:
     raw = message(1)
-    name, one = keccak(raw), signer(KEYS[0])
+    name, member = keccak(raw), signer(KEYS[0])
     for key in KEYS[1:3]:
-        assert one.receive(frame_of(key, name)) is None
-        assert one.receive(frame_of(key, name)) is Reason.DUPLICATE
-    assert one.ready() == ()
-    one.process_logs([sent_log(raw)], [])
-    assert [ready.id for ready in one.ready()] == [name]
-    assert one.receive(frame_of(KEYS[1], name)) is Reason.DUPLICATE
+        assert member.receive(frame_of(key, name)) is None
+        assert member.receive(frame_of(key, name)) is Reason.DUPLICATE
+    assert member.ready() == ()
+    member.process_logs([sent_log(raw)], [])
+    assert [ready.id for ready in member.ready()] == [name]
+    assert member.receive(frame_of(KEYS[1], name)) is Reason.DUPLICATE
 
 
-def test_frames_that_are_not_believed() -> None:
+def test_invalid_frames_are_rejected() -> None:
     raw = message(1)
-    name, one = keccak(raw), signer(KEYS[0])
-    one.process_logs([sent_log(raw)], [])
+    name, member = keccak(raw), signer(KEYS[0])
+    member.process_logs([sent_log(raw)], [])
     good = frame_of(KEYS[1], name)
     high = CURVE_ORDER - int.from_bytes(good[72:104], "big")
-    for frame, why in (
+    for frame, reason in (
         (b"", Reason.MALFORMED),
         (good + b"\0", Reason.MALFORMED),
         (frame_of(KEYS[1], name, selector=9), Reason.WRONG_CONFIG),
@@ -112,15 +112,15 @@ def test_frames_that_are_not_believed() -> None:
         (good[:72] + high.to_bytes(32, "big") + bytes([55 - good[104]]), Reason.BAD_SIGNATURE),
         (good[:40] + b"\xff" * 64 + b"\x1b", Reason.BAD_SIGNATURE),
     ):
-        assert one.receive(frame) is why
-    assert one.ready() == ()
-    assert one.receive(good) is None
-    one.mark_arrived(name)
-    assert one.receive(frame_of(KEYS[2], name)) is Reason.STALE
+        assert member.receive(frame) is reason
+    assert member.ready() == ()
+    assert member.receive(good) is None
+    member.mark_arrived(name)
+    assert member.receive(frame_of(KEYS[2], name)) is Reason.STALE
 
 
 def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
-    one = signer(KEYS[0])
+    member = signer(KEYS[0])
     for raw in (
         message(1, data=b"x"),
         message(1, receive_gas=1),
@@ -129,30 +129,30 @@ def test_only_final_plain_transfers_of_served_tokens_are_signed() -> None:
         message(1, token_transfer=b""),
         message(1, destination=9),
     ):
-        assert one.process_logs([sent_log(raw)], []) == ()
-    assert one.process_logs([sent_log(message(1), address=HERE.router)], []) == ()
-    assert one.undelivered() == one.frames() == ()
+        assert member.process_logs([sent_log(raw)], []) == ()
+    assert member.process_logs([sent_log(message(1), address=HERE.router)], []) == ()
+    assert member.undelivered() == member.frames() == ()
     with pytest.raises(ValueError, match="not a signer"):
         signer(keccak(b"outsider"))
 
 
-def test_what_is_kept_is_bounded() -> None:
-    one = signer(KEYS[0])
+def test_early_frames_and_stored_messages_are_bounded() -> None:
+    member = signer(KEYS[0])
     for number in range(MAX_EARLY_FRAMES + 5):
-        assert one.receive(frame_of(KEYS[1], keccak(message(number)))) is None
-    assert sum(map(len, one._early.values())) == MAX_EARLY_FRAMES
+        assert member.receive(frame_of(KEYS[1], keccak(message(number)))) is None
+    assert sum(map(len, member._early.values())) == MAX_EARLY_FRAMES
     for number in range(MAX_WAITING + 3):
-        one.process_logs([sent_log(message(number))], [])
-    held = [transfer.id for _, transfer in one.undelivered()]
-    assert held == [keccak(message(number)) for number in range(3, MAX_WAITING + 3)]
-    assert one._early[address_of(KEYS[1])] == []
+        member.process_logs([sent_log(message(number))], [])
+    pending_ids = [transfer.id for _, transfer in member.undelivered()]
+    assert pending_ids == [keccak(message(number)) for number in range(3, MAX_WAITING + 3)]
+    assert member._early[address_of(KEYS[1])] == []
     for number in range(MAX_ARRIVED + 9):
-        one.mark_arrived(number.to_bytes(32, "big"))
-    assert len(one._arrived) == MAX_ARRIVED
+        member.mark_arrived(number.to_bytes(32, "big"))
+    assert len(member._arrived) == MAX_ARRIVED
 
 
 class Env:
-    """Both chains: logs of the origin's final blocks, and what the off-ramp says."""
+    """A stub for either chain. It serves the origin's final logs and the off-ramp's state."""
 
     def __init__(self, logs: list[Log]) -> None:
         self.logs, self.arrived, self.number, self.down = logs, False, 3, False
@@ -182,43 +182,46 @@ class Env:
 async def test_a_relayer_reports_pending_messages_and_delivers_them_in_its_turn() -> None:
     raw = message(0)
     name, home, away = keccak(raw), Env([sent_log(raw)]), Env([])
-    said: list[bytes] = []
-    brought: list[BridgeCall] = []
+    broadcasts: list[bytes] = []
+    deliveries: list[BridgeCall] = []
     observed: list[tuple[str, Crossing, int]] = []
 
-    async def bring(one: BridgeCall) -> bool:
-        brought.append(one)
+    async def bring(call: BridgeCall) -> bool:
+        deliveries.append(call)
         raise RemoteFault("endpoint", Reason.ENDPOINT_DOWN)
 
     chains: Any = {HERE.chain: home, THERE.chain: away}
     other = token(replace(COMMITTEE, signers=tuple(sorted(map(address_of, KEYS[1:]))), threshold=2))
     tokens = [token(first_block=2), token(first_block=1), other]
     relayer = BridgeRelayer(
-        origins_of(tokens, KEYS[0]), chains, said.append, bring, lambda *one: observed.append(one),
+        origins_of(tokens, KEYS[0]), chains, broadcasts.append, bring,
+        lambda *call: observed.append(call),
         turn_s=0.0,
     )  # fmt: skip
-    followed, _ = relayer._origins  # the third token's committee is others'
+    followed, _ = relayer._origins  # this key is not in the third committee
     away.down = True
     await relayer._follow(followed)
-    assert (said, home.asked) == ([], [1]), "what cannot be asked is not said"
+    assert (broadcasts, home.asked) == ([], [1]), "no frame while the destination is down"
     away.down, home.number, home.now = False, 4, 100
     await relayer._follow(followed)
-    assert (home.asked, {frame[8:40] for frame in said}) == ([1, 4], {name})
+    assert (home.asked, {frame[8:40] for frame in broadcasts}) == ([1, 4], {name})
     assert relayer.receive_frame(frame_of(KEYS[1], name)) is None
     assert relayer.receive_frame(frame_of(KEYS[1], name)) is Reason.DUPLICATE
     assert relayer.receive_frame(frame_of(KEYS[1], name, selector=9)) is None, "another operator's"
     assert relayer.receive_frame(b"") is Reason.MALFORMED
     await relayer._deliver(followed)
-    assert brought == []
+    assert deliveries == []
     assert relayer.receive_frame(frame_of(KEYS[2], name)) is None
     await relayer._deliver(followed)
     await relayer._deliver(followed)
-    assert [one.to for one in brought] == [THERE.off_ramp] * 2, "a failed one is brought again"
+    assert [arguments.to for arguments in deliveries] == [THERE.off_ramp] * 2, (
+        "a failed delivery is retried"
+    )
     assert observed == []
     away.arrived, away.now = True, 170
     await relayer._deliver(followed)
     await relayer._deliver(followed)
-    assert len(brought) == 2
+    assert len(deliveries) == 2
     assert followed.origin.undelivered() == ()
     assert observed == [("ccip", Crossing(HERE.chain, THERE.chain, LANE.asset), 70_000)], "once"
     await trio.lowlevel.checkpoint()

@@ -1,4 +1,4 @@
-"""CCIP's lane against answers and logs that are short, wrong, or none at all."""
+"""The CCIP lane handles contract replies and logs that are truncated, wrong or missing."""
 
 from dataclasses import replace
 from typing import Any
@@ -45,7 +45,7 @@ OPEN = bucket(0, 0, counts=False)
 def pool_replies(at: CcipDeployment, far: CcipDeployment) -> list[bytes]:
     kind = LOCKING_POOL if at.lock_box else "BurnMintTokenPool 2.0.0"
     nobody = "0x" + "00" * 20
-    found = [
+    replies = [
         told("address", *hexed(at.pool)),
         told("bytes", word(far.token)),
         told("bytes[]", [word(far.pool)]),
@@ -54,13 +54,13 @@ def pool_replies(at: CcipDeployment, far: CcipDeployment) -> list[bytes]:
         told("address address address", *hexed(at.router), nobody, nobody),
         told("address", nobody),
     ]
-    return [*found, told("address", *hexed(at.lock_box))] if at.lock_box else found
+    return [*replies, told("address", *hexed(at.lock_box))] if at.lock_box else replies
 
 
-def sound(here: CcipDeployment, there: CcipDeployment, *, bps: int = 0,
+def healthy_replies(here: CcipDeployment, there: CcipDeployment, *, bps: int = 0,
           out: Any = OPEN, into: Any = OPEN,
           held: int = 0, value: int = 9) -> list[bytes]:  # fmt: skip
-    """Return what the contracts of a sound lane answer, in the order of the reads."""
+    """Return the contracts' replies for a healthy lane, in the order of the reads."""
     router, on, registry, rmn, resolver, verifier = hexed(
         *(here.router, here.on_ramp, here.registry, here.rmn, here.resolver, here.verifier)
     )
@@ -69,7 +69,7 @@ def sound(here: CcipDeployment, there: CcipDeployment, *, bps: int = 0,
     )
     lane_out = (router, 5, 20, False, 1, 2, 3, verifier, [resolver], [resolver], there.off_ramp)
     lane_in = (router2, True, [word(here.on_ramp)], [resolver2], [])
-    signers = hexed(*reversed(COMMITTEE.signers))  # a set's order on the chain is its own
+    signers = hexed(*reversed(COMMITTEE.signers))  # a set may have any order on chain
     pair = "(uint128,uint32,bool,uint128,uint128) (uint128,uint32,bool,uint128,uint128)"
     return [
         told("bool", False),
@@ -97,26 +97,28 @@ def sound(here: CcipDeployment, there: CcipDeployment, *, bps: int = 0,
     ]
 
 
-def test_a_sound_lane_is_open_and_every_answer_is_asked_for() -> None:
-    assert LANE.quoted(OUT, sound(HERE, THERE)) == LaneTerms(value=9)
-    assert LANE.quoted(BACK, sound(THERE, HERE, held=70)) == LaneTerms(value=9, capacity=70)
+def test_a_healthy_lane_is_open_and_has_one_read_per_reply() -> None:
+    assert LANE.quoted(OUT, healthy_replies(HERE, THERE)) == LaneTerms(value=9)
+    assert LANE.quoted(BACK, healthy_replies(THERE, HERE, held=70)) == LaneTerms(
+        value=9, capacity=70
+    )
     for crossing, here, there in ((OUT, HERE, THERE), (BACK, THERE, HERE)):
         reads = LANE.quote_reads(crossing)
-        assert len(reads) == len(sound(here, there))
+        assert len(reads) == len(healthy_replies(here, there))
         assert {read.chain for read in reads} == {1, 2}
     assert LANE.address(OUT) == HERE.pool
 
 
 @pytest.mark.parametrize("crossing", [OUT, BACK])
-def test_no_answer_can_be_missing_short_or_another(crossing: Crossing) -> None:
+def test_a_missing_truncated_or_wrong_reply_is_a_fault(crossing: Crossing) -> None:
     ends = (HERE, THERE) if crossing == OUT else (THERE, HERE)
-    good = sound(*ends, out=bucket(50, 60), into=bucket(40, 60), held=30)
+    good = healthy_replies(*ends, out=bucket(50, 60), into=bucket(40, 60), held=30)
     assert LANE.quoted(crossing, good).fault == ""
     figures = 6 if ends[1].lock_box else 5
     for place in range(len(good)):
         for odd in (b"", b"\0" * 31, b"\xff" * 32, b"\xff" * 640, good[place][:-32]):
             terms = LANE.quoted(crossing, [*good[:place], odd, *good[place + 1 :]])
-            # a fee or funds of 2**256 - 1 are a number like any other; all else is a fault
+            # A fee or balance of 2**256 - 1 is a valid number. Every other change is a fault.
             number = odd[:32] == b"\xff" * 32 and place in (len(good) - figures, len(good) - 1)
             assert terms.fault or number, (place, odd)
             assert 0 <= terms.capacity <= UNBOUNDED
@@ -125,9 +127,9 @@ def test_no_answer_can_be_missing_short_or_another(crossing: Crossing) -> None:
         assert (terms.capacity, bool(terms.fault)) == (0, True)
 
 
-@given(st.integers(0, len(sound(HERE, THERE)) - 6), st.binary(max_size=400))
+@given(st.integers(0, len(healthy_replies(HERE, THERE)) - 6), st.binary(max_size=400))
 def test_noise_is_a_fault_and_never_an_exception(place: int, noise: bytes) -> None:
-    good = sound(HERE, THERE)
+    good = healthy_replies(HERE, THERE)
     terms = LANE.quoted(OUT, [*good[:place], noise, *good[place + 1 :]])
     assert terms.fault or noise == good[place]
     assert LANE.quoted(OUT, [noise] * len(good)).fault
@@ -152,17 +154,17 @@ def test_noise_is_a_fault_and_never_an_exception(place: int, noise: bytes) -> No
 def test_the_capacity_is_the_most_that_the_pool_takes(
     bps: int, out: Any, into: Any, most: int
 ) -> None:
-    terms = LANE.quoted(OUT, sound(HERE, THERE, bps=bps, out=out, into=into))
+    terms = LANE.quoted(OUT, healthy_replies(HERE, THERE, bps=bps, out=out, into=into))
     assert (terms.capacity, terms.fee_ppm, terms.fault) == (most, bps * 100, "")
-    if most < UNBOUNDED:  # as the pool reckons: what is left after its fee must be in the bucket
+    if most < UNBOUNDED:  # the pool requires that the amount after its fee fits the bucket
         room = min(bucket_[0] for bucket_ in (out, into) if bucket_[2])
         room = min(room, out[3])
         assert most - most * bps // 10_000 <= room
         assert (most + 1) - (most + 1) * bps // 10_000 > room
 
 
-def test_a_list_that_unpacks_to_gigabytes_is_not_unpacked() -> None:
-    good, size = sound(HERE, THERE), 4_000
+def test_a_list_that_decodes_to_a_huge_size_is_rejected() -> None:
+    good, size = healthy_replies(HERE, THERE), 4_000
     blob = (60_000).to_bytes(32, "big") + bytes(60_000)
     head = [(32).to_bytes(32, "big"), size.to_bytes(32, "big")]
     bomb = b"".join([*head, *[(32 * size).to_bytes(32, "big")] * size, blob])
@@ -173,7 +175,7 @@ def test_a_list_that_unpacks_to_gigabytes_is_not_unpacked() -> None:
 
 
 def test_both_tokens_have_the_configured_decimals() -> None:
-    good = sound(HERE, THERE)
+    good = healthy_replies(HERE, THERE)
     places = [place for place, reply in enumerate(good) if reply == told("uint8", 6)]
     assert len(places) == 2
     for place in places:
@@ -181,14 +183,14 @@ def test_both_tokens_have_the_configured_decimals() -> None:
         assert LANE.quoted(OUT, replies).fault == "its token has other decimals"
 
 
-def test_a_pool_that_takes_all_is_at_fault() -> None:
+def test_a_pool_fee_of_100_percent_or_more_is_a_fault() -> None:
     for bps in (10_000, 65_535):
-        assert LANE.quoted(OUT, sound(HERE, THERE, bps=bps)).fault
+        assert LANE.quoted(OUT, healthy_replies(HERE, THERE, bps=bps)).fault
 
 
-def test_a_pool_that_would_not_pay_out_is_at_fault_unless_nothing_is_left_to_pay() -> None:
-    replies = sound(THERE, HERE, held=5)
-    replies[-2] = b""  # the rehearsal reverted
+def test_a_pool_that_would_not_pay_out_is_a_fault_unless_it_is_empty() -> None:
+    replies = healthy_replies(THERE, HERE, held=5)
+    replies[-2] = b""  # the simulated payout reverted
     assert LANE.quoted(BACK, replies).fault == "its pool would not pay out"
     replies[-2] = (2).to_bytes(32, "big")
     assert LANE.quoted(BACK, replies).fault == "its pool would not pay out"
@@ -250,12 +252,12 @@ def test_a_transfer_is_read_from_the_message_itself() -> None:
         b"",
     ],
 )
-def test_what_is_no_plain_transfer_of_this_token_is_none(raw: bytes) -> None:
+def test_only_a_plain_transfer_of_this_token_is_decoded(raw: bytes) -> None:
     assert LANE.decode_transfer(raw) is None
     assert LANE.sent(OUT, [sent_log(raw)]) == ()
 
 
-def arrived(state: int = 2, amount: int = 1_234, recipient: bytes = RECIPIENT) -> list[Log]:
+def delivery_logs(state: int = 2, amount: int = 1_234, recipient: bytes = RECIPIENT) -> list[Log]:
     assert LANE_TRANSFER is not None
     origin = word(HERE.selector.to_bytes(8, "big"))
     paid = b"".join(map(word, (THERE.token, THERE.off_ramp, recipient)))
@@ -271,14 +273,14 @@ def arrived(state: int = 2, amount: int = 1_234, recipient: bytes = RECIPIENT) -
 
 def test_a_delivery_is_proven_by_the_ramp_and_the_pool_in_one_transaction() -> None:
     assert LANE_TRANSFER is not None
-    proof = LANE.delivery(LANE_TRANSFER, arrived())
+    proof = LANE.delivery(LANE_TRANSFER, delivery_logs())
     assert proof is not None
     assert (proof.block, proof.transaction) == (BLOCK, b"\1")
-    pool, ramp = arrived()
+    pool, ramp = delivery_logs()
     origin = ramp.topics[1]
     for logs in (
-        [], [pool], [ramp], arrived(state=3), arrived(amount=1_233),
-        arrived(recipient=b"\x56" * 20),
+        [], [pool], [ramp], delivery_logs(state=3), delivery_logs(amount=1_233),
+        delivery_logs(recipient=b"\x56" * 20),
         [replace(pool, transaction=b"\2"), ramp],
         [replace(pool, address=THERE.token), ramp],
         [replace(pool, topics=(RELEASED_OR_MINTED_TOPIC, word(b"\7"))), ramp],
@@ -292,7 +294,7 @@ def test_a_delivery_is_proven_by_the_ramp_and_the_pool_in_one_transaction() -> N
         assert LANE.delivery(LANE_TRANSFER, logs) is None
 
 
-def test_what_is_not_understood_is_no_progress() -> None:
+def test_only_the_success_state_counts_as_arrived() -> None:
     assert LANE_TRANSFER is not None
     for state, stage in ((0, Stage.SENT), (1, Stage.SENT), (2, Stage.ARRIVED), (3, Stage.SENT)):
         assert LANE.stage(LANE_TRANSFER, [told("uint8", state)]) is stage
@@ -300,16 +302,16 @@ def test_what_is_not_understood_is_no_progress() -> None:
         assert LANE.stage(LANE_TRANSFER, replies) is Stage.SENT
 
 
-def test_a_public_lane_asks_who_moves_the_token_and_not_who_signs() -> None:
-    ends = [LANE.deployment(one) for one in (OUT.origin, OUT.destination)]
+def test_a_public_lane_checks_the_token_contracts_but_not_the_signers() -> None:
+    ends = [LANE.deployment(chain) for chain in (OUT.origin, OUT.destination)]
     public = Ccip(
         LANE.asset, LANE.decimals, ends, VerifierCommittee(b"", (), 0), verifier=bytes(32),
         timing=LANE.timing, security=BridgeClass.MULTISIG,
     )  # fmt: skip
-    answered = dict(zip(LANE.quote_reads(OUT), sound(*ends), strict=True))
+    answered = dict(zip(LANE.quote_reads(OUT), healthy_replies(*ends), strict=True))
     reads = public.quote_reads(OUT)
     assert len(reads) == len(answered) - 2
-    assert public.quoted(OUT, [answered[one] for one in reads]).fault == ""
-    wrong = [answered[one] for one in reads]
+    assert public.quoted(OUT, [answered[read] for read in reads]).fault == ""
+    wrong = [answered[read] for read in reads]
     wrong[2] = told("address", "0x" + "66" * 20)
     assert public.quoted(OUT, wrong).fault

@@ -1,4 +1,4 @@
-"""One keeper as a Hyperlane validator: what it signs, what it believes, what it keeps."""
+"""A keeper as a Hyperlane validator: signing, frame validation, limits and relaying."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -67,82 +67,82 @@ def validator(place: int) -> Validator:
     )
 
 
-def fed(place: int, count: int = 1) -> tuple[Validator, list[bytes]]:
-    """Return a validator after so many messages, and its frames."""
-    one, frames = validator(place), []
+def validator_after(place: int, count: int = 1) -> tuple[Validator, list[bytes]]:
+    """Return a validator that has signed `count` messages, and its frames."""
+    member, frames = validator(place), []
     for nonce in range(count):
-        one.on_dispatch(message(nonce).encode())
-        frame = one.on_insert(message(nonce).id, nonce)
+        member.on_dispatch(message(nonce).encode())
+        frame = member.on_insert(message(nonce).id, nonce)
         assert frame is not None
         frames.append(frame)
-    return one, frames
+    return member, frames
 
 
-def test_the_threshold_makes_it_ready_in_the_order_of_the_multisig() -> None:
-    mine, _ = fed(3)
-    assert mine.ready() == ()
-    assert mine.receive(fed(1)[1][0]) is None
-    assert mine.ready() == ()
-    assert mine.receive(fed(0)[1][0]) is None
-    (bring,) = mine.ready()
-    assert (bring.id, bring.message, bring.turn) == (message(0).id, message(0).encode(), 3)
-    signatures = [bring.metadata[68 + 65 * at :][:65] for at in range(3)]
-    assert len(bring.metadata) == 68 + 3 * 65
-    held = [fed(place)[1][0][-65:] for place in (0, 1, 3)]
-    assert signatures == held
-    mine.mark_delivered(bring.id)
-    assert mine.ready() == mine.frames() == ()
+def test_a_message_is_ready_at_the_threshold_with_signatures_in_multisig_order() -> None:
+    member, _ = validator_after(3)
+    assert member.ready() == ()
+    assert member.receive(validator_after(1)[1][0]) is None
+    assert member.ready() == ()
+    assert member.receive(validator_after(0)[1][0]) is None
+    (delivery,) = member.ready()
+    assert (delivery.id, delivery.message, delivery.turn) == (message(0).id, message(0).encode(), 3)
+    signatures = [delivery.metadata[68 + 65 * at :][:65] for at in range(3)]
+    assert len(delivery.metadata) == 68 + 3 * 65
+    expected = [validator_after(place)[1][0][-65:] for place in (0, 1, 3)]
+    assert signatures == expected
+    member.mark_delivered(delivery.id)
+    assert member.ready() == member.frames() == ()
 
 
-def test_frames_that_come_before_the_block_is_final_count_later() -> None:
-    mine = validator(0)
+def test_frames_that_arrive_before_finality_count_later() -> None:
+    member = validator(0)
     for place in (1, 2):
-        assert mine.receive(fed(place)[1][0]) is None
-    assert mine.receive(fed(2)[1][0]) is Reason.DUPLICATE
-    mine.on_dispatch(message(0).encode())
-    assert mine.ready() == ()
-    assert mine.on_insert(message(0).id, 0) is not None
-    assert len(mine.ready()) == 1
+        assert member.receive(validator_after(place)[1][0]) is None
+    assert member.receive(validator_after(2)[1][0]) is Reason.DUPLICATE
+    member.on_dispatch(message(0).encode())
+    assert member.ready() == ()
+    assert member.on_insert(message(0).id, 0) is not None
+    assert len(member.ready()) == 1
 
 
-def test_frames_that_are_not_believed() -> None:
-    mine, (own,) = fed(0)
-    good = fed(1)[1][0]
+def test_invalid_frames_are_rejected() -> None:
+    member, (own,) = validator_after(0)
+    good = validator_after(1)[1][0]
     elsewhere = sign(keccak(b"outsider"), keccak(b"anything"))
-    assert mine.receive(good[:-1]) is Reason.MALFORMED
-    assert mine.receive(b"\0\0\0\x09" + good[4:]) is Reason.WRONG_CONFIG
-    assert mine.receive(good[:-65] + elsewhere) is Reason.BAD_SIGNATURE
-    assert mine.receive(good[:-1] + b"\x05") is Reason.BAD_SIGNATURE
-    assert mine.receive(own) is Reason.DUPLICATE
+    assert member.receive(good[:-1]) is Reason.MALFORMED
+    assert member.receive(b"\0\0\0\x09" + good[4:]) is Reason.WRONG_CONFIG
+    assert member.receive(good[:-65] + elsewhere) is Reason.BAD_SIGNATURE
+    assert member.receive(good[:-1] + b"\x05") is Reason.BAD_SIGNATURE
+    assert member.receive(own) is Reason.DUPLICATE
     # a validator that signs another root for the same leaf has signed a false checkpoint
     byzantine = validator(1)
     byzantine.tree.insert(keccak(b"made up"))
     byzantine.on_dispatch(message(0).encode())
     other = byzantine.on_insert(message(0).id, 1)
     assert other is not None
-    assert mine.receive(other) is Reason.OTHER_ROOT
-    assert mine.receive(good) is None
-    assert mine.ready() == ()
-    mine.mark_delivered(message(0).id)
-    assert mine.receive(fed(2)[1][0]) is Reason.STALE
+    assert member.receive(other) is Reason.OTHER_ROOT
+    assert member.receive(good) is None
+    assert member.ready() == ()
+    member.mark_delivered(message(0).id)
+    assert member.receive(validator_after(2)[1][0]) is Reason.STALE
 
 
 def test_an_early_frame_over_another_root_never_counts() -> None:
-    mine, byzantine = validator(0), validator(1)
+    member, byzantine = validator(0), validator(1)
     byzantine.tree.insert(keccak(b"made up"))
     byzantine.on_dispatch(message(0).encode())
     frame = byzantine.on_insert(message(0).id, 1)
     assert frame is not None
-    assert mine.receive(frame) is None  # not known to be false yet
-    assert mine.receive(fed(2)[1][0]) is None
-    mine.on_dispatch(message(0).encode())
-    assert mine.on_insert(message(0).id, 0) is not None
-    assert mine.ready() == ()
-    assert mine.receive(fed(3)[1][0]) is None
-    assert len(mine.ready()) == 1
+    assert member.receive(frame) is None  # not known to be false yet
+    assert member.receive(validator_after(2)[1][0]) is None
+    member.on_dispatch(message(0).encode())
+    assert member.on_insert(message(0).id, 0) is not None
+    assert member.ready() == ()
+    assert member.receive(validator_after(3)[1][0]) is None
+    assert len(member.ready()) == 1
 
 
-def test_signatures_have_one_form() -> None:
+def test_only_canonical_signatures_are_accepted() -> None:
     digest = keccak(b"digest")
     good = sign(KEYS[0], digest)
     assert signer_of(digest, good) == VALIDATORS[0]
@@ -156,28 +156,28 @@ def test_signatures_have_one_form() -> None:
 
 
 def test_only_served_messages_are_signed_each_once_and_every_leaf_counts() -> None:
-    mine = validator(0)
+    member = validator(0)
     foreign = replace(message(0), recipient=word(ME))
     odd = replace(message(0), body=b"short")
     for raw in (foreign.encode(), odd.encode(), b"\x03", b""):
-        mine.on_dispatch(raw)
-    assert mine.on_insert(foreign.id, 0) is None
-    assert mine.on_insert(odd.id, 1) is None
+        member.on_dispatch(raw)
+    assert member.on_insert(foreign.id, 0) is None
+    assert member.on_insert(odd.id, 1) is None
     with pytest.raises(ValueError, match="leaf 3 comes when 2"):
-        mine.on_insert(message(1).id, 3)
-    mine.on_dispatch(message(1).encode())
-    assert mine.on_insert(message(1).id, 2) is not None
-    assert mine.on_insert(message(1).id, 3) is None, "a leaf put in again is not signed again"
+        member.on_insert(message(1).id, 3)
+    member.on_dispatch(message(1).encode())
+    assert member.on_insert(message(1).id, 2) is not None
+    assert member.on_insert(message(1).id, 3) is None, "a leaf put in again is not signed again"
     tree = MessageTree()
     for leaf in (foreign.id, odd.id, message(1).id, message(1).id):
         tree.insert(leaf)
-    assert mine.tree.root == tree.root
+    assert member.tree.root == tree.root
 
 
-def test_what_is_kept_is_bounded() -> None:
-    mine, _ = fed(0, MAX_WAITING + 20)
-    assert len(mine.messages()) == MAX_WAITING
-    assert message(0).encode() not in mine.messages()
+def test_early_frames_and_waiting_messages_are_bounded() -> None:
+    member, _ = validator_after(0, MAX_WAITING + 20)
+    assert len(member.messages()) == MAX_WAITING
+    assert message(0).encode() not in member.messages()
     hoarder = validator(1)
     chatty = validator(2)
     for nonce in range(MAX_EARLY_FRAMES + 20):
@@ -193,8 +193,8 @@ def test_what_is_kept_is_bounded() -> None:
 
 def step(**changes: Any) -> Step:
     args = {"amount": 100, "asset": USDC, "destination": AWAY, "least_out": 100, **changes}
-    given = tuple((name, value) for name, value in args.items() if value is not None)
-    return Step("move", HOME, StepKind.BRIDGE, ENDS[0].router, given)
+    present = tuple((name, value) for name, value in args.items() if value is not None)
+    return Step("move", HOME, StepKind.BRIDGE, ENDS[0].router, present)
 
 
 def test_a_plan_step_becomes_an_approval_and_a_transfer() -> None:
@@ -222,7 +222,7 @@ def test_a_plan_step_becomes_an_approval_and_a_transfer() -> None:
         (step(least_out=0), LaneTerms(fee_fixed=100), "brings 0"),
     ],
 )
-def test_steps_that_no_bridge_takes(given: Step, terms: LaneTerms, why: str) -> None:
+def test_invalid_bridge_steps_are_rejected(given: Step, terms: LaneTerms, why: str) -> None:
     with pytest.raises(ValueError, match=why):
         step_calls([route()], given, ME, terms, 9)
 
@@ -235,12 +235,12 @@ def test_a_lane_carries_the_terms() -> None:
     assert build_lane(route(), crossing, LaneTerms(fault="x")).cursed
 
 
-# --- the relayer, on a chain that lies
+# --- the relayer, with a dishonest endpoint
 
 
 @dataclass
 class DishonestChain:
-    """A chain port that shows the logs of one block, all of them or not."""
+    """A chain port that returns the configured logs, which may be incomplete."""
 
     logs: list[Log]
     root: bytes
@@ -265,46 +265,46 @@ class DishonestChain:
 
 def logs_of(count: int) -> list[Log]:
     ref = BlockRef(HOME, BlockNumber(3), b"\x03" * 32)
-    found = []
+    logs = []
     for nonce in range(count):
         raw = encode(["bytes"], [message(nonce).encode()])
         leaf = encode(["bytes32", "uint32"], [message(nonce).id, nonce])
-        found.append(Log(ref, 2 * nonce, b"t", BOX, (DISPATCH_TOPIC,), raw))
-        found.append(Log(ref, 2 * nonce + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf))
-    return found
+        logs.append(Log(ref, 2 * nonce, b"t", BOX, (DISPATCH_TOPIC,), raw))
+        logs.append(Log(ref, 2 * nonce + 1, b"t", HOOK, (INSERTED_TOPIC,), leaf))
+    return logs
 
 
-async def test_nothing_is_said_on_leaves_that_do_not_give_the_hooks_root() -> None:
+async def test_no_frame_is_broadcast_if_the_leaves_do_not_match_the_hooks_root() -> None:
     tree = MessageTree()
     for nonce in range(3):
         tree.insert(message(nonce).id)
     byzantine = DishonestChain(logs_of(2), tree.root)
-    said: list[bytes] = []
+    broadcasts: list[bytes] = []
 
     async def bring(_: BridgeCall) -> bool:
         raise AssertionError("nothing is ready")
 
     chains: Any = {HOME: byzantine, AWAY: DishonestChain([], MessageTree().root)}
-    relayer = BridgeRelayer(origins_of([route()], KEYS[0]), chains, said.append, bring)
+    relayer = BridgeRelayer(origins_of([route()], KEYS[0]), chains, broadcasts.append, bring)
     (followed, _) = relayer._origins
     for logs in (logs_of(2), logs_of(3)[2:], logs_of(3)[:-1], [*logs_of(3), *logs_of(1)]):
         byzantine.logs = logs
         with pytest.raises(RemoteFault, match="endpoint_lied"):
             await relayer._follow(followed)
-        assert said == []
+        assert broadcasts == []
         assert followed.next_block == 0
     byzantine.logs = logs_of(3)
     await relayer._follow(followed)
-    assert [frame[8:40] for frame in said] == [message(nonce).id for nonce in range(3)]
+    assert [frame[8:40] for frame in broadcasts] == [message(nonce).id for nonce in range(3)]
     await relayer._follow(followed)
     assert byzantine.reads == 5, "what was read is not read again"
     assert relayer.receive_frame(b"") is Reason.MALFORMED
-    assert relayer.receive_frame(b"\0\0\0\x09" + said[0][4:]) is None
-    assert relayer.receive_frame(said[0]) is Reason.DUPLICATE
+    assert relayer.receive_frame(b"\0\0\0\x09" + broadcasts[0][4:]) is None
+    assert relayer.receive_frame(broadcasts[0]) is Reason.DUPLICATE
     await trio.lowlevel.checkpoint()
 
 
-async def test_how_long_others_messages_take_is_heard() -> None:
+async def test_the_latency_of_other_senders_messages_is_observed() -> None:
     tree = MessageTree()
     for nonce in range(3):
         tree.insert(message(nonce).id)
@@ -320,7 +320,7 @@ async def test_how_long_others_messages_take_is_heard() -> None:
     chains: Any = {HOME: home, AWAY: away}
     origins = origins_of([route()], KEYS[0])
     relayer = BridgeRelayer(
-        origins, chains, lambda _: None, bring, lambda *one: observed.append(one)
+        origins, chains, lambda _: None, bring, lambda *arguments: observed.append(arguments)
     )
     (followed, _) = relayer._origins
     await relayer._follow(followed)
@@ -330,7 +330,7 @@ async def test_how_long_others_messages_take_is_heard() -> None:
     assert observed == [("hyperlane", Crossing(HOME, AWAY, USDC), 30_000)] * 3
     assert followed.sent_at == {}
     await relayer._undelivered(followed)
-    assert len(observed) == 3, "each is heard once"
+    assert len(observed) == 3, "each is observed once"
 
 
 async def test_one_dead_destination_does_not_stop_the_others() -> None:
@@ -355,11 +355,11 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         async def head(self, level: Level = Level.UNSAFE) -> Header:
             raise RemoteFault("endpoint", Reason.ENDPOINT_DOWN)
 
-    said: list[bytes] = []
-    brought: list[BridgeCall] = []
+    broadcasts: list[bytes] = []
+    deliveries: list[BridgeCall] = []
 
     async def bring(one: BridgeCall) -> bool:
-        brought.append(one)
+        deliveries.append(one)
         raise RemoteFault("endpoint", Reason.ENDPOINT_DOWN)
 
     chains: Any = {
@@ -367,18 +367,20 @@ async def test_one_dead_destination_does_not_stop_the_others() -> None:
         AWAY: Dead([], b""),
         third: DishonestChain([], MessageTree().root),
     }
-    relayer = BridgeRelayer(origins_of([bridge], KEYS[0]), chains, said.append, bring, turn_s=0.0)
+    relayer = BridgeRelayer(
+        origins_of([bridge], KEYS[0]), chains, broadcasts.append, bring, turn_s=0.0
+    )
     followed = relayer._origins[0]
     await relayer._follow(followed)
-    assert [frame[8:40] for frame in said] == [further.id]
+    assert [frame[8:40] for frame in broadcasts] == [further.id]
     await relayer._deliver(followed)
-    assert [one.chain for one in brought] == [third]
-    assert {frame[8:40] for frame in said} == {away.id, further.id}, "said again, in case"
+    assert [call.chain for call in deliveries] == [third]
+    assert {frame[8:40] for frame in broadcasts} == {away.id, further.id}, "frames are rebroadcast"
     await relayer._deliver(followed)
-    assert len(brought) == 2, "without patience it tries again at once"
+    assert len(deliveries) == 2, "with turn_s=0 it retries at once"
 
 
-def test_stages_and_answers_that_are_none() -> None:
+def test_empty_replies_mean_sent_and_foreign_messages_are_not_decoded() -> None:
     bridge = route()
     crossing = Crossing(HOME, AWAY, USDC)
     transfer = bridge.decode_transfer(message(1).encode())

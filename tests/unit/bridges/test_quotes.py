@@ -146,7 +146,7 @@ async def test_an_across_section_without_a_service_falls_back_to_its_fee_and_war
     assert "HTTP 403" in quote.warning
 
 
-async def test_weth_goes_through_the_handler_or_not_at_all():
+async def test_a_weth_route_requires_the_handler():
     quote = await check(bridge_of("across", "WETH"))
     kinds = ["bytes32"] * 4 + ["uint256"] * 3 + ["bytes32", "uint32", "uint32", "bytes"]
     deposit = decode(kinds, quote.sends(USD)[-1].data[4:])

@@ -1,4 +1,4 @@
-"""CCTP and Across as lanes: what is sent, recognised, proven, and what is no transfer of theirs."""
+"""CCTP, Across and public Hyperlane lanes: sending, recognising and proving transfers."""
 
 import tomllib
 from typing import Any
@@ -74,7 +74,7 @@ def word(text: str) -> bytes:
     return bytes.fromhex(text[2:]).rjust(32, b"\0")
 
 
-def burnt(amount: int = 1000, recipient: bytes = ME, **changes: bytes) -> bytes:
+def burn_message(amount: int = 1000, recipient: bytes = ME, **changes: bytes) -> bytes:
     """Return a message as the chain logs it."""
     fields = {
         "version": (1).to_bytes(4, "big"), "source": (0).to_bytes(4, "big"),
@@ -88,33 +88,36 @@ def burnt(amount: int = 1000, recipient: bytes = ME, **changes: bytes) -> bytes:
     return b"".join((fields | changes).values())
 
 
-def logged(raw: bytes, position: int = 0) -> Log:
-    where = bytes.fromhex(at(2)[2:])
+def message_log(raw: bytes, position: int = 0) -> Log:
+    transmitter = bytes.fromhex(at(2)[2:])
     return Log(
-        BLOCK, position, b"\x99" * 32, where, (MESSAGE_SENT_TOPIC,), encode(["bytes"], [raw])
+        BLOCK, position, b"\x99" * 32, transmitter, (MESSAGE_SENT_TOPIC,), encode(["bytes"], [raw])
     )
 
 
 def test_a_burn_is_found_proven_and_delivered() -> None:
     _, lane = lanes()
     assert isinstance(lane, AttestedBridge)
-    raw = burnt()
-    first, second = lane.sent(OUT, [logged(raw), logged(raw, 1)])
+    raw = burn_message()
+    first, second = lane.sent(OUT, [message_log(raw), message_log(raw, 1)])
     assert first.id != second.id, "two equal burns are two transfers"
     assert (first.amount, first.recipient, lane.arrival_reads(first)) == (998, ME, ())
     assert (
         lane.proof_url(first) == f"http://127.0.0.1:9/v2/messages/0?transactionHash=0x{'99' * 32}"
     )
     nonce, seal = b"\x42" * 32, b"\x01" * 65
-    attested = burnt(nonce=nonce, reached=(1000).to_bytes(4, "big"), fee=(1).to_bytes(32, "big"))
+    attested = burn_message(
+        nonce=nonce, reached=(1000).to_bytes(4, "big"), fee=(1).to_bytes(32, "big")
+    )
     row = {"message": "0x" + attested.hex(), "attestation": "0x" + seal.hex(), "status": "complete"}
     for wrong in (
         None, {}, {"messages": 7}, {"messages": [None]},
         {"messages": [row | {"status": "pending"}]},
         {"messages": [row | {"attestation": "PENDING"}]},
         {"messages": [row | {"attestation": "0x"}]},
-        {"messages": [row | {"message": "0x" + burnt(2000, nonce=nonce).hex()}]},
-        {"messages": [row | {"message": "0x" + burnt(recipient=b"\x66" * 20, nonce=nonce).hex()}]},
+        {"messages": [row | {"message": "0x" + burn_message(2000, nonce=nonce).hex()}]},
+        {"messages": [row | {"message": "0x" + burn_message(recipient=b"\x66" * 20,
+        nonce=nonce).hex()}]},
     ):  # fmt: skip
         assert lane.proven(first, wrong) is None
     proven = lane.proven(first, {"messages": [row]})
@@ -136,15 +139,15 @@ def test_a_burn_is_found_proven_and_delivered() -> None:
 
 @pytest.mark.parametrize(
     "raw",
-    [b"", burnt()[:-1], burnt(version=bytes(4)), burnt(sender=word(at(9))),
-     burnt(token=word(at(9))), burnt(destination=(3).to_bytes(4, "big"))],
+    [b"", burn_message()[:-1], burn_message(version=bytes(4)), burn_message(sender=word(at(9))),
+     burn_message(token=word(at(9))), burn_message(destination=(3).to_bytes(4, "big"))],
 )  # fmt: skip
-def test_what_is_no_burn_of_this_token(raw: bytes) -> None:
+def test_only_a_burn_of_this_token_is_recognised(raw: bytes) -> None:
     _, lane = lanes()
-    assert lane.sent(OUT, [logged(raw)]) == ()
+    assert lane.sent(OUT, [message_log(raw)]) == ()
 
 
-def test_a_deposit_names_what_arrives_and_who_may_make_calls() -> None:
+def test_a_deposit_states_its_output_amount_and_uses_the_handler_for_calls() -> None:
     lane, _ = lanes()
     assert isinstance(lane, CallingBridge)
     no, yes, six_hours = (number.to_bytes(32, "big") for number in (0, 1, 21_600))
@@ -161,7 +164,7 @@ def test_a_deposit_names_what_arrives_and_who_may_make_calls() -> None:
     assert decode(kinds, calls.data[4:])[1] == word(at(0x13))
 
 
-def test_a_deposit_is_filled_or_given_back() -> None:
+def test_a_deposit_is_filled_or_refunded() -> None:
     lane, _ = lanes()
     kinds = ["bytes32"] * 2 + ["uint256"] * 2 + ["uint32"] * 3 + ["bytes32"] * 2 + ["bytes"]
     me = ME.rjust(32, b"\0")
@@ -180,11 +183,11 @@ def test_a_deposit_is_filled_or_given_back() -> None:
     assert lane.stage(transfer, [b"", b""]) is Stage.SENT
 
 
-def told(kinds: str, *values: object) -> bytes:
+def abi_reply(kinds: str, *values: object) -> bytes:
     return encode(kinds.split(), values)
 
 
-def test_a_public_warp_route_is_trusted_as_the_operator_says() -> None:
+def test_a_public_warp_route_has_the_configured_security_class() -> None:
     rows = {name: {"domain": name, "router": at(name), "mailbox": at(9)} for name in (1, 10)}
     row = {"kind": "hyperlane", "asset": "USDC", "security": "Multisig", "p95_s": 120}
     ends = {str(name): body | {"token": at(name + 100)} for name, body in rows.items()}
@@ -193,8 +196,9 @@ def test_a_public_warp_route_is_trusted_as_the_operator_says() -> None:
     assert lane.verifier != bytes(32)
     quotes = [(at(0), 5), (at(101), 10**9), (at(101), 10**6)]
     sound = [
-        told("uint256", 5), word(at(10)), word(at(1)), word(at(77)),
-        told("(address,uint256)[]", quotes), told("uint256", 10**12), word(at(101)), word(at(110)),
+        abi_reply("uint256", 5), word(at(10)), word(at(1)), word(at(77)),
+        abi_reply("(address,uint256)[]", quotes), abi_reply("uint256", 10**12), word(at(101)),
+        word(at(110)),
     ]  # fmt: skip
     terms = lane.quoted(OUT, sound)
     assert (terms.value, terms.fee_ppm, terms.capacity, terms.fault) == (5, 1000, 10**12, "")
@@ -218,8 +222,8 @@ def test_a_public_warp_route_is_trusted_as_the_operator_says() -> None:
         ("across", {"kind": "acros"}, "is not hyperlane, ccip, across or cctp"),
     ],
 )
-def test_sections_that_are_none(name: str, change: dict[str, Any], said: str) -> None:
-    found = sections()
-    found[name] |= change
+def test_invalid_sections_are_rejected(name: str, change: dict[str, Any], said: str) -> None:
+    tables = sections()
+    tables[name] |= change
     with pytest.raises(ConfigError, match=said):
-        bridges_of(found, bytes(32), "keeper.toml")
+        bridges_of(tables, bytes(32), "keeper.toml")

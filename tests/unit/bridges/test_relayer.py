@@ -1,4 +1,4 @@
-"""The relayer of all kinds of bridges, with origins and chains that do what a test says."""
+"""The relayer that serves every kind of bridge, tested with stub origins and chains."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -28,7 +28,7 @@ KEEPERS = 4
 
 @dataclass
 class Port:
-    """A chain of blocks with a log each, whose contracts give one answer. Nobody knows times."""
+    """A chain with one log per block and one reply to all calls. Block lookups by hash fail."""
 
     id: ChainId
     number: int = 3
@@ -61,7 +61,7 @@ class Port:
 
 
 class Far:
-    """A bridge whose transfers have arrived once the destination answers so."""
+    """A bridge whose transfers have arrived once the destination replies `arrived`."""
 
     name = "far"
 
@@ -73,7 +73,7 @@ class Far:
 
 
 class Messages:
-    """An origin that signs each log; those of even blocks go to one chain, others to another."""
+    """An origin that signs each log. Logs of even blocks go to `AWAY`, and the others to `FAR`."""
 
     def __init__(
         self, start: int = 1, frame: int = HYPERLANE_FRAME, checks: tuple[Call, ...] = ()
@@ -101,13 +101,13 @@ class Messages:
 
     def ready(self) -> tuple[ReadyDelivery, ...]:
         return tuple(
-            ReadyDelivery(name, 0, BridgeCall(one.crossing.destination, BOX, name))
-            for name, one in self.held.items()
+            ReadyDelivery(name, 0, BridgeCall(transfer.crossing.destination, BOX, name))
+            for name, transfer in self.held.items()
         )
 
     def undelivered(self) -> tuple[tuple[Bridge, Transfer], ...]:
         bridge: Any = Far()
-        return tuple((bridge, one) for one in self.held.values())
+        return tuple((bridge, transfer) for transfer in self.held.values())
 
     def frames(self) -> tuple[bytes, ...]:
         return tuple(b"say" + name for name in self.held)
@@ -117,7 +117,7 @@ class Messages:
 
 
 class Env:
-    """A relayer over three chains; what it said, and what it brought when."""
+    """A relayer over three chains. It records its broadcasts and the time of each delivery."""
 
     def __init__(self, *origins: Messages, refused: bool = False) -> None:
         self.said: list[bytes] = []
@@ -142,40 +142,40 @@ class Env:
             await self.relayer.run()
 
 
-async def test_checks_are_asked_at_the_last_block_read_and_a_lie_reads_all_again(
+async def test_checks_use_the_last_block_read_and_a_mismatch_rereads_all_logs(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages(checks=(CHECK,))
     env, home = Env(origin), Messages().watch
 
     def asked() -> list[object]:
-        """Return what was read since last asked, heads left out."""
-        found = [one for one in env.ports[HOME].asked if not isinstance(one, Level)]
+        """Return the reads since the previous call, except reads of the head."""
+        reads = [request for request in env.ports[HOME].asked if not isinstance(request, Level)]
         env.ports[HOME].asked.clear()
-        return found
+        return reads
 
     def all_of(first: int, last: int) -> list[object]:
         return [(home.addresses, first, last, home.topics), (CHECK.to, CHECK.data, last)]
 
     await env.run(1.5)
     assert asked() == all_of(1, 3)
-    said = len(env.said)
+    broadcast_count = len(env.said)
     env.ports[HOME].number, origin.lies = 5, True
     await env.run(1.5)
     assert asked() == all_of(4, 5) + all_of(1, 5)
-    assert (len(env.said), origin.held) == (said, {})
+    assert (len(env.said), origin.held) == (broadcast_count, {})
     origin.lies = False
     await env.run(1.5)
     assert asked() == all_of(1, 5), "and what was read is not read again"
-    assert (len(env.said), origin.held) == (said, {}), "all of it has arrived"
+    assert (len(env.said), origin.held) == (broadcast_count, {}), "all of it has arrived"
 
 
-async def test_a_destination_that_is_down_is_waited_for_once_and_the_others_are_served() -> None:
+async def test_a_down_destination_is_tried_once_and_the_others_are_served() -> None:
     origin = Messages(start=0)
     env = Env(origin)
     (followed,) = env.relayer._origins
     env.ports[HOME].number, env.ports[FAR].down = 9, True
-    with pytest.raises(RemoteFault):  # nobody says when it was sent, and that is all
+    with pytest.raises(RemoteFault):  # only the lookup of the send time fails
         await env.relayer._follow(followed)
     assert env.said == [b"say" + bytes([at]) for at in (0, 2, 4, 6, 8)]
     assert len(env.ports[FAR].asked) == 1, "not for every message"
@@ -186,7 +186,7 @@ async def test_a_destination_that_is_down_is_waited_for_once_and_the_others_are_
     assert set(origin.held) == {bytes([at]) for at in (1, 3, 5, 7, 9)}
 
 
-async def test_what_is_ready_is_brought_while_its_origin_is_down(
+async def test_a_ready_message_is_delivered_while_its_origin_is_down(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages()
@@ -197,7 +197,7 @@ async def test_what_is_ready_is_brought_while_its_origin_is_down(
     assert [send for _, send in env.brought] == [BridgeCall(AWAY, BOX, b"\2")]
 
 
-async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
+async def test_a_delivery_to_a_halted_chain_times_out_and_blocks_no_other_chain(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages(start=0)
@@ -216,7 +216,7 @@ async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
         nursery.start_soon(env.relayer.run)
         await trio.sleep(5.0)
         assert to(FAR) == [(began, bytes([at])) for at in (1, 3, 5)]
-        home.number = 6  # what is sent meanwhile is signed meanwhile
+        home.number = 6  # new messages are still signed
         await trio.sleep(5.0)
         assert env.said[-1] == b"say\6"
         with capture_logs() as logs:
@@ -229,7 +229,7 @@ async def test_a_chain_that_stands_still_takes_its_time_and_holds_up_no_other(
         nursery.cancel_scope.cancel()
 
 
-async def test_what_does_not_arrive_is_said_again_and_brought_ever_more_seldom(
+async def test_an_undelivered_message_is_rebroadcast_and_retried_with_backoff(
     autojump_clock: MockClock,
 ) -> None:
     origin = Messages(start=2)
@@ -241,17 +241,17 @@ async def test_what_does_not_arrive_is_said_again_and_brought_ever_more_seldom(
     assert len(env.said) == 3600 / REBROADCAST_S, "at once, and then every ten seconds"
 
 
-def test_frames_go_to_the_origins_they_are_about() -> None:
-    one, same, other = Messages(), Messages(), Messages(frame=CCIP_FRAME)
-    relayer = Env(one, same, other).relayer
-    one.said, same.said, other.said = Reason.BAD_SIGNATURE, Reason.BAD_SIGNATURE, Reason.DUPLICATE
+def test_frames_are_routed_to_their_origins() -> None:
+    first, same, other = Messages(), Messages(), Messages(frame=CCIP_FRAME)
+    relayer = Env(first, same, other).relayer
+    first.said, same.said, other.said = Reason.BAD_SIGNATURE, Reason.BAD_SIGNATURE, Reason.DUPLICATE
     assert relayer.receive_frame(b"home".ljust(HYPERLANE_FRAME)) is Reason.BAD_SIGNATURE
     assert relayer.receive_frame(b"home".ljust(CCIP_FRAME)) is Reason.DUPLICATE
     assert relayer.receive_frame(b"else".ljust(HYPERLANE_FRAME)) is None, "another operator's"
     assert relayer.receive_frame(b"home".ljust(HYPERLANE_FRAME + 1)) is Reason.MALFORMED
     same.said = None
     assert relayer.receive_frame(b"home".ljust(HYPERLANE_FRAME)) is None, "one of both takes it"
-    for kind in (one, other):
+    for kind in (first, other):
         alone = Env(kind).relayer
         assert {
             alone.receive_frame(b"else".ljust(size)) for size in (HYPERLANE_FRAME, CCIP_FRAME)

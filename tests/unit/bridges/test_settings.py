@@ -1,4 +1,4 @@
-"""`[bridges.*]` of `keeper.toml`: what a route needs, and sections that are none."""
+"""The `[bridges.*]` sections of `keeper.toml`: required keys and rejection of invalid ones."""
 
 import copy
 import itertools
@@ -82,21 +82,21 @@ def test_two_routes_share_a_relayer_or_are_refused() -> None:
     other = section()
     other["asset"], other["chains"]["1"]["first_block"] = "WETH", 3
     other["chains"]["1"]["router"] = word(0x31)
-    mine = section()
-    mine["validators"][0] = other["validators"][0] = ME
-    found = read(usdc=mine, weth=other)
-    assert len(found) == 2
-    here, there = (origin.watch for origin in origins_of(found, KEY))
+    usdc = section()
+    usdc["validators"][0] = other["validators"][0] = ME
+    bridges = read(usdc=usdc, weth=other)
+    assert len(bridges) == 2
+    here, there = (origin.watch for origin in origins_of(bridges, KEY))
     assert (here.chain, here.start, there.chain, there.start) == (1, 3, 10, 0)
-    assert origins_of(found, keccak(b"outsider")) == ()
-    for where, key, value in (
+    assert origins_of(bridges, keccak(b"outsider")) == ()
+    for table, key, value in (
         ("chains", "10", {**other["chains"]["10"], "hook": word(0x66)}),
         ("", "threshold", 2),
     ):
         odd = copy.deepcopy(other)
-        (odd[where] if where else odd)[key] = value
+        (odd[table] if table else odd)[key] = value
         with pytest.raises(ConfigError, match=r"\[bridges.weth\]: it has other"):
-            read(usdc=mine, weth=odd)
+            read(usdc=usdc, weth=odd)
 
 
 def _without(*path: str) -> Callable[[dict[str, Any]], None]:
@@ -139,7 +139,7 @@ def _with(value: object, *path: str) -> Callable[[dict[str, Any]], None]:
         (_with(90, "p50_s"), "at most p95_s"),
     ],
 )
-def test_a_section_that_cannot_be_used_says_why(
+def test_an_invalid_hyperlane_section_names_the_cause(
     change: Callable[[dict[str, Any]], None], said: str
 ) -> None:
     row = section()
@@ -187,25 +187,25 @@ def token() -> dict[str, Any]:
     return tomllib.loads(TOKEN)
 
 
-def test_a_section_of_ccip_is_a_token_on_its_chains() -> None:
-    (found,) = bridges_of({"usdc": token()}, VERIFIER, "keeper.toml")
-    assert isinstance(found, Ccip)
-    here, there = found.deployments
+def test_a_ccip_section_describes_a_token_on_its_chains() -> None:
+    (bridge,) = bridges_of({"usdc": token()}, VERIFIER, "keeper.toml")
+    assert isinstance(bridge, Ccip)
+    here, there = bridge.deployments
     names = ("router", "on_ramp", "off_ramp", "registry", "rmn", "resolver", "verifier")
     for end, first in ((here, 0x41), (there, 0x51)):
-        held = [getattr(end, name) for name in (*names, "token", "pool")]
-        assert held == [bytes([first + place]) * 20 for place in range(9)]
+        addresses = [getattr(end, name) for name in (*names, "token", "pool")]
+        assert addresses == [bytes([first + place]) * 20 for place in range(9)]
     assert (here.selector, here.lock_box, there.lock_box) == (
         5_009_297_550_715_157_269, b"\x4a" * 20, b"",
     )  # fmt: skip
-    committee = found.committee
+    committee = bridge.committee
     assert (committee.tag, committee.threshold) == (b"KEEP", 3)
     assert committee.signers == tuple(bytes([place]) * 20 for place in (1, 2, 3, 4))
-    assert (found.decimals, found.verifier, found.timing.p50_ms) == (6, VERIFIER, 900_000)
-    assert len(found.crossings()) == 2
+    assert (bridge.decimals, bridge.verifier, bridge.timing.p50_ms) == (6, VERIFIER, 900_000)
+    assert len(bridge.crossings()) == 2
 
 
-def test_every_kind_is_a_bridge_and_one_relayer_follows_those_that_a_key_signs_for() -> None:
+def test_a_relayer_follows_only_the_bridges_that_its_key_signs_for() -> None:
     ccip, hyperlane = read(a=token(), b=section())
     assert isinstance(ccip, Ccip)
     assert isinstance(hyperlane, Hyperlane)
@@ -213,12 +213,12 @@ def test_every_kind_is_a_bridge_and_one_relayer_follows_those_that_a_key_signs_f
     routed, signed = section(), token()
     routed["validators"][2] = signed["signers"][1] = ME
     both = origins_of(read(a=signed, b=routed), KEY)
-    assert [(one.watch.chain, one.watch.frame_size, one.watch.start) for one in both] == [
+    assert [(side.watch.chain, side.watch.frame_size, side.watch.start) for side in both] == [
         (1, HYPERLANE_FRAME, 7), (10, HYPERLANE_FRAME, 0), (1, CCIP_FRAME, 0), (10, CCIP_FRAME, 0),
     ]  # fmt: skip
-    assert {one.watch.keepers for one in both} == {4}
-    assert {one.watch.chain for one in origins_of(read(a=token(), b=routed), KEY)} == {1, 10}
-    assert {one.watch.frame_size for one in origins_of(read(a=signed, b=section()), KEY)} == {
+    assert {side.watch.keepers for side in both} == {4}
+    assert {side.watch.chain for side in origins_of(read(a=token(), b=routed), KEY)} == {1, 10}
+    assert {side.watch.frame_size for side in origins_of(read(a=signed, b=section()), KEY)} == {
         CCIP_FRAME
     }
     assert read() == ()
@@ -228,7 +228,7 @@ def test_every_kind_is_a_bridge_and_one_relayer_follows_those_that_a_key_signs_f
         read(a=broken, b=section())
 
 
-def test_a_lane_is_in_one_section() -> None:
+def test_two_sections_cannot_define_the_same_lane() -> None:
     for row in (token(), section()):
         with pytest.raises(ConfigError, match=r"\[bridges.b\]: a section before has the same lane"):
             bridges_of({"a": row, "b": row}, VERIFIER, "keeper.toml")
@@ -264,7 +264,7 @@ def test_a_lane_is_in_one_section() -> None:
         (_with(1201, "p50_s"), "at most p95_s"),
     ],
 )
-def test_a_section_of_ccip_that_cannot_be_used_says_why(
+def test_an_invalid_ccip_section_names_the_cause(
     change: Callable[[dict[str, Any]], None], said: str
 ) -> None:
     row = token()
@@ -273,7 +273,7 @@ def test_a_section_of_ccip_that_cannot_be_used_says_why(
         bridges_of({"usdc": row}, VERIFIER, "keeper.toml")
 
 
-def test_the_page_shows_sections_that_can_be_used() -> None:
+def test_the_documented_sections_are_valid() -> None:
     page = (
         Path(__file__).resolve().parents[3] / "docs" / "how-to/configure-bridges.md"
     ).read_text()
@@ -281,11 +281,11 @@ def test_the_page_shows_sections_that_can_be_used() -> None:
     shown: dict[str, dict[str, Any]] = {}
     numbers = itertools.count(1)
     for text in blocks:
-        found = tomllib.loads(re.sub("0x…", lambda _: word(next(numbers)), text))
-        shown |= found.get("bridges", {})
+        example = tomllib.loads(re.sub("0x…", lambda _: word(next(numbers)), text))
+        shown |= example.get("bridges", {})
     for row in shown.values():
         for key in ("validators", "signers"):
             if key in row:
                 row[key] = [word(place) for place in range(1, len(row[key]) + 1)]
-    kinds = [type(one) for one in bridges_of(shown, VERIFIER, "docs")]
+    kinds = [type(bridge) for bridge in bridges_of(shown, VERIFIER, "docs")]
     assert kinds == [Hyperlane, Across, Cctp, Ccip]

@@ -1,4 +1,4 @@
-"""Shipments: every arrow of their drawing, what is shown of places, and what is kept of them."""
+"""Shipments: state transitions, their effect on inventories, and their storage."""
 
 from dataclasses import replace
 from typing import Any
@@ -39,11 +39,11 @@ BIG = 10**30
 
 
 def shipment(number: int = 1, **changes: Any) -> Shipment:
-    one = Shipment(
+    base = Shipment(
         number.to_bytes(32, "big"), b"task", OUT, ROUTE.address(OUT), ROUTE.verifier, 100, 99,
         BIG, NOW, 60_000, 5, "why",
     )  # fmt: skip
-    return replace(one, **changes)
+    return replace(base, **changes)
 
 
 WANTED = shipment()
@@ -90,7 +90,7 @@ FLYING = shipment(state=ShipmentState.SENT, left_ms=NOW + 1, transfer=SENT)
         (FLYING, ShipmentObservation(final_stage=Stage.RETURNED), SENT, ShipmentState.RETURNED),
     ],
 )
-def test_every_arrow(
+def test_every_state_transition(
     before: Shipment, facts: ShipmentObservation, transfer: Transfer | None, state: ShipmentState
 ) -> None:
     after = advance(before, facts, transfer, NOW + 7)
@@ -105,10 +105,12 @@ def test_every_arrow(
 
 
 def _places(
-    one: Shipment, facts: ShipmentObservation, home: int, away: int
+    tracked: Shipment, facts: ShipmentObservation, home: int, away: int
 ) -> tuple[AssetInventory, AssetInventory]:
-    found = inventories({one.origin: home, one.destination: away}, [one], {one.id: facts}, {})
-    return found[one.origin], found[one.destination]
+    by_place = inventories(
+        {tracked.origin: home, tracked.destination: away}, [tracked], {tracked.id: facts}, {}
+    )
+    return by_place[tracked.origin], by_place[tracked.destination]
 
 
 @pytest.mark.parametrize(
@@ -119,13 +121,13 @@ def _places(
         (FLYING, ShipmentObservation(), 900, 0),
     ],
 )
-def test_nothing_is_in_two_places_while_it_travels(
+def test_an_amount_in_flight_is_counted_once(
     one: Shipment, facts: ShipmentObservation, home: int, away: int
 ) -> None:
     assert _places(one, facts, home, away) == (AssetInventory(900), AssetInventory(0, 99))
 
 
-def test_what_is_written_off_took_what_had_left() -> None:
+def test_a_written_off_shipment_counts_as_spent_only_if_it_was_sent() -> None:
     assert balance_changes(
         replace(FLYING, state=ShipmentState.FORGOTTEN), ShipmentObservation()
     ) == (100, 0)
@@ -135,8 +137,8 @@ def test_what_is_written_off_took_what_had_left() -> None:
 
 
 @pytest.mark.parametrize("reorg", [False, True])
-def test_stocks_and_effects_agree(reorg: bool) -> None:
-    """Available, less what own shipments did, never changes: nobody else does anything here."""
+def test_inventories_agree_with_balance_changes(reorg: bool) -> None:
+    """Without outside transfers, the available amount minus the shipment's effect is constant."""
     arrived = replace(FLYING, state=ShipmentState.ARRIVED, ended_ms=NOW)
     story = [
         (WANTED, ShipmentObservation(), 1_000, 0),
@@ -155,14 +157,14 @@ def test_stocks_and_effects_agree(reorg: bool) -> None:
         (FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), 900, 99),
         (arrived, ShipmentObservation(), 900, 99),
     ]
-    for one, facts, home, away in story:
-        here, there = _places(one, facts, home, away)
-        taken, brought = balance_changes(one, facts)
-        assert (here.available + taken, there.available - brought) == (1_000, 0)
+    for tracked, facts, home, away in story:
+        here, there = _places(tracked, facts, home, away)
+        debited, credited = balance_changes(tracked, facts)
+        assert (here.available + debited, there.available - credited) == (1_000, 0)
         assert there.available + there.in_flight == 99
 
 
-def test_what_arrived_or_came_back_is_counted_once() -> None:
+def test_an_arrived_or_refunded_amount_is_counted_once() -> None:
     assert _places(FLYING, ShipmentObservation(head_stage=Stage.ARRIVED), 900, 99) == (
         AssetInventory(900),
         AssetInventory(99),
@@ -178,7 +180,7 @@ def test_what_arrived_or_came_back_is_counted_once() -> None:
     )
     only = inventories({FLYING.destination: 5}, [FLYING], {}, {FLYING.destination: 3})
     assert only == {FLYING.destination: AssetInventory(5, 99, 3)}, (
-        "a chain that is away hides no other"
+        "an unreachable chain does not hide the others"
     )
 
 
@@ -200,9 +202,9 @@ def _receipt(*bodies: tuple[bytes, int, bytes], good: bool = True) -> Receipt:
 
 
 def test_only_a_transfer_to_the_own_account_counts() -> None:
-    found = transfer_of(WANTED, ROUTE, _receipt((b"\x66" * 20, 7, b""), (ME, 99, b"")), ME)
-    assert found is not None
-    assert (found.amount, found.recipient) == (99, ME)
+    transfer = transfer_of(WANTED, ROUTE, _receipt((b"\x66" * 20, 7, b""), (ME, 99, b"")), ME)
+    assert transfer is not None
+    assert (transfer.amount, transfer.recipient) == (99, ME)
     assert transfer_of(FLYING, ROUTE, None, ME) == SENT
     for receipt in (
         None,
@@ -230,8 +232,8 @@ def test_late_and_wrong_transfers_are_reported() -> None:
     )
 
 
-def test_a_lane_rests_after_what_came_to_nothing() -> None:
-    """What a bridge gives back is there hours later; it would be given ever more meanwhile."""
+def test_a_lane_backs_off_after_a_dropped_or_refunded_shipment() -> None:
+    """A refund takes hours. Without a backoff, the keeper would keep sending meanwhile."""
     dropped = shipment(2, state=ShipmentState.DROPPED, ended_ms=NOW)
     back = shipment(3, state=ShipmentState.RETURNED, ended_ms=NOW)
     done = _arrived(4, 5_000)
@@ -240,7 +242,7 @@ def test_a_lane_rests_after_what_came_to_nothing() -> None:
     assert backoff_until([back, done], OUT) == 0
 
 
-def test_a_shipment_on_disk_is_what_was_written() -> None:
+def test_a_shipment_round_trips_through_the_store() -> None:
     book = ShipmentStore(Store(":memory:"))
     long = replace(
         FLYING, amount=BIG, transfer=replace(SENT, amount=BIG), latency_measured=True, warned=True
@@ -253,7 +255,7 @@ def test_a_shipment_on_disk_is_what_was_written() -> None:
     ]
 
 
-def test_what_is_kept_on_disk_is_bounded() -> None:
+def test_the_number_of_stored_shipments_is_bounded() -> None:
     book = ShipmentStore(Store(":memory:"))
     ended = [
         shipment(at, state=ShipmentState.ARRIVED, decided_ms=at)
@@ -263,9 +265,9 @@ def test_what_is_kept_on_disk_is_bounded() -> None:
     book.put(open_, *ended)
     assert book.prune(20) == 20, "the others may count in a window"
     assert book.prune(NOW) == 30
-    kept = book.all()
-    assert (kept[0], len(kept)) == (open_, RETAINED_SHIPMENTS + 1)
-    assert kept[1].decided_ms == 50
+    remaining = book.all()
+    assert (remaining[0], len(remaining)) == (open_, RETAINED_SHIPMENTS + 1)
+    assert remaining[1].decided_ms == 50
 
 
 def _arrived(number: int, took: int, **changes: Any) -> Shipment:
@@ -275,16 +277,16 @@ def _arrived(number: int, took: int, **changes: Any) -> Shipment:
     )  # fmt: skip
 
 
-def test_a_lane_is_what_was_seen_of_it() -> None:
+def test_a_lanes_latency_and_fee_follow_observed_deliveries() -> None:
     terms = LaneTerms()
     few = [_arrived(at, 90_000) for at in range(MIN_DELIVERIES - 1)]
     lane = current_lane(ROUTE, OUT, terms, lane_history(few, terms, (), NOW))
-    assert (lane.p50_ms, lane.p95_ms, lane.fee_ppm) == (20_000, 60_000, 0), "too few to say so"
+    assert (lane.p50_ms, lane.p95_ms, lane.fee_ppm) == (20_000, 60_000, 0), "too few deliveries"
     seen = lane_history([*few, _arrived(99, 90_000)], terms, (), NOW)
     lane = current_lane(ROUTE, OUT, terms, seen)
     assert (lane.p50_ms, lane.p95_ms, lane.fee_ppm) == (90_000, 90_000, 10_000)
     assert current_lane(ROUTE, OUT, LaneTerms(fee_ppm=20_000), seen).fee_ppm == 20_000, (
-        "never below asked"
+        "never below the quoted fee"
     )
     fixed = LaneTerms(fee_fixed=1)
     assert (

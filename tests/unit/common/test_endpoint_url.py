@@ -34,8 +34,8 @@ def test_no_message_shows_the_secret(url):
     texts = [redact_url(url)]
     for make in (parse, connect):
         try:
-            made = make(url)
-            texts += made.name, repr(made)
+            endpoint = make(url)
+            texts += endpoint.name, repr(endpoint)
         except ConfigError as error:
             texts.append(str(error))
     assert "secretkey" not in " ".join(texts).lower()

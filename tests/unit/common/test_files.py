@@ -114,10 +114,10 @@ def test_valid_json_round_trips(tmp_path: Path, value: object) -> None:
     deepest: object = value
     for _ in range(MAX_DEPTH - 2):
         deepest = [deepest]
-    for one in (value, deepest):
+    for document in (value, deepest):
         for ascii_only in (True, False):
-            (tmp_path / "it").write_text(json.dumps(one, ensure_ascii=ascii_only))
-            assert read_json(tmp_path / "it") == one
+            (tmp_path / "it").write_text(json.dumps(document, ensure_ascii=ascii_only))
+            assert read_json(tmp_path / "it") == document
     (tmp_path / "it").write_bytes(b"\xff")
     with pytest.raises(ConfigError):
         read_json(tmp_path / "it")

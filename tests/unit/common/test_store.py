@@ -115,8 +115,8 @@ def test_version_changes_after_a_write_by_any_connection(tmp_path: Path) -> None
         seen = {store.version()}
         assert store.read("SELECT count(*) FROM tallies")
         assert {store.version()} == seen
-        for one in (store, other, store):
-            with one.cached() as rows:
+        for writer in (store, other, store):
+            with writer.cached() as rows:
                 rows.execute("UPDATE tallies SET value = value + 1")
             assert store.version() not in seen
             seen.add(store.version())

@@ -1,4 +1,4 @@
-"""A plan reduces every position by the same least share that reaches a health, or is none."""
+"""A plan reduces all positions by the smallest common share that reaches the target health."""
 
 from dataclasses import replace
 
@@ -46,8 +46,8 @@ def perp(chain: int, market: bytes, size: int) -> Leg:
     return Leg(at, VENUES[at], market, LegKind.PERP, size, -size * PRICES[market] // unit)
 
 
-def without(leg: Leg, size: int) -> Leg:
-    """Return a position after so much of it was closed at the mark, the fee paid."""
+def after_closing(leg: Leg, size: int) -> Leg:
+    """Return the position after closing `size` at the mark price and paying the fee."""
     part = size if leg.size > 0 else -size
     worth = part * PRICES[leg.market] // 10**10
     fee = ceil_div(ceil_div(size * PRICES[leg.market], 10**10) * 500, PPM)
@@ -78,7 +78,7 @@ def test_the_smallest_share_of_every_position_reaches_the_target(
     reduction = planned(legs, health_ppm)
     positions = reducible_positions(NETWORK, legs)
     if reduction is None:
-        closed = [without(leg, abs(leg.size)) if leg in positions else leg for leg in legs]
+        closed = [after_closing(leg, abs(leg.size)) if leg in positions else leg for leg in legs]
         margin = ENGINE.margin(ENGINE.rows(closed))
         assert not margin.healthy or margin.health_ppm < health_ppm
         return
@@ -88,7 +88,7 @@ def test_the_smallest_share_of_every_position_reaches_the_target(
         assert 0 < size <= abs(leg.size)
     if reduction.closes:
         assert reduction.before.health_ppm < health_ppm or not reduction.before.healthy
-        # the same share of each: what one share more would close is within one unit of the largest
+        # Every position is reduced by the same share, up to one unit of rounding.
         shares = [(size - 1) * PPM // abs(leg.size) for leg, size in reduction.closes]
         assert all(
             (size - 1) * PPM < (max(shares) + 1) * abs(leg.size) for leg, size in reduction.closes
@@ -103,7 +103,7 @@ def test_a_hedged_pair_stays_hedged() -> None:
     assert (long.chain, short.chain) == (1, 2)
     assert 0 < closes_long == closes_short < 100 * E8
     less = closes_long - 100 * E8 // PPM  # a smaller share would not do
-    margin = ENGINE.margin(ENGINE.rows([legs[0], *(without(leg, less) for leg in legs[1:])]))
+    margin = ENGINE.margin(ENGINE.rows([legs[0], *(after_closing(leg, less) for leg in legs[1:])]))
     assert margin.health_ppm < 2 * PPM <= reduction.after.health_ppm
 
 
@@ -119,7 +119,7 @@ def test_an_account_that_is_healthy_closes_nothing() -> None:
     assert reduction.before == reduction.after
 
 
-def test_only_venues_beside_an_escrow_are_reduced() -> None:
+def test_only_venues_on_a_chain_with_an_escrow_are_reduced() -> None:
     outsider = replace(perp(1, ETH, E8), venue=b"\x77" * 20)
     alone = replace(NETWORK, chains=(replace(NETWORK.chains[0], contracts=()), *NETWORK.chains[1:]))
     legs = [perp(1, BTC, E8), perp(2, ETH, E8), outsider, cash(5)]

@@ -1,4 +1,4 @@
-"""The time that an account's health holds, by the margin model's own numbers."""
+"""How long an account stays above a health floor, according to the margin model."""
 
 import pytest
 

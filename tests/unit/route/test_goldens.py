@@ -30,48 +30,48 @@ from tests.support import route_markets
     ],
 )
 def test_published_examples(problem: Problem, printed: str) -> None:
-    found = solve(problem)
+    solution = solve(problem)
     digits = len(printed.split(".")[1])
-    assert f"{found.value:.{digits}f}" == printed
-    assert abs(found.gap) <= OPTIMALITY_GAP
-    assert found.shortfall <= 1e-6
+    assert f"{solution.value:.{digits}f}" == printed
+    assert abs(solution.gap) <= OPTIMALITY_GAP
+    assert solution.shortfall <= 1e-6
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_dual_gap_on_pools(seed: int) -> None:
-    found = solve_dual(market_of(route_markets.network(300 * (seed + 1), 20 + 10 * seed, seed)))
-    assert abs(found.gap) <= OPTIMALITY_GAP
-    assert found.shortfall <= 1e-6
+    solution = solve_dual(market_of(route_markets.network(300 * (seed + 1), 20 + 10 * seed, seed)))
+    assert abs(solution.gap) <= OPTIMALITY_GAP
+    assert solution.shortfall <= 1e-6
 
 
 def test_hundred_bridged_networks_equal_clarabel() -> None:
     duals = 0
     for seed in range(100):
         problem = route_markets.bridged(seed)
-        found, other = solve(problem), solve_conic(market_of(problem))
+        solution, other = solve(problem), solve_conic(market_of(problem))
         if abs(other.gap) > OPTIMALITY_GAP:  # Clarabel stalled short of its own tolerance
             other = solve_conic(market_of(problem), REGULARISATIONS[1])
-        assert found.value == pytest.approx(other.value, rel=1e-6, abs=1e-9), seed
-        assert abs(found.gap) <= OPTIMALITY_GAP, seed
-        duals += found.solver == "dual"
+        assert solution.value == pytest.approx(other.value, rel=1e-6, abs=1e-9), seed
+        assert abs(solution.gap) <= OPTIMALITY_GAP, seed
+        duals += solution.solver == "dual"
     assert duals >= 20
 
 
 def test_a_mixture_of_trades_is_better_than_each() -> None:
     market = market_of(route_markets.bridged(66))
-    rough = [solve_conic(market, one) for one in REGULARISATIONS]
-    mixed = blend(market, [one.flows for one in (*rough, solve_dual(market))])
+    rough = [solve_conic(market, regularisation) for regularisation in REGULARISATIONS]
+    mixed = blend(market, [candidate.flows for candidate in (*rough, solve_dual(market))])
     assert mixed is not None
-    tight = min(rough, key=lambda one: one.bound)
-    found = evaluate(market, tight.prices, tight.loads, mixed, "conic")
-    assert found.shortfall <= 1e-9
-    assert found.value > max(one.value for one in rough)
+    tight = min(rough, key=lambda candidate: candidate.bound)
+    solution = evaluate(market, tight.prices, tight.loads, mixed, "conic")
+    assert solution.shortfall <= 1e-9
+    assert solution.value > max(candidate.value for candidate in rough)
     nothing = tuple(np.zeros(bank.tokens.shape) for bank in market.batches)
     assert blend(market, [nothing]) is not None
     alone = blend(market, [nothing, mixed])
     assert alone is not None
     again = evaluate(market, tight.prices, tight.loads, alone, "conic")
-    assert again.value == pytest.approx(found.value, rel=1e-9)
+    assert again.value == pytest.approx(solution.value, rel=1e-9)
 
 
 def test_the_conic_router_retries_with_another_regularisation(
@@ -106,13 +106,13 @@ def test_tick_ranges_meet_the_target_price() -> None:
     assert -got[1] == pytest.approx(paid, rel=1e-12)
 
 
-def test_one_range_without_ends_is_a_product() -> None:
+def test_an_unbounded_range_equals_a_constant_product_pool() -> None:
     wide = ConcentratedPool((0, 1), 4.0, (Range(1e-12, 1e12, 1000.0),), 0.997)
     same = ConstantProduct((0, 1), (500.0, 2000.0), 0.997)
     prices = (3.0, 1.0)
-    one, two = (market_of(arbitrage(prices, (pool,))) for pool in (wide, same))
+    ranged, product = (market_of(arbitrage(prices, (pool,))) for pool in (wide, same))
     first, second = (
-        market.net(market.respond(market.worth, market.limits)) for market in (one, two)
+        market.net(market.respond(market.worth, market.limits)) for market in (ranged, product)
     )
     assert first == pytest.approx(second, rel=1e-5)
     assert first[0] < 0 < first[1]
@@ -126,8 +126,8 @@ def test_a_true_bound_passes_and_wrong_ones_do_not() -> None:
         if isinstance(pool, ConstantProduct)
     )
     problem = replace(raw, pools=pools, holdings=tuple(amount * 1e6 for amount in raw.holdings))
-    found = solve(problem)
-    sealed = certify(problem, found, int(found.value))
+    solution = solve(problem)
+    sealed = certify(problem, solution, int(solution.value))
     assert check_bound(problem, sealed, 1000) is None
     wrong = [
         replace(sealed, bound=sealed.bound - 10),

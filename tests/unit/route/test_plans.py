@@ -23,22 +23,22 @@ HERE = f"{START.chain}:USDC"
 Plan = dict[str, Any]
 
 
-def asked() -> Quote:
+def sample_quote() -> Quote:
     target = END._replace(asset=small_graph().swaps[0].assets[1])
     return quote(small_graph(), RouteRequest(START, target, AMOUNT, 600_000, ((b"\x07" * 32, 5),)))
 
 
-def planned() -> Plan:
-    return plan_to_json(plan_of(small_graph(), asked()))
+def sample_plan() -> Plan:
+    return plan_to_json(plan_of(small_graph(), sample_quote()))
 
 
 def test_a_plan_round_trips_through_json() -> None:
-    found = asked()
-    plan = read_plan(json.loads(json.dumps(planned())), "plan")
-    assert plan == plan_of(small_graph(), found)
-    assert quote_of(small_graph(), plan) == replace(found, solver="")
-    assert found.hops
-    assert found.certificate.loads
+    route = sample_quote()
+    plan = read_plan(json.loads(json.dumps(sample_plan())), "plan")
+    assert plan == plan_of(small_graph(), route)
+    assert quote_of(small_graph(), plan) == replace(route, solver="")
+    assert route.hops
+    assert route.certificate.loads
 
 
 def test_the_graphs_of_author_and_reader_may_have_different_places(tmp_path: Path) -> None:
@@ -46,10 +46,12 @@ def test_the_graphs_of_author_and_reader_may_have_different_places(tmp_path: Pat
     graph = small_graph()
     away = replace(graph.lanes[1], bridge=b"\x77" * 20, destination=ChainId(0))
     wide = replace(graph, lanes=(*graph.lanes, away))
-    plan = plan_to_json(plan_of(wide, quote(wide, asked().request)))
-    assert plan["certificate"]["prices"].keys() - planned()["certificate"]["prices"] == {"0:USDC"}
+    plan = plan_to_json(plan_of(wide, quote(wide, sample_quote().request)))
+    assert plan["certificate"]["prices"].keys() - sample_plan()["certificate"]["prices"] == {
+        "0:USDC"
+    }
     assert check(tmp_path, plan, graph).exit_code == 0
-    short = check(tmp_path, planned(), wide)
+    short = check(tmp_path, sample_plan(), wide)
     assert isinstance(short.exception, ConfigError)
     assert "no price for 0:USDC" in str(short.exception)
 
@@ -70,7 +72,7 @@ def check(folder: Path, plan: Plan, graph: Graph, *options: str) -> Result:
 
 
 def test_a_sound_plan_passes(tmp_path: Path) -> None:
-    plan = planned()
+    plan = sample_plan()
     done = check(tmp_path, plan, small_graph(), "--json")
     assert (done.exit_code, json.loads(done.stdout)["check"]) == (0, "ok")
     assert "no plan delivers over" in check(tmp_path, plan, small_graph()).output
@@ -83,7 +85,9 @@ def bound(plan: Plan, by: int, of: int) -> None:
 def test_the_exclusions_of_a_request_are_shown(tmp_path: Path) -> None:
     """The bound holds only for the request: a plan that excludes a lane is optimal without it."""
     graph = small_graph()
-    without = quote(graph, replace(asked().request, exclude=frozenset({graph.lanes[1].bridge})))
+    without = quote(
+        graph, replace(sample_quote().request, exclude=frozenset({graph.lanes[1].bridge}))
+    )
     plan = plan_to_json(plan_of(graph, without))
     output = " ".join(check(tmp_path, plan, graph).output.split())
     for expected in ("ok", "not over 0x0202", "600000 ms", "5 behind 0x0707"):
@@ -92,9 +96,9 @@ def test_the_exclusions_of_a_request_are_shown(tmp_path: Path) -> None:
 
 
 def changed(plan: Plan, change: Callable[[Plan], Any]) -> Plan:
-    made: Plan = json.loads(json.dumps(plan))
-    change(made)
-    return made
+    altered: Plan = json.loads(json.dumps(plan))
+    change(altered)
+    return altered
 
 
 @pytest.mark.parametrize(
@@ -116,28 +120,28 @@ def changed(plan: Plan, change: Callable[[Plan], Any]) -> Plan:
 def test_a_plan_with_a_false_claim_is_rejected(
     tmp_path: Path, change: Callable[[Plan], Any], why: str
 ) -> None:
-    done = check(tmp_path, changed(planned(), change), small_graph())
+    done = check(tmp_path, changed(sample_plan(), change), small_graph())
     assert done.exit_code == 1, done.output
     assert why in " ".join(done.output.split()), done.output
 
 
 def test_a_plan_is_checked_against_the_readers_graph(tmp_path: Path) -> None:
-    graph, plan = small_graph(), planned()
-    expensive = replace(graph, lanes=tuple(replace(one, fee_ppm=9_000) for one in graph.lanes))
+    graph, plan = small_graph(), sample_plan()
+    expensive = replace(graph, lanes=tuple(replace(lane, fee_ppm=9_000) for lane in graph.lanes))
     done = check(tmp_path, plan, expensive)
     assert (done.exit_code, done.exception and type(done.exception)) == (1, SystemExit)
     bare = check(tmp_path, plan, replace(graph, lanes=()))
     assert isinstance(bare.exception, ConfigError)
     assert "no way through" in str(bare.exception)
     slow = replace(
-        graph, lanes=tuple(replace(one, p95_ms=max(one.p95_ms, 600_000)) for one in graph.lanes)
+        graph, lanes=tuple(replace(lane, p95_ms=max(lane.p95_ms, 600_000)) for lane in graph.lanes)
     )
-    swaps = replace(slow, swaps=tuple(replace(one, latency_ms=1) for one in graph.swaps))
+    swaps = replace(slow, swaps=tuple(replace(swap, latency_ms=1) for swap in graph.swaps))
     assert check(tmp_path, plan, slow).exit_code == 0, "times are the reader's own"
     assert "past its deadline" in check(tmp_path, plan, swaps).output
 
 
-def sealed(**fields: Any) -> Callable[[Plan], Any]:
+def change_certificate(**fields: Any) -> Callable[[Plan], Any]:
     return lambda plan: plan["certificate"].update(fields)
 
 
@@ -161,20 +165,20 @@ MANY = {f"{chain}:USDC": "1" for chain in range(5_000)}
         lambda plan: plan.update(hops={"0": plan["hops"][0]}),
         lambda plan: plan.update(extra=1),
         lambda plan: plan.update(delivered=1 << 256),
-        sealed(bound=float("inf")),
-        sealed(bound=True),
-        sealed(bound=0),
-        sealed(extra=1),
-        sealed(prices=[float("inf")]),
-        sealed(prices={"1:USDC": float("inf")}),
-        sealed(prices={"1:USDC": "9" * 5_000}),
-        sealed(prices={"1:USDC": 5}),
-        sealed(prices={"1:USDC": "5", "01:USDC": "6"}),
-        sealed(prices=MANY),
-        sealed(loads={}),
-        sealed(loads={"0x" + "08" * 32: "5"}),
-        sealed(loads={"0x07": "5"}),
-        sealed(loads={"07" * 32: "5", "0x" + "07" * 32: "6"}),
+        change_certificate(bound=float("inf")),
+        change_certificate(bound=True),
+        change_certificate(bound=0),
+        change_certificate(extra=1),
+        change_certificate(prices=[float("inf")]),
+        change_certificate(prices={"1:USDC": float("inf")}),
+        change_certificate(prices={"1:USDC": "9" * 5_000}),
+        change_certificate(prices={"1:USDC": 5}),
+        change_certificate(prices={"1:USDC": "5", "01:USDC": "6"}),
+        change_certificate(prices=MANY),
+        change_certificate(loads={}),
+        change_certificate(loads={"0x" + "08" * 32: "5"}),
+        change_certificate(loads={"0x07": "5"}),
+        change_certificate(loads={"07" * 32: "5", "0x" + "07" * 32: "6"}),
         request(amount=-1),
         request(amount=0),
         request(to=f"{START.chain}:USDC"),
@@ -191,9 +195,9 @@ MANY = {f"{chain}:USDC": "1" for chain in range(5_000)}
     ids=range(32),
 )
 def test_a_malformed_plan_raises_config_error(change: Callable[[Plan], Any]) -> None:
-    assert plan_to_json(read_plan(planned(), "plan")) == planned()  # the control
+    assert plan_to_json(read_plan(sample_plan(), "plan")) == sample_plan()  # the control
     with pytest.raises(ConfigError, match="cannot read the plan"):
-        read_plan(changed(planned(), change), "plan")
+        read_plan(changed(sample_plan(), change), "plan")
 
 
 @pytest.mark.parametrize(
@@ -202,7 +206,7 @@ def test_a_malformed_plan_raises_config_error(change: Callable[[Plan], Any]) -> 
     ids=range(8),
 )
 def test_a_malformed_plan_file_raises_config_error(tmp_path: Path, text: str) -> None:
-    paths = write(tmp_path, planned(), small_graph())
+    paths = write(tmp_path, sample_plan(), small_graph())
     Path(paths[0]).write_text(text)
     done = CliRunner().invoke(app, ["check", paths[0], "--graph", paths[1]])
     assert isinstance(done.exception, ConfigError)

@@ -50,27 +50,29 @@ def test_a_larger_swap_returns_more_at_a_worse_price(
     seed: int, amount: int, more: int, down: bool
 ) -> None:
     book = tick_book(seed)
-    one, two = sell(book, amount, down), sell(book, amount + more, down)
-    assert 0 <= one.amount_out <= two.amount_out
-    assert one.amount_in <= amount
-    if one.amount_in == amount and two.amount_in == amount + more:
-        # the last unit never sells better than the mean, but for the few units of rounding
-        assert (two.amount_out - one.amount_out - 3) * amount <= (one.amount_out + 3) * more
+    smaller, larger = sell(book, amount, down), sell(book, amount + more, down)
+    assert 0 <= smaller.amount_out <= larger.amount_out
+    assert smaller.amount_in <= amount
+    if smaller.amount_in == amount and larger.amount_in == amount + more:
+        # The marginal price never beats the average price, except for a few units of rounding.
+        assert (larger.amount_out - smaller.amount_out - 3) * amount <= (
+            smaller.amount_out + 3
+        ) * more
 
 
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 30), st.integers(31, 60), st.integers(10**6, 10**24))
 def test_a_quote_over_tick_pools_is_exact_and_bounded(seed: int, other: int, amount: int) -> None:
     graph = Graph((tick_swap(1, seed), tick_swap(2, other)))
-    found = quote(graph, RouteRequest(START, BACK, amount))
-    assert check_quote(graph, found.request, found, 10**9) is None
-    assert found.delivered == sum(output_for(hop.edge, hop.amount) for hop in found.hops)
-    assert found.delivered <= found.certificate.bound
+    route = quote(graph, RouteRequest(START, BACK, amount))
+    assert check_quote(graph, route.request, route, 10**9) is None
+    assert route.delivered == sum(output_for(hop.edge, hop.amount) for hop in route.hops)
+    assert route.delivered <= route.certificate.bound
     alone = max(output_for(edges_of(swap)[0], amount) for swap in graph.swaps)
-    assert found.delivered * 1001 >= alone * 1000  # and not worse than either pool
+    assert route.delivered * 1001 >= alone * 1000  # and not worse than either pool
 
 
-def test_states_no_pool_can_be_in_are_refused() -> None:
+def test_impossible_pool_states_are_refused() -> None:
     book = tick_book(1)
     (first, net), *rest = book.initialized_ticks
     for change in (

@@ -1,4 +1,4 @@
-"""A deployer's transactions over a provider that has enough of us now and then."""
+"""Sending a deployer's transactions in batches, also through a rate-limited provider."""
 
 import runpy
 import sys
@@ -22,7 +22,7 @@ GWEI, KEY, TO = 10**9, b"\x01" * 32, b"\x02" * 20
 
 
 class Provider:
-    """It mines after twelve seconds, and refuses every third request."""
+    """A provider that mines after twelve seconds and refuses every third request."""
 
     name = "provider"
 
@@ -48,10 +48,12 @@ class Provider:
         return [{"status": "0x1", "gasUsed": "0x1", "blockNumber": "0x9"} for _ in requests]
 
 
-async def test_a_deployment_waits_patiently(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_deployment_survives_rate_limits_and_polls_sparingly(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     provider = Provider()
     sent = await broadcast(provider, ["0x01", "0x02"])
-    assert [one.succeeded for one in sent] == [True, True]
+    assert [call.succeeded for call in sent] == [True, True]
     assert provider.asked < 50
 
 
@@ -72,8 +74,10 @@ class Anvil:
 
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         if requests[0][0] == "eth_sendRawTransaction":
-            held, self.held = self.held, True
-            return [RpcError(self.name, -32003, "already imported") if held else self.transaction]
+            duplicate, self.held = self.held, True
+            return [
+                RpcError(self.name, -32003, "already imported") if duplicate else self.transaction
+            ]
         status = "0x0" if self.output else "0x1"
         receipt = {"status": status, "gasUsed": "0x5208", "blockNumber": "0x10"}
         return [receipt if self.mined and self.held else None]
@@ -112,7 +116,7 @@ async def test_a_batch_has_gas_margins_and_ends_before_the_first_call_that_rever
     ready = await BatchSender(Estimator(), 1, b"\x01" * 32)._estimate_independent(
         [call, call, reverting, call]
     )
-    assert [one.gas for one in ready] == [125_000, 200_000]
+    assert [estimated.gas for estimated in ready] == [125_000, 200_000]
 
 
 class Node(Estimator):
@@ -169,7 +173,7 @@ async def test_a_call_waits_for_the_creation_of_its_contract(autojump_clock):
     with pytest.raises(LocalError, match="the gas of call 3 before"):
         await sender.sign(calls)
     assert len(await sender.send(*calls)) == 3
-    sent = [[(one["nonce"], one["gas"]) for one in batch] for batch in node.batches]
+    sent = [[(tx["nonce"], tx["gas"]) for tx in batch] for batch in node.batches]
     assert sent == [[(17, 125_000), (18, 125_000)], [(19, 125_000)]]
 
 

@@ -1,4 +1,4 @@
-"""An owner's verbs over endpoints that lag, time out and refuse: nothing is sent twice."""
+"""Commands send nothing twice, even if endpoints lag, time out or refuse."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,17 +22,18 @@ REF = BlockRef(CHAIN, BlockNumber(9), bytes(32))
 APPROVE, DEPOSIT = BatchCall(b"\x01" * 20, b"approve"), BatchCall(b"\x02" * 20, b"deposit")
 
 
-class Ledger:
-    """A chain that mines what reaches it, over endpoints that answer as a test says."""
+class FaultyChain:
+    """A chain that mines every submitted transaction, with endpoint faults that a test sets."""
 
     id = CHAIN
 
     def __init__(self) -> None:
         self.pool: list[bytes] = []
         self.faults: list[RemoteFault | None] = []
-        """What becomes of each transaction that is sent; one without a fault arrives."""
+        """The fault of each submission, in order. A transaction without a fault reaches the pool.
+        """
         self.arrives = False
-        """Whether the others arrive all the same."""
+        """Whether a transaction reaches the pool despite its fault."""
         self.disagree = 0
         self.mines = True
         self.now = MINED_S
@@ -84,27 +85,27 @@ class Ledger:
 
 
 @pytest.fixture
-def ledger() -> Ledger:
-    return Ledger()
+def ledger() -> FaultyChain:
+    return FaultyChain()
 
 
 @pytest.fixture
-def owner(ledger: Ledger, tmp_path: Path) -> CliSender:
+def owner(ledger: FaultyChain, tmp_path: Path) -> CliSender:
     notes = PendingTransactions(tmp_path / "under-way.json")
     return CliSender(cast(Any, ledger), Signer(b"\x07" * 32), notes, lambda _: None)
 
 
 async def test_endpoints_that_differ_briefly_do_not_abort_a_command(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.disagree = 3
     assert len(await owner.send([APPROVE, DEPOSIT])) == 2
 
 
-async def test_what_nobody_answered_for_is_not_signed_anew(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+async def test_a_transaction_whose_submission_timed_out_is_not_signed_again(
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
-    """The endpoint took it, and its answer was lost."""
+    """The endpoint accepted the transaction, but its response was lost."""
     ledger.arrives = True
     ledger.faults = [RemoteFault("endpoints", Reason.ENDPOINT_DOWN, "no answer within 10 s")]
     with pytest.raises(RemoteFault):
@@ -114,7 +115,7 @@ async def test_what_nobody_answered_for_is_not_signed_anew(
 
 
 async def test_after_a_refusal_the_rest_follows_without_a_gap(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.faults = [None, RemoteFault("endpoints", Reason.TX_REFUSED, "insufficient funds")]
     with pytest.raises(RemoteFault):
@@ -124,7 +125,7 @@ async def test_after_a_refusal_the_rest_follows_without_a_gap(
 
 
 async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
     with pytest.raises(LocalError, match="not mined"):
@@ -133,13 +134,13 @@ async def test_a_transaction_that_is_not_mined_yet_is_waited_for(
     await owner.send([DEPOSIT])
     assert len(ledger.pool) == 1
     await owner.send([DEPOSIT])
-    assert len(ledger.pool) == 2, "the same again is another one, once the first has ended"
+    assert len(ledger.pool) == 2, "a repeat after completion is a new transaction"
 
 
 @pytest.mark.parametrize(("later_s", "sent"), [(60, 2), (REPORT_S - 1, 2), (REPORT_S, 4)])
 async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_again(
     owner: CliSender,
-    ledger: Ledger,
+    ledger: FaultyChain,
     autojump_clock: trio.testing.MockClock,
     later_s: int,
     sent: int,
@@ -158,7 +159,7 @@ async def test_an_interrupted_command_is_reported_for_an_hour_and_then_sent_agai
 
 
 async def test_an_approval_that_another_command_has_used_is_sent_anew(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines = False
     with trio.move_on_after(5):
@@ -171,7 +172,7 @@ async def test_an_approval_that_another_command_has_used_is_sent_anew(
 
 
 async def test_a_dependent_call_is_estimated_once_its_approval_is_mined(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines, ledger.refused, ledger.gas = False, {DEPOSIT.data}, 1_000_000
     async with trio.open_nursery() as nursery:
@@ -183,7 +184,7 @@ async def test_a_dependent_call_is_estimated_once_its_approval_is_mined(
 
 
 async def test_a_nonce_that_a_keeper_took_first_is_read_again(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "replacement underpriced")]
     await owner.send([DEPOSIT])
@@ -191,7 +192,7 @@ async def test_a_nonce_that_a_keeper_took_first_is_read_again(
 
 
 async def test_a_transaction_that_a_keeper_replaced_is_reported_and_forgotten(
-    owner: CliSender, ledger: Ledger, autojump_clock: trio.testing.MockClock
+    owner: CliSender, ledger: FaultyChain, autojump_clock: trio.testing.MockClock
 ) -> None:
     ledger.mines, ledger.mined_nonce = False, 1
     with pytest.raises(LocalError, match="used nonce 0"):

@@ -1,4 +1,4 @@
-"""The pure rules of execution: fees, decisions, arrows of the ledger, modes, promises, profit."""
+"""Transaction rules: fees, pruning, decisions, ledger transitions, modes and profit."""
 
 from dataclasses import replace
 from typing import Any, cast
@@ -65,12 +65,12 @@ def facts(**changes: object) -> lifecycle.ChainObservation:
 # fees ------------------------------------------------------------------------------------------
 
 
-def test_a_cheap_chain_is_paid_its_own_price() -> None:
+def test_fees_on_a_cheap_chain_follow_its_market() -> None:
     """Base in August 2026: 0.005 gwei and a tip of 0.001; the first release paid 1 gwei more."""
     market = Fees(Wei(5_000_000), Wei(1_000_000))
     assert fees.first_offer(RULES, market) == FeeOffer(Wei(1_000_000), Wei(11_000_000))
     assert fees.first_offer(RULES, Fees(Wei(7), Wei(0))).tip == 1, (
-        "what offers none is kept by nobody"
+        "nodes drop a transaction without a tip"
     )
     rollup = replace(market, data=Wei(10**12))
     cap = 100_000 * 11_000_000
@@ -102,7 +102,7 @@ def test_an_offer_never_costs_more_than_its_cap(base: int, gas: int, cap: int) -
         assert offer.max_fee >= base + offer.tip, "it can be mined now"
 
 
-def test_a_schedule_that_nodes_refuse_is_refused() -> None:
+def test_an_invalid_fee_schedule_is_rejected() -> None:
     for changes in ({"bump_ppm": 1_100_000}, {"replace_after": 0}, {"gas_ppm": 999_999}):
         with pytest.raises(ValueError, match=r"."):
             Schedule(**changes)  # type: ignore[arg-type]  # fields by name
@@ -111,8 +111,8 @@ def test_a_schedule_that_nodes_refuse_is_refused() -> None:
 # forgetting ------------------------------------------------------------------------------------
 
 
-def finished(ledger: TransactionLedger, number: int, at: int, deadline: int) -> bytes:
-    """Write a whole life of a task, and return its key."""
+def store_finished_task(ledger: TransactionLedger, number: int, at: int, deadline: int) -> bytes:
+    """Store a task with all states up to final, and return its key."""
     key = number.to_bytes(4, "big")
     done = replace(FIRST, hash=key * 8)
     seen = receipt(done, block=number)
@@ -128,14 +128,14 @@ def finished(ledger: TransactionLedger, number: int, at: int, deadline: int) -> 
     return key
 
 
-def test_a_ledger_forgets_what_is_long_over() -> None:
+def test_the_ledger_prunes_old_finished_tasks() -> None:
     store = Store(":memory:")
     ledger = TransactionLedger(store)
     ledger.apply([NewTask(INTENT)], 0)  # stays open
-    distant = finished(ledger, 0, 0, deadline=10**6)
-    first = finished(ledger, 1, 0, deadline=20)
+    distant = store_finished_task(ledger, 0, 0, deadline=10**6)
+    first = store_finished_task(ledger, 1, 0, deadline=20)
     for hour in range(2, 400):
-        finished(ledger, hour, hour * 3600, deadline=hour + 20)
+        store_finished_task(ledger, hour, hour * 3600, deadline=hour + 20)
     assert ledger.task(first) is None
     assert ledger.task(INTENT.key) is not None
     assert ledger.task(distant) is not None, "the same intent again would be done again"
@@ -146,58 +146,58 @@ def test_a_ledger_forgets_what_is_long_over() -> None:
 
 
 NOW = 1_800_000_000
-"""Unix seconds, as the deadlines of all errands are."""
+"""Unix seconds, the unit of task deadlines."""
 
 
-def hourly(ledger: TransactionLedger, first: int, last: int) -> None:
-    """Let a keeper send a transaction an hour."""
+def store_hourly_tasks(ledger: TransactionLedger, first: int, last: int) -> None:
+    """Store one finished transaction per hour."""
     for hour in range(first, last):
-        finished(ledger, hour, NOW + hour * 3600, deadline=NOW + hour * 3600 + 600)
+        store_finished_task(ledger, hour, NOW + hour * 3600, deadline=NOW + hour * 3600 + 600)
 
 
-def test_a_ledger_forgets_by_the_clock_too_and_knows_what_all_of_it_cost() -> None:
+def test_tasks_with_time_deadlines_are_pruned_and_fee_totals_are_kept() -> None:
     store = Store(":memory:")
     ledger = TransactionLedger(store)
-    hourly(ledger, 0, 400)
-    (held,) = store.read("SELECT COUNT(*) FROM tx_task")[0]
-    assert held <= RETENTION_S // 3600 + 4
+    store_hourly_tasks(ledger, 0, 400)
+    (task_count,) = store.read("SELECT COUNT(*) FROM tx_task")[0]
+    assert task_count <= RETENTION_S // 3600 + 4
     paid = -(-receipt().fee // GWEI)
     assert ledger.fees() == {CHAIN: (400, 400 * paid)}
 
 
-def test_a_task_that_somebody_asks_for_is_not_forgotten() -> None:
-    """Who sells what it seized goes on from the first step, which may be weeks ago."""
+def test_a_task_that_is_still_looked_up_is_not_pruned() -> None:
+    """The sale of seized collateral resumes from its first step, which may be weeks old."""
     store = Store(":memory:")
     ledger = TransactionLedger(store)
-    hourly(ledger, 1, 3)
-    asked = ledger.task((1).to_bytes(4, "big"))
-    assert asked is not None
+    store_hourly_tasks(ledger, 1, 3)
+    tracked = ledger.task((1).to_bytes(4, "big"))
+    assert tracked is not None
     for hour in range(3, 100):
-        hourly(ledger, hour, hour + 1)
-        ledger.apply([NewTask(asked.intent)], NOW + hour * 3600)
+        store_hourly_tasks(ledger, hour, hour + 1)
+        ledger.apply([NewTask(tracked.intent)], NOW + hour * 3600)
     assert ledger.task((2).to_bytes(4, "big")) is None
-    again = ledger.task(asked.intent.key)
+    again = ledger.task(tracked.intent.key)
     assert again is not None
-    assert (again.state, again.outcome) == (asked.state, asked.outcome)
-    assert len(ledger.history(asked.intent.key)) <= 4 + 100 * 3600 // LOOKUP_INTERVAL_S
-    later = TransactionLedger(store)  # after a week's rest others are quicker to begin
-    hourly(later, 300, 310)
-    assert later.task(asked.intent.key) is None, "the control: nobody asked in the first hour"
+    assert (again.state, again.outcome) == (tracked.state, tracked.outcome)
+    assert len(ledger.history(tracked.intent.key)) <= 4 + 100 * 3600 // LOOKUP_INTERVAL_S
+    later = TransactionLedger(store)  # after a week offline, other tasks come first
+    store_hourly_tasks(later, 300, 310)
+    assert later.task(tracked.intent.key) is None, "control: no lookup in the first hour"
 
 
-def test_a_start_forgets_nothing_before_everybody_had_the_time_to_ask() -> None:
+def test_nothing_is_pruned_right_after_a_restart() -> None:
     store = Store(":memory:")
-    hourly(TransactionLedger(store), 1, 3)
+    store_hourly_tasks(TransactionLedger(store), 1, 3)
     later = TransactionLedger(store)
     for number in range(500, 510):
-        finished(later, number, NOW + 300 * 3600, deadline=NOW + 300 * 3600)
+        store_finished_task(later, number, NOW + 300 * 3600, deadline=NOW + 300 * 3600)
     assert later.task((1).to_bytes(4, "big")) is not None
 
 
-def test_looking_at_a_task_is_asking_for_it() -> None:
+def test_a_lookup_is_recorded_at_most_once_per_interval() -> None:
     async def main() -> None:
         ledger = TransactionLedger(Store(":memory:"))
-        hourly(ledger, 0, 1)
+        store_hourly_tasks(ledger, 0, 1)
         key, stories = (0).to_bytes(4, "big"), []
         for later in (LOOKUP_INTERVAL_S - 1, LOOKUP_INTERVAL_S, LOOKUP_INTERVAL_S + 1):
             journal = GroupCommit(ledger, lambda later=later: NOW + later)  # type: ignore[misc]
@@ -211,7 +211,7 @@ def test_looking_at_a_task_is_asking_for_it() -> None:
     trio.run(main)
 
 
-def test_a_ledger_of_before_is_taken_over() -> None:
+def test_an_older_ledger_is_migrated() -> None:
     store = Store(":memory:")
     store.table(
         "execution",
@@ -219,13 +219,13 @@ def test_a_ledger_of_before_is_taken_over() -> None:
         *[table for table in _TABLES if "tx_paid" not in table and "tx_gas" not in table],
     )
     ledger = TransactionLedger(store)
-    hourly(ledger, 0, 100)
+    store_hourly_tasks(ledger, 0, 100)
     assert ledger.fees()[CHAIN][0] == 100
 
 
-def test_a_ledger_that_rests_keeps_its_newest_nonce() -> None:
+def test_an_idle_ledger_keeps_its_newest_nonce() -> None:
     ledger = TransactionLedger(Store(":memory:"))
-    last = finished(ledger, 9, 0, deadline=5)
+    last = store_finished_task(ledger, 9, 0, deadline=5)
     ledger.apply([NewTask(INTENT)], 10 * RETENTION_S)
     assert ledger.task(last) is not None
     assert ledger.next_nonce(CHAIN, SENDER) == 10
@@ -262,18 +262,18 @@ def test_a_vanished_receipt_is_a_reorg() -> None:
     )
 
 
-def test_unknown_is_not_failed() -> None:
+def test_a_transaction_is_superseded_only_when_its_nonce_is_finally_used() -> None:
     assert decided(task(), known=False) == lifecycle.Resend(FIRST)
     assert decided(task(TaskState.SIGNED), known=False) == lifecycle.Resend(FIRST)
     assert decided(task()) == lifecycle.NoAction()
-    assert decided(task(), nonce=6) == lifecycle.NoAction(), "mined by whom is not known yet"
+    assert decided(task(), nonce=6) == lifecycle.NoAction(), "the nonce's user is not known yet"
     assert decided(task(), nonce=6, nonce_final=5) == lifecycle.NoAction()
     assert decided(task(), nonce=6, nonce_final=6) == lifecycle.RecordChange(
         StateChange(INTENT.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN)
     )
 
 
-def test_the_head_of_the_line_is_outbid_when_it_is_stuck() -> None:
+def test_a_stuck_transaction_with_the_next_nonce_is_replaced() -> None:
     action = decided(task(), head=13)
     assert isinstance(action, lifecycle.Replace)
     assert action.offer.tip * 100 >= FIRST.offer.tip * 113
@@ -287,12 +287,12 @@ def test_the_head_of_the_line_is_outbid_when_it_is_stuck() -> None:
     beyond = Fees(Wei(10**6 * GWEI), Wei(GWEI))
     assert decided(task(), head=13, market=beyond) == lifecycle.NoAction(), "the cap holds"
     assert decided(task(), head=13, market=beyond, known=False) == lifecycle.Resend(FIRST)
-    assert decided(task(), head=13, known=False) == lifecycle.Resend(FIRST), "nobody may have it"
+    assert decided(task(), head=13, known=False) == lifecycle.Resend(FIRST), "no node may have it"
     assert isinstance(decided(task(), head=13, known=False, accepted=True), lifecycle.Replace)
     assert decided(task(), known=False, accepted=True) == lifecycle.Resend(FIRST)
 
 
-def test_past_the_deadline_only_the_nonce_matters() -> None:
+def test_a_transaction_past_its_deadline_is_cancelled() -> None:
     action = decided(task(), head=100)
     assert isinstance(action, lifecycle.Cancel)
     cancel = Attempt(b"\xc0" * 32, b"", action.offer, 21_000, 100, cancels=True)
@@ -304,10 +304,10 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
         assert outbid.offer.max_fee <= INTENT.fee_cap // cancel.gas
         newest = replace(cancel, offer=outbid.offer)
         outbid = decided(task(attempts=(FIRST, newest)), head=103)
-    assert outbid == lifecycle.NoAction(), "outbidding oneself ends"
+    assert outbid == lifecycle.NoAction(), "replacements stop at the cap"
     dear = Fees(Wei(10**6 * GWEI), Wei(GWEI))
     assert isinstance(decided(cancelled, head=103, market=dear), lifecycle.Cancel), (
-        "the market is paid"
+        "a cancellation pays the market fee"
     )
     done = receipt(cancel, 101)
     assert decided(cancelled, receipt=done) == lifecycle.RecordChange(
@@ -324,8 +324,8 @@ def test_past_the_deadline_only_the_nonce_matters() -> None:
     )
 
 
-def test_a_deadline_is_a_time_or_what_the_first_release_wrote() -> None:
-    """One number means the same on blocks of 0.25 and 12 seconds; old ledgers hold heights."""
+def test_a_deadline_is_a_time_or_a_block_number_from_the_first_release() -> None:
+    """A time does not depend on the block interval. Old ledgers hold block numbers."""
     late = replace(task(), intent=replace(INTENT, deadline=1_800_000_000))
     assert decided(late, time=1_799_999_999) == lifecycle.NoAction()
     assert isinstance(decided(late, head=0, time=1_800_000_000), lifecycle.Cancel)
@@ -335,7 +335,7 @@ def test_a_deadline_is_a_time_or_what_the_first_release_wrote() -> None:
 # ledger ----------------------------------------------------------------------------------------
 
 
-def fresh() -> TransactionLedger:
+def empty_ledger() -> TransactionLedger:
     return TransactionLedger(Store(":memory:"))
 
 
@@ -343,7 +343,7 @@ def sign(nonce: int = 5, attempt: Attempt = FIRST, key: bytes = INTENT.key) -> S
     return SignedTransaction(key, SENDER, nonce, attempt)
 
 
-def test_every_arrow_that_is_not_drawn_raises() -> None:
+def test_every_invalid_state_transition_raises() -> None:
     mined = receipt()
     moves = {
         TaskState.SENT: StateChange(INTENT.key, TaskState.SENT),
@@ -371,20 +371,20 @@ def test_every_arrow_that_is_not_drawn_raises() -> None:
     }  # fmt: skip
     for start, path in reach.items():
         for target, move in moves.items():
-            ledger = fresh()
+            ledger = empty_ledger()
             ledger.apply([NewTask(INTENT), *path], 0)  # type: ignore[list-item]  # changes of three kinds
             if (start, target) in allowed:
                 ledger.apply([move], 0)
             else:
                 with pytest.raises(LocalError, match="cannot go"):
                     ledger.apply([move], 0)
-                found = ledger.task(INTENT.key)
-                assert found is not None
-                assert found.state is start
+                stored = ledger.task(INTENT.key)
+                assert stored is not None
+                assert stored.state is start
 
 
 def test_a_nonce_has_one_task_and_a_task_one_nonce() -> None:
-    ledger = fresh()
+    ledger = empty_ledger()
     other = replace(INTENT, key=b"other")
     ledger.apply([NewTask(INTENT), NewTask(other), sign()], 0)
     second = replace(FIRST, hash=b"\xa2" * 32)
@@ -394,18 +394,18 @@ def test_a_nonce_has_one_task_and_a_task_one_nonce() -> None:
         ledger.apply([sign(5, second, b"other")], 0)
     assert ledger.next_nonce(CHAIN, SENDER) == 6
     ledger.apply([sign(6, second, b"other")], 0)
-    assert [each.nonce for each in ledger.open_tasks(CHAIN, SenderRole.URGENT)] == [5, 6]
+    assert [open_task.nonce for open_task in ledger.open_tasks(CHAIN, SenderRole.URGENT)] == [5, 6]
 
 
-def test_a_refused_change_takes_the_whole_batch_back() -> None:
-    ledger = fresh()
+def test_a_refused_change_rolls_back_the_whole_batch() -> None:
+    ledger = empty_ledger()
     with pytest.raises(LocalError):
         ledger.apply([NewTask(INTENT), StateChange(INTENT.key, TaskState.SENT)], 0)
     assert ledger.task(INTENT.key) is None
 
 
-def test_attempts_come_back_in_the_order_they_outbid() -> None:
-    ledger = fresh()
+def test_attempts_are_returned_in_order_of_fee() -> None:
+    ledger = empty_ledger()
     ledger.apply([NewTask(INTENT), sign()], 0)
     rises = (9 * GWEI, 30 * GWEI, 100 * GWEI)
     attempts = [
@@ -413,12 +413,12 @@ def test_attempts_come_back_in_the_order_they_outbid() -> None:
         for n, rise in enumerate(rises)
     ]
     cancel = Attempt(b"\xcc" * 32, b"r", FeeOffer(Wei(1), Wei(200 * GWEI)), 1, 9, cancels=True)
-    for each in (attempts[2], cancel, attempts[0], attempts[1]):
-        ledger.apply([sign(5, each)], 0)
-    found = ledger.task(INTENT.key)
-    assert found is not None
-    assert [a.offer.max_fee // GWEI for a in found.attempts] == [9, 21, 30, 100, 200]
-    assert found.attempts[-1].cancels
+    for attempt in (attempts[2], cancel, attempts[0], attempts[1]):
+        ledger.apply([sign(5, attempt)], 0)
+    stored = ledger.task(INTENT.key)
+    assert stored is not None
+    assert [a.offer.max_fee // GWEI for a in stored.attempts] == [9, 21, 30, 100, 200]
+    assert stored.attempts[-1].cancels
 
 
 # modes -----------------------------------------------------------------------------------------
@@ -496,7 +496,7 @@ def test_profit_comes_from_receipts() -> None:
     st.integers(0, 10**24),
     st.binary(min_size=32, max_size=32).filter(lambda raw: 0 < int.from_bytes(raw, "big") < 2**255),
 )
-def test_a_transaction_is_signed_as_others_sign_it(
+def test_a_signed_transaction_matches_eth_account(
     chain: int, nonce: int, data: bytes, value: int, secret: bytes
 ) -> None:
     envelope = UnsignedTransaction(ChainId(chain), nonce, SENDER, data, value, 90_000, FIRST.offer)
@@ -514,13 +514,13 @@ def test_a_transaction_is_signed_as_others_sign_it(
             "maxFeePerGas": FIRST.offer.max_fee,
         }
     )
-    made = Signer(secret)
-    assert made.sign(envelope) == (bytes(expected.hash), bytes(expected.raw_transaction))
-    assert made.address == bytes.fromhex(account.address[2:])
-    assert secret.hex() not in repr(made)
+    signer = Signer(secret)
+    assert signer.sign(envelope) == (bytes(expected.hash), bytes(expected.raw_transaction))
+    assert signer.address == bytes.fromhex(account.address[2:])
+    assert secret.hex() not in repr(signer)
 
 
-async def test_whoever_may_go_less_far_sends_nothing() -> None:
+async def test_an_executor_limited_to_shadow_mode_sends_nothing() -> None:
     place = (CHAIN, SenderRole.URGENT)
     keys = {place: lambda: b"\x07" * 32}
     own = Executor(TransactionLedger(Store(":memory:")), {CHAIN: cast(Any, None)}, Mode.LIVE, keys)
@@ -529,4 +529,4 @@ async def test_whoever_may_go_less_far_sends_nothing() -> None:
     assert (own.mode, lower.mode, lower.address(*place)) == (Mode.LIVE, Mode.SHADOW, None)
     assert (await lower.submit(INTENT)).status is Status.RECORDED
     assert own.limited_to(Mode.LIVE) is own
-    assert lower.limited_to(Mode.LIVE) is lower, "nobody goes further than his node"
+    assert lower.limited_to(Mode.LIVE) is lower, "the mode cannot be raised"

@@ -37,10 +37,14 @@ def test_the_documented_lifetimes_and_fee_caps_are_in_force():
     row = r"^\| (\w+).*\| (\w+) \| (\d+) s \| \$(\d+) \|$"
     rows = re.findall(row, page.replace(",", ""), re.MULTILINE)
     documented = {
-        f"{NAME_BY_VERB[verb]}_PROFILE": TransactionProfile(
+        f"{NAME_BY_VERB[first_word]}_PROFILE": TransactionProfile(
             SenderRole(sender), int(life_s), int(cap)
         )
-        for verb, sender, life_s, cap in rows
+        for first_word, sender, life_s, cap in rows
     }
-    in_force = {n: one for n, one in vars(profiles).items() if isinstance(one, TransactionProfile)}
-    assert documented == {name: replace(one, kind=None) for name, one in in_force.items()}
+    in_force = {
+        n: profile
+        for n, profile in vars(profiles).items()
+        if isinstance(profile, TransactionProfile)
+    }
+    assert documented == {name: replace(profile, kind=None) for name, profile in in_force.items()}

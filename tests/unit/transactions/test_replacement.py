@@ -60,7 +60,7 @@ class Mempool(StubChain):
         return NONCE
 
     async def known(self, hashes):
-        return [one in self.transactions for one in hashes]
+        return [tx_hash in self.transactions for tx_hash in hashes]
 
 
 @pytest.mark.parametrize(("held", "known"), [(b"first", False), (b"second", True)])

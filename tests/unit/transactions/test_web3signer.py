@@ -1,4 +1,4 @@
-"""An account whose key is with a signing service: what it signs, and what it says if not."""
+"""Signing through Web3Signer: the signatures, and the errors when the service does not sign."""
 
 from collections.abc import Iterator
 
@@ -22,12 +22,12 @@ ENVELOPE = UnsignedTransaction(
 
 @pytest.fixture
 def service() -> Iterator[Web3Signer]:
-    one = Web3Signer(OTHER, SECRET)
-    yield one
-    one.close()
+    stub = Web3Signer(OTHER, SECRET)
+    yield stub
+    stub.close()
 
 
-async def test_it_signs_what_the_key_itself_would(service: Web3Signer) -> None:
+async def test_a_remote_signature_equals_a_local_one(service: Web3Signer) -> None:
     elsewhere = RemoteSigner(service.url, ME)
     transaction, raw = await elsewhere.signed(ENVELOPE)
     assert (transaction, raw) == Signer(SECRET).sign(ENVELOPE)
@@ -44,7 +44,7 @@ async def refused(signer: RemoteSigner) -> NotSigned:
     return caught.value
 
 
-async def test_every_refusal_says_what_to_do(
+async def test_every_refusal_names_a_remedy(
     service: Web3Signer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outsider = await refused(RemoteSigner(service.url, b"\x99" * 20))
@@ -66,8 +66,11 @@ async def test_every_refusal_says_what_to_do(
     service.load(SECRET)
 
     service.token = "Bearer SESAME"
-    told = await refused(RemoteSigner(service.url, ME))
-    assert ("status 401" in told.detail, "#Authorization=" in told.remedy) == (True, True)
+    unauthorized = await refused(RemoteSigner(service.url, ME))
+    assert ("status 401" in unauthorized.detail, "#Authorization=" in unauthorized.remedy) == (
+        True,
+        True,
+    )
     await RemoteSigner(service.url + "#Authorization=Bearer SESAME", ME).check()
     service.token = ""
 
@@ -96,7 +99,7 @@ async def test_a_health_check_detects_an_error_and_the_recovery(service: Web3Sig
     service.load(SECRET)
     await signer.poll()
     assert (signer.last_error, len(service.asked)) == ("", 1), (
-        "it is over once something was signed"
+        "a successful signature clears the error"
     )
     await signer.poll()
-    assert len(service.asked) == 1, "a KMS wants money for each signature"
+    assert len(service.asked) == 1, "a KMS charges for each signature"

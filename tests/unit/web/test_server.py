@@ -49,8 +49,8 @@ async def test_an_unknown_host_header_gets_only_the_scraper_routes() -> None:
             ("localhost", "//[", 400),
             ("prometheus-target:9640", "/metrics", 200),
         ):
-            found = await trio.to_thread.run_sync(status, port, path, host)
-            assert found == expected, host
+            code = await trio.to_thread.run_sync(status, port, path, host)
+            assert code == expected, host
 
 
 async def test_a_stream_ends_when_its_client_disconnects_or_stalls(

@@ -38,11 +38,11 @@ def signature(number: int, claim: Statement = CLAIM) -> bytes:
     return bytes(Account.sign_message(message, trader(number).secret).signature)
 
 
-def written(number: int, seed: int = 1) -> AccountStatement:
+def statement_of(number: int, seed: int = 1) -> AccountStatement:
     return prove(SHEET, CLAIM, signature(number), random.Random(seed).randrange)
 
 
-FILE = written(3)
+FILE = statement_of(3)
 
 
 def test_a_file_round_trips_and_proves_its_claim() -> None:
@@ -70,8 +70,8 @@ def test_another_implementation_agrees() -> None:
         y = pow(x**3 + 7, half, curve.P)
         return x, y if y % 2 == raw[0] % 2 else curve.P - y
 
-    def compressed(found: tuple[int, int]) -> bytes:
-        return bytes([2 + found[1] % 2]) + found[0].to_bytes(32, "big")
+    def compressed(coordinates: tuple[int, int]) -> bytes:
+        return bytes([2 + coordinates[1] % 2]) + coordinates[0].to_bytes(32, "big")
 
     keys = [trader_key.owner.key for trader_key in FILE.candidates]
     digest = CLAIM.digest()
@@ -90,13 +90,13 @@ def test_another_implementation_agrees() -> None:
 
 
 def _candidate(change: Callable[[Any], Any], at: int = 5) -> AccountStatement:
-    found = list(FILE.candidates)
-    found[at] = change(found[at])
-    return replace(FILE, candidates=tuple(found))
+    altered = list(FILE.candidates)
+    altered[at] = change(altered[at])
+    return replace(FILE, candidates=tuple(altered))
 
 
 def _row(**changes: int) -> AccountStatement:
-    return _candidate(lambda each: replace(each, row=replace(each.row, **changes)))
+    return _candidate(lambda candidate: replace(candidate, row=replace(candidate.row, **changes)))
 
 
 @pytest.mark.parametrize(
@@ -127,9 +127,9 @@ def _row(**changes: int) -> AccountStatement:
     ],
 )
 def test_every_change_is_refused(changed: AccountStatement, message: str) -> None:
-    found = fault(changed, GROUP_KEY)
-    assert found is not None
-    assert message in found
+    problem = fault(changed, GROUP_KEY)
+    assert problem is not None
+    assert message in problem
 
 
 def test_a_file_sealed_by_another_committee_is_rejected() -> None:
@@ -155,7 +155,7 @@ def test_only_a_signer_that_meets_the_claim_can_prove_it() -> None:
         prove(sheet(60, rich=12), CLAIM, signature(3), random.Random(1).randrange)
 
 
-def test_claims_are_round() -> None:
+def test_claims_must_be_round_numbers() -> None:
     for wrong in ({"equity_usd": 251_000}, {"health_percent": 133}, {"reader": ""}, {"view": -1}):
         with pytest.raises(ValueError, match=r"claim|name|names"):
             replace(CLAIM, **wrong)
@@ -163,18 +163,18 @@ def test_claims_are_round() -> None:
 
 
 def test_only_the_signature_reveals_the_signer() -> None:
-    found = identify_signer(FILE, signature(3))
-    assert found is not None
-    assert found.owner.key == trader(3).public_key.format()
+    signer = identify_signer(FILE, signature(3))
+    assert signer is not None
+    assert signer.owner.key == trader(3).public_key.format()
     assert identify_signer(FILE, signature(4)) is None
 
 
 def test_files_of_two_signers_are_indistinguishable() -> None:
     """The top bit of each response is uniform, at the signer's index as at any other."""
-    places = {number: written(number).keys.index(trader(number).public_key.format())
+    places = {number: statement_of(number).keys.index(trader(number).public_key.format())
               for number in (3, 4)}  # fmt: skip
     for number in (3, 4):
-        files = [written(number, seed) for seed in range(100)]
+        files = [statement_of(number, seed) for seed in range(100)]
         assert {tuple(file.keys) for file in files} == {tuple(FILE.keys)}
         for place in places.values():
             high = sum(file.ring.answers[place] >> 255 for file in files)
@@ -219,10 +219,10 @@ def test_a_joint_proof_leads_to_the_root(count: int) -> None:
     for _ in range(20):
         chosen = draw.sample(range(count), draw.randrange(1, count + 1))
         proof = multiproof(leaves, chosen)
-        given = {index: leaves[index] for index in chosen}
-        assert multiproof_root(count, given, proof) == merkle_root(leaves)
-        given[chosen[0]] = keccak(b"another")
-        assert multiproof_root(count, given, proof) != merkle_root(leaves)
+        known_leaves = {index: leaves[index] for index in chosen}
+        assert multiproof_root(count, known_leaves, proof) == merkle_root(leaves)
+        known_leaves[chosen[0]] = keccak(b"another")
+        assert multiproof_root(count, known_leaves, proof) != merkle_root(leaves)
     with pytest.raises(ValueError, match="outside"):
         multiproof_root(count, {count: leaves[0]}, ())
 
