@@ -24,20 +24,22 @@ CASE = ModelLoan(1_050_000, 20_000 * USD, 0, (5,), has_unwind_order=False)
 HOUR_S = 3_600
 
 
-def test_on_the_sample_the_guard_saves_what_can_be_saved() -> None:
+def test_on_the_sample_the_guard_saves_every_savable_loan() -> None:
     done = CliRunner().invoke(
         app, ["backtest", "--scenario", "sample", "--positions", "40", "--health", "1.05", "--json"]
     )
     assert done.exit_code == 0, done.exception
-    found = json.loads(done.stdout)
-    assert found["positions"] == 40
-    assert found["liquidated_without_guard"] >= 10, "the control: nobody guards"
-    assert found["liquidated_though_savable"] == 0
-    assert found["liquidated"] <= 2
-    assert found["worst_health_ppm"] > PPM
-    assert all(one["moved_uusd"] > one["cost_uusd"] > 0 for one in found["rescues"].values())
-    assert found["liquidated_after_late_transfer"] == 0
-    assert found["fixed_threshold"]["rescues"] != found["rescues"]
+    report = json.loads(done.stdout)
+    assert report["positions"] == 40
+    assert report["liquidated_without_guard"] >= 10, "control: without the guard"
+    assert report["liquidated_though_savable"] == 0
+    assert report["liquidated"] <= 2
+    assert report["worst_health_ppm"] > PPM
+    assert all(
+        totals["moved_uusd"] > totals["cost_uusd"] > 0 for totals in report["rescues"].values()
+    )
+    assert report["liquidated_after_late_transfer"] == 0
+    assert report["fixed_threshold"]["rescues"] != report["rescues"]
 
 
 def test_savable_depends_on_funds_and_not_on_the_trigger_or_the_bridge() -> None:
@@ -78,7 +80,7 @@ def test_the_daily_limit_renews_each_day() -> None:
         assert ended.moved[RescueMethod.REPAY].amount == spent * USD
 
 
-def test_a_nodes_record_has_prices_too(tmp_path: Path) -> None:
+def test_prices_are_read_from_a_nodes_record(tmp_path: Path) -> None:
     coins = [Price(symbol(name), 7, 18, 0) for name in ("BTC-USD", "ETH-USD")]
     with RecordWriter(tmp_path / "record-000001.fkrec") as record:
         for now in (1_000, 1_000, 2_000):
@@ -100,7 +102,7 @@ def test_a_nodes_record_has_prices_too(tmp_path: Path) -> None:
         (["--scenario", "sample", "--health", "high"], "'high' is not a number in range"),
     ],
 )
-def test_wrong_input_is_one_sentence(
+def test_invalid_input_gets_a_one_line_error(
     words: list[str], said: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -130,12 +132,12 @@ def test_a_venues_record_names_its_coins_as_tokens(tmp_path: Path) -> None:
 def test_the_options_that_an_error_suggests_are_accepted(words: list[str], tmp_path: Path) -> None:
     rows = "".join(f"01/02/2024 10:0{at};{9 - at},000\n" for at in range(1, 9))
     (tmp_path / "it.csv").write_text(f"Date;Price\n-;-\n{rows}")
-    asked = ["--decimal", "point", "--dates", "day-first", "--skip-bad"]
+    options = ["--decimal", "point", "--dates", "day-first", "--skip-bad"]
     named = [*words, str(tmp_path / "it.csv")]
-    for given in range(0, 5, 2):
-        done = CliRunner().invoke(every, [*named, *asked[:given]])
-        assert asked[given] in str(done.exception)
-    done = CliRunner().invoke(every, [*named, *asked])
+    for count in range(0, 5, 2):
+        done = CliRunner().invoke(every, [*named, *options[:count]])
+        assert options[count] in str(done.exception)
+    done = CliRunner().invoke(every, [*named, *options])
     assert done.exit_code == 0, done.exception
 
 

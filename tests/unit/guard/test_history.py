@@ -1,4 +1,4 @@
-"""What counts against the daily limit, which sources are paused, and what `guard.db` keeps."""
+"""Usage of the daily limit, pauses of failed sources, and the records in `guard.db`."""
 
 import msgspec
 import pytest
@@ -15,10 +15,10 @@ NOW = 10 * DAY_S
 
 
 def rescue(method, phase, age_s=1, name=b"id", **fields):
-    made = Rescue(name, b"", method, 100, 0, "", NOW - age_s, 10, source="source", **fields)
+    draft = Rescue(name, b"", method, 100, 0, "", NOW - age_s, 10, source="source", **fields)
     if phase in (Phase.DONE, Phase.FAILED):
-        return made.ended(RescueState(phase.value), made.began_s, "cause"), {}
-    return made, {name: RescueProgress(made, phase)} if phase else {}
+        return draft.ended(RescueState(phase.value), draft.began_s, "cause"), {}
+    return draft, {name: RescueProgress(draft, phase)} if phase else {}
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,9 @@ def rescue(method, phase, age_s=1, name=b"id", **fields):
         (rescue(TRANSFER, Phase.DONE, repays_on_arrival=True), False, 0, 100, 0),
     ],
 )
-def test_what_left_the_keeper_counts_until_it_is_back(made, acting, incoming, spent, unused):
+def test_spent_funds_count_against_the_limit_until_they_return(
+    made, acting, incoming, spent, unused
+):
     usage = usage_of([made[0]], made[1], NOW)
     assert (usage.acting, usage.incoming, usage.spent, usage.unused) == (
         acting,
@@ -49,14 +51,14 @@ def test_what_left_the_keeper_counts_until_it_is_back(made, acting, incoming, sp
 
 @pytest.mark.parametrize("age_s", range(28, 34))
 def test_a_transfer_is_always_either_incoming_or_blocks_its_route(age_s):
-    made, progress = rescue(TRANSFER, Phase.IN_TRANSIT, age_s)
-    blocked = route_health([made], progress, NOW).blocked
-    assert bool(usage_of([made], progress, NOW).incoming) != bool(blocked)
+    transfer, progress = rescue(TRANSFER, Phase.IN_TRANSIT, age_s)
+    blocked = route_health([transfer], progress, NOW).blocked
+    assert bool(usage_of([transfer], progress, NOW).incoming) != bool(blocked)
 
 
 def test_a_route_takes_as_long_as_its_transfers_took():
-    made, _ = rescue(TRANSFER, Phase.DONE, 500, arrived_s=NOW - 300)
-    assert route_health([made], {}, NOW).seconds == {"source": 200}
+    transfer, _ = rescue(TRANSFER, Phase.DONE, 500, arrived_s=NOW - 300)
+    assert route_health([transfer], {}, NOW).seconds == {"source": 200}
 
 
 def test_the_pause_after_failures_doubles_and_is_bounded():
@@ -71,9 +73,9 @@ async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatc
     monkeypatch.setattr(journal, "MAX_CLOSED", 1)
     store = GuardStore(Store(":memory:"))
     ages = {b"old": 2 * DAY_S, b"today": 60, b"newest": 1}
-    made = [rescue(REPAY, Phase.DONE, age, name)[0] for name, age in ages.items()]
-    await journal.RescueJournal(store).save(made, NOW)
-    assert [one.id for one in store.rescues()] == [b"today", b"newest"]
+    rescues = [rescue(REPAY, Phase.DONE, age, name)[0] for name, age in ages.items()]
+    await journal.RescueJournal(store).save(rescues, NOW)
+    assert [stored.id for stored in store.rescues()] == [b"today", b"newest"]
 
 
 def test_records_keep_the_field_names_of_the_released_format():

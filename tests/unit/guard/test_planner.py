@@ -32,8 +32,10 @@ PENDING = Rescue(b"id", b"", REPAY, 2_500 * USD, 1_200_000, "", 1_000, 4)
 
 def loan(health_ppm, threshold_ppm=830_000):
     owed = TokenPosition(b"u", "USDC", 6, DEBT, 10**8)
-    held = TokenPosition(b"w", "WETH", 6, DEBT * health_ppm // threshold_ppm, 10**8, threshold_ppm)
-    return Position(b"", ChainId(1), health_ppm, (owed,), (held,))
+    collateral = TokenPosition(
+        b"w", "WETH", 6, DEBT * health_ppm // threshold_ppm, 10**8, threshold_ppm
+    )
+    return Position(b"", ChainId(1), health_ppm, (owed,), (collateral,))
 
 
 def decide(health_ppm, sources, usage=None, settings=FLOOR, reserves=RICH):
@@ -130,13 +132,13 @@ def test_a_correlated_pair_is_left_alone_at_its_usual_health_factor():
 def test_short_funds_raise_the_lowest_health_factors_to_one_level():
     healths = 1_100_000, 1_200_000, 1_260_000, 1_550_000
     accounts = [PlannedAccount(FLOOR, loan(health), [HERE]) for health in healths]
-    low, middle, held, high = plan(accounts, {"here": 4_000 * USD})
+    low, middle, third, high = plan(accounts, {"here": 4_000 * USD})
     after = [
-        account.state.after(ANY_OWN_FUNDS, one.actions[0].amount) // 1_000
-        for account, one in zip(accounts, (low, middle), strict=False)
+        account.state.after(ANY_OWN_FUNDS, decision.actions[0].amount) // 1_000
+        for account, decision in zip(accounts, (low, middle), strict=False)
     ]
     assert after == [1_369, 1_369], "the third account's share is held back for it"
-    assert not held.actions
+    assert not third.actions
     assert not high.actions
 
 
@@ -164,8 +166,8 @@ def test_no_plan_exceeds_a_reserve_a_limit_or_a_target():
 
 def test_the_liquidation_price_is_where_the_health_factor_reaches_one():
     owed = TokenPosition(b"u", "USDC", 6, 12_000 * USD, 10**8)
-    held = TokenPosition(b"w", "WETH", 18, 10 * 10**18, 2_000 * 10**8, 830_000)
-    position = Position(b"", ChainId(1), 1_383_333, (owed,), (held,))
+    collateral = TokenPosition(b"w", "WETH", 18, 10 * 10**18, 2_000 * 10**8, 830_000)
+    position = Position(b"", ChainId(1), 1_383_333, (owed,), (collateral,))
     assert position.liquidation_price == "WETH at $1,445.78"
     assert replace(position, health_ppm=NO_DEBT, debts=()).liquidation_price == ""
 

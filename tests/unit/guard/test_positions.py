@@ -18,18 +18,18 @@ from tests.unit.venues import test_morpho_markets as morpho
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1), bytes(32))
-POOL, DATA, ORACLE, USDC, WETH, SHARE, OWNER = (bytes([one]) * 20 for one in range(1, 8))
+POOL, DATA, ORACLE, USDC, WETH, SHARE, OWNER = (bytes([number]) * 20 for number in range(1, 8))
 NOW_S = 1_000
 TERMS = 8_000 | 8_300 << 16 | 10_500 << 32 | 6 << 48
 STORED = ["uint256"] * 6 + ["uint40", "uint16"] + ["address"] * 4 + ["uint128"] * 3
 
 
-def name_of(signature: str) -> bytes:
+def selector_of(signature: str) -> bytes:
     return keccak(signature.encode())[:4]
 
 
 class Chain:
-    """A pool of two reserves: one of them owed, the other pledged."""
+    """A pool with two reserves. The account owes USDC and has WETH as collateral."""
 
     id = CHAIN
 
@@ -47,25 +47,25 @@ class Chain:
     def _output(self, call: Call) -> bytes:
         token = call.data[16:36]
         place = int(token == WETH)
-        if call.data[:4] == name_of("getReservesList()"):
+        if call.data[:4] == selector_of("getReservesList()"):
             return encode(["address[]"], [[USDC, WETH]])
-        if call.data[:4] == name_of("getReserveData(address)"):
+        if call.data[:4] == selector_of("getReserveData(address)"):
             row = [TERMS | ACTIVE, 0, 0, 0, 0, 0, 0, place, *[SHARE] * 4, 0, 0, 0]
             return encode(STORED, row)
-        if call.data[:4] == name_of("symbol()"):
+        if call.data[:4] == selector_of("symbol()"):
             return encode(["string"], ["USDC" if call.to == USDC else "WETH"])
-        if call.data[:4] == name_of("getUserAccountData(address)"):
+        if call.data[:4] == selector_of("getUserAccountData(address)"):
             return encode(["uint256"] * 6, [5 * 10**8, self.debt * 10**8, 0, 0, 0, 11 * 10**17])
-        if call.data[:4] == name_of("getUserReserveData(address,address)"):
-            held, owed = (5 * 10**6, 0) if place else (0, self.debt * 10**6)
-            return encode(["uint256"] * 9, [held, 0, owed, 0, 0, 0, 0, 0, place])
+        if call.data[:4] == selector_of("getUserReserveData(address,address)"):
+            collateral, owed = (5 * 10**6, 0) if place else (0, self.debt * 10**6)
+            return encode(["uint256"] * 9, [collateral, 0, owed, 0, 0, 0, 0, 0, place])
         outputs = {
-            name_of("getUserConfiguration(address)"): 0b1001,
-            name_of("getUserEMode(address)"): 0,
-            name_of("getAssetPrice(address)"): 10**8,
-            name_of("getConfiguration(address)"): TERMS | self.bits.get(token, 0),
-            name_of("getLiquidationGracePeriod(address)"): self.grace_s,
-            name_of("balanceOf(address)"): 10**12,
+            selector_of("getUserConfiguration(address)"): 0b1001,
+            selector_of("getUserEMode(address)"): 0,
+            selector_of("getAssetPrice(address)"): 10**8,
+            selector_of("getConfiguration(address)"): TERMS | self.bits.get(token, 0),
+            selector_of("getLiquidationGracePeriod(address)"): self.grace_s,
+            selector_of("balanceOf(address)"): 10**12,
         }
         number = outputs.get(call.data[:4])
         return b"" if number is None else number.to_bytes(32, "big")
@@ -77,7 +77,7 @@ class Chain:
         (ACTIVE, 0, ""),
         (ACTIVE | PAUSED, 0, "is paused"),
         (0, 0, "is not active"),
-        (ACTIVE, NOW_S + 60, ""),  # nobody is liquidated, and all can repay
+        (ACTIVE, NOW_S + 60, ""),  # a grace period blocks only liquidations
     ],
 )
 async def test_a_debt_that_cannot_be_repaid_is_marked(bits: int, grace_s: int, shut: str) -> None:
@@ -85,9 +85,13 @@ async def test_a_debt_that_cannot_be_repaid_is_marked(bits: int, grace_s: int, s
     market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
     loan = await read_position(market, OWNER)
     assert loan.health_ppm == 1_100_000
-    (debt,), (held,) = loan.debts, loan.collaterals
+    (debt,), (collateral,) = loan.debts, loan.collaterals
     assert (debt.symbol, debt.amount, debt.blocked_reason) == ("USDC", 3 * 10**6, shut)
-    assert (held.symbol, held.threshold_ppm, held.blocked_reason) == ("WETH", 830_000, "")
+    assert (collateral.symbol, collateral.threshold_ppm, collateral.blocked_reason) == (
+        "WETH",
+        830_000,
+        "",
+    )
 
 
 async def test_holdings_are_cached_until_the_pool_reports_other_totals() -> None:

@@ -24,11 +24,13 @@ def signed(max_sold=0):
         ("too expensive", 1_300_000, 0, True),  # the oracle has caught up with the pool
     ],
 )
-async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds, renewed):
-    asked, now = [], [0]
+async def test_an_order_is_quoted_again_near_its_trigger_or_after_a_price_move(
+    reason, health, seconds, renewed
+):
+    requests, now = [], [0]
 
     async def quote(*arguments):
-        asked.append(arguments)
+        requests.append(arguments)
         return SimpleNamespace(reason=reason)
 
     quotes, market = (
@@ -38,7 +40,7 @@ async def test_an_order_is_quoted_again_when_it_matters(reason, health, seconds,
     for now[0], position in ((0, loan(1_400_000)), (seconds, loan(health))):
         quotes.get(b"key", signed(), market, position)
         await quotes.refresh()
-    assert len(asked) == 1 + renewed
+    assert len(requests) == 1 + renewed
 
 
 async def test_a_quote_is_dropped_if_the_collateral_changed_during_the_request():
@@ -66,10 +68,10 @@ async def test_a_quote_is_dropped_if_the_collateral_changed_during_the_request()
 async def test_a_hedge_order_without_debt_is_quoted_again_after_a_price_move(
     reason, price, renewed
 ):
-    asked, now = [], [0]
+    requests, now = [], [0]
 
     async def quote(*arguments):
-        asked.append(arguments)
+        requests.append(arguments)
         return SimpleNamespace(reason=reason)
 
     quotes, market = (
@@ -77,7 +79,7 @@ async def test_a_hedge_order_without_debt_is_quoted_again_after_a_price_move(
         SimpleNamespace(chain=1, dex=None, routes={}),
     )
     for now[0], dollars in ((0, 2_000), (10, price)):
-        held = TokenPosition(b"w", "WETH", 18, 10**18, dollars * 10**8, 830_000)
-        quotes.get(b"key", signed(1), market, Position(b"", 1, NO_DEBT, (), (held,)))
+        collateral = TokenPosition(b"w", "WETH", 18, 10**18, dollars * 10**8, 830_000)
+        quotes.get(b"key", signed(1), market, Position(b"", 1, NO_DEBT, (), (collateral,)))
         await quotes.refresh()
-    assert len(asked) == 1 + renewed
+    assert len(requests) == 1 + renewed

@@ -1,4 +1,4 @@
-"""What the guard reports about an account: obstacles, usable funds, and its JSON."""
+"""The guard's report on an account: obstacles, usable funds, and its JSON."""
 
 from contextlib import ExitStack, closing
 from dataclasses import replace
@@ -81,8 +81,8 @@ def test_a_command_neither_creates_nor_writes_the_keepers_transaction_ledger(tmp
 
 def test_the_portfolio_json_names_why_an_account_is_unsupported():
     account = MarginAccount("venue", "cross", (), Decimal(1))
-    found = Portfolio("0x", [account, replace(account, unsupported="hedge mode")]).to_json()
-    assert [row["unsupported"] for row in found["accounts"]] == [None, "hedge mode"]
+    document = Portfolio("0x", [account, replace(account, unsupported="hedge mode")]).to_json()
+    assert [row["unsupported"] for row in document["accounts"]] == [None, "hedge mode"]
 
 
 async def test_a_venue_that_names_no_interval_is_read_once_a_second_in_a_rescue(
@@ -92,8 +92,8 @@ async def test_a_venue_that_names_no_interval_is_read_once_a_second_in_a_rescue(
 
     async def plain(*arguments, urgent):
         times.append(trio.current_time())
-        found = await read(*arguments, urgent=urgent)
-        return VenueReading(found.accounts, found.reserves, found.progress)
+        reading = await read(*arguments, urgent=urgent)
+        return VenueReading(reading.accounts, reading.reserves, reading.progress)
 
     monkeypatch.setattr(LendingChain, "read", plain)
     env = GuardEnv(5_000)

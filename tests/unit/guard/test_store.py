@@ -1,4 +1,4 @@
-"""`save_account.db` returns the accounts and orders that were stored."""
+"""`guard.db` returns the accounts and orders that were stored."""
 
 from contextlib import closing
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""What an unwind order can repay, against stub contracts."""
+"""The amount that an unwind order can repay, tested against stub contracts."""
 
 from dataclasses import replace
 
@@ -215,10 +215,10 @@ async def test_a_route_whose_simulation_fails_is_named_and_not_used(vault):
 
 async def test_outside_services_are_loaded_only_if_the_chains_routes_are_not_enough(vault):
     signed = SignedOrder(replace(ORDER, collateral=VAULT), bytes(64) + b"\x1b", HELPER, SHARE)
-    for loss_ppm, asked in ((2_000, False), (20_000, True)):
+    for loss_ppm, loaded in ((2_000, False), (20_000, True)):
         vault.loss_ppm = loss_ppm
         quoted = await quote_unwind(vault.chain, signed, IN_VAULT, DEX, KEEPER, {"unknown": {}})
-        assert ("route unknown" in quoted.reason + quoted.warning) is asked
+        assert ("route unknown" in quoted.reason + quoted.warning) is loaded
 
 
 @pytest.mark.parametrize(("needs_permit", "targets"), [(True, [SHARE, HELPER]), (False, [HELPER])])

@@ -1,4 +1,4 @@
-"""A command's withdrawal reaches the running guard through `save_account.db`."""
+"""A command's withdrawal reaches the running guard through `guard.db`."""
 
 from contextlib import closing
 from types import SimpleNamespace

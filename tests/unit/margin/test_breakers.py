@@ -86,10 +86,10 @@ def test_a_breaker_trips_and_stays_tripped(
     assert [(t.rule, t.scope) for t in board] == [(rule, scope)]
     assert word in board[0].why
     for action, level in board[0].grades:
-        found, whys = allowed(board, action, [scope])
-        assert found == level > BreakerLevel.CLOSED
-        assert board[0].why in whys[0]
-        assert rule.value in whys[0]
+        applied, reasons = allowed(board, action, [scope])
+        assert applied == level > BreakerLevel.CLOSED
+        assert board[0].why in reasons[0]
+        assert rule.value in reasons[0]
     assert step(board, now=1_001) == board  # no new reading
     assert step(board, reading, now=1_900)[0].since == 1_000
     other = symbol("ELSEWHERE")
@@ -181,9 +181,9 @@ def test_liquidations_wait_for_the_grace_after_a_pause() -> None:
     assert allowed(board, RestrictedAction.REDUCE, [HERE])[0] == BreakerLevel.CLOSED
     board = step(board, ScopeUnpaused(HERE), now=200)
     assert allowed(board, RestrictedAction.OPEN, [HERE])[0] == BreakerLevel.CLOSED
-    level, whys = allowed(board, RestrictedAction.LIQUIDATE, [HERE])
+    level, reasons = allowed(board, RestrictedAction.LIQUIDATE, [HERE])
     assert level == BreakerLevel.STOP
-    assert "repaired" in whys[0]
+    assert "repaired" in reasons[0]
     assert step(board, ScopeUnpaused(HERE), now=300) == board  # a repeat does not extend it
     assert step(board, now=200 + LIMITS.grace_s - 1) == board
     assert step(board, now=200 + LIMITS.grace_s) == ()
@@ -207,9 +207,9 @@ def test_an_outflow_lapses_with_its_window() -> None:
 
 def test_the_strictest_level_applies_and_every_reason_is_reported() -> None:
     board = step((), replace(GOOD, age_s=999), ScopePaused(ETH), CascadeReading(2_000_000, 0, 1))
-    level, whys = allowed(board, RestrictedAction.LIQUIDATE, [ETH])
+    level, reasons = allowed(board, RestrictedAction.LIQUIDATE, [ETH])
     assert level == BreakerLevel.STOP
-    assert len(whys) == 3
+    assert len(reasons) == 3
     curse = step(board, FinalityBroken(CHAIN, "x"))
     assert allowed(curse, RestrictedAction.REDUCE, [HERE])[0] == BreakerLevel.CURSED
     assert allowed(curse, RestrictedAction.SIGN, [HERE])[0] == BreakerLevel.CURSED
@@ -252,20 +252,20 @@ def test_every_rule_has_an_explanation() -> None:
 
 def test_a_bucket_refills_and_reports_the_wait_time() -> None:
     bucket = TokenBucket(1_000, 10, 1_000, 0)
-    taken = bucket.take(900, 5)
-    assert isinstance(taken, TokenBucket)
-    assert taken.tokens == 100
-    refused = taken.take(150, 7)
+    drained = bucket.take(900, 5)
+    assert isinstance(drained, TokenBucket)
+    assert drained.tokens == 100
+    refused = drained.take(150, 7)
     assert isinstance(refused, NotTaken)
     assert refused.wait_s == 3
     assert "120 left" in refused.why
-    assert isinstance(taken.take(150, 10), TokenBucket)
-    assert isinstance(taken.take(150, 9), NotTaken)
-    above = taken.take(1_001, 10**9)
+    assert isinstance(drained.take(150, 10), TokenBucket)
+    assert isinstance(drained.take(150, 9), NotTaken)
+    above = drained.take(1_001, 10**9)
     assert isinstance(above, NotTaken)
     assert above.wait_s is None
-    assert taken.filled(10**9).tokens == 1_000
-    assert taken.filled(1) == taken  # a clock that goes back gives nothing
+    assert drained.filled(10**9).tokens == 1_000
+    assert drained.filled(1) == drained  # a clock that goes back gives nothing
     stuck = TokenBucket(10, 0, 0, 0).take(1, 5)
     assert isinstance(stuck, NotTaken)
     assert stuck.wait_s is None

@@ -46,19 +46,19 @@ def test_markets_in_proportion_to_their_depth_add_up() -> None:
 
 
 def test_depth_never_exceeds_the_sum_and_thin_markets_lower_it() -> None:
-    draw, whole = random.Random(4), 320_000_000 * PPM
+    draw, total_depth = random.Random(4), 320_000_000 * PPM
     for _ in range(300):
         drawn = {
             name: draw.randrange(10 ** draw.randrange(1, 10)) for name in ("ETH", "BTC", "SOL")
         }
         if not any(drawn.values()):
             continue
-        found = depth(**drawn)
-        assert 20_000_000 * PPM - 1 <= found <= whole
+        combined = depth(**drawn)
+        assert 20_000_000 * PPM - 1 <= combined <= total_depth
         total = sum(drawn.values())
         exact = total**2 / sum(v * v / DEPTH[f"{n}-USD"] for n, v in drawn.items())
-        assert found == pytest.approx(exact * PPM, rel=1e-6)
-        assert found <= exact * PPM * (1 + 1e-12)  # never overstated
+        assert combined == pytest.approx(exact * PPM, rel=1e-6)
+        assert combined <= exact * PPM * (1 + 1e-12)  # never overstated
     assert depth(ETH=1_000, SOL=1_000) < depth(ETH=1_000)
 
 
@@ -94,8 +94,8 @@ def test_sums_beyond_64_bits_stay_exact() -> None:
     margins.direction[:] = 100
     curve = stress.curve(margins)
     assert curve.liquidated(0) == 4 * 2**62
-    plain = np.cumsum(margins.gross)  # the overflowed 64-bit result
-    assert int(plain[-1]) != 4 * 2**62
+    overflowed = np.cumsum(margins.gross)  # the overflowed 64-bit result
+    assert int(overflowed[-1]) != 4 * 2**62
 
 
 def test_a_book_of_stable_debts_has_no_traded_market() -> None:

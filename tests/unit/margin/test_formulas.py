@@ -79,7 +79,7 @@ def position(size):
 @pytest.mark.parametrize("size", [1, 10**12])
 def test_open_interest_in_one_market_has_exactly_that_markets_depth(size):
     base = margin_books.parameters()
-    underlyings = tuple(replace(one, depth=10**14) for one in base.underlyings)
+    underlyings = tuple(replace(underlying, depth=10**14) for underlying in base.underlyings)
     marks = Marks(
         margin_books.PRICES, {}, replace(base, underlyings=underlyings), margin_books.AGES
     )
@@ -91,7 +91,9 @@ def test_screening_charges_concentration_from_the_first_unit_if_the_floor_is_the
     tight = rate._replace(maintenance_floor=rate.maintenance, initial_floor=rate.initial)
     parameters = margin_books.parameters()
     legs = [(0, 10**8, 0, rate.funding)]
-    usual, raised = (MarginScreen([one], [1], parameters).sums(legs) for one in (rate, tight))
+    usual, raised = (
+        MarginScreen([variant], [1], parameters).sums(legs) for variant in (rate, tight)
+    )
     assert raised[1] > usual[1]
     assert raised[2] > usual[2]
 

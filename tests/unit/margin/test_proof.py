@@ -22,14 +22,18 @@ RANKS = "Award(bytes32 network,uint32 epoch,uint64 chain,int256 price)"
 
 
 def signed(fact: SealedFact) -> bool:
-    """Stand for the group's signature: over network, epoch, view and root."""
-    words = fact.network + fact.epoch.to_bytes(4, "big") + fact.view.to_bytes(8, "big") + fact.root
-    return fact.s == int.from_bytes(keccak(words), "big")
+    """Check a stand-in for the group's signature over network, epoch, view and root."""
+    message = (
+        fact.network + fact.epoch.to_bytes(4, "big") + fact.view.to_bytes(8, "big") + fact.root
+    )
+    return fact.s == int.from_bytes(keccak(message), "big")
 
 
 def sealed(fact: SealedFact) -> SealedFact:
-    words = fact.network + fact.epoch.to_bytes(4, "big") + fact.view.to_bytes(8, "big") + fact.root
-    return replace(fact, s=int.from_bytes(keccak(words), "big"))
+    message = (
+        fact.network + fact.epoch.to_bytes(4, "big") + fact.view.to_bytes(8, "big") + fact.root
+    )
+    return replace(fact, s=int.from_bytes(keccak(message), "big"))
 
 
 def state_fact() -> SealedFact:
@@ -99,10 +103,10 @@ def test_every_broken_link_is_named() -> None:
         "has 5 fields": replace(fact, fact=Struct(STATE_TYPE, state[1:])),
         "watch root": replace(fact, tree="watch"),
     }
-    for words, broken in wrong.items():
+    for expected, broken in wrong.items():
         error = fault(broken, signed)
         assert error is not None
-        assert words in error
+        assert expected in error
     decision = decision_fact()
     swapped = replace(decision, fact=Struct(RANKS, (NETWORK, 3, 10, 5)))
     assert "not under the sealed root" in str(fault(swapped, signed))
@@ -174,10 +178,10 @@ def test_the_verify_command_checks_a_fact_against_the_trusted_key(tmp_path: Path
         (replace(good, proof=good.proof[:-1]), "not under"),
         (replace(good, fact=replace(good.fact, type="State(")), "not a struct type"),
     ]
-    for wrong, word in wrongs:
+    for wrong, expected in wrongs:
         code, output = verified(path, wrong)
         assert (code, output["valid"]) == (1, False)
-        assert word in str(output["fault"])
+        assert expected in str(output["fault"])
     code, output = verified(path, good, keccak(b"another committee"))
     assert (code, output["fault"]) == (1, "it is sealed by another key than the one you trust")
 

@@ -49,7 +49,7 @@ def tick(count: int = 200, age: int = 5) -> dump.TickFile:
     return dump.TickFile(PARAMETERS, marks, positions.build(rows))
 
 
-def found(count: int = 200) -> Report:
+def sample_report(count: int = 200) -> Report:
     sample = tick(count)
     return report(
         sample.book, sample.marks, PARAMETERS.breakers, DEPTH, returns=[-0.3, 0.2, -0.01] * 50
@@ -85,8 +85,8 @@ def test_a_cascade_goes_further_in_a_thin_market() -> None:
     deep, thin = curve.cascade_ppm(100_000, 10**15), curve.cascade_ppm(100_000, 10**11)
     assert 100_000 <= deep < thin <= PPM
     assert curve.multiplier_ppm(100_000, 10**11) > PPM > curve.multiplier_ppm(100_000, 10**15)
-    each = [curve.multiplier_ppm(300_000 * i // 60, 10**11) for i in range(60)]
-    assert stress.worst_multiplier_ppm(curve, 10**11, 300_000) == max(each)
+    multipliers = [curve.multiplier_ppm(300_000 * i // 60, 10**11) for i in range(60)]
+    assert stress.worst_multiplier_ppm(curve, 10**11, 300_000) == max(multipliers)
     assert curve.cascade_ppm(0, 10**18) == curve.cascade_ppm(0, 10**18) < 1_000
 
 
@@ -105,7 +105,7 @@ def test_concentration_is_the_herfindahl_index() -> None:
 
 
 def test_the_report_adds_up() -> None:
-    sample, of = tick(), found()
+    sample, of = tick(), sample_report()
     margins = evaluate_book(sample.book, sample.marks)
     assert (of.equity, of.imr, of.mmr) == margins.totals()
     assert sum(of.histogram) == of.count == 200
@@ -122,15 +122,15 @@ def test_the_report_adds_up() -> None:
 
 
 def test_an_empty_book_has_a_report_and_a_plot() -> None:
-    of = found(0)
+    of = sample_report(0)
     assert (of.count, of.gross, of.hhi, of.unhealthy) == (0, 0, 0, 0)
     ElementTree.fromstring(svg(of))
 
 
 def test_every_figure_is_exported() -> None:
     metrics = Metrics()
-    export(found(), metrics)
-    export(found(), metrics)
+    export(sample_report(), metrics)
+    export(sample_report(), metrics)
     text = metrics.exposition().decode()
     for name in (
         'keeper_risk_health_accounts{below="1.2"}',
@@ -146,7 +146,7 @@ def test_every_figure_is_exported() -> None:
 
 
 def test_the_plot_is_svg_with_both_curves() -> None:
-    root = ElementTree.fromstring(svg(found()))
+    root = ElementTree.fromstring(svg(sample_report()))
     lines = root.findall("{http://www.w3.org/2000/svg}polyline")
     assert [line.get("stroke") for line in lines] == ["#c0392b", "#2c3e50"]
     points = [p.split(",") for p in str(lines[0].get("points")).split()]
@@ -185,8 +185,8 @@ def file(tmp_path: Path) -> Path:
 def test_keeper_risk_prints_a_table_json_and_a_plot(file: Path, tmp_path: Path) -> None:
     shown = runner.invoke(risk_cli.app, [str(file)])
     assert shown.exit_code == 0
-    for word in ("cascade multiplier", "Prices fall", "bridge class", "90 s"):
-        assert word in shown.output
+    for expected in ("cascade multiplier", "Prices fall", "bridge class", "90 s"):
+        assert expected in shown.output
     plot = tmp_path / "curve.svg"
     value = runner.invoke(
         risk_cli.app, [str(file), "--json", "--svg", str(plot), "--engine", "numpy"]
@@ -233,12 +233,12 @@ def corrupted(value: Any, draw: random.Random, share: float = 0.08) -> Any:
 
 def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
     draw, refused = random.Random(8), 0
-    whole = msgpack.unpackb(dump.dump(tick(5)), strict_map_key=False)
-    inner = msgpack.unpackb(whole[6], strict_map_key=False)
+    original = msgpack.unpackb(dump.dump(tick(5)), strict_map_key=False)
+    inner = msgpack.unpackb(original[6], strict_map_key=False)
     for turn in range(600):
-        book = msgpack.packb(corrupted(inner, draw)) if turn % 2 else whole[6]
-        body = [corrupted(item, draw) for item in whole[2:]] if not turn % 2 else whole[2:]
-        parts = [*whole[:2], *body]
+        book = msgpack.packb(corrupted(inner, draw)) if turn % 2 else original[6]
+        body = [corrupted(item, draw) for item in original[2:]] if not turn % 2 else original[2:]
+        parts = [*original[:2], *body]
         parts[6] = book if turn % 2 else parts[6]
         raw = msgpack.packb(parts)
         try:
@@ -271,4 +271,4 @@ def test_a_leg_without_a_price_is_reported(tmp_path: Path) -> None:
 
 
 def test_the_reports_notional_counts_longs_and_shorts() -> None:
-    assert found(3).gross == 3 * 2_000 * PPM
+    assert sample_report(3).gross == 3 * 2_000 * PPM

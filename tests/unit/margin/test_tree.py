@@ -24,11 +24,11 @@ def leaves(count: int, salt: int = 0) -> list[bytes]:
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5, 8, 13, 64, 100])
 def test_every_proof_verifies_in_both_shapes(count: int) -> None:
-    given = leaves(count)
-    tree = Tree(given)
-    for i, leaf in enumerate(given):
+    hashes = leaves(count)
+    tree = Tree(hashes)
+    for i, leaf in enumerate(hashes):
         assert verify(tree.root, leaf, tree.proof(i))
-        assert verify(merkle_root(given), leaf, merkle_proof(given, i))
+        assert verify(merkle_root(hashes), leaf, merkle_proof(hashes, i))
         assert not verify(tree.root, keccak(leaf), tree.proof(i))
         if count > 1:
             wrong = [keccak(b"x"), *tree.proof(i)[1:]]
@@ -36,11 +36,11 @@ def test_every_proof_verifies_in_both_shapes(count: int) -> None:
 
 
 def test_a_tree_is_the_padded_standard_tree() -> None:
-    given = leaves(5)
-    level = given + [ZERO] * 3
+    hashes = leaves(5)
+    level = hashes + [ZERO] * 3
     while len(level) > 1:
         level = [node(level[i], level[i + 1]) for i in range(0, len(level), 2)]
-    assert Tree(given).root == level[0]
+    assert Tree(hashes).root == level[0]
 
 
 def test_growth_and_updates_equal_a_rebuilt_tree() -> None:
@@ -71,13 +71,13 @@ def test_depth_is_kept_and_an_empty_tree_has_the_root_of_zeros() -> None:
 
 
 def test_duplicates_and_gaps_are_refused_and_change_nothing() -> None:
-    given = leaves(4)
+    hashes = leaves(4)
     with pytest.raises(ValueError, match="twice"):
-        Tree([given[0], given[0]])
-    tree = Tree(given)
+        Tree([hashes[0], hashes[0]])
+    tree = Tree(hashes)
     root = tree.root
     with pytest.raises(ValueError, match="already there"):
-        tree.update({0: given[1]})
+        tree.update({0: hashes[1]})
     with pytest.raises(ValueError, match="gap"):
         tree.update({5: keccak(b"far")})
     with pytest.raises(ValueError, match="twice"):
@@ -85,7 +85,7 @@ def test_duplicates_and_gaps_are_refused_and_change_nothing() -> None:
     with pytest.raises(IndexError):
         tree.proof(4)
     assert tree.root == root
-    swapped = tree.update({0: given[1], 1: given[0]})
+    swapped = tree.update({0: hashes[1], 1: hashes[0]})
     assert swapped == root  # sorted pairs: only the index inside a state leaf tells them apart
 
 

@@ -138,7 +138,7 @@ async def test_a_long_in_thousands_is_sold_in_contracts_at_their_price(start, cl
         ("open", 0.2, Phase.SENDING, 1_000_129_999),
     ],
 )
-async def test_an_order_counts_with_what_was_filled(
+async def test_an_order_counts_with_its_filled_amount(
     start, client, kind, status, filled, phase, amount
 ):
     rescue = await prepared(start(kind=kind), RescueMethod.UNWIND, "reduce ETH")

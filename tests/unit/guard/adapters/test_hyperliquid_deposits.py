@@ -32,7 +32,7 @@ DRAFT = Rescue(
 FUNDS = ChainFunds(base_fee=GWEI, native=WAD, tokens={USDC_TOKEN: 5_000 * USD}, error="")
 
 
-class Stage:
+class DepositEnv:
     """The guard has 5,000 USDC on Base. Circle asks 1 basis point, and $0.30 for forwarding."""
 
     def __init__(self):
@@ -61,7 +61,7 @@ class Stage:
 
 
 async def test_a_deposit_costs_circles_fee_with_a_margin_plus_forwarding_and_gas():
-    stage = Stage()
+    stage = DepositEnv()
     source = await stage.source()
     gas = stage.balances.gas_cost(
         BASE, stage.balances.gas.with_approval(BASE, CallKind.BRIDGE_SEND)
@@ -75,7 +75,7 @@ async def test_a_deposit_costs_circles_fee_with_a_margin_plus_forwarding_and_gas
 @pytest.mark.parametrize(("chain", "count"), [(BASE, 1), (1, 0)])
 def test_an_account_is_funded_only_from_the_chains_that_it_allows(chain, count):
     account = GuardedAccount(ALICE, "hyperliquid", ACCOUNT.settings, ((chain, symbol("USDC")),))
-    assert len(Stage().deposits.sources(account, direct=True)) == count
+    assert len(DepositEnv().deposits.sources(account, direct=True)) == count
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_an_account_is_funded_only_from_the_chains_that_it_allows(chain, count):
     ],
 )
 async def test_an_unusable_route_names_its_cause(fee, funds, reason):
-    stage = Stage()
+    stage = DepositEnv()
     stage.fast |= fee
     unusable = (await stage.source(**funds)).unusable
     assert unusable.endswith(reason)
@@ -101,7 +101,7 @@ async def test_an_unusable_route_names_its_cause(fee, funds, reason):
 
 
 async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(autojump_clock):
-    stage = Stage()
+    stage = DepositEnv()
     await stage.source()
     stage.fast = None
     for stage.now, requests in ((119, 1), (120, 2), (134, 2), (135, 3)):
@@ -114,7 +114,7 @@ async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(auto
 
 @pytest.mark.parametrize(("held", "sent", "fee"), [(5_000, 1_000, 420_000), (500, 500, 360_000)])
 async def test_a_burn_pays_the_forwarder_with_the_recipient_in_its_hook(held, sent, fee):
-    stage = Stage()
+    stage = DepositEnv()
     await stage.source(tokens={USDC_TOKEN: held * USD})
     rescue = stage.deposits.prepare(DRAFT, ALICE, 3_000 * USD)
     assert (rescue.amount, rescue.fee, rescue.token) == (sent * USD - fee, fee, USDC_TOKEN)
@@ -130,7 +130,7 @@ async def test_a_burn_pays_the_forwarder_with_the_recipient_in_its_hook(held, se
 
 
 async def test_a_balance_that_leaves_less_than_a_dollar_after_the_fee_is_not_sent():
-    stage = Stage()
+    stage = DepositEnv()
     await stage.source(tokens={USDC_TOKEN: 1_300_157})
     assert stage.deposits.prepare(DRAFT, ALICE, USD).amount == USD
     await stage.source(tokens={USDC_TOKEN: 1_300_156})
@@ -212,7 +212,7 @@ def requested(**action):
         ("open", "0.3", 13_001, Phase.FAILED, 1_000),
     ],
 )
-async def test_an_order_counts_with_what_was_filled(status, left, venue_ms, phase, dollars):
+async def test_an_order_counts_with_its_filled_amount(status, left, venue_ms, phase, dollars):
     order = {"status": status, "order": {"oid": 1, "origSz": "0.5", "sz": left}}
     outcomes = outcomes_of({"status": "order", "order": order}, venue_ms=venue_ms)
     progress = await outcomes.request_progress(
@@ -243,7 +243,7 @@ async def test_an_accepted_transfer_that_the_ledger_lacks_stays_counted_as_missi
 
 
 async def test_the_largest_deposit_with_its_fee_fits_into_one_burn():
-    source = await Stage().source()
+    source = await DepositEnv().source()
     assert 0 < source.capacity + source.cost(source.capacity) <= BURN_LIMIT
 
 

@@ -57,13 +57,15 @@ def test_the_command_reports_a_crash_beside_the_twin(tmp_path):
     prices = [2_000] * 30 + [2_000 - 6 * minute for minute in range(90)]
     rows = [f"{1_700_000_040 + 60 * minute},{price}" for minute, price in enumerate(prices)]
     (tmp_path / "eth.csv").write_text("\n".join(["time,price", *rows]))
-    words = ["guard", "backtest", str(tmp_path / "eth.csv"), "--pair", "--positions", "3"]
-    report = json.loads(CliRunner().invoke(app, [*words, "--json"], catch_exceptions=False).stdout)
+    arguments = ["guard", "backtest", str(tmp_path / "eth.csv"), "--pair", "--positions", "3"]
+    report = json.loads(
+        CliRunner().invoke(app, [*arguments, "--json"], catch_exceptions=False).stdout
+    )
     assert (report["guarded_liquidated"], report["unguarded_liquidated"]) == (0, 3)
     assert 0 < report["size_kept"] < 1
     assert 0 < report["cost"] < 0.01
-    assert "size kept by survivors" in CliRunner().invoke(app, words).stdout
-    assert "--seed has no effect" in CliRunner().invoke(app, [*words, "--seed", "2"]).stdout
+    assert "size kept by survivors" in CliRunner().invoke(app, arguments).stdout
+    assert "--seed has no effect" in CliRunner().invoke(app, [*arguments, "--seed", "2"]).stdout
 
 
 @pytest.mark.parametrize(

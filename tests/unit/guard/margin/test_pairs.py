@@ -42,7 +42,9 @@ def plan(size, rescues=(), cap=1_000 * USD, sources=()):
         (600, RescueState.FAILED, True, 300),
     ],
 )
-def test_the_cap_counts_what_left_or_may_have_left_within_a_day(age_s, state, missing, dollars):
+def test_the_cap_counts_withdrawals_of_the_last_day_including_unconfirmed_ones(
+    age_s, state, missing, dollars
+):
     earlier = Rescue(b"id", b"l", RescueMethod.TRANSFER, 700 * USD, 0, "", NOW_S - age_s, 360)
     earlier = earlier.changed(venue="a", outgoing=True, missing=missing)
     _, decisions, _ = plan(50, [earlier.ended(state, earlier.began_s + 60, "")])

@@ -72,8 +72,8 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
     below_ppm, capacity, warning
 ):
     debt = TokenPosition(b"u", "USDC", 6, 14_000 * USD, 10**8)
-    held = TokenPosition(b"w", "WETH", 18, 10**19, 2_000 * 10**8, 830_000)
-    loan = Position(bytes(20), ChainId(1), 1_185_000, (debt,), (held,))
+    collateral = TokenPosition(b"w", "WETH", 18, 10**19, 2_000 * 10**8, 830_000)
+    loan = Position(bytes(20), ChainId(1), 1_185_000, (debt,), (collateral,))
     order = FundingSource(
         RescueMethod.UNWIND, "unwind", "", capacity * USD, 4, threshold_ppm=830_000,
         below_ppm=below_ppm, underlying="ETH",
@@ -86,7 +86,7 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
         b"l": PlannedAccount(settings, loan, (order,)),
         b"s": PlannedAccount(settings, short, short.reductions()),
     }
-    readings = {key: AccountReading(one.state, ()) for key, one in accounts.items()}
+    readings = {key: AccountReading(planned.state, ()) for key, planned in accounts.items()}
     pair = Pair(b"p", "ETH", legs, 200 * USD)
     (status,) = plan_hedged(accounts, {}, [pair], HedgeInputs(0, readings, accounts))[2]
     assert warning in status.weakness

@@ -39,9 +39,9 @@ def venue():
         yield exchange, url
 
 
-def run(url, *words, address=OWNER):
+def run(url, *arguments, address=OWNER):
     base = ["portfolio", address, "--venue", "hyperliquid", "--url", f"hyperliquid={url}"]
-    return CliRunner().invoke(app, [*base, *words])
+    return CliRunner().invoke(app, [*base, *arguments])
 
 
 def test_the_table_shows_the_liquidation_price_and_both_moves(venue):
@@ -88,7 +88,7 @@ def test_a_venue_that_cannot_be_read_is_unknown_and_not_empty(venue):
     assert "no positions" not in alone.output
 
 
-def test_an_agent_wallets_address_gets_the_owners(venue):
+def test_an_agent_wallets_address_is_answered_with_its_owners_address(venue):
     venue[0].agents[AGENT] = OWNER, "bot", 1 << 62
     assert f"use its owner's address, {OWNER}" in run(venue[1], address=AGENT).output
 

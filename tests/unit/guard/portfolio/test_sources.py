@@ -1,4 +1,4 @@
-"""Which venues a portfolio reads."""
+"""The selection of the venues that a portfolio reads."""
 
 from types import SimpleNamespace
 

@@ -25,7 +25,7 @@ ACCESS = [{"address": TO, "storageKeys": ["0x" + "22" * 32]}]
 COMMON = {"nonce": 7, "gas": 90_000, "to": TO, "value": 5, "data": "0xabcdef"}
 
 
-def shown(fields: dict[str, Any]) -> dict[str, Any]:
+def rpc_transaction(fields: dict[str, Any]) -> dict[str, Any]:
     """Return a signed transaction as `eth_getTransactionByHash` has it."""
     signed = Account.sign_transaction(fields, trader(1).secret)
     names = {"data": "input"}
@@ -43,18 +43,18 @@ def shown(fields: dict[str, Any]) -> dict[str, Any]:
     ],
 )
 def test_the_key_is_read_from_every_type(fields: dict[str, Any]) -> None:
-    assert signer_key(shown(fields)) == trader(1).public_key.format()
+    assert signer_key(rpc_transaction(fields)) == trader(1).public_key.format()
 
 
 def test_a_node_may_name_the_parity_alone() -> None:
-    """`v` of the newer types is on its way out of the interface."""
+    """Newer transaction types may omit the deprecated field `v`."""
     fields = {"type": 2, "maxPriorityFeePerGas": 0, "maxFeePerGas": 9, "chainId": 1}
-    row = shown({**COMMON, **fields})
+    row = rpc_transaction({**COMMON, **fields})
     row["yParity"] = row.pop("v")
     assert signer_key(row) == trader(1).public_key.format()
 
 
-def test_a_type_we_do_not_know_has_no_key() -> None:
+def test_an_unknown_transaction_type_has_no_key() -> None:
     assert signer_key({"type": "0x3", "v": "0x0"}) is None
     assert signer_key({"type": "0x7e", "sourceHash": "0x"}) is None, "a rollup's deposit"
 
@@ -78,8 +78,8 @@ class Node:
 
 
 async def test_one_endpoint_that_has_the_transaction_is_enough() -> None:
-    """An account is looked up once: who lags or has pruned it must not speak for the others."""
-    row = shown({**COMMON, "gasPrice": 9})
+    """An account is looked up once, so a lagging or pruned endpoint must not decide alone."""
+    row = rpc_transaction({**COMMON, "gasPrice": 9})
     for nodes in ([Node(None), Node(row)], [Node(row), Node(None)]):
         chain = EvmChain(CHAIN, nodes)  # type: ignore[arg-type]
         assert await chain.signers([bytes(32)]) == (trader(1).public_key.format(),)
@@ -109,7 +109,7 @@ class Vault:
 
     async def signers(self, transactions: list[bytes]) -> tuple[bytes, ...]:
         keys = {keccak(account): key for account, _, key in self.rows}
-        return tuple(keys[each] for each in transactions)
+        return tuple(keys[tx_hash] for tx_hash in transactions)
 
 
 async def test_only_a_key_that_owns_the_account_is_kept(autojump_clock: Any) -> None:

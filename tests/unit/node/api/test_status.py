@@ -41,7 +41,7 @@ def test_a_keeper_without_a_network_has_the_same_routes():
 
 @dataclass
 class Epochs:
-    """What is asked of the epochs at work."""
+    """The parts of the epoch runner that the status reads."""
 
     phase: str
     committee: Committee
@@ -58,26 +58,28 @@ def test_a_missing_rule_set_is_reported_before_and_after_its_date():
     announced = governance.GovernanceState(settled=b"s", rule_set=next_, due=1_800_000_000)
     agreed = replace(EMPTY_STATE, rules={governance.STATE_KEY: announced.encode()})
     snapshot = type("Snapshot", (), {"state": agreed})()
-    at_work: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
-    assert "from 2027-01-15 08:00 UTC the" in unsupported_upgrade_text(SPEC, at_work)
-    assert f"rule set {next_}" in unsupported_upgrade_text(SPEC, at_work)
-    assert unsupported_rules_text(SPEC, at_work) == ""
+    active: Any = Epochs("member", committee_of(SPEC, 1, members, last), snapshot)
+    assert "from 2027-01-15 08:00 UTC the" in unsupported_upgrade_text(SPEC, active)
+    assert f"rule set {next_}" in unsupported_upgrade_text(SPEC, active)
+    assert unsupported_rules_text(SPEC, active) == ""
 
     known = replace(announced, rule_set=last)
     snapshot.state = replace(agreed, rules={governance.STATE_KEY: known.encode()})
-    assert unsupported_upgrade_text(SPEC, at_work) == "", "this release has them"
+    assert unsupported_upgrade_text(SPEC, active) == "", "this release has them"
 
     left: Any = Epochs("outdated", committee_of(SPEC, 2, members, next_))
-    why = unsupported_rules_text(SPEC, left)
-    assert f"rule set {next_}, which this release does not have" in why
-    assert readiness("outdated", {}, 0.0, None, None, 0, 0, why).reasons == (("outdated", why),)
+    message = unsupported_rules_text(SPEC, left)
+    assert f"rule set {next_}, which this release does not have" in message
+    assert readiness("outdated", {}, 0.0, None, None, 0, 0, message).reasons == (
+        ("outdated", message),
+    )
 
 
 def test_a_follower_exports_its_final_and_sealed_views() -> None:
-    """One that lost its seat stood still in Prometheus for as long as it followed."""
+    """The gauges of a keeper that lost its seat must keep advancing."""
     metrics = Metrics()
     gauges = ViewGauges(metrics)
-    gauges.final.set(3)  # of the epoch in which it sat
+    gauges.final.set(3)  # from its epoch as a member
     follower: Any = FollowerWork.__new__(FollowerWork)
     follower.parts = follower._keygen = follower.snapshots = Mock()
     follower.auction = follower.award_runner = follower.routing = Mock()

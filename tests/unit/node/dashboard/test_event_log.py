@@ -26,14 +26,14 @@ def test_totals_are_kept_forever_and_single_entries_for_a_while() -> None:
         )
     event_log.record_earning(
         (MAX_EARNINGS + 99).to_bytes(4, "big"), "Fines", 3, 7, 10
-    )  # told again after a start
+    )  # reported again after a restart
     half = MAX_EARNINGS // 2 + 50
     assert sorted(event_log.earned()) == [("Fines", half, 3 * half), ("Work", half, 3 * half)]
     assert event_log.gas_recorded() == {7: (2 * half, 20 * half)}
     assert store.read("SELECT count(*) FROM earned") == [(MAX_EARNINGS,)]
 
 
-def test_what_an_older_release_booked_still_counts() -> None:
+def test_earnings_recorded_by_an_older_release_still_count() -> None:
     store = Store(":memory:")
     store.table(
         "operator",
@@ -108,4 +108,4 @@ def test_old_rescues_are_not_announced_at_startup() -> None:
         event_log.add(DashboardEvent(str(number), Urgency.INFO, "an award"), 200_000)
     life()
     times = [row["at"] for row in event_log.newest(3)]
-    assert times == [300_000, 200_000, 200_000], "what was told last year is no news"
+    assert times == [300_000, 200_000, 200_000], "old rescues are not announced again"
