@@ -27,11 +27,11 @@ def lending(allowance=0, quote=None):
         tracker=SimpleNamespace(deadline=lambda chain: 0),
         order_quotes=SimpleNamespace(use=lambda account: quote),
     )
-    made = LendingChain(CHAIN, services)
-    made._funds = ChainFunds(tokens={USDC: 1_000 * USD})
-    made._positions[ACCOUNT] = SimpleNamespace(contract=POOL, repay=lambda *_: CALL), POSITION
-    made._allowances[USDC, POOL] = allowance
-    return made
+    venue = LendingChain(CHAIN, services)
+    venue._funds = ChainFunds(tokens={USDC: 1_000 * USD})
+    venue._positions[ACCOUNT] = SimpleNamespace(contract=POOL, repay=lambda *_: CALL), POSITION
+    venue._allowances[USDC, POOL] = allowance
+    return venue
 
 
 def draft(method, dollars):

@@ -73,8 +73,8 @@ def test_a_running_keepers_backup_has_its_records_and_no_votes(home: Path, tmp_p
     assert config.load(new).node.mode == "live"
     again = Store(new / "keeper.db")
     assert EventLog(again).newest(9)[0]["text"] == "Your keeper liquidated 0x12…34"
-    found = StoreLog(again).restore(1, b"\1" * 32)
-    assert (found.opened, found.final) == (False, None)
+    restored = StoreLog(again).restore(1, b"\1" * 32)
+    assert (restored.opened, restored.final) == (False, None)
     SqliteSignLock(again)
     assert Archive(again).newest() is None
     again.close()
@@ -110,7 +110,7 @@ def test_a_home_made_of_a_backup_can_be_saved_and_restored_again(
     save(home, home / "keeper.tar.gz")
     restore(home / "keeper.tar.gz", tmp_path / "second")
     old = tmp_path / "old.tar.gz"
-    with tarfile.open(old, "w:gz") as archive:  # as releases wrote it that kept the mark
+    with tarfile.open(old, "w:gz") as archive:  # older releases packed the marker too
         archive.add(tmp_path / "second" / "keeper.toml", "keeper.toml")
         archive.add(tmp_path / "second" / "keys" / "restored", "keys/restored")
     monkeypatch.setattr(backup.time, "time", lambda: 200.0)
@@ -145,11 +145,11 @@ def test_an_interruption_leaves_no_partial_backup_or_home(
     assert not (tmp_path / "new").exists()
 
 
-def test_a_damaged_backup_makes_no_home(home: Path, tmp_path: Path) -> None:
+def test_a_damaged_backup_creates_no_home(home: Path, tmp_path: Path) -> None:
     save(home, tmp_path / "file")
-    whole = (tmp_path / "file").read_bytes()
-    for at in range(len(whole) // 4, len(whole), 7):
-        raw = bytearray(whole)
+    intact = (tmp_path / "file").read_bytes()
+    for at in range(len(intact) // 4, len(intact), 7):
+        raw = bytearray(intact)
         raw[at] ^= 0xFF
         (tmp_path / "file").write_bytes(raw)
         with pytest.raises(ConfigError, match="cannot read"):

@@ -33,7 +33,7 @@ COINS = replace(
 
 
 @pytest.mark.parametrize(("spec", "pays"), [(PLAIN, False), (COINS, True)])
-async def test_a_member_pays_coins_where_there_are_some(
+async def test_a_member_has_a_payer_only_if_the_network_has_a_bitcoin_chain(
     tmp_path: Path, spec: NetworkSpec, pays: bool
 ) -> None:
     file = tmp_path / "network.json"

@@ -50,7 +50,7 @@ def test_a_home_is_locked_on_a_full_disk_too(
 
 
 class Settings:
-    """What `live` reads of a configuration."""
+    """The parts of a configuration that `supervise` reads."""
 
     def __init__(self, home: Path, port: int) -> None:
         self.home, self.store_file, self.notify = home, home / "keeper.db", Notify()
@@ -101,7 +101,7 @@ rpc = ["http://127.0.0.1:1"]
 async def test_a_node_that_fails_to_build_closes_its_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, module: Any
 ) -> None:
-    """An upgrade adds a table while the disk is full: the next life must not find it locked."""
+    """An upgrade adds a table on a full disk. The restarted node must not find a locked file."""
 
     def full(store: Store) -> None:
         raise StoreBlockedError("database or disk is full")
@@ -111,14 +111,14 @@ async def test_a_node_that_fails_to_build_closes_its_database(
     chains = [CHAIN.format(chain.id) for chain in network.chains]
     (tmp_path / "keeper.toml").write_text(KEEPER + "".join(chains))
     settings, keys = config.load(tmp_path), Keys(b"\1" * 32, b"\2" * 32)
-    with pytest.raises(StoreBlockedError) as kept:  # as `live` keeps it while it waits
+    with pytest.raises(StoreBlockedError) as raised:  # `supervise` keeps the error while it waits
         standalone.StandaloneNode(settings, keys) if module is standalone else node.Node(
             settings, network, keys
         )
     with closing(Store(settings.store_file)) as store:
         store.read("PRAGMA busy_timeout=0")
         store.hold_write_lock()
-    assert kept.value.what == "database or disk is full"
+    assert raised.value.what == "database or disk is full"
 
 
 def test_other_errors_of_a_node_end_it(tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_log_lines_without_a_reader_are_counted(tmp_path: Path) -> None:
 
 
 def test_an_unencodable_line_does_not_stop_logging(tmp_path: Path) -> None:
-    """A file's name may be any bytes; Python keeps those that are no text as lone surrogates."""
+    """Python decodes invalid bytes in a file name as lone surrogates."""
     with (tmp_path / "log").open("wb") as file, LogWriter(file.fileno()) as lines:
         lines.write(f"{os.fsdecode(bytes([0xE9]))}\n")
         lines.write("goes on\n")
@@ -160,13 +160,13 @@ def test_the_log_reports_lost_lines_once_it_can(tmp_path: Path) -> None:
             lines.write(f"{number}\n")
         with lines:
             pass
-    said = (tmp_path / "log").read_text().splitlines()
-    assert said[:2] == ["2 log lines were lost here", "0"]
-    assert said[-1] == str(MAX_QUEUED_LINES - 1)
+    written = (tmp_path / "log").read_text().splitlines()
+    assert written[:2] == ["2 log lines were lost here", "0"]
+    assert written[-1] == str(MAX_QUEUED_LINES - 1)
 
 
 class Endpoint:
-    """Answers as its address says, from a moment on."""
+    """An endpoint whose URL names its behaviour: good, late, dead or other."""
 
     def __init__(self, url: str) -> None:
         self.name, self.answer = url, url.removeprefix("http://")
@@ -189,7 +189,7 @@ def endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def reached(*names: str) -> tuple[float, list[str]]:
-    """Return how long a chain's endpoints were waited for, and what was said."""
+    """Return the time spent waiting for a chain's endpoints, and the progress messages."""
     lines: list[str] = []
     began = trio.current_time()
     await startup.until_reached(ChainId(5), [f"http://{name}" for name in names], lines.append)

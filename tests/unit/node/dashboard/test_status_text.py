@@ -26,7 +26,7 @@ DESK = {
 }  # fmt: skip
 
 
-def test_a_status_has_no_raw_amounts_and_no_nested_names(
+def test_the_status_text_has_no_raw_amounts_and_no_nested_names(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     value = {

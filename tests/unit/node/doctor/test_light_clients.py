@@ -52,8 +52,8 @@ async def test_the_gloas_settings_are_graded(nursery, served, epoch, version, gr
         {max(0, epoch): bytes.fromhex(version[2:])},
         gloas_epoch=epoch,
     )
-    found = await check_gloas(1, settings)
-    assert (found.grade, text in found.message) == (grade, True), found
+    finding = await check_gloas(1, settings)
+    assert (finding.grade, text in finding.message) == (grade, True), finding
 
 
 @pytest.fixture(scope="module")
@@ -101,5 +101,5 @@ async def test_the_chain_and_the_trusted_root_are_graded(
     if situation.get("stored"):
         with closing(Store(tmp_path / "db")) as store:
             TrustStore(store, 1, spec_of(settings), root).save(chain.client().trusted)
-    found = await check_trust(1, settings, tmp_path / "db")
-    assert (found.grade, text in found.message) == (grade, True), found
+    finding = await check_trust(1, settings, tmp_path / "db")
+    assert (finding.grade, text in finding.message) == (grade, True), finding

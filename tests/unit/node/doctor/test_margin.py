@@ -41,7 +41,7 @@ def sample(**changes: Any) -> EndpointSample:
     )
 
 
-def together(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding:
+def agreement_finding(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding:
     samples = [sample(url=f"http://{i}", number=number) for i, number in enumerate(numbers)]
     return chains.compare_endpoints(A, {f"http://{i}": h for i, h in enumerate(hashes)}, samples)
 
@@ -69,10 +69,10 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("chain", ODD, lambda: chains.endpoints(A, [sample(latency_s=1.1)])[0]),
     ("chain", BAD, lambda: chains.endpoints(A, [sample(chain=1)])[0]),
     ("chain", BAD, lambda: chains.endpoints(A, [sample(error="refused")])[0]),
-    ("agreement", FINE, lambda: together(9, 14)),
-    ("agreement", ODD, lambda: together(9, 15)),
-    ("agreement", ODD, lambda: together(9, hashes=["0xaa"])),
-    ("agreement", BAD, lambda: together(9, 9, hashes=["0xaa", "0xbb"])),
+    ("agreement", FINE, lambda: agreement_finding(9, 14)),
+    ("agreement", ODD, lambda: agreement_finding(9, 15)),
+    ("agreement", ODD, lambda: agreement_finding(9, hashes=["0xaa"])),
+    ("agreement", BAD, lambda: agreement_finding(9, 9, hashes=["0xaa", "0xbb"])),
     ("contracts", FINE, lambda: chains.contracts(A, {"Vault": 9})),
     ("contracts", BAD, lambda: chains.contracts(A, {"Vault": 9, "Perps": 0})),
     ("breaker", FINE, lambda: chains.breakers(A, {RestrictedAction.OPEN: 0}, paused=False)),
@@ -93,31 +93,33 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
 
 
 @pytest.mark.parametrize(("check", "grade", "judge"), JUDGED)
-def test_a_check_grades_what_it_measured(
+def test_each_check_grades_its_measurement(
     check: str, grade: Grade, judge: Callable[[], Finding]
 ) -> None:
-    found = judge()
-    assert check in found.check
-    assert found.grade is grade
-    assert found.message
-    assert bool(found.remedy) == (grade is not FINE)
-    assert can_start([found]) == (grade is not BAD)
+    finding = judge()
+    assert check in finding.check
+    assert finding.grade is grade
+    assert finding.message
+    assert bool(finding.remedy) == (grade is not FINE)
+    assert can_start([finding]) == (grade is not BAD)
 
 
 def test_an_address_is_shown_without_its_secrets() -> None:
     assert chains.redact_url("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
     assert chains.redact_url("/run/geth.ipc") == "/run/geth.ipc"
-    (found,) = chains.endpoints(A, [sample(url="https://user:pass@rpc.example/v3/key", error="no")])
-    assert "pass" not in found.message
-    assert "key" not in found.message
+    (finding,) = chains.endpoints(
+        A, [sample(url="https://user:pass@rpc.example/v3/key", error="no")]
+    )
+    assert "pass" not in finding.message
+    assert "key" not in finding.message
 
 
 def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
     assert chains.nonces(A, "urgent", 5, 5, running=False) is None
     assert chains.nonces(A, "urgent", 5, 7, running=True) is None
-    found = chains.nonces(A, "urgent", 5, 7, running=False)
-    assert found is not None
-    assert (found.grade, found.message[:1]) == (ODD, "2")
+    finding = chains.nonces(A, "urgent", 5, 7, running=False)
+    assert finding is not None
+    assert (finding.grade, finding.message[:1]) == (ODD, "2")
 
 
 # --- a home ---------------------------------------------------------------------------------------
@@ -156,7 +158,7 @@ def folder(tmp_path: Path, spec: NetworkSpec) -> Path:
     return home_dir
 
 
-def checked(folder: Path, *options: str) -> tuple[int, dict[str, dict[str, str]]]:
+def run_doctor(folder: Path, *options: str) -> tuple[int, dict[str, dict[str, str]]]:
     done = runner.invoke(cli.app, ["--home", str(folder), "--json", *options])
     rows = {}
     for row in json.loads(done.stdout):
@@ -168,7 +170,7 @@ def checked(folder: Path, *options: str) -> tuple[int, dict[str, dict[str, str]]
 
 
 def test_a_valid_home_passes(folder: Path) -> None:
-    code, rows = checked(folder, "--offline")
+    code, rows = run_doctor(folder, "--offline")
     assert code == 0
     assert {row["check"] for row in rows.values() if row["grade"] == "bad"} == set()
     names = {"keccak", "disk_sync", "configuration", "network", "key_files", "keys", "database"}
@@ -252,7 +254,7 @@ def test_a_fault_of_a_home_is_found(
     folder: Path, spoil: Callable[[Path], None], check: str
 ) -> None:
     spoil(folder)
-    code, rows = checked(folder, "--offline")
+    code, rows = run_doctor(folder, "--offline")
     assert code == 1
     assert rows[check]["grade"] == "bad"
 
@@ -260,20 +262,20 @@ def test_a_fault_of_a_home_is_found(
 def test_settings_readable_by_others_are_reported(folder: Path) -> None:
     for mode, grade in ((0o644, "odd"), (0o640, "fine"), (0o600, "fine")):
         (folder / "keeper.toml").chmod(mode)
-        code, rows = checked(folder, "--offline")
+        code, rows = run_doctor(folder, "--offline")
         assert (code, rows["settings_file"]["grade"]) == (0, grade)
 
 
-def test_a_port_that_is_taken_is_found(folder: Path) -> None:
+def test_a_port_in_use_is_reported(folder: Path) -> None:
     settings = config.load(folder)
-    with socket.socket() as held:
-        held.bind((settings.http.host, settings.http.port))
-        held.listen()
-        found = {finding.check: finding for finding in homes.ports(settings, running=False)}
-        assert found["http_port"].grade is BAD
-        assert found["p2p_port"].grade is FINE
-        found = {finding.check: finding for finding in homes.ports(settings, running=True)}
-        assert found["http_port"].grade is FINE
+    with socket.socket() as listener:
+        listener.bind((settings.http.host, settings.http.port))
+        listener.listen()
+        by_check = {finding.check: finding for finding in homes.ports(settings, running=False)}
+        assert by_check["http_port"].grade is BAD
+        assert by_check["p2p_port"].grade is FINE
+        by_check = {finding.check: finding for finding in homes.ports(settings, running=True)}
+        assert by_check["http_port"].grade is FINE
 
 
 def test_bootstrap_needs_one_keeper_that_answers(folder: Path) -> None:
@@ -306,11 +308,11 @@ def test_a_running_nodes_status_is_checked() -> None:
     ]
     for code in ("no_final_view", "no_sealed_view", "chain_behind"):
         halted = {"reasons": [[code, "why"]], "notes": [["votes_missing", "member 2"]]}
-        found = [
+        graded = [
             (finding.grade, finding.message)
             for finding in cli.check_status(good | {"health": halted})
         ]
-        assert found == [(BAD, "why"), (ODD, "member 2")]
+        assert graded == [(BAD, "why"), (ODD, "member 2")]
     starting = {"reasons": [["no_final_view", "no view became final here ever"]]}
     assert [finding.grade for finding in cli.check_status(good | {"health": starting})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
@@ -324,9 +326,11 @@ def test_a_pending_restart_is_reported(folder: Path) -> None:
     assert not list(cli.check_running_policies({"health": {}}, settings)), (
         "a node of 0.1.0 names none"
     )
-    (found,) = cli.check_running_policies({"policies": {kind: now | {"policy": "mine"}}}, settings)
-    assert (found.grade, found.remedy) == (ODD, "restart the node")
-    assert "still runs mine in" in found.message
+    (finding,) = cli.check_running_policies(
+        {"policies": {kind: now | {"policy": "mine"}}}, settings
+    )
+    assert (finding.grade, finding.remedy) == (ODD, "restart the node")
+    assert "still runs mine in" in finding.message
 
 
 # --- chains ---------------------------------------------------------------------------------------
@@ -350,17 +354,17 @@ class Endpoint:
         self.codes = {
             at: sample_code(artifact(name).bytecode) for name, at in spec.chains[0].contracts
         }
-        word = lambda *values: "0x" + b"".join(v.to_bytes(32, "big") for v in values).hex()  # noqa: E731  a table of one-liners
+        abi_words = lambda *values: "0x" + b"".join(v.to_bytes(32, "big") for v in values).hex()  # noqa: E731  a table of one-liners
         self.calls = {
-            encode_call("Vault", "successor"): word(0, 0, 0),
-            encode_call("Bonds", "stake", own_keys.address)[:4]: word(10**19, 0, 0, 0, 1),
-            encode_call("Bonds", "parameters")[:4]: word(10**18, 1, 1, 1, 1),
-            encode_call("Committee", "current"): word(1),
-            encode_call("Committee", "config", 1)[:4]: word(0),
-            encode_call("Bonds", "peer", own_keys.address)[:4]: word(32, 0),
-            encode_call("Committee", "members", 1)[:4]: word(32, 4, 1, 2, 3, 4),
-            encode_call("Breaker", "level", bytes(32), 0)[:4]: word(0),
-            encode_call("Breaker", "paused", bytes(32))[:4]: word(0),
+            encode_call("Vault", "successor"): abi_words(0, 0, 0),
+            encode_call("Bonds", "stake", own_keys.address)[:4]: abi_words(10**19, 0, 0, 0, 1),
+            encode_call("Bonds", "parameters")[:4]: abi_words(10**18, 1, 1, 1, 1),
+            encode_call("Committee", "current"): abi_words(1),
+            encode_call("Committee", "config", 1)[:4]: abi_words(0),
+            encode_call("Bonds", "peer", own_keys.address)[:4]: abi_words(32, 0),
+            encode_call("Committee", "members", 1)[:4]: abi_words(32, 4, 1, 2, 3, 4),
+            encode_call("Breaker", "level", bytes(32), 0)[:4]: abi_words(0),
+            encode_call("Breaker", "paused", bytes(32))[:4]: abi_words(0),
         }
 
     def answer(self, method: str, params: Sequence[Any]) -> Any:
@@ -370,13 +374,13 @@ class Endpoint:
             return self.calls[bytes.fromhex(params[0]["data"][2:10])]
         if method == "eth_getCode" and method not in self.answers:
             return "0x" + self.codes[bytes.fromhex(params[0][2:])].hex()
-        found = self.answers[method]
-        if isinstance(found, Exception):
-            raise found
-        return found
+        reply = self.answers[method]
+        if isinstance(reply, Exception):
+            raise reply
+        return reply
 
 
-async def examined(
+async def worst_findings(
     folder: Path, spec: NetworkSpec, change: Callable[[Endpoint], None]
 ) -> dict[str, Finding]:
     settings = config.load(folder)
@@ -397,8 +401,10 @@ async def examined(
 
 
 async def test_a_healthy_chain_passes(folder: Path, spec: NetworkSpec) -> None:
-    found = await examined(folder, spec, lambda _: None)
-    grades = {check.removeprefix(f"chain_{A}"): finding.grade for check, finding in found.items()}
+    by_check = await worst_findings(folder, spec, lambda _: None)
+    grades = {
+        check.removeprefix(f"chain_{A}"): finding.grade for check, finding in by_check.items()
+    }
     fine = dict.fromkeys(("", "_contracts", "_release", "_breaker", "_gas", "_final", "bond"), FINE)
     assert grades == fine | {"_agreement": ODD}  # one endpoint alone
 
@@ -411,9 +417,9 @@ def with_vault(spec):
 
 
 async def test_the_cost_of_a_third_of_the_seats_is_reported(folder, with_vault):
-    found = await examined(folder, replace(with_vault, rule_set=2), lambda _: None)
-    assert found["seats"].grade is FINE
-    assert "costs an outsider 10 in bonds" in found["seats"].message
+    by_check = await worst_findings(folder, replace(with_vault, rule_set=2), lambda _: None)
+    assert by_check["seats"].grade is FINE
+    assert "costs an outsider 10 in bonds" in by_check["seats"].message
 
 
 @pytest.mark.parametrize("version", [1, 2])
@@ -424,19 +430,23 @@ async def test_released_contracts_are_reported_with_their_defects(folder, with_v
         for name, at in spec.chains[0].contracts:
             endpoint.codes[at] = released_code(name, version)
 
-    found = await examined(folder, spec, released)
+    by_check = await worst_findings(folder, spec, released)
     assert (
-        f"contract version {version} (the current one is 3)" in found[f"chain_{A}_release"].message
+        f"contract version {version} (the current one is 3)"
+        in by_check[f"chain_{A}_release"].message
     )
-    assert "must not hold real money" in found[f"chain_{A}_release"].message
-    assert ("its own committee" in found[f"chain_{A}_release"].message) == (version == 1)
-    assert ("keeper vault new" in found[f"chain_{A}_amsterdam"].remedy) == (version == 2)
-    assert f"chain_{A}_code" not in found
+    assert "must not hold real money" in by_check[f"chain_{A}_release"].message
+    assert ("its own committee" in by_check[f"chain_{A}_release"].message) == (version == 1)
+    assert ("keeper vault new" in by_check[f"chain_{A}_amsterdam"].remedy) == (version == 2)
+    assert f"chain_{A}_code" not in by_check
 
 
 async def test_current_contracts_are_reported_with_their_version(folder, with_vault):
-    found = (await examined(folder, with_vault, lambda _: None))[f"chain_{A}_release"]
-    assert (found.grade, "contract version 3 (the current one)" in found.message) == (FINE, True)
+    finding = (await worst_findings(folder, with_vault, lambda _: None))[f"chain_{A}_release"]
+    assert (finding.grade, "contract version 3 (the current one)" in finding.message) == (
+        FINE,
+        True,
+    )
 
 
 async def test_a_lasting_rate_limit_is_not_reported_as_missing_logs(folder, spec):
@@ -464,35 +474,39 @@ async def test_a_migrated_vault_ends_the_amsterdam_warning(folder, with_vault):
         answer = successor.rjust(32, b"\0") + (5).to_bytes(32, "big") * 2
         endpoint.calls[encode_call("Vault", "successor")] = "0x" + answer.hex()
 
-    assert f"chain_{A}_amsterdam" not in await examined(folder, spec, migrated)
+    assert f"chain_{A}_amsterdam" not in await worst_findings(folder, spec, migrated)
 
 
 async def test_unknown_code_is_reported(folder, with_vault):
     spec = with_vault
-    found = await examined(
+    by_check = await worst_findings(
         folder, spec, lambda endpoint: endpoint.codes.update({spec.chains[0].vault: b"1"})
     )
-    assert "Vault belongs to no known release" in found[f"chain_{A}_code"].message
+    assert "Vault belongs to no known release" in by_check[f"chain_{A}_code"].message
 
 
 BLOCK = execution_block(32, bytes(32), 100)
 
 
-def test_a_chain_that_is_too_slow_for_its_network_is_named_with_both_numbers() -> None:
-    found = chains.finality(A, "it", 900, 60)
-    assert (found.grade, "900 s" in found.message, "60 s" in found.message) == (BAD, True, True)
+def test_slow_finality_is_reported_with_the_measured_and_the_allowed_time() -> None:
+    finding = chains.finality(A, "it", 900, 60)
+    assert (finding.grade, "900 s" in finding.message, "60 s" in finding.message) == (
+        BAD,
+        True,
+        True,
+    )
     assert chains.finality(A, "it", 900, 2_100).grade is FINE
     assert chains.finality(A, "it", 900, 0).grade is FINE, "a keeper without a network"
 
 
-def test_a_fork_that_is_near_is_named() -> None:
+def test_an_upcoming_fork_is_reported() -> None:
     following = {"next": {"activationTime": 1_800_974_423}}
-    (found,) = chains.forks(A, BLOCK, following, True)
-    assert (found.grade, "2027-01-26" in found.message) == (ODD, True)
+    (finding,) = chains.forks(A, BLOCK, following, True)
+    assert (finding.grade, "2027-01-26" in finding.message) == (ODD, True)
     path = shared_path("cases/chains/sepolia.json")
-    (found,) = chains.forks(A, json.loads(path.read_text()), following, False)
-    assert found.grade is ODD
-    assert "Amsterdam" in found.message
+    (finding,) = chains.forks(A, json.loads(path.read_text()), following, False)
+    assert finding.grade is ODD
+    assert "Amsterdam" in finding.message
     assert not list(chains.forks(A, BLOCK, {"next": None}, True))
 
 
@@ -515,30 +529,32 @@ CHANGES: list[tuple[str, Any, str, Grade]] = [
 
 
 @pytest.mark.parametrize(("method", "answer", "check", "grade"), CHANGES)
-async def test_a_chains_fault_is_found_and_hostile_answers_are_survived(
+async def test_a_faulty_or_malformed_rpc_reply_gets_a_grade(
     folder: Path, spec: NetworkSpec, method: str, answer: Any, check: str, grade: Grade
 ) -> None:
-    found = await examined(folder, spec, lambda endpoint: endpoint.answers.update({method: answer}))
-    assert found[check].grade is grade
+    by_check = await worst_findings(
+        folder, spec, lambda endpoint: endpoint.answers.update({method: answer})
+    )
+    assert by_check[check].grade is grade
 
 
 async def test_a_malformed_contract_response_does_not_crash(
     folder: Path, spec: NetworkSpec
 ) -> None:
-    def garbage(finding: Endpoint) -> None:
-        finding.calls = dict.fromkeys(finding.calls, "0x1234")
+    def garbage(endpoint: Endpoint) -> None:
+        endpoint.calls = dict.fromkeys(endpoint.calls, "0x1234")
 
-    found = await examined(folder, spec, garbage)
-    assert found[f"chain_{A}"].grade is BAD
+    by_check = await worst_findings(folder, spec, garbage)
+    assert by_check[f"chain_{A}"].grade is BAD
 
 
 def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
-    code, rows = checked(folder)
+    code, rows = run_doctor(folder)
     assert code == 1
     assert rows[f"chain_{A}"]["grade"] == "bad"
     assert rows["clock"]["grade"] == "odd"
 
 
 def test_a_light_client_makes_one_endpoint_enough() -> None:
-    found = [chains.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
-    assert [finding.grade for finding in found] == [ODD, FINE]
+    findings = [chains.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
+    assert [finding.grade for finding in findings] == [ODD, FINE]

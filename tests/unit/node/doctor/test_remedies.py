@@ -28,9 +28,9 @@ async def test_accounts_have_the_names_that_the_wallet_shows(monkeypatch):
     monkeypatch.setattr(chains, "account_of", lambda *_: bytes(20))
     chain = SimpleNamespace(id=8453, contracts=(), contract=lambda _: None)
     roles = SenderRole.SETTLEMENT, SenderRole.URGENT
-    found = await chains._check_contracts_and_accounts(
+    findings = await chains._check_contracts_and_accounts(
         SimpleNamespace(hub=0), chain, "keys", roles, True, False, call, GasEstimates(), None
     )
-    assert [finding.check for finding in found] == ["chain_8453_gas", "chain_8453_nonces"] * 2
-    for finding, name in zip(found, ("guard", "guard", "operator", "operator"), strict=True):
+    assert [finding.check for finding in findings] == ["chain_8453_gas", "chain_8453_nonces"] * 2
+    for finding, name in zip(findings, ("guard", "guard", "operator", "operator"), strict=True):
         assert name in finding.message.split()

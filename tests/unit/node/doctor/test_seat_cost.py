@@ -60,8 +60,8 @@ async def findings(statuses, posted=()):
         return {bytes([number]): (amount, b"") for number, amount in enumerate(posted)}
 
     spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode(), rule_set=2)
-    found = await seat_cost(replace(spec, committee_size=4), read, bonds, timeout_s=30)
-    return {finding.check: finding.message for finding in found}
+    reported = await seat_cost(replace(spec, committee_size=4), read, bonds, timeout_s=30)
+    return {finding.check: finding.message for finding in reported}
 
 
 @pytest.mark.parametrize(
@@ -87,10 +87,10 @@ async def test_before_the_first_committee_the_posted_bonds_count(posted, cost, b
     ],
 )
 async def test_seats_without_an_active_bond_are_reported(others, check, cost):
-    found = await findings([BondStatus.ACTIVE] * 2 + others)
-    assert found.keys() == {"seats", check}
-    assert f"outsider {cost}" in found["seats"]
-    assert "of the 4 members" in found[check]
+    messages = await findings([BondStatus.ACTIVE] * 2 + others)
+    assert messages.keys() == {"seats", check}
+    assert f"outsider {cost}" in messages["seats"]
+    assert "of the 4 members" in messages[check]
 
 
 async def test_bonds_that_take_too_long_to_read_give_no_price(autojump_clock):

@@ -12,8 +12,8 @@ from tests.support.clearing_model import FIRST_NETWORK, NETWORK, A, B, address
 EPOCH, READY_AT = 2, 50
 
 
-def seen(chain: ChainId, number: int, installed: bool = False) -> IndexedBlock:
-    """Return a chain at a block, to which the change was proposed, or that has made it."""
+def indexed_block(chain: ChainId, number: int, installed: bool = False) -> IndexedBlock:
+    """Return a block in which the committee change is proposed or already installed."""
     if installed:
         members = ["0x" + "11" * 20] * 4
         data = encode(("uint256", "bytes32", "address[]"), (7, b"c" * 32, members))
@@ -26,19 +26,25 @@ def seen(chain: ChainId, number: int, installed: bool = False) -> IndexedBlock:
 
 
 def test_a_change_begins_when_every_chain_can_follow() -> None:
-    assert may_begin(FIRST_NETWORK, {A: seen(A, READY_AT), B: seen(B, READY_AT)}, EPOCH)
+    assert may_begin(
+        FIRST_NETWORK, {A: indexed_block(A, READY_AT), B: indexed_block(B, READY_AT)}, EPOCH
+    )
     half = READY_AT // 2  # with two seconds a block
-    assert not may_begin(FIRST_NETWORK, {A: seen(A, half), B: seen(B, half)}, EPOCH)
-    assert may_begin(NETWORK, {A: seen(A, half), B: seen(B, half)}, EPOCH)
+    assert not may_begin(
+        FIRST_NETWORK, {A: indexed_block(A, half), B: indexed_block(B, half)}, EPOCH
+    )
+    assert may_begin(NETWORK, {A: indexed_block(A, half), B: indexed_block(B, half)}, EPOCH)
 
 
 def test_a_halted_chain_delays_the_change() -> None:
-    assert not may_begin(NETWORK, {A: seen(A, 10_000), B: seen(B, READY_AT // 2 - 1)}, EPOCH)
-    assert not may_begin(NETWORK, {A: seen(A, 10_000), B: None}, EPOCH)
+    assert not may_begin(
+        NETWORK, {A: indexed_block(A, 10_000), B: indexed_block(B, READY_AT // 2 - 1)}, EPOCH
+    )
+    assert not may_begin(NETWORK, {A: indexed_block(A, 10_000), B: None}, EPOCH)
     unheard = IndexedBlock(10_000, b"h" * 32, 0, EMPTY_TABLE)
-    assert not may_begin(NETWORK, {A: seen(A, 10_000), B: unheard}, EPOCH)
+    assert not may_begin(NETWORK, {A: indexed_block(A, 10_000), B: unheard}, EPOCH)
 
 
 def test_once_begun_on_one_chain_the_others_follow() -> None:
-    here = seen(A, READY_AT, installed=True)
-    assert may_begin(NETWORK, {A: here, B: seen(B, READY_AT // 2 - 1)}, EPOCH)
+    here = indexed_block(A, READY_AT, installed=True)
+    assert may_begin(NETWORK, {A: here, B: indexed_block(B, READY_AT // 2 - 1)}, EPOCH)

@@ -49,7 +49,7 @@ def runner_of(submit, wait, watcher):
     return runner, reported
 
 
-async def test_won_awards_go_first_and_no_more_than_the_sender_can_have_unmined(autojump_clock):
+async def test_won_awards_go_first_and_concurrent_executions_are_limited(autojump_clock):
     began = {}
 
     async def submit(intent, *, settled):

@@ -1,4 +1,4 @@
-"""Members fill orders: once there is a price, for the whole fee, one after the other."""
+"""Members take turns to fill orders that have a price and pay the whole fee."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -28,13 +28,13 @@ def account_id(number: int) -> bytes:
 
 @dataclass
 class Venue:
-    """A chain with one venue, and whoever sends to it. Each event is a block."""
+    """A stub for a chain with one venue and for the executor. Each event is a block."""
 
     fee: int | None = FEE
     logs: list[Log] = field(default_factory=list)
     final: int = 0
     pays: dict[bytes, int] = field(default_factory=dict)
-    """Account → fee of its oldest order; no entry: its price is yet to come."""
+    """Maps an account to the fee of its oldest order. An order without a price has no entry."""
     sent: list[tuple[float, bytes]] = field(default_factory=list)
     keys: set[bytes] = field(default_factory=set)
     time = 1_700_000_000
@@ -93,7 +93,7 @@ class Venue:
 
 
 async def run(venue: Any, seconds: float, me: int = 0, size: int = 1) -> list[bytes]:
-    """Let one member work for a while; return whose orders it filled then."""
+    """Run one member for some seconds, and return the accounts whose orders it filled."""
     began = len(venue.sent)
     watchers = {CHAIN: venue.watcher()}
     filler = TradeFiller(SPEC, watchers, venue, PURSE, me, size, Metrics(), trio.current_time)
@@ -107,7 +107,7 @@ async def test_an_order_is_filled_once_there_is_a_price(autojump_clock: object) 
     for account in (1, 2, 3):
         venue.tell(ORDERED_TOPIC, account_id(account), 1)
     venue.tell(FILLED_TOPIC, account_id(1), 1)
-    venue.final = 1  # it waited at the final block, and does no more
+    venue.final = 1  # open at the final block, but filled since
     assert await run(venue, 10) == []
     venue.pays = {account_id(2): FEE, account_id(3): FEE - 1}
     assert await run(venue, 3) == [account_id(2)]
@@ -115,12 +115,12 @@ async def test_an_order_is_filled_once_there_is_a_price(autojump_clock: object) 
 
 async def test_the_next_member_fills_what_the_first_does_not(autojump_clock: object) -> None:
     venue = Venue(pays={account_id(0): FEE})
-    venue.tell(ORDERED_TOPIC, account_id(0), 4)  # the orders before are over
+    venue.tell(ORDERED_TOPIC, account_id(0), 4)  # the earlier orders have ended
     began = trio.current_time()
     assert await run(venue, 3, me=0, size=4) == [account_id(0)]
     assert await run(venue, 3, me=1, size=4) == []
     del venue.sent[:]
-    venue.tell(ORDERED_TOPIC, account_id(9), 1)  # blocks go on
+    venue.tell(ORDERED_TOPIC, account_id(9), 1)  # a new block
     assert await run(venue, 3, me=3, size=4) == []
     assert trio.current_time() - began < 20
 

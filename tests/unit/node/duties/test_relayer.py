@@ -64,19 +64,19 @@ class Chain:
         return TaskOutcome(key, Status.SUCCEEDED, transaction=b"\1" * 32)
 
 
-def made(view: int, count: int) -> list[Decision]:
+def decisions_of(view: int, count: int) -> list[Decision]:
     keys = [keccak(bytes([view, number])) for number in range(count)]
     return [
         Decision("Attestation", CHAIN, VAULT, key, keccak(key), (key,), expiry=900) for key in keys
     ]
 
 
-def env(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
+def env(views: int, per_view: int) -> tuple[CountingArchive, list[Snapshot]]:
     """Return an archive of views with decisions that are all outstanding; none is sealed."""
     archive, snapshots = CountingArchive(), []
     before = genesis(setting())
     for view in range(1, views + 1):
-        decisions = tuple(made(view, each))
+        decisions = tuple(decisions_of(view, per_view))
         agreed = replace(before.state, outstanding=(*before.state.outstanding, *decisions))
         header = replace(before.header, view=view, book_hash=agreed.hash())
         before = replace(before, header=header, state=agreed, decisions=decisions)
@@ -85,7 +85,7 @@ def env(views: int, each: int) -> tuple[CountingArchive, list[Snapshot]]:
     return archive, snapshots
 
 
-def carrier(archive: Archive, chain: Any) -> DecisionRelayer:
+def sole_relayer(archive: Archive, chain: Any) -> DecisionRelayer:
     authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
     return DecisionRelayer(SPEC, authorizations, chain, 0, 1, Metrics(), trio.current_time)
 
@@ -93,7 +93,7 @@ def carrier(archive: Archive, chain: Any) -> DecisionRelayer:
 async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: object) -> None:
     archive, snapshots = env(5, 60)
     chain = Chain()
-    relayer = carrier(archive, chain)
+    relayer = sole_relayer(archive, chain)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(relayer.run)
         for snapshot in snapshots:
@@ -107,7 +107,7 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
         await trio.sleep(20)
         nursery.cancel_scope.cancel()
     assert archive.reads == {1: 1, 2: 1, 4: 1}
-    sealed = [decision for view in (1, 2, 4) for decision in made(view, 60)]
+    sealed = [decision for view in (1, 2, 4) for decision in decisions_of(view, 60)]
     first = archive.get(1)
     assert first is not None
     expected = SealedView(SPEC.id, first).prove(sealed[0].leaf)
@@ -120,13 +120,13 @@ async def test_hundreds_of_decisions_read_each_sealed_view_once(autojump_clock: 
     assert chain.most == MAX_IN_FLIGHT
 
 
-async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
+async def test_decisions_are_relayed_with_votes_after_a_stolen_key_is_revoked(
     autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What was sent with the old seal, or has another deadline, is no other task of one name."""
+    """Calls that differ in their seal or deadline must not share a task key."""
     archive, (snapshot,) = env(1, 3)
     archive.add_seal(1, (1, 2, 3), 0)
-    decision, two, three = made(1, 3)
+    decision, two, three = decisions_of(1, 3)
     waiting = [decision, two, replace(three, expiry=901)]
     snapshot = replace(snapshot, decisions=tuple(waiting))
     snapshot = replace(snapshot, state=replace(snapshot.state, outstanding=tuple(waiting)))
@@ -144,7 +144,7 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
     ledger = TransactionLedger(Store(":memory:"))
 
     class Reverting:
-        """Notes every intent as the executor does; nothing comes of any."""
+        """Records every intent in the ledger, as the executor does, and reverts it."""
 
         async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
             ledger.apply([NewTask(intent)], 0)
@@ -153,10 +153,13 @@ async def test_decisions_go_on_by_votes_when_a_stolen_key_is_revoked(
 
     chain: Any = Reverting()
     watchers: Any = {CHAIN: SimpleNamespace(index=SimpleNamespace(newest=Mock()))}
-    words = Authorizations(spec, archive, MemoryLog(), watchers, chain)
-    relayer = DecisionRelayer(spec, words, chain, 0, 1, Metrics(), trio.current_time)
+    authorizations = Authorizations(spec, archive, MemoryLog(), watchers, chain)
+    relayer = DecisionRelayer(spec, authorizations, chain, 0, 1, Metrics(), trio.current_time)
     relayer.on_final(snapshot)
-    for revoked, known in (((), 3), ((snapshot.header.epoch,), 8)):  # a root a deadline, 3 brought
+    for revoked, known in (
+        ((), 3),
+        ((snapshot.header.epoch,), 8),
+    ):  # 2 roots and 3 decisions are added
         shut.update(revoked)
         with trio.move_on_after(20):
             await relayer.run()
@@ -167,10 +170,10 @@ async def test_a_restarted_relayer_resumes_without_a_search(autojump_clock: obje
     archive, snapshots = env(40, 3)
     for view in range(1, 41):
         archive.add_seal(view, (1, 2, 3), 0)
-    waiting = made(7, 3)
+    waiting = decisions_of(7, 3)
     agreed = replace(snapshots[-1].state, outstanding=tuple(waiting))
     chain = Chain()
-    again = carrier(archive, chain)
+    again = sole_relayer(archive, chain)
     again.on_final(replace(snapshots[-1], state=agreed, decisions=()))
     with trio.move_on_after(5):
         await again.run()
@@ -196,8 +199,8 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
         return TaskOutcome(intent.key, Status.REFUSED, detail=reason)
 
     chain = SimpleNamespace(submit=submit)
-    words = Authorizations(spec, archive, MemoryLog(), {}, chain)
-    relayer = DecisionRelayer(spec, words, chain, 0, 1, Metrics(), trio.current_time)
+    authorizations = Authorizations(spec, archive, MemoryLog(), {}, chain)
+    relayer = DecisionRelayer(spec, authorizations, chain, 0, 1, Metrics(), trio.current_time)
     relayer.on_final(snapshot)
     with trio.move_on_after(0.5):
         await relayer.run()
@@ -296,7 +299,9 @@ async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
     archive.add_seal(1, (1, 2, 3), 0)
     spec, sent = replace(SPEC, generation=GENERATION_2), []
     start = (spec.genesis_time_ms + snapshot.header.tick * spec.tick_ms) // 1000 + starts_in_s
-    task = LiquidationTask(made(1, 1)[0].key, Target(CHAIN, bytes(32), VAULT, bytes(32)), *[1] * 6)
+    task = LiquidationTask(
+        decisions_of(1, 1)[0].key, Target(CHAIN, bytes(32), VAULT, bytes(32)), *[1] * 6
+    )
     award = OpenAward(task, task.id, (VAULT,), 1, 1, start, 10, 4, start + 10, start + 70)
     rules = {"award": AwardState(awards=(award,)).encode()}
 

@@ -17,7 +17,7 @@ HUB = ChainId(7)
 
 
 class RecordingExecutor:
-    """An executor that remembers what it was given."""
+    """An executor that records its intents."""
 
     def __init__(self) -> None:
         self.intents: list[Intent] = []

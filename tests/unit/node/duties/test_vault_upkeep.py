@@ -30,8 +30,8 @@ TURN_S = 4
 LEAF = b"\x08" * 32
 
 
-def log(topic: bytes, word: bytes, *rest: bytes, data: tuple[int, ...]) -> IndexedLog:
-    topics = (topic, *(part.rjust(32, b"\0") for part in (word, *rest)))
+def log(topic: bytes, first_topic: bytes, *rest: bytes, data: tuple[int, ...]) -> IndexedLog:
+    topics = (topic, *(part.rjust(32, b"\0") for part in (first_topic, *rest)))
     return IndexedLog(VAULT, topics, b"".join(n.to_bytes(32, "big") for n in data))
 
 
@@ -40,7 +40,7 @@ def holding(*accounts: bytes, amount: int = 5 * USD) -> list[IndexedLog]:
 
 
 class RecordingExecutor:
-    """An executor that only notes what it is given."""
+    """An executor that only records its intents."""
 
     def __init__(self) -> None:
         self.calls: list[Any] = []
@@ -53,10 +53,10 @@ class RecordingExecutor:
 
 
 class UpkeepFixture:
-    """A mover with a chain that says what a test wants."""
+    """One member's vault upkeep on a stub chain."""
 
     def __init__(
-        self, me: int, logs: list[IndexedLog], now: int = READY, made: bytes | None = None
+        self, me: int, logs: list[IndexedLog], now: int = READY, decided_leaf: bytes | None = None
     ) -> None:
         self.now, self.sent = 0.0, RecordingExecutor()
         table = EMPTY_TABLE.apply([log(SUCCESSOR_TOPIC, b"\7" * 20, data=(READY,)), *logs])
@@ -69,13 +69,15 @@ class UpkeepFixture:
         executor: Any = self.sent
         self.tender = VaultUpkeep(NETWORK, parameters, seen, executor, me, 4, lambda: self.now)
         prices = {USDC: AgreedPrice(USDC, 10**8, False)}
-        made_here = VetoRule().initial() if made is None else _CODEC.encode((made,))
-        agreed = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": made_here})
+        veto_state = (
+            VetoRule().initial() if decided_leaf is None else _CODEC.encode((decided_leaf,))
+        )
+        agreed = SimpleNamespace(prices=prices, outstanding=(), rules={"stop": veto_state})
         final: Any = SimpleNamespace(state=agreed)
         self.tender.on_final(final)
 
     async def begun(self, at: float) -> int:
-        """Return how many calls this member has begun with by a time."""
+        """Return the number of calls that this member has submitted by time `at`."""
         self.now = at
         async with trio.open_nursery() as nursery:
             self.tender.poll(nursery)
@@ -105,8 +107,8 @@ async def test_a_balance_below_the_transfer_minimum_stays() -> None:
 
 async def test_pending_payments_come_first_for_a_limited_time() -> None:
     account = bytes(31) + b"\1"
-    asked = log(WITHDRAW_REQUESTED_TOPIC, account, TOKEN, data=(USD, 7, 1))
-    fixture = UpkeepFixture(0, [*holding(account), asked])
+    withdrawal = log(WITHDRAW_REQUESTED_TOPIC, account, TOKEN, data=(USD, 7, 1))
+    fixture = UpkeepFixture(0, [*holding(account), withdrawal])
     assert await fixture.begun(0) == 0
     assert await fixture.begun(DELAY_TURNS * TURN_S) == 1
 

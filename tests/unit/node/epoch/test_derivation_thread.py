@@ -26,7 +26,7 @@ from tests.support.snapshots import (
 
 
 class Threads(EchoRule):
-    """Notes which threads derive."""
+    """Records the threads in which it derives."""
 
     def __init__(self) -> None:
         self.seen: set[int] = set()
@@ -36,21 +36,21 @@ class Threads(EchoRule):
         return super().derive(context, state)
 
 
-def first(tables: MemoryTables, *blocks: int) -> Candidate:
+def first_candidate(tables: MemoryTables, *blocks: int) -> Candidate:
     heads = [tables.head(number) for number in blocks]
     return Candidate(CONFIG, 1, 1, tuple(signed(member, body(1, heads)) for member in range(3)))
 
 
-async def with_apart(
+async def with_derivation_thread(
     tables: MemoryTables,
     play: Callable[[SnapshotApplication, Callable[[], Awaitable[None]]], Awaitable[None]],
 ) -> set[int]:
-    """Run a play with an application and a way to wait until something is derived."""
-    apart, rule = DerivationThread(), Threads()
+    """Run `play` with a derivation thread, and return the ids of the threads that derived."""
+    thread, rule = DerivationThread(), Threads()
     derived, done = trio.open_memory_channel[None](9)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(apart.run, lambda: derived.send(None))
-        await play(SnapshotApplication(setting((rule,)), tables, worker=apart), done.receive)
+        nursery.start_soon(thread.run, lambda: derived.send(None))
+        await play(SnapshotApplication(setting((rule,)), tables, worker=thread), done.receive)
         nursery.cancel_scope.cancel()
     return rule.seen
 
@@ -63,19 +63,19 @@ def _everybody_is_many(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_results_are_asynchronous_and_unchanged() -> None:
     tables = MemoryTables()
     tables.add(1, [])
-    asked = first(tables, 1)
-    right = application(tables, (EchoRule(),)).propose(asked)
+    candidate = first_candidate(tables, 1)
+    right = application(tables, (EchoRule(),)).propose(candidate)
     assert right is not None
     block, wrong = (
-        replace(asked, payload=right.payload),
-        replace(asked, payload=right.payload + b" "),
+        replace(candidate, payload=right.payload),
+        replace(candidate, payload=right.payload + b" "),
     )
 
-    async def play(one: SnapshotApplication, derived: Callable[[], Awaitable[None]]) -> None:
-        assert one.propose(asked) == NotYet("")
+    async def play(app: SnapshotApplication, derived: Callable[[], Awaitable[None]]) -> None:
+        assert app.propose(candidate) == NotYet("")
         await derived()
-        assert one.propose(asked) == right
-        other = SnapshotApplication(one.setting, one.tables, worker=one._worker)
+        assert app.propose(candidate) == right
+        other = SnapshotApplication(app.setting, app.tables, worker=app._worker)
         assert other.validate(block) == NotYet("")
         await derived()
         assert other.validate(block) == Valid(right.root)
@@ -84,7 +84,7 @@ async def test_results_are_asynchronous_and_unchanged() -> None:
         assert isinstance(judged, Wrong)
         assert judged.reason is Reason.MALFORMED
 
-    seen = await with_apart(tables, play)
+    seen = await with_derivation_thread(tables, play)
     assert seen
     assert get_ident() not in seen
 
@@ -94,33 +94,33 @@ async def test_a_missing_block_is_awaited_without_repeated_requests() -> None:
     for number in (1, 2):
         there.add(number, [])
     here.add(1, [])
-    asked = first(there, 2)
+    candidate = first_candidate(there, 2)
 
-    async def play(one: SnapshotApplication, derived: Callable[[], Awaitable[None]]) -> None:
-        assert one.propose(asked) == NotYet("")
+    async def play(app: SnapshotApplication, derived: Callable[[], Awaitable[None]]) -> None:
+        assert app.propose(candidate) == NotYet("")
         with trio.move_on_after(0.05) as waited:
             await derived()
-        assert waited.cancelled_caught, "nothing was made, so nobody is told"
+        assert waited.cancelled_caught, "nothing was derived, so there is no signal"
         here.add(2, [])
-        assert one.propose(asked) == NotYet("")
+        assert app.propose(candidate) == NotYet("")
         await derived()
-        assert isinstance(one.propose(asked), Proposed)
+        assert isinstance(app.propose(candidate), Proposed)
 
-    await with_apart(here, play)
+    await with_derivation_thread(here, play)
 
 
 async def test_the_newest_request_comes_first_and_the_oldest_are_dropped() -> None:
-    apart, order = DerivationThread(), list[int]()
+    thread, order = DerivationThread(), list[int]()
 
     def work(number: int) -> MissingInputs:
         order.append(number)
         return MissingInputs(bodies=frozenset({bytes(32)}))
 
     for number in range(MAX_ENTRIES + 2):
-        assert apart.submit(bytes([number]), partial(work, number)) is None
+        assert thread.submit(bytes([number]), partial(work, number)) is None
     derived, done = trio.open_memory_channel[None](0)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(apart.run, lambda: derived.send(None))
+        nursery.start_soon(thread.run, lambda: derived.send(None))
         for _ in range(MAX_ENTRIES):
             await done.receive()
         nursery.cancel_scope.cancel()

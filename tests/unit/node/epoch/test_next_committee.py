@@ -23,17 +23,17 @@ MINE = Keys(b"\1" * 32, b"\2" * 32)
 
 @pytest.mark.parametrize("own", [True, False])
 def test_a_keeper_whose_bond_names_another_node_takes_no_part(tmp_path: Path, own: bool) -> None:
-    """Its ceremony could not begin: the others wait for the node that is named."""
+    """The ceremony waits for the node that the bond names, so this node cannot take part."""
     parts = SimpleNamespace(keys=MINE, p2p=SimpleNamespace(serve=lambda road, answer: None))
-    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
+    keygen = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
     named = MINE.peer_id if own else peer_id_of(b"\3" * 32)
     others = [
         Member(bytes([number]) * 20, peer_id_of(bytes([number]) * 32)) for number in range(4, 7)
     ]
     members = (Member(MINE.address, named), *others)
-    calling.selected = Committee(bytes(32), 2, members, bytes(32))
-    calling._is_running = True
-    assert (calling.key_status() is not None) is own
+    keygen.selected = Committee(bytes(32), 2, members, bytes(32))
+    keygen._is_running = True
+    assert (keygen.key_status() is not None) is own
 
 
 def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
@@ -48,7 +48,7 @@ def test_nominees_survive_a_restart_even_if_their_bonds_name_new_peers(
     )
     state = Rotation(1, 0, selected=tuple(members), begins=9)
     agreed = replace(EMPTY_STATE, rules={NAME: state.encode()})
-    calling = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
-    calling.on_final(cast(Any, SimpleNamespace(state=agreed, header=SimpleNamespace(tick=1))))
+    keygen = NextCommitteeKeygen(cast(Any, parts), tmp_path, lambda: "", PRODUCTION_KDF_COST)
+    keygen.on_final(cast(Any, SimpleNamespace(state=agreed, header=SimpleNamespace(tick=1))))
     called = state.next_committee(SPEC)
     assert Journal(store).committee(called.config) == called

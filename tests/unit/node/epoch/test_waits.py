@@ -19,7 +19,7 @@ def keepers(count):
     return tuple(bytes([number]) * 20 for number in range(1, count + 1))
 
 
-def seen(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation):
+def waits_and_selection(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation):
     """Return this keeper's waits, and whether the rule selects it."""
     members = keepers(size)
     bonds = dict.fromkeys(members[left:], (100, ACTIVE)) | ({ME: (bond, status)} if bond else {})
@@ -53,25 +53,25 @@ def seen(size, *, left=0, bond=100, peers=None, status=ACTIVE, me=ME, **rotation
     ],
 )
 def test_the_wait_agrees_with_the_selection_rule(size, situation, code, selected):
-    (wait,), chosen = seen(size, **situation)
+    (wait,), chosen = waits_and_selection(size, **situation)
     assert (wait.code, chosen) == (code, selected)
     assert (wait.until is not None) == (code in ("barred", "epoch"))
 
 
 def test_a_keeper_that_is_left_out_of_a_change_sees_its_own_reason_too():
     called = tuple(Member(keeper, peer_of(keeper)) for keeper in keepers(5))
-    waits, _ = seen(4, bond=49, selected=called, begins=TICK + 5)
+    waits, _ = waits_and_selection(4, bond=49, selected=called, begins=TICK + 5)
     assert [wait.code for wait in waits] == ["settling", "seat_price"]
 
 
 def test_members_see_a_seat_without_a_bond_and_its_holder_must_keep_running():
     leaver, other = keepers(2)
-    assert seen(4, bond=0, me=other)[0] == []
+    assert waits_and_selection(4, bond=0, me=other)[0] == []
     for me in (leaver, other):
-        (wait,), _ = seen(4, left=1, bond=0, me=me)
+        (wait,), _ = waits_and_selection(4, left=1, bond=0, me=me)
         assert (wait.code, "a successor needs a bond of" in wait.text) == ("successor", True)
         assert ("keep this keeper running" in wait.text) == (me == leaver)
 
 
 def test_a_leaving_keeper_does_not_wait_for_a_seat():
-    assert seen(4, status=LEAVING) == ([], False)
+    assert waits_and_selection(4, status=LEAVING) == ([], False)

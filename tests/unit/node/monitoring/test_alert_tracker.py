@@ -14,7 +14,7 @@ GAS = Alert("little_gas", "2", "the urgent account has 0.1 coins")
 
 
 def announcements(watch: AlertTracker, times: range, wrong: object) -> list[object]:
-    """Return every change of a span of seconds in which `wrong(second)` is what is wrong."""
+    """Return the alert changes over `times`, where `wrong(second)` gives the active alerts."""
     return [change for now in times for change in watch.step(now, wrong(now))]  # type: ignore
 
 

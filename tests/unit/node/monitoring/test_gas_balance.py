@@ -16,7 +16,7 @@ BASE = ChainId(8453)
 
 
 class Chain:
-    """Its newest block is of second 100; accounts hold what they are given."""
+    """A chain whose head has timestamp 100, and where every account holds `wei`."""
 
     id = BASE
 
@@ -75,7 +75,7 @@ async def test_gas_is_reported_in_the_chains_native_token(
     alerts = await alerts_after_a_poll(
         GasBalanceMonitor(chains, {"urgent": b"\1" * 20}, lambda: 100.0)
     )
-    assert alerts == [(kind, f"the urgent account has {why}") for kind, why in found]
+    assert alerts == [(kind, f"the urgent account has {cause}") for kind, cause in found]
 
 
 async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_clock):
@@ -98,13 +98,13 @@ async def test_a_balance_pays_for_fewer_transactions_under_amsterdam(autojump_cl
             return Fees(Wei(10**9), Wei(0), amsterdam=True)
 
     monitor = GasBalanceMonitor({BASE: Forked(10**16)}, {"urgent": b"\1" * 20}, lambda: 100.0)
-    ((_, why),) = await alerts_after_a_poll(monitor)
-    assert why.endswith("enough for 5 transactions")
+    ((_, cause),) = await alerts_after_a_poll(monitor)
+    assert cause.endswith("enough for 5 transactions")
 
 
 async def test_a_balance_pays_for_fewer_transactions_after_an_expensive_one(autojump_clock):
     estimates = GasEstimates(lambda: {(BASE, "osaka/liquidation/"): [(time.time(), 2_500_000)]})
     chains, senders = {BASE: Chain(10**16)}, {"urgent": b"\1" * 20}
     monitor = GasBalanceMonitor(chains, senders, lambda: 100.0, estimates=estimates)
-    ((_, why),) = await alerts_after_a_poll(monitor)
-    assert why.endswith("enough for 2 transactions")
+    ((_, cause),) = await alerts_after_a_poll(monitor)
+    assert cause.endswith("enough for 2 transactions")

@@ -9,7 +9,7 @@ from keeper.node.monitoring import loop_lag
 
 
 class Clock:
-    """Stands in for the module `time`; the processor works while nobody takes it away."""
+    """A stand-in for the module `time`, with separate wall time and CPU time."""
 
     now = worked = 0.0
 

@@ -13,7 +13,7 @@ from keeper.node.monitoring.notifier import MAX_ATTEMPTS, Notifier
 from keeper.settings.sections import Notify
 
 
-async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_get(
+async def test_a_failing_receiver_neither_delays_nor_duplicates_messages_to_others(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: object
 ) -> None:
     received: dict[str, list[str]] = {"good://": [], "dead://": []}
@@ -27,7 +27,9 @@ async def test_a_receiver_that_fails_neither_holds_up_nor_repeats_what_others_ge
         await trio.lowlevel.checkpoint()
         return work(*args)
 
-    monkeypatch.setattr(trio.to_thread, "run_sync", here)  # no thread keeps virtual time
+    monkeypatch.setattr(
+        trio.to_thread, "run_sync", here
+    )  # threads would not follow the virtual clock
     monkeypatch.setattr(notifier, "receivers_of", lambda _: None)
     monkeypatch.setattr(notifier, "send", send)
     metrics = Metrics()

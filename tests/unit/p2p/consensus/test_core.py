@@ -1,4 +1,4 @@
-"""A single consensus core, message by message: what it rejects and how it votes."""
+"""A single consensus core, message by message: its votes and the messages that it rejects."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -206,12 +206,12 @@ def test_a_small_committee_relays_votes_from_their_signer(bench: Bench) -> None:
     assert relayed(bench.hear(a, first)) == {b: first, c: first}
     assert bench.hear(a, first) == (), "once"
     second = vote(b, Kind.NOTARIZE, 1)
-    assert relayed(bench.hear(a, second)) == {}, "it was passed on already"
+    assert relayed(bench.hear(a, second)) == {}, "it was already relayed"
     effects = bench.hear(b, vote(c, Kind.NOTARIZE, 1))
     assert any(isinstance(e, Broadcast) and isinstance(e.message, Certificate) for e in effects), (
-        "what was passed on counts"
+        "relayed votes count"
     )
-    assert relayed(bench.hear(c, vote(c, Kind.NOTARIZE, 1))) == {}, "a certificate says it"
+    assert relayed(bench.hear(c, vote(c, Kind.NOTARIZE, 1))) == {}, "the certificate includes it"
 
 
 def test_relaying_a_forged_vote_is_blamed_on_the_relay(bench: Bench) -> None:
@@ -235,7 +235,7 @@ def test_a_block_is_relayed_without_its_unverified_certificates(bench: Bench) ->
     assert digest_of(bare) == digest_of(body)
     fresh = Bench()
     other = min(others)
-    assert relayed(fresh.hear(other, block(fresh))) == {}, "not its leader's word"
+    assert relayed(fresh.hear(other, block(fresh))) == {}, "only the leader's copy is relayed"
 
 
 def test_a_relayed_conflicting_vote_exposes_its_signer(bench: Bench) -> None:
@@ -399,7 +399,9 @@ def test_a_starting_member_gets_its_own_newest_vote(bench: Bench) -> None:
         bench.hear(asker, vote(asker, kind, view))
     question = decode(encode(Need(OWN_VOTE)))
     assert bench.hear(asker, question) == (Send(asker, vote(asker, Kind.NOTARIZE, 2)),)
-    assert answer_need(StoreLog(Store(":memory:")), 1, OWN_VOTE) == (), "what a release before says"
+    assert answer_need(StoreLog(Store(":memory:")), 1, OWN_VOTE) == (), (
+        "the answer of an older release"
+    )
 
 
 def test_an_empty_log_votes_at_once_only_at_the_start_of_an_epoch() -> None:

@@ -133,10 +133,10 @@ def test_blocks_too_large_for_one_history_do_not_stall_a_sync(log: Callable[[], 
         log().write((body, Final(1, view, parent)))
         if view in (2, 4, 5):
             log().write((replace(proof(Kind.FINALIZE, view), digest=parent),))
-    assert [told(log(), view) for view in range(5)] == [[2], [2], [5], [5], [5]]
+    assert [synced_views(log(), view) for view in range(5)] == [[2], [2], [5], [5], [5]]
 
 
-def told(log: VoteLog, view: int) -> list[int]:
+def synced_views(log: VoteLog, view: int) -> list[int]:
     answer = answer_sync(log, 1, view)
     assert answer is not None
     assert decode(encode(answer)) == answer

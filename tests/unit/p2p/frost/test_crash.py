@@ -55,7 +55,7 @@ class Life:
     killed: bool = False
 
 
-def live(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out: int) -> None:
+def run_child(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]], out: int) -> None:
     """In the child: run the signer; every frame that leaves is written to `out` at once."""
     killer = Killer(at)
     store = Store(database)
@@ -96,7 +96,7 @@ def run(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]) -> L
         os.close(read)
         status = 1
         try:
-            live(database, at, talk, write)
+            run_child(database, at, talk, write)
             status = 0
         finally:
             os._exit(status)
@@ -121,7 +121,7 @@ def nonces_of(member: SealSigner) -> Nonces:
 
 
 def request_for(root: bytes, nonces: Nonces, attempt: int, skip: int = 0) -> SignRequest:
-    """Ask with the `skip`-th promised pair, and two other signers' points."""
+    """Build a request with the `skip`-th published nonce pair and two other signers' points."""
     book = CommitmentStore()
     book.add(Identifier(ME + 1), nonces.batch(Identifier(ME + 1)))
     for i in (1, 2):
@@ -150,7 +150,7 @@ def asking(root: bytes, earlier: Nonces | None = None) -> Callable[[SealSigner],
     return talk
 
 
-def verdict(lives: list[Life], talks: list[bytes]) -> set[bytes]:
+def signed_digests(lives: list[Life], talks: list[bytes]) -> set[bytes]:
     """Check all sent frames, and return the digests that got a valid share."""
     spent: dict[tuple[int, int], int] = {}
     signed: set[bytes] = set()
@@ -184,7 +184,7 @@ def test_the_steps_cover_the_whole_of_signing(tmp_path: Path) -> None:
         Share,
         Share,
     ]
-    assert verdict([life], [ROOTS[0]]) == {seal_digest(NETWORK, 1, VIEW, ROOTS[0])}
+    assert signed_digests([life], [ROOTS[0]]) == {seal_digest(NETWORK, 1, VIEW, ROOTS[0])}
     assert run(tmp_path / "late.db", 15, asking(ROOTS[0])).killed
     assert not run(tmp_path / "end.db", STEPS, asking(ROOTS[0])).killed
 
@@ -198,12 +198,12 @@ def test_killed_at_any_step_it_never_signs_two_digests_or_reuses_a_nonce(
     sent = [messages.decode(TAPROOT_SUITE, raw) for raw in first.frames]
     promised = next((m for m in sent if isinstance(m, Nonces)), None)
     second = run(database, 0, asking(ROOTS[1], promised))
-    signed = verdict([first, second], [ROOTS[0], ROOTS[1]])
+    signed = signed_digests([first, second], [ROOTS[0], ROOTS[1]])
     assert len(signed) <= 1, f"step {at}: two digests for one view"
     if any(isinstance(message, Share) for message in sent):
         assert signed == {seal_digest(NETWORK, 1, VIEW, ROOTS[0])}
     third = run(database, 0, asking(ROOTS[0], promised))
-    assert len(verdict([first, second, third], [ROOTS[0], ROOTS[1], ROOTS[0]])) == 1
+    assert len(signed_digests([first, second, third], [ROOTS[0], ROOTS[1], ROOTS[0]])) == 1
 
 
 def test_without_its_lock_it_would_sign_two_digests(tmp_path: Path) -> None:
@@ -212,4 +212,4 @@ def test_without_its_lock_it_would_sign_two_digests(tmp_path: Path) -> None:
     SqliteSignLock(other).next_boot()
     other.close()
     lives = [run(tmp_path / f"{i}.db", 0, asking(ROOTS[i])) for i in (0, 1)]
-    assert len(verdict(lives, list(ROOTS))) == 2
+    assert len(signed_digests(lives, list(ROOTS))) == 2
