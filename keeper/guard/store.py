@@ -1,4 +1,4 @@
-"""`save_account.db`: guarded accounts, their owners' unwind orders, and rescues.
+"""`guard.db`: guarded accounts, their owners' unwind orders, and rescues.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. An
 unwind order is an owner's signed permission for such a sale. In table and column names, `ward`

@@ -37,14 +37,14 @@ def env(blocks: int = 3) -> MemoryTables:
     return tables
 
 
-def seen(*observations: SignedObservation) -> Candidate:
+def candidate_of(*observations: SignedObservation) -> Candidate:
     return Candidate(CONFIG, 1, 1, observations)
 
 
 def proposal(tables: MemoryTables) -> tuple[Candidate, Valid]:
     """Return a leader's proposal and the verdict that every validator must reach."""
     heads = [tables.head(2), tables.head(3)]
-    candidate = seen(*(signed(member, body(1, heads)) for member in range(3)))
+    candidate = candidate_of(*(signed(member, body(1, heads)) for member in range(3)))
     proposed = application(tables, (EchoRule(),)).propose(candidate)
     assert proposed is not None
     return replace(candidate, payload=proposed.payload), Valid(proposed.root)
@@ -59,8 +59,8 @@ def test_a_payload_recomputed_by_another_keeper_is_byte_equal() -> None:
     assert other.validate(candidate) == right
 
 
-def test_waits_is_set_while_an_input_is_missing() -> None:
-    """A keeper retries after indexing a block only if `waits` is set."""
+def test_retry_needed_is_set_while_an_input_is_missing() -> None:
+    """A keeper retries after indexing a block only if `retry_needed` is set."""
     candidate, right = proposal(env())
     tables = env(2)
     other = application(tables, (EchoRule(),))
@@ -98,7 +98,7 @@ def test_three_keepers_agree_on_ten_views() -> None:
     assert len(newest) == 1
 
 
-def lie(payload: bytes, change: str) -> bytes:
+def tampered(payload: bytes, change: str) -> bytes:
     header, decisions, bodies = PAYLOAD_CODEC.decode(payload)
     zero = keccak(b"lie")
     if change == "cut":
@@ -140,7 +140,7 @@ def test_a_tampered_payload_is_rejected_with_the_wrong_field(
     tables = env()
     candidate, _ = proposal(tables)
     verdict = application(tables, (EchoRule(),)).validate(
-        replace(candidate, payload=lie(candidate.payload, change))
+        replace(candidate, payload=tampered(candidate.payload, change))
     )
     assert isinstance(verdict, Wrong)
     assert verdict.reason is reason
@@ -218,7 +218,7 @@ def test_a_reveal_reported_by_enough_must_be_attached() -> None:
     tables = env()
     reveal = b"a bid"
     reported = ObservationBody(1, (tables.head(3),), body(1, []).prices, (), (keccak(reveal),))
-    candidate = seen(*(signed(member, reported) for member in range(3)))
+    candidate = candidate_of(*(signed(member, reported) for member in range(3)))
     leader = application(tables, (EchoRule(),))
     assert leader.propose(candidate) is None
     leader.add_body(reveal)

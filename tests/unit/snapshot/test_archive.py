@@ -52,18 +52,18 @@ def filled(views: int) -> tuple[Archive, list[tuple[bytes, Snapshot]]]:
     return archive, made
 
 
-def test_a_view_comes_back_as_it_was_and_its_seal_is_kept_once() -> None:
+def test_a_view_round_trips_and_only_its_first_seal_is_kept() -> None:
     archive, views = filled(3)
     digest, snapshot = views[1]
-    found = archive.get(2)
-    assert found is not None
-    assert (found.digest, found.header, found.root) == (digest, snapshot.header, snapshot.root)
-    assert found.decisions == snapshot.decisions
-    assert (found.seal, found.final_ms, found.sealed_ms) == (None, 1_002, None)
+    stored = archive.get(2)
+    assert stored is not None
+    assert (stored.digest, stored.header, stored.root) == (digest, snapshot.header, snapshot.root)
+    assert stored.decisions == snapshot.decisions
+    assert (stored.seal, stored.final_ms, stored.sealed_ms) == (None, 1_002, None)
     archive.add_seal(2, (1, 2, 3), 1_500)
     archive.add_seal(2, (9, 9, 9), 1_600)
     sealed = archive.newest_sealed()
-    assert sealed == replace(found, seal=(1, 2, 3), sealed_ms=1_500)
+    assert sealed == replace(stored, seal=(1, 2, 3), sealed_ms=1_500)
     assert archive.counts() == (3, 1)
     assert [archived.header.view for archived in archive.since(1)] == [2, 3]
 
@@ -93,9 +93,9 @@ def test_a_leaf_is_found_only_where_it_is_sealed() -> None:
     leaf = views[1][1].decisions[-1].leaf
     assert archive.find_leaf(leaf, 0) is None
     archive.add_seal(2, (1, 2, 3), 1)
-    found = archive.find_leaf(leaf, 0)
-    assert found is not None
-    assert found.header.view == 2
+    stored = archive.find_leaf(leaf, 0)
+    assert stored is not None
+    assert stored.header.view == 2
     assert archive.find_leaf(leaf, 3) is None
 
 

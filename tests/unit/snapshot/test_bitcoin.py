@@ -19,8 +19,8 @@ MEMBERS = tuple(bytes([at]) * 20 for at in range(1, 5))
 LTC = symbol("LTC")
 
 
-def context(held: int, bonded: int):
-    """Return a view with so many coins at 100 dollars, and four members that bonded so much."""
+def context(coins: int, bonded: int):
+    """Return a context with `coins` at $100 each, and four members with a bond of `bonded` each."""
     bonds = [
         IndexedLog(
             BONDS,
@@ -36,7 +36,7 @@ def context(held: int, bonded: int):
         tables={
             HUB: initial_table(folds=True).apply(bonds),
             CHAIN: initial_table(folds=True).apply(
-                [IndexedLog(VAULT, (HELD_TOPIC,), held.to_bytes(32, "big"))]
+                [IndexedLog(VAULT, (HELD_TOPIC,), coins.to_bytes(32, "big"))]
             ),
         },
         members=MEMBERS,
@@ -48,16 +48,16 @@ def context(held: int, bonded: int):
     )
 
 
-def test_coins_count_as_far_as_bonds_reach() -> None:
+def test_coins_count_up_to_the_value_of_the_bonds() -> None:
     leg = Leg(CHAIN, VAULT, LTC, LegKind.COLLATERAL, 3 * COIN)
-    stake = 250 * 10**6 * 10  # of each: 1,000 dollars together
-    for held, counted in ((10, 3 * COIN), (20, 3 * COIN // 2), (0, 3 * COIN)):
-        assert capped_by_bonds(context(held * COIN, stake), leg).size == counted  # type: ignore[arg-type]
+    stake = 250 * 10**6 * 10  # per member: 1,000 dollars in total
+    for coins, counted in ((10, 3 * COIN), (20, 3 * COIN // 2), (0, 3 * COIN)):
+        assert capped_by_bonds(context(coins * COIN, stake), leg).size == counted  # type: ignore[arg-type]
     elsewhere = Leg(HUB, BONDS, LTC, LegKind.COLLATERAL, 3 * COIN)
     assert capped_by_bonds(context(20 * COIN, stake), elsewhere) == elsewhere  # type: ignore[arg-type]
 
 
-def test_only_a_ledger_of_coins_has_terms_of_its_own() -> None:
+def test_only_a_bitcoin_chain_has_a_minimum_payment_and_a_usual_age() -> None:
     assert (min_payment(HUB_SPEC), usual_age_s(HUB_SPEC)) == (0, 0)
     assert min_payment(COIN_SPEC) == 100_000
     assert usual_age_s(COIN_SPEC) > 9_900  # 165 minutes: one wait for 6 blocks in a thousand

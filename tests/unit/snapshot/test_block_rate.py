@@ -24,7 +24,7 @@ TICKS_A_SECOND = 2
 
 
 def lagging(network: NetworkSpec, lag_s: int, a_second: int) -> ClearingEnv:
-    """Return a model whose chain A makes so many blocks a second, seen final after a while."""
+    """Return a model whose chain A has this block rate and a finality lag of `lag_s`."""
     base = Parameters.devnet([A, B])
     patient = replace(base.breakers, state_soft_age_s=7_200, state_hard_age_s=7_200)
     env = ClearingEnv(network=network, parameters=replace(base, breakers=patient))
@@ -48,9 +48,7 @@ def test_decisions_do_not_expire_early_when_finality_lags(
     env.request_withdraw(ALICE, A, 10 * USD)
     (release,) = env.view().decisions
     model = env.chains[A]
-    model.number += (
-        lag_s + MIN_LIFETIME_S - 20
-    ) * a_second  # the head, when a member brings it late
+    model.number += (lag_s + MIN_LIFETIME_S - 20) * a_second  # the head at a late delivery
     env.bring(release)
     assert env.balance(ALICE, A) == 90 * USD
 

@@ -40,7 +40,7 @@ def cut(observed: list[AttachedObservation], parent: int | None = None) -> int |
     return chosen[CHAIN].number if CHAIN in chosen else None
 
 
-def test_the_highest_block_that_enough_name_and_pass() -> None:
+def test_the_cut_is_the_highest_block_that_enough_members_report_and_have_reached() -> None:
     assert cut(seen([head(7), head(8), head(9)], [head(7), head(8)], [head(8)], [head(9)])) == 8
 
 

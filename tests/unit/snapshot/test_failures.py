@@ -27,7 +27,7 @@ def set_credit(env, account, limit, nonce, expiry):
     env.chains[B].log("Perps", event, [account], types, limit, nonce, expiry)
 
 
-def given(env, contract, leaf, account=bytes(32), epoch=1):
+def log_given(env, contract, leaf, account=bytes(32), epoch=1):
     event = "Given(bytes32,bytes32,uint32,bytes32,address,uint256)"
     types = ["uint32", "bytes32", "address", "uint256"]
     env.chains[B].log(contract, event, [leaf, account], types, epoch, bytes(32), bytes(20), 0)
@@ -67,14 +67,16 @@ def test_revocations_for_many_chains_are_spread_over_views(chains, counts):
     env.chains = {chain: clearing_model.ModelChain(chain, network) for chain in ids}
     env.chains[B].table = FOLDING
     for epoch in (1, 2):
-        given(env, "Breaker", bytes([epoch]) * 32, epoch=epoch)
+        log_given(env, "Breaker", bytes([epoch]) * 32, epoch=epoch)
     views = [env.view() for _ in counts]
     assert not any(view.failures for view in views)
     decided = [
         [decision for decision in view.decisions if decision.kind == "Revocation"] for view in views
     ]
-    assert [len(some) for some in decided] == counts
-    revoked = sorted((decision.chain, fields(decision)[0]) for some in decided for decision in some)
+    assert [len(revocations) for revocations in decided] == counts
+    revoked = sorted(
+        (decision.chain, fields(decision)[0]) for revocations in decided for decision in revocations
+    )
     assert revoked == [(chain, epoch) for chain in ids for epoch in (1, 2)]
 
 
@@ -106,7 +108,7 @@ def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back)
     env.chains[B].table = FOLDING
     set_credit(env, ALICE, 10**9 * USD, 5, env.chains[B].now + life)
     if logged:
-        given(env, "Perps", b"\1" * 32, ALICE)
+        log_given(env, "Perps", b"\1" * 32, ALICE)
     decided = [fields(decision)[:3] for _ in range(3) for decision in env.view().decisions]
     assert decided == [(ALICE, 0, 6)] * taken_back
 
@@ -120,7 +122,7 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
     env.chains[B].elapse(change.expiry - env.chains[B].now + 1)
     assert change not in env.view().state.outstanding
     assert forgery.unspent_leaves(env.snapshot.state.rules[forgery.UNSPENT_KEY]) == (change.leaf,)
-    given(env, "Breaker", change.leaf if honest else b"\1" * 32)
+    log_given(env, "Breaker", change.leaf if honest else b"\1" * 32)
     assert rotation.rotation_of(env.view().state).stolen == (() if honest else (1,))
 
 

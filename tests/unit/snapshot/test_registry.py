@@ -25,14 +25,14 @@ def test_an_incremental_tree_equals_a_rebuilt_one() -> None:
             known, tree = {}, Tree()  # the state came from a peer
         before = registry
         registry = register(before, known, after)
-        kept = [name for name in before if registry[name] is before[name]]
+        unchanged = [name for name in before if registry[name] is before[name]]
         for name, entry in registry.items():
-            if name not in kept:
+            if name not in unchanged:
                 sequences[name] += 1
             assert entry.legs_hash == legs_hash(after.get(name, ()))
             assert entry.sequence == sequences[name]
         same = {name for name in before if legs.get(name, ()) == after.get(name, ())}
-        assert same <= set(kept)
+        assert same <= set(unchanged)
         old_root = tree.root
         grown = state_tree(tree, before, registry)
         assert tree.root == old_root  # the parent's other children need it as it was

@@ -183,9 +183,9 @@ async def test_a_debt_in_its_grace_period_gets_no_task(aave, until_s, tasks):
     aave.usdc.grace_until = until_s
     venue = await venue_of(aave)
     assert len((await venue.view([ALICE], aave.chain.header)).tasks) == tasks
-    why = "" if tasks else f"USDC {calls.GRACE}"
-    assert venue.why_skipped(ALICE) == why
-    assert venue.refused == (why and f"0x{ALICE.hex()}: {why}")
+    reason = "" if tasks else f"USDC {calls.GRACE}"
+    assert venue.why_skipped(ALICE) == reason
+    assert venue.refused == (reason and f"0x{ALICE.hex()}: {reason}")
 
 
 async def test_a_missing_helper_contract_is_added_to_a_refusal(aave):
@@ -310,8 +310,8 @@ async def test_a_depth_curve_is_reused_in_its_block_for_sizes_down_to_a_half(aav
         WETH: uniswap_v3.Asset(WETH_TOKEN, 18, 2_000 * DOLLAR),
         USDC: uniswap_v3.Asset(USDC_TOKEN, 6, DOLLAR),
     }
-    for wanted, quoted in ((8, 8), (8, 8), (6, 8), (4, 8), (3, 3), (4, 4)):
-        (depth,) = await sales.depth({(WETH, USDC): wanted * WAD}, assets, reader)
+    for size, quoted in ((8, 8), (8, 8), (6, 8), (4, 8), (3, 3), (4, 4)):
+        (depth,) = await sales.depth({(WETH, USDC): size * WAD}, assets, reader)
         assert depth.points[-1][0] == quoted * WAD
 
 

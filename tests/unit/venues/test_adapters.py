@@ -57,7 +57,7 @@ def test_signatures_keep_tuples_whole() -> None:
     assert calldata("g()") == keccak(b"g()")[:4]
 
 
-def test_an_outsiders_answer_is_refused_by_its_size() -> None:
+def test_an_output_of_the_wrong_size_is_refused() -> None:
     with pytest.raises(ValueError, match="3 bytes"):
         decode_output(("uint256",), b"abc")
 
@@ -84,7 +84,9 @@ def test_aave_reads_legs_and_terms() -> None:
         (WETH, LegKind.COLLATERAL, 9),
     ]
     data[1] = encode(holds, [9, 0, 0, 0, 0, 0, 0, 0, False])
-    assert len(aave_v3.decode_legs(AAVE, data)) == 1, "what is not pledged is no collateral"
+    assert len(aave_v3.decode_legs(AAVE, data)) == 1, (
+        "a supply that is not enabled is not collateral"
+    )
 
 
 def test_aave_closes_half_of_everything_or_all() -> None:
@@ -103,8 +105,8 @@ def test_aave_closes_half_of_everything_or_all() -> None:
 
 
 def test_aaves_revision_and_a_users_reserves_are_decoded() -> None:
-    word = bytes(32)
-    assert aave_v3.decode_rules([word, b"", b""]) == Rules(
+    zero_word = bytes(32)
+    assert aave_v3.decode_rules([zero_word, b"", b""]) == Rules(
         has_liquid_emodes=False, forbids_dust=False
     )
     used = aave_v3.decode_user_configuration((0b01_10_00_11).to_bytes(32, "big"))
@@ -119,7 +121,7 @@ def test_aaves_revision_and_a_users_reserves_are_decoded() -> None:
     assert decode_symbol(b"\xff" * 32) == ""
 
 
-def test_one_call_repays_what_is_lent_and_no_more() -> None:
+def test_an_atomic_liquidation_repays_at_most_the_flash_loan() -> None:
     """A call that needs more than the flash loan would be refused in every block."""
     debts = [Leg(CHAIN, POOL, asset, LegKind.DEBT, 10**20) for asset in (USDC, WETH)]
     standing = aave_v3.UserAccountData(10**12, 10**12, 900_000)
@@ -164,7 +166,7 @@ def test_aave_refuses_other_steps(kind: StepKind, venue: bytes, collateral: int 
         AAVE.reserve(ETH)
 
 
-def test_aave_reads_what_was_closed() -> None:
+def test_an_aave_liquidation_event_is_decoded() -> None:
     topics = (
         aave_v3.LIQUIDATION_CALL,
         TOKEN.rjust(32, b"\0"),
@@ -188,7 +190,7 @@ def test_depth_counts_the_whole_cost_and_never_falls() -> None:
     assert points == ((10**18, 5_000), (2 * 10**18, 5_000), (4 * 10**18, 20_000))
 
 
-def test_the_best_way_is_one_pool_or_two() -> None:
+def test_the_best_path_has_one_or_two_pools() -> None:
     ways = uniswap_v3.candidate_paths(TOKEN, DOLLAR, (TOKEN, USER))
     assert len(ways) == 4 + 9
     assert WAY in ways
@@ -221,15 +223,15 @@ def test_perp_numbers_and_signs() -> None:
     assert (leg.kind, leg.size, leg.quote) == (LegKind.PERP, -5, 6_000_000)
     ratios = [encode(["uint24"], [n]) for n in (62_500, 25_000)]
     assert perp_v2.decode_ratios(ratios) == perp_v2.PerpRatios(62_500, 12_500)
-    wanted = step(StepKind.LIQUIDATE, POOL, size=3)
-    for held, size in ((5, 3), (-5, -3)):
-        call = perp_v2.liquidate(PERP, wanted, USER, held)
+    liquidation = step(StepKind.LIQUIDATE, POOL, size=3)
+    for position, size in ((5, 3), (-5, -3)):
+        call = perp_v2.liquidate(PERP, liquidation, USER, position)
         assert call.data[4:] == encode(["address", "address", "int256"], [USER, TOKEN, size])
     with pytest.raises(ValueError, match="clearing"):
         perp_v2.liquidate(PERP, step(StepKind.SWAP, POOL, size=3), USER, 5)
 
 
-def test_perp_reads_what_was_closed() -> None:
+def test_a_perp_liquidation_event_is_decoded() -> None:
     topics = (perp_v2.POSITION_LIQUIDATED, USER.rjust(32, b"\0"), TOKEN.rjust(32, b"\0"))
     data = encode(["uint256"] * 3 + ["address"], [10**18, 2, 4 * 10**16, USER])
     liquidation = perp_v2.find_liquidation(PERP, [log(POOL, topics, data)])

@@ -123,11 +123,11 @@ def test_a_package_adds_a_source(monkeypatch):
         sources, "entry_points", lambda group, name="": [e for e in entries if name in ("", e.name)]
     )
     assert isinstance(sources.sources_of(DEX, {"mine": {}})["mine"], Plugin)
-    for table, why in (
+    for table, message in (
         ({"bad": {}}, "cannot be loaded"),
         ({"other": {}}, "choose from bad, mine, zerox"),
         ({"zerox": {"key": "x"}}, "unknown field"),
         (["zerox"], "table of tables"),
     ):
-        with pytest.raises(ValueError, match=why):
+        with pytest.raises(ValueError, match=message):
             sources.sources_of(DEX, table)

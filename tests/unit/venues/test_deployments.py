@@ -45,9 +45,9 @@ def test_every_known_deployment_is_a_section_without_a_typo() -> None:
 
 
 def test_list_shows_kinds_and_places() -> None:
-    found = json.loads(RUN.invoke(app, ["list", "--json"]).stdout)
-    assert set(found["kinds"]) >= {"aave_v3", "morpho_blue", "perp_v2"}
-    assert found["places"]["aave_v3@arbitrum"]["chain"] == 42161
+    listing = json.loads(RUN.invoke(app, ["list", "--json"]).stdout)
+    assert set(listing["kinds"]) >= {"aave_v3", "morpho_blue", "perp_v2"}
+    assert listing["places"]["aave_v3@arbitrum"]["chain"] == 42161
 
 
 @pytest.mark.parametrize(
@@ -85,11 +85,11 @@ def test_a_chain_that_does_not_answer_is_named(tmp_path: Path) -> None:
     assert "keeper doctor" in done.exception.remedy
 
 
-def test_two_kinds_of_one_place_go_side_by_side() -> None:
+def test_two_kinds_on_one_chain_get_different_section_names() -> None:
     both = {"base": {"kind": "aave_v3"}, "base-morpho_blue": {"kind": "morpho_blue"}}
     names = ["aave_v3@base", "morpho_blue@base", "base", "perp_v2@base"]
-    found = [deployments.section_name(name, both) for name in names]
-    assert found == ["base", "base-morpho_blue", "base", "perp_v2@base"]
+    section_names = [deployments.section_name(name, both) for name in names]
+    assert section_names == ["base", "base-morpho_blue", "base", "perp_v2@base"]
 
 
 def test_a_new_package_passes_its_own_test(tmp_path: Path) -> None:
@@ -122,20 +122,20 @@ def test_a_packages_kind_is_loaded_only_when_asked_for(monkeypatch: pytest.Monke
     ]
 
     def told(group: str, name: str = "") -> list[EntryPoint]:
-        return [one for one in entries if not name or one.name == name]
+        return [entry for entry in entries if not name or entry.name == name]
 
     monkeypatch.setattr(kinds, "entry_points", told)
     assert kinds.names() == ["aave_v3", "broken", "morpho_blue", "odd", "perp_v2"]
-    assert kinds.kind_of("perp_v2").about, "a built-in one is nobody else's"
+    assert kinds.kind_of("perp_v2").about, "a plug-in cannot replace a built-in kind"
     with pytest.raises(ValueError, match="cannot be used: No module named 'nowhere'"):
         kinds.kind_of("broken")
     with pytest.raises(ValueError, match="is not a Kind"):
         kinds.kind_of("odd")
-    found = json.loads(RUN.invoke(app, ["list", "--json"]).stdout)
-    assert "cannot be used" in found["kinds"]["broken"]
+    listing = json.loads(RUN.invoke(app, ["list", "--json"]).stdout)
+    assert "cannot be used" in listing["kinds"]["broken"]
 
 
 def test_the_helper_has_one_address_everywhere() -> None:
-    """The sum of EIP-1014 over the committed artefact: a change of the contract moves it."""
+    """The EIP-1014 address depends on the committed artifact, so a contract change moves it."""
     assert len(close_contract.helper_address()) == 20
     assert close_contract.deploy(ChainId(1)).to == close_contract.CREATE2_DEPLOYER

@@ -62,7 +62,7 @@ async def test_the_permission_to_withdraw_is_read_at_every_exchange(client_of, c
     [("binance", {"type": "spot", "subType": "spot"}), ("okx", {"type": "funding"})],
 )
 async def test_the_reserve_is_the_wallet_that_receives_deposits(client_of, kind, wallet):
-    client = client_of(kind, fetch_balance=lambda asked: {"free": {"USDT": 5 * (asked == wallet)}})
+    client = client_of(kind, fetch_balance=lambda query: {"free": {"USDT": 5 * (query == wallet)}})
     assert await client.funding_wallet() == {"USDT": 5}
 
 

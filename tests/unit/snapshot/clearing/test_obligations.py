@@ -1,4 +1,4 @@
-"""What an account may owe: requirements, challenged exits, queued payments and pool shares."""
+"""An account's obligations: requirements, challenged exits, queued payments and pool shares."""
 
 from dataclasses import replace
 from types import SimpleNamespace

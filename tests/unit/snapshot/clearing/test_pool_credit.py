@@ -39,7 +39,7 @@ def limit(env: ClearingEnv) -> int:
     return env.chains[B].credits.get(HOUSE, (0, 0, 0))[0]
 
 
-def less(amount: int) -> int:
+def less_reserve(amount: int) -> int:
     return amount * (PPM - RESERVE_PPM) // PPM
 
 
@@ -56,7 +56,7 @@ def test_a_pool_credit_is_its_value_less_a_reserve() -> None:
     env.deposit(HOUSE, A, 4_000 * USD)
     env.deposit(HOUSE, B, 1_000 * USD)
     assert lend(env) == 1
-    assert limit(env) == less(5_000 * USD)
+    assert limit(env) == less_reserve(5_000 * USD)
     assert lend(env) == 0, "it lives for an hour"
 
 
@@ -67,7 +67,7 @@ def test_traders_gains_reduce_the_pool_credit() -> None:
     lend(env)
     env.prices[ETH] = 2_200 * 10**8
     assert lend(env) == 1
-    assert limit(env) == less(600 * USD)
+    assert limit(env) == less_reserve(600 * USD)
     env.prices[ETH] = 2_600 * 10**8
     lend(env)
     assert limit(env) == 0, "it owes more than it has"
@@ -77,9 +77,9 @@ def test_a_bad_debt_does_not_count_toward_the_pool_credit() -> None:
     env = ClearingEnv()
     env.deposit(HOUSE, B, 1_000 * USD)
     with_position(env, 10 * UNIT)
-    env.prices[ETH] = 1_700 * 10**8  # 3,000 lost, of 2,000 there are
+    env.prices[ETH] = 1_700 * 10**8  # 3,000 lost on collateral of 2,000
     lend(env)
-    assert 2_900 * USD * 9 // 10 <= limit(env) <= less(3_000 * USD)
+    assert 2_900 * USD * 9 // 10 <= limit(env) <= less_reserve(3_000 * USD)
 
 
 def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
@@ -90,7 +90,7 @@ def test_a_stale_price_withholds_only_the_exposure_to_its_market() -> None:
     lend(env)
     del env.prices[ETH]
     assert lend(env) == 1
-    assert abs(limit(env) - less(7_000 * USD)) < 9
+    assert abs(limit(env) - less_reserve(7_000 * USD)) < 9
 
 
 def test_a_credit_that_a_newer_one_overtook_is_not_waited_for() -> None:
@@ -128,8 +128,8 @@ def test_a_credit_in_flight_counts_after_it_was_decoded_from_a_stored_state() ->
     (credit,) = [decision for _ in range(4) for decision in env.view().decisions]
     decoded = replace(credit, fields=(bytes(bytearray(HOUSE)), *credit.fields[1:]))
     context = SimpleNamespace(network=env.network, outstanding=[decoded])
-    found = pool_credit._credits(context, env.network.chain(B), env.chains[B].table)
-    assert [decision.limit for decision in found] == [0, less(1_000 * USD)]
+    active = pool_credit._credits(context, env.network.chain(B), env.chains[B].table)
+    assert [decision.limit for decision in active] == [0, less_reserve(1_000 * USD)]
 
 
 @pytest.mark.parametrize(("rule_set", "slots", "limits"), [(2, 1, [0]), (2, 0, []), (1, 1, [])])

@@ -72,5 +72,5 @@ def test_finality_is_broken_once_more_than_f_members_see_another_cut_block(witne
     honest = seeing((A, 5, b"cut"), (A, 7, b"other"), (B, 5, b"other"))
     observed = [honest] * 2 + [seeing((A, 5, b"other"), (A, 6, b"other"))] * witnesses
     cuts = {A: ((4, b"cut"), (5, b"cut"), (6, b"cut"))}
-    found = finality_breaks(SimpleNamespace(observed=observed, faults=1), cuts)
-    assert list(found) == [FinalityBroken(A, "2 keepers see another final block 5")] * broken
+    breaks = finality_breaks(SimpleNamespace(observed=observed, faults=1), cuts)
+    assert list(breaks) == [FinalityBroken(A, "2 keepers see another final block 5")] * broken

@@ -94,6 +94,8 @@ def test_margin_counts_moved_tokens_for_their_owner_until_the_ledger_has_them(so
     env = ClearingEnv()
     env.deposit(THIEF, A, 7)
     effect = SealEffect(A, address(A, "Vault"), LEAF, THIEF, 1, source, env.token(A), 7)
-    found = collateral_corrections(NETWORK, {A: env.chains[A].table}, Forgery((effect,)), {})
-    assert {account: leg.size for account, (leg,) in found.items()} == changes
-    assert all((leg.kind, leg.market) == (LegKind.COLLATERAL, USDC) for (leg,) in found.values())
+    corrections = collateral_corrections(NETWORK, {A: env.chains[A].table}, Forgery((effect,)), {})
+    assert {account: leg.size for account, (leg,) in corrections.items()} == changes
+    assert all(
+        (leg.kind, leg.market) == (LegKind.COLLATERAL, USDC) for (leg,) in corrections.values()
+    )

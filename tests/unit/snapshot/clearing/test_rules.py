@@ -103,7 +103,7 @@ def test_a_balance_in_flight_is_not_released_twice() -> None:
 
 
 def settle(env: ClearingEnv, views: int = 12) -> list[Decision]:
-    """Decide views and bring every transfer at once."""
+    """Decide views, and deliver every transfer at once."""
     seen = []
     for _ in range(views):
         for decision in env.view().decisions:
@@ -169,7 +169,7 @@ def test_insurance_pays_when_the_collateral_is_gone_then_profits_share() -> None
     env.close(ALICE)
     env.close(BOB)
     settle(env)
-    assert env.balance(INSURANCE, A) == 30 * USD  # alice has credit still: she may win
+    assert env.balance(INSURANCE, A) == 30 * USD  # Alice still has credit, so she may gain
     (revoked,) = [
         decision for decision in env.sealed if decision.kind == "Credit" and not decision.fields[1]
     ]
@@ -248,7 +248,7 @@ def test_collateral_with_a_stale_price_neither_secures_nor_blocks_a_credit(
 
 
 @pytest.mark.parametrize(("asked", "answered"), [(4_900, True), (4_990, False)])
-def test_a_feed_that_is_retired_locks_no_more_than_its_positions_may_cost(
+def test_a_retired_feed_locks_only_the_worst_loss_of_its_positions(
     asked: int, answered: bool
 ) -> None:
     env = ClearingEnv()

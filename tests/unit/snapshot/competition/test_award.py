@@ -1,4 +1,4 @@
-"""Task → commit → freeze → reveal → award → end, and the attacks on it."""
+"""The auction from task through commit, freeze, reveal and award to its end, and attacks on it."""
 
 from dataclasses import replace
 from fractions import Fraction
@@ -61,8 +61,8 @@ def only(env: ClearingEnv, kind: str) -> list[Decision]:
 
 def auction(env: ClearingEnv, prices: dict[bytes, int]) -> Decision | None:
     env.auction({keeper: {SUBJECT: price} for keeper, price in prices.items()})
-    found = only(env, "Award")
-    return found[0] if found else None
+    awards = only(env, "Award")
+    return awards[0] if awards else None
 
 
 def mine_to(env: ClearingEnv, block: int) -> None:
@@ -240,11 +240,11 @@ def test_a_penalty_is_repeated_until_it_is_relayed() -> None:
     (penalty,) = only(env, "Penalty")
 
     def later_penalties() -> list[Decision]:
-        found = []
+        repeated = []
         for _ in range(REPEAT_VIEWS):
             env.view()
-            found += only(env, "Penalty")
-        return found
+            repeated += only(env, "Penalty")
+        return repeated
 
     assert later_penalties() == [penalty]
     assert env.snapshot.state.outstanding.count(penalty) == 1
@@ -335,7 +335,7 @@ def test_a_bid_above_the_maximum_bonus_is_ignored() -> None:
 
 def test_shill_second_bid_pays_if_it_wins() -> None:
     env = liquidatable_env()
-    # K[1] means to drive up what K[0] pays; below its bid it does, above it the shill must act
+    # K[1] bids to raise K[0]'s price. That works below K[0]'s bid; above it, K[1] must execute.
     award = auction(env, {K[0]: 12 * USD, K[1]: 11 * USD})
     assert award is not None
     assert fields(award)[5:7] == (11 * USD, (K[0], K[1]))
@@ -530,7 +530,7 @@ def test_a_turn_lasts_three_blocks_however_slow_they_are() -> None:
 
 
 @pytest.mark.parametrize(("network", "selector"), [(FIRST_NETWORK, "70849b61"), (NETWORK, "")])
-def test_contracts_of_each_generation_get_the_award_that_they_know(
+def test_each_contract_generation_gets_its_own_award_format(
     network: NetworkSpec, selector: str
 ) -> None:
     """Venues of release 0.1.0 pay their own bonus; for later ones the award names it."""

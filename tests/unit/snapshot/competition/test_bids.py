@@ -68,12 +68,12 @@ def test_truncated_or_padded_reveals_are_rejected(cut: int) -> None:
     assert decode_reveal(raw + bytes(cut)) is None
 
 
-def test_a_changed_byte_is_another_commitment_or_nothing() -> None:
+def test_a_changed_byte_changes_the_commitment_or_fails_to_decode() -> None:
     raw = vector().encode()
     for at in range(0, len(raw), 7):
         changed = raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :]
-        found = decode_reveal(changed)
-        assert found is None or found.commitment != vector().commitment
+        decoded = decode_reveal(changed)
+        assert decoded is None or decoded.commitment != vector().commitment
 
 
 def test_unsorted_or_repeated_subjects_are_rejected() -> None:
@@ -140,24 +140,24 @@ def test_bids_beyond_bond_or_capital_are_left_out() -> None:
     assert book.commit(4, [desired(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
     other = bidder()
     rich = Reservation(lock * 9, 70 * USD)
-    wanted = [
+    desired_bids = [
         desired(1, capital=50 * USD),
         desired(2, capital=50 * USD),
         desired(3, capital=20 * USD),
     ]
-    assert other.commit(3, wanted, rich, SALT, SIGNER.sign) is not None
+    assert other.commit(3, desired_bids, rich, SALT, SIGNER.sign) is not None
     assert other.reserved().capital == 70 * USD
 
 
 def test_rounds_that_overlap_cover_more_than_one_vector_holds() -> None:
-    book, wanted = bidder(), [desired(number) for number in range(2 * MAX_BIDS)]
+    book, desired_bids = bidder(), [desired(number) for number in range(2 * MAX_BIDS)]
     for view in (3, 4):
-        assert book.commit(view, wanted, PLENTY, SALT, SIGNER.sign) is not None
+        assert book.commit(view, desired_bids, PLENTY, SALT, SIGNER.sign) is not None
     bids = [bid.subject for vector in book.vectors.values() for bid in vector.bids]
-    assert sorted(bids) == sorted(desired.subject for desired in wanted)
+    assert sorted(bids) == sorted(desired.subject for desired in desired_bids)
 
 
-def test_reveal_when_frozen_then_free_or_held() -> None:
+def test_a_frozen_bid_is_revealed_and_its_reservation_lasts_until_the_award_ends() -> None:
     book = bidder()
     commit = book.commit(3, [desired(1), desired(2)], PLENTY, SALT, SIGNER.sign)
     assert commit is not None
@@ -168,9 +168,9 @@ def test_reveal_when_frozen_then_free_or_held() -> None:
     assert won == []
     target = Target(ChainId(1), b"\1" * 32, b"\2" * 20, b"\3" * 32)
     task = LiquidationTask(b"t" * 32, target, 3, 1, 1, 1, 1, 1)
-    held = OpenAward(task, b"l" * 32, (SIGNER.address,), 5, 77, 1, 2, 3, 4, 5)
-    _, won = book.follow(5, AwardState(collecting=5, awards=(held,)))
-    assert won == [held]
+    award = OpenAward(task, b"l" * 32, (SIGNER.address,), 5, 77, 1, 2, 3, 4, 5)
+    _, won = book.follow(5, AwardState(collecting=5, awards=(award,)))
+    assert won == [award]
     assert book.reserved() == Reservation(77, 0)
     book.follow(6, AwardState(collecting=6))
     assert book.reserved() == Reservation()
@@ -181,8 +181,8 @@ def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() ->
     for view in (3, 4, 5):
         assert book.commit(view, [desired(view)], PLENTY, SALT, SIGNER.sign) is not None
     assert book.certifications(AwardState(collecting=5, late=(3, 4))) == []
-    ours, rival = (SIGNER.address, book.vectors[4].commitment), (b"\1" * 20, bytes(32))
-    state = AwardState(collecting=6, revealing=(Round(4, (rival, ours)), Round(5, (rival,))))
+    own, rival = (SIGNER.address, book.vectors[4].commitment), (b"\1" * 20, bytes(32))
+    state = AwardState(collecting=6, revealing=(Round(4, (rival, own)), Round(5, (rival,))))
     fates = {fate.vector.view: fate.refused for fate in book.certifications(state)}
     assert fates == {3: ROUND_EXPIRED, 4: "", 5: COMMITMENT_LATE}
     assert book.certifications(state) == []

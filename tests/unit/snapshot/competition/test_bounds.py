@@ -1,4 +1,4 @@
-"""However much happens in one view, what all rules make together fits into one proposal."""
+"""The decisions of all rules in one view always fit into one proposal."""
 
 from keeper.common.units import ChainId
 from keeper.node.epoch.member import rules
@@ -15,7 +15,7 @@ from p2p.wire import MAX_PAYLOAD
 Holds = tuple[tuple[bytes, int], ...]
 
 CHAINS = 16
-"""One change of committee a chain: far more chains than a network has."""
+"""Bounds the committee changes, one per chain. No network has nearly this many chains."""
 MAX_BY_RULE = {
     "breakers": breakers.MAX_PER_VIEW,
     "transfer": transfer.MAX_PER_VIEW,
@@ -33,7 +33,7 @@ MAX_BY_RULE = {
 
 
 def test_no_view_can_make_more_than_a_proposal_carries() -> None:
-    # more would be an assertion that every keeper runs into at once
+    # More decisions would fail an assertion in every keeper at once.
     assert {rule.name for rule in rules()} == set(MAX_BY_RULE)
     assert sum(MAX_BY_RULE.values()) <= MAX_DECISIONS
 

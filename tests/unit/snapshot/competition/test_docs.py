@@ -32,21 +32,21 @@ def names(path: Path) -> set[str]:
 
 
 def faults(text: str) -> list[str]:
-    """Return what is wrong with a page's table."""
+    """Return the faults of a page's attack table."""
     table = rows(text)
     attacks = " / ".join(row[0].lower() for row in table)
-    found = [f"no row about {attack}" for attack in WANTED if attack not in attacks]
+    problems = [f"no row about {attack}" for attack in WANTED if attack not in attacks]
     for attack, _, *tests in table:
         if tests[0] == tests[1]:
-            found.append(f"{attack}: the twin is the test itself; say `same`")
+            problems.append(f"{attack}: the twin is the test itself; say `same`")
         for test in tests:
             if test == "same":
                 continue
             file, _, name = test.strip("`").partition("::")
             path = TESTS / file
             if not path.is_file() or name not in names(path):
-                found.append(f"{attack}: no test {test}")
-    return found
+                problems.append(f"{attack}: no test {test}")
+    return problems
 
 
 def test_every_attack_names_its_tests() -> None:

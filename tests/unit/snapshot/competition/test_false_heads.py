@@ -85,7 +85,7 @@ def test_an_expired_penalty_is_sealed_again() -> None:
 OURS, ME = keccak(b"our block"), 0
 SIGNERS = tuple(EcdsaSigner(keccak(b"member %d" % i)) for i in range(4))
 COMMITTEE = Committee(
-    NETWORK.id, 1, tuple(Member(one.address, one.address) for one in SIGNERS), keccak(b"p")
+    NETWORK.id, 1, tuple(Member(signer.address, signer.address) for signer in SIGNERS), keccak(b"p")
 )
 
 
@@ -107,7 +107,7 @@ class RecordingExecutor:
 
 
 async def reported(*observations: SignedObservation) -> list[Any]:
-    """Return the intents of a keeper that saw these, in the order it made them."""
+    """Return the intents, in order, of a keeper that received these observations."""
     index = SimpleNamespace(
         hash_at=lambda number: OURS if number == 9 else None, newest=SimpleNamespace(number=20)
     )

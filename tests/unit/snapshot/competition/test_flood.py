@@ -1,4 +1,4 @@
-"""Many bidders, late bodies and old rounds: what is reported and attached stays small."""
+"""Reports and attached reveals stay bounded with many bidders, late bodies and old rounds."""
 
 from collections.abc import Iterable
 from types import SimpleNamespace
@@ -41,7 +41,7 @@ def commit_frame(signer: EcdsaSigner, view: int) -> bytes:
     return COMMIT_TAG + commit.encode()
 
 
-def heard(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
+def pool_with_bids(views: Iterable[int], signers: Iterable[EcdsaSigner]) -> BidPool:
     """Return a bid pool that has received the commitments and reveals of these rounds."""
     pool = BidPool(NETWORK, 1, CONFIG, lambda keeper: STAKES.get(keeper, 0))
     bidders = tuple(signers)
@@ -60,7 +60,7 @@ def frozen(view: int, signers: Iterable[EcdsaSigner], opened: int = 0) -> Round:
 
 
 def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
-    pool = heard((1, 2, 3), SIGNERS[:3])
+    pool = pool_with_bids((1, 2, 3), SIGNERS[:3])
     assert {commitment.view for commitment in pool.report()[0]} == {1, 2, 3}
     state = AwardState(collecting=3, revealing=(frozen(2, SIGNERS[:3], opened=1),))
     pool.advance(3, state)
@@ -72,13 +72,13 @@ def test_only_commitments_and_reveals_of_live_rounds_are_reported() -> None:
 
 
 def test_a_round_that_waits_for_slow_keepers_is_still_reported() -> None:
-    pool = heard((1, 2, 3), SIGNERS[:3])
+    pool = pool_with_bids((1, 2, 3), SIGNERS[:3])
     pool.advance(3, AwardState(collecting=3, late=(2,)))
     assert {commitment.view for commitment in pool.report()[0]} == {2, 3}
 
 
-def test_of_one_round_the_bidders_with_most_at_stake_are_reported() -> None:
-    pool = heard((1,), SIGNERS)
+def test_only_the_bidders_with_the_largest_bonds_are_reported_per_round() -> None:
+    pool = pool_with_bids((1,), SIGNERS)
     commitments, _ = pool.report()
     largest = sorted(STAKES, key=lambda keeper: -STAKES[keeper])[:MAX_BIDDERS]
     assert {commitment.bidder for commitment in commitments} == set(largest)
@@ -86,7 +86,7 @@ def test_of_one_round_the_bidders_with_most_at_stake_are_reported() -> None:
 
 def test_many_bids_and_chains_fit_in_one_observation() -> None:
     """Peers reject a larger observation, and without observations there are no views."""
-    pool = heard((1, 2, 3, 4), SIGNERS)
+    pool = pool_with_bids((1, 2, 3, 4), SIGNERS)
     pool.advance(4, AwardState(collecting=4, late=(1, 2, 3)))
     heads = [
         SeenHead(ChainId(8_453 + chain), 2**40 + block, bytes([9]) * 32, bytes([9]) * 32, 2**32)
@@ -119,7 +119,7 @@ def test_many_bids_and_chains_fit_in_one_observation() -> None:
 
 
 def test_an_older_state_that_comes_late_changes_nothing() -> None:
-    pool = heard((3,), SIGNERS[:1])
+    pool = pool_with_bids((3,), SIGNERS[:1])
     pool.advance(3, AwardState(collecting=3))
     before = pool.report()
     pool.advance(1, AwardState(collecting=1))

@@ -56,7 +56,7 @@ def lapse(env: ClearingEnv, bids: dict[bytes, int]) -> bytes:
 
 
 def crowd(env: ClearingEnv, size: int) -> list[bytes]:
-    """Let so many traders become liquidatable in one moment; return their subjects."""
+    """Make `size` traders liquidatable at once, and return their subjects."""
     traders = [trader(10 + n) for n in range(size)]
     env.prices[ETH] = 2_000 * 10**8
     for account in traders:
@@ -160,7 +160,7 @@ def test_an_old_state_without_incident_times_decodes_and_its_counts_expire() -> 
     assert unexpired_records(old.missed, NOW) == {}
 
 
-def dear_award(env: ClearingEnv) -> Decision:
+def expensive_award(env: ClearingEnv) -> Decision:
     """Return an award whose second bid was all of the bonus."""
     (task,) = env.competition.tasks
     award = auction(env, {K[0]: task.bonus, K[1]: task.bonus})
@@ -168,9 +168,9 @@ def dear_award(env: ClearingEnv) -> Decision:
     return award
 
 
-def test_a_willing_winner_can_pay_although_the_market_fell_on() -> None:
+def test_a_winner_can_execute_after_the_market_falls_further() -> None:
     env = liquidatable_env()
-    award = dear_award(env)
+    award = expensive_award(env)
     size, price, ranks, start = fields(award)[4:8]
     rate = fields(award)[-1]
     env.prices[ETH] = env.prices[ETH] * 85 // 100
@@ -183,7 +183,7 @@ def test_a_willing_winner_can_pay_although_the_market_fell_on() -> None:
 @pytest.mark.parametrize("reduced", [True, False])
 def test_a_winner_that_the_venue_refused_is_not_charged(reduced: bool) -> None:
     env = liquidatable_env()
-    award = dear_award(env)
+    award = expensive_award(env)
     ranks, start, exclusive = fields(award)[6:9]
     if reduced:
         env.close(ALICE, size=3 * UNIT)
@@ -198,7 +198,7 @@ def test_a_winner_that_the_venue_refused_is_not_charged(reduced: bool) -> None:
 
 def test_letting_an_unprofitable_task_expire_is_not_charged() -> None:
     env = liquidatable_env()
-    award = dear_award(env)
+    award = expensive_award(env)
     env.close(ALICE, size=3 * UNIT)
     env.prices[ETH] = env.prices[ETH] * 85 // 100
     mine_to(env, award.expiry + 1)

@@ -21,7 +21,7 @@ def env():
     return OrderEnv()
 
 
-def held(env, owner):
+def balance_of(env, owner):
     return env.balance(NETWORK.account(owner), A)
 
 
@@ -50,7 +50,7 @@ def test_the_winner_delivers_and_the_user_receives_the_rebate_once(env):
     env.fill(order, payee(K0))
     settle(env)
     env.view()
-    assert (held(env, USER), held(env, K0)) == (5 * USD, FUNDS - 5 * USD)
+    assert (balance_of(env, USER), balance_of(env, K0)) == (5 * USD, FUNDS - 5 * USD)
     assert [decision.kind for decision in env.sealed] == ["Transfer"]
     (row,) = describe(env.orders)
     assert (row["state"], row["rank"], row["rebate_uusd"]) == ("delivered", 0, 5 * USD)
@@ -66,7 +66,7 @@ def test_a_winner_that_does_not_deliver_loses_its_lock_and_the_next_rank_steps_i
     assert env.orders.awards[0].keeper == K1
     env.fill(order, payee(K1))
     settle(env)
-    assert (held(env, USER), held(env, K1)) == (2 * USD, FUNDS - 2 * USD)
+    assert (balance_of(env, USER), balance_of(env, K1)) == (2 * USD, FUNDS - 2 * USD)
 
 
 def test_after_the_last_rank_the_order_is_auctioned_again_and_the_winner_ranks_behind(env):
@@ -92,14 +92,14 @@ def test_a_user_who_fills_its_own_order_gets_no_rebate(env):
     order = env.awarded({K0: 900 * USD, K1: 890 * USD}, asks=USD)
     env.fill(order, USER)
     settle(env)
-    assert (held(env, USER), held(env, K0)) == (0, FUNDS)
+    assert (balance_of(env, USER), balance_of(env, K0)) == (0, FUNDS)
 
 
 def test_a_later_rank_that_fills_early_pays_its_rebate_and_the_winner_nothing(env):
     order = env.awarded(BIDS)
     env.fill(order, payee(K1))
     settle(env)
-    assert (held(env, USER), held(env, K0), env.made("Penalty")) == (2 * USD, FUNDS, [])
+    assert (balance_of(env, USER), balance_of(env, K0), env.made("Penalty")) == (2 * USD, FUNDS, [])
 
 
 @pytest.mark.parametrize("user", [K0, USER], ids=["same address", "second address"])
@@ -112,7 +112,7 @@ def test_bidding_for_its_own_order_gains_a_keeper_nothing(env, user):
     env.fill(order, payee(K0))
     settle(env)
     assert env.orders.results[-1].keeper == K0
-    assert held(env, K0) + held(env, USER) == FUNDS
+    assert balance_of(env, K0) + balance_of(env, USER) == FUNDS
     assert (env.competition.missed, env.competition.recent) == ((incident,), ())
 
 
@@ -227,7 +227,7 @@ def test_a_rebate_that_expires_undelivered_is_sent_again(env):
     for chain in env.chains.values():
         chain.elapse(200)
     settle(env)
-    assert (len(env.made("Transfer")), held(env, USER)) == (2, 5 * USD)
+    assert (len(env.made("Transfer")), balance_of(env, USER)) == (2, 5 * USD)
 
 
 def test_a_winner_is_excused_if_consensus_stood_still(env):

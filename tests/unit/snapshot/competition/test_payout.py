@@ -39,7 +39,7 @@ def pay(env: ClearingEnv) -> list[bytes]:
 def executed(
     env: ClearingEnv, number: int, keeper: bytes, *, rank: int = 0, spent: int = 0, bonus: int = USD
 ) -> None:
-    """Let a keeper have carried out a task."""
+    """Log that a keeper executed a task."""
     signature = "Executed(bytes32,bytes32,address,uint256,bytes32,uint256,uint256,uint256)"
     types = ["uint256", "bytes32", "uint256", "uint256", "uint256"]
     topics = [number.to_bytes(32, "big"), bytes(32), keeper.rjust(32, b"\0")]
@@ -86,11 +86,11 @@ def test_the_consistency_pool_pays_by_execution_record() -> None:
     assert env.balance(NETWORK.account(bad), B) == 2 * USD
 
 
-def refunds(held: int) -> tuple[ClearingEnv, bytes, bytes]:
-    """Return a model whose protocol account holds something, and two winners: thrifty, lavish."""
+def refunds(protocol_balance: int) -> tuple[ClearingEnv, bytes, bytes]:
+    """Return a model with a funded protocol account, and a thrifty and a lavish winner."""
     env = ClearingEnv(rules=(TransferRule(), ReleaseRule(), AwardRule(), PayoutRule()))
     rules = env.parameters.competition
-    env.deposit(PROTOCOL, A, held)
+    env.deposit(PROTOCOL, A, protocol_balance)
     thrifty, lavish = b"\x07" * 20, b"\x08" * 20
     allowed = rules.gas_allowance * rules.bond_per_unit
     executed(env, 1, thrifty, spent=allowed // 2, bonus=9 * USD)

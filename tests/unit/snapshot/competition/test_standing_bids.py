@@ -49,7 +49,7 @@ class Bidders:
         self.env, self.made = env, list[BidVector]()
 
     def view(self, prices: Mapping[bytes, int]) -> list[bytes]:
-        """Commit, open what was committed to in the view before, and return the awarded tasks."""
+        """Commit, reveal the previous view's commitments, and return the awarded tasks."""
         opened, self.made = self.made, []
         if self.env.competition.collecting and prices:
             self.made = [self.env.commit(keeper, dict(prices)) for keeper in K]
@@ -87,13 +87,13 @@ def test_without_standing_bids_it_takes_a_round_of_its_own() -> None:
 @pytest.mark.parametrize("fallen", [1_865, 1_860, 1_850, 1_820, 1_700])
 def test_the_real_task_is_never_smaller_so_its_bonus_covers_the_bid(fallen: int) -> None:
     env = near_env()
-    (thought,) = standing(env)
+    (predicted,) = standing(env)
     env.prices[ETH] = fallen * 10**8
     env.view()
     (real,) = env.competition.tasks
-    assert real.target == thought.target
-    assert real.size >= thought.size
-    assert real.bonus >= thought.bonus
+    assert real.target == predicted.target
+    assert real.size >= predicted.size
+    assert real.bonus >= predicted.bonus
 
 
 def test_a_bid_far_below_the_reserve_of_the_real_task_waits_for_a_round() -> None:

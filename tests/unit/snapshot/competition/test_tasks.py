@@ -12,7 +12,7 @@ KEEPER = b"\x32" * 20
 
 
 def fallen(size: dict[bytes, int]) -> ClearingEnv:
-    """Return a model in which the price fell below what these accounts can bear, in size order."""
+    """Return a model in which a price fall has made accounts with these sizes liquidatable."""
     env = ClearingEnv()
     env.bond(KEEPER)
     for account, units in size.items():
@@ -61,23 +61,23 @@ def test_an_awarded_position_frees_its_task_slot(monkeypatch: pytest.MonkeyPatch
 def test_an_awarded_task_counts_once_against_the_window() -> None:
     env = fallen({LARGE: 4, OTHER: 3})
     env.view()
-    whole = {task.target.account: task.value for task in env.competition.tasks}
-    liquidation = replace(env.parameters.liquidation, window_value=sum(whole.values()))
+    values = {task.target.account: task.value for task in env.competition.tasks}
+    liquidation = replace(env.parameters.liquidation, window_value=sum(values.values()))
     env.parameters = replace(env.parameters, liquidation=liquidation)
     env.setting = replace(env.setting, parameters=env.parameters)
     award(env, OTHER)  # the riskier one
     env.view()
     assert [(task.target.account, task.value) for task in env.competition.tasks] == [
-        (LARGE, whole[LARGE])
+        (LARGE, values[LARGE])
     ]
 
 
 def test_a_task_is_limited_to_what_the_largest_bond_covers() -> None:
     env = fallen({LARGE: 40})
     env.view()
-    (whole,) = env.competition.tasks
-    env.bond(KEEPER, task.bond_lock(whole.value, 20 * USD, env.parameters) // 2)
+    (uncapped,) = env.competition.tasks
+    env.bond(KEEPER, task.bond_lock(uncapped.value, 20 * USD, env.parameters) // 2)
     env.view()
     award(env, LARGE)
     (part,) = env.competition.awards
-    assert whole.value // 3 < part.task.value <= whole.value // 2
+    assert uncapped.value // 3 < part.task.value <= uncapped.value // 2
