@@ -182,8 +182,8 @@ async def test_the_guards_dependent_calls_get_enough_gas_under_amsterdam(anvil_b
             machine = Machine(process, "amsterdam", chain)
             await replay_on(machine, harness.anvil)
             for name, calls in sequences.items():
-                whole = in_sequence(sender, calls)
-                estimate = machine.estimate(transaction(whole.sender, whole, whole.code))
+                sequence = in_sequence(sender, calls)
+                estimate = machine.estimate(transaction(sequence.sender, sequence, sequence.code))
                 limit = dependent_gas(Schedule(), estimate)
                 assert not machine.run(transaction(sender, calls[0])).error
                 for call in calls[1:]:

@@ -19,8 +19,14 @@ def backtest(folder, line):
         "    def decide(self, view, state):\n"
         f"        {line}\n"
     )
-    words = ["policy", "backtest", str(folder / "eth.csv"), "--policy", f"{folder / 'it.py'}:It"]
-    result = CliRunner().invoke(app, words)
+    arguments = [
+        "policy",
+        "backtest",
+        str(folder / "eth.csv"),
+        "--policy",
+        f"{folder / 'it.py'}:It",
+    ]
+    result = CliRunner().invoke(app, arguments)
     assert result.exit_code
     return str(result.exception)
 

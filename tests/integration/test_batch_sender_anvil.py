@@ -56,4 +56,4 @@ async def test_a_transaction_stuck_in_anvils_queue_is_recovered(anvil_binary, mo
             await anvil.rpc.call("anvil_setNonce", ["0x" + sender.address.hex(), "0x1"])
 
         nursery.start_soon(skip_the_first)
-        assert all(each.succeeded for each in await broadcast(anvil.rpc, raws[1:]))
+        assert all(receipt.succeeded for receipt in await broadcast(anvil.rpc, raws[1:]))

@@ -42,8 +42,8 @@ async def pass_days(daemon: Litecoind, until: int) -> None:
 
 
 async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> None:
-    made = await keeper("key", str(tmp_path / "owner.key"), "--json")
-    public = bytes.fromhex(json.loads(made.stdout)["public"].removeprefix("0x"))
+    generated = await keeper("key", str(tmp_path / "owner.key"), "--json")
+    public = bytes.fromhex(json.loads(generated.stdout)["public"].removeprefix("0x"))
     again = await keeper("key", str(tmp_path / "owner.key"))
     assert again.returncode != 0  # a key is never written over
     group, _ = deal(3, 4)  # its shares are lost

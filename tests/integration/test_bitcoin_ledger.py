@@ -64,20 +64,20 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         ):  # the last one is too small to count
             await daemon.pay(address(NETWORK, own.locking), value)
         table = await table_of(chain, daemon)
-        held = coins(table, account)
-        assert sorted(coin.value for coin in held) == [UNITS_PER_COIN, 3 * UNITS_PER_COIN]
+        utxos = coins(table, account)
+        assert sorted(coin.value for coin in utxos) == [UNITS_PER_COIN, 3 * UNITS_PER_COIN]
         balance = 4 * UNITS_PER_COIN - RESERVE - INPUT_VSIZE * NETWORK.stress_rate
         assert vault.balance(COINS, table, account, LTC.address) == balance
 
-        # a release and its dearer versions
+        # a release, and its fee increases
         payee = await daemon.submit("getnewaddress", "", "bech32")
-        wish = UNITS_PER_COIN // 2
-        hub.wish(account, wish, locking_script(NETWORK, payee)[2:], 7)
+        requested = UNITS_PER_COIN // 2
+        hub.wish(account, requested, locking_script(NETWORK, payee)[2:], 7)
         (request,) = vault.withdraw_requests(COINS, await table_of(chain, daemon))
-        assert (request.amount, request.nonce) == (wish, 7)
+        assert (request.amount, request.nonce) == (requested, 7)
         leaf = b"\x11" * 32
         pay = BitcoinPayment(
-            leaf, account, held, BitcoinOutput(wish, locking_script(NETWORK, payee)),
+            leaf, account, utxos, BitcoinOutput(requested, locking_script(NETWORK, payee)),
             encode_remark(leaf, nonce=7), group.x_only, key, 2000, 0, 0,
         )  # fmt: skip
         (first,) = spends(NETWORK, pay)
@@ -91,13 +91,13 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         assert round(float(seen["fees"]["descendant"]) * UNITS_PER_COIN) == both
         assert both >= 1.5 * 2 * seen["descendantsize"]
         table = await table_of(chain, daemon)
-        assert await chain.is_spent(held[0].outpoint)
+        assert await chain.is_spent(utxos[0].outpoint)
         assert table.get(COINS.contract("Vault") or b"", LEAF_USED_TOPIC, leaf) is not None
         assert not list(vault.withdraw_requests(COINS, table))
-        assert await daemon.received(payee) == wish
+        assert await daemon.received(payee) == requested
         assert sum(coin.value for coin in coins(table, account)) > 3 * UNITS_PER_COIN
 
-        # a transfer to somebody who never named a key; a restart reads the same
+        # a transfer to an account without an exit key; a restart reads the same records
         (coin,) = [coin for coin in coins(table, account) if coin.value > UNITS_PER_COIN]
         to = vault_address(NETWORK, group.x_only, winner)
         leaf = b"\x22" * 32

@@ -69,9 +69,9 @@ class Operator:
             work=TEST_KDF_COST,
         )
 
-    async def invoke(self, *words: str, code: int = 0) -> Any:
-        """Run `keeper bond WORDS` in a thread, as it runs its own loop."""
-        arguments = ["bond", *words, "--home", str(self.home), "--json"]
+    async def invoke(self, *options: str, code: int = 0) -> Any:
+        """Run `keeper bond` in a thread, because it runs its own event loop."""
+        arguments = ["bond", *options, "--home", str(self.home), "--json"]
         result = await trio.to_thread.run_sync(partial(CliRunner().invoke, app, arguments))
         assert result.exit_code == code, result.output or repr(result.exception)
         return json.loads(result.stdout) if code == 0 else result
@@ -124,7 +124,7 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
 async def test_a_pending_transaction_is_not_sent_twice(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A slow chain and a person who tries again: the bond is posted once."""
+    """A command that is repeated on a slow chain posts the bond once."""
     async with chain_of(anvil_binary, HUB) as anvil:
         operator = Operator(anvil, tmp_path, await deployed(anvil))
         await anvil.rpc.call(
@@ -182,7 +182,7 @@ def test_a_wrong_argument_is_named_before_anything_is_sent(
     words: tuple[str, ...], said: str, tmp_path: Path
 ) -> None:
     (tmp_path / "key").write_text("11" * 32)
-    arguments = [word.format(key=tmp_path / "key") for word in words]
+    arguments = [template.format(key=tmp_path / "key") for template in words]
     result = CliRunner().invoke(app, ["bond", *arguments, "--home", str(tmp_path)])
     assert result.exit_code != 0
     assert said in str(result.exception) or said in result.output

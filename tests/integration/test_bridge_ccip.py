@@ -45,8 +45,8 @@ async def dispatch(here: End, there: End, data: bytes) -> tuple[bytes, bytes]:
     assert fee > 0
     (receipt,) = await here.site.run([send(chain, router, there.selector, message, fee)])
     on_ramp = here.parts["on"].raw
-    found = [(log, message_of(on_ramp, there.selector, log)) for log in receipt.logs]
-    ((log, raw),) = [(log, raw) for log, raw in found if raw]
+    messages = [(log, message_of(on_ramp, there.selector, log)) for log in receipt.logs]
+    ((log, raw),) = [(log, raw) for log, raw in messages if raw]
     return log.topics[3], raw
 
 
@@ -67,8 +67,8 @@ async def stage(there: End, message: bytes) -> Stage:
 
 def received(receipt: Receipt) -> list[tuple[bytes, int, bytes, bytes]]:
     kinds = ["bytes32", "uint64", "bytes", "bytes", "(address,uint256)[]"]
-    found = [decode(kinds, log.data) for log in receipt.logs if log.topics[0] == RECEIVED]
-    return [tuple(row[:4]) for row in found]
+    events = [decode(kinds, log.data) for log in receipt.logs if log.topics[0] == RECEIVED]
+    return [tuple(row[:4]) for row in events]
 
 
 async def test_the_real_ramps_read_and_write_our_messages(anvil_binary: Path) -> None:

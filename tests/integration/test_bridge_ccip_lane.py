@@ -144,12 +144,12 @@ def _amounts(*values: int) -> tuple[bytes, ...]:
     return tuple(value.to_bytes(32, "big") for value in values)
 
 
-async def test_a_proof_is_of_this_transfer_and_no_other(anvil_binary: Path) -> None:
+async def test_a_delivery_proof_matches_only_its_own_transfer(anvil_binary: Path) -> None:
     async with pooled(anvil_binary) as env:
         await mint(env, 100 * ONE)
         away = env.ends[AWAY]
         first, second = [await move(env, 0, amount * ONE) for amount in (1, 2)]
-        signed = {one.id: env.signed(one, KEYS[1:]) for one in (first, second)}
+        signed = {transfer.id: env.signed(transfer, KEYS[1:]) for transfer in (first, second)}
         (receipt,) = await away.site.run([env.route.deliver(first, signed[first.id])])
         assert env.route.delivery(first, receipt.logs) is not None
         assert env.route.delivery(second, receipt.logs) is None
@@ -239,7 +239,7 @@ async def test_a_cursed_lane_sends_nothing_and_the_next_plan_goes_elsewhere(
                 sends(env, 0, 100 * ONE, await env.terms(0))
             after = plan(await lanes())
             assert [hop.edge.way for hop in after.hops] == [detour]
-            assert [why for _, why in after.left_out] == ["cursed"]
+            assert [reason for _, reason in after.left_out] == ["cursed"]
             assert await refused(env, 0, 100 * ONE) is (chain == HOME)
             await rmn.tx("uncurse(bytes16)", subject)
         assert plan(await lanes()).delivered == before.delivered == 100 * ONE
@@ -262,17 +262,19 @@ async def test_a_misconfigured_lane_is_cursed(anvil_binary: Path) -> None:
 
 
 def _changes(env: Pooled) -> list[tuple[Callable[[], Awaitable[Any]], str, bool]]:
-    """Return what owners can do, what it does to the way out, and whether to the way back too."""
+    """Return (owner's change, resulting fault, whether the reverse direction has it too)."""
     home, away = env.ends[HOME].parts, env.ends[AWAY].parts
     harness = env.ends[HOME].site.harness
     outsider = harness.web3.to_checksum_address("0x" + "66" * 20)
     word = encode(["address"], [outsider])
     to_home, to_away = selector(HOME), selector(AWAY)
-    signers = [harness.web3.to_checksum_address("0x" + one.hex()) for one in COMMITTEE.signers]
+    signers = [
+        harness.web3.to_checksum_address("0x" + signer.hex()) for signer in COMMITTEE.signers
+    ]
     resolver = away["resolver"].address
 
-    def does(who: Contract, name: str, *args: Any) -> Callable[[], Awaitable[Any]]:
-        return lambda: who.tx(name, *args)
+    def does(contract: Contract, name: str, *args: Any) -> Callable[[], Awaitable[Any]]:
+        return lambda: contract.tx(name, *args)
 
     def lane_in(on_ramps: list[bytes], verifiers: list[str], enabled: bool = True) -> Any:
         config = (away["router"].address, to_home, enabled, on_ramps, verifiers, [])
@@ -357,7 +359,7 @@ async def test_configuration_errors_are_reported(anvil_binary: Path) -> None:
         assert await fault_of(route.deployments) == ""
 
 
-async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
+async def test_the_route_commands_use_the_on_chain_state_of_lanes(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with pooled(anvil_binary) as env:
@@ -366,10 +368,10 @@ async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
         await env.limit(HOME, out=(True, 500 * ONE, 0))
         graph = tmp_path / "graph.json"
 
-        async def shown(*words: str) -> str:
+        async def shown(*arguments: str) -> str:
             for end in env.ends.values():
                 await end.site.harness.anvil.mine(3)
-            run = partial(CliRunner().invoke, app, ["route", *words])
+            run = partial(CliRunner().invoke, app, ["route", *arguments])
             done = await trio.to_thread.run_sync(run)
             assert done.exit_code == 0, done.output
             return done.output
@@ -377,8 +379,8 @@ async def test_lanes_are_shown_and_routed_over_as_the_contracts_have_them(
         async def delivered(amount: int) -> int:
             ends = ["--from", f"{HOME}:USDC", "--to", f"{AWAY}:USDC", "--amount", str(amount)]
             graph.write_text(await shown("lanes", "--home", str(tmp_path), "--json"))
-            told = json.loads(await shown("quote", "--graph", str(graph), *ends, "--json"))
-            return int(told["plan"]["delivered"])
+            quoted = json.loads(await shown("quote", "--graph", str(graph), *ends, "--json"))
+            return int(quoted["plan"]["delivered"])
 
         assert await delivered(900 * ONE) == 500 * ONE
         out, back = json.loads(graph.read_text())["lanes"]

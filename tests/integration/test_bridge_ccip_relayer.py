@@ -78,7 +78,7 @@ def sites_of(env: Pooled) -> dict[ChainId, Site]:
 def bridge_relayers(
     env: Pooled, silent: frozenset[int] = frozenset()
 ) -> AbstractAsyncContextManager[list[bytes]]:
-    """Four keepers that hear each other, less the silent ones. Yields all that was said."""
+    """Run four connected relayers, except the silent ones. Yields the published frames."""
     return running(env.route, KEYS, sites_of(env), silent)
 
 
@@ -102,14 +102,14 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
         # the same route with data in it: its receiver is called, and may refuse
         crossing, raw = env.route.crossings()[0], bytes.fromhex(alice[2:])
         terms = await env.terms(0)
-        allow, plain = env.route.sends(crossing, 40 * ONE, raw, raw, terms)
-        called = _with_data(env, raw, 40 * ONE, plain.value * 3)
+        allow, token_only = env.route.sends(crossing, 40 * ONE, raw, raw, terms)
+        called = _with_data(env, raw, 40 * ONE, token_only.value * 3)
         await home.site.run([allow, called], alice)
-        async with bridge_relayers(env, frozenset({0, 3})) as said:
+        async with bridge_relayers(env, frozenset({0, 3})) as frames:
             with fail_after(30):
-                while len({frame[40:] for frame in said}) < 2:
+                while len({frame[40:] for frame in frames}) < 2:
                     await trio.lowlevel.checkpoint()
-            assert {frame[8:40] for frame in said} == {transfer.id}
+            assert {frame[8:40] for frame in frames} == {transfer.id}
             assert await stage(env, transfer) is Stage.SENT
         async with bridge_relayers(env, frozenset({0})):  # one more keeper comes
             await arrival(env, transfer)
@@ -158,13 +158,13 @@ class ImmediateExecutor:
         assert not settled
         self.paid.append(intent)
         site = self._env.ends[intent.chain].site
-        one = BridgeCall(intent.chain, intent.to, intent.data, intent.value)
-        done = await site.attempt(one, site.harness.accounts[self._me])
+        call = BridgeCall(intent.chain, intent.to, intent.data, intent.value)
+        done = await site.attempt(call, site.harness.accounts[self._me])
         return SimpleNamespace(succeeded=done.succeeded)
 
 
 class Gossip:
-    """Publishes to everybody but oneself."""
+    """Publishes to all other nodes."""
 
     def __init__(self, me: int, nodes: dict[int, BridgeRelayers]) -> None:
         self._me, self._nodes = me, nodes

@@ -115,7 +115,7 @@ def _parts(sent: BridgeCall, message: bytes) -> tuple[bytes, bytes]:
     return metadata, message
 
 
-async def test_the_own_tree_has_the_hooks_root(anvil_binary: Path) -> None:
+async def test_the_local_tree_has_the_same_root_as_the_hook(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as env:
         site, tree = env.sites[HOME], MessageTree()
         mailbox, hook = site.parts["mailbox"], site.parts["hook"]
@@ -132,7 +132,7 @@ async def test_the_own_tree_has_the_hooks_root(anvil_binary: Path) -> None:
 def bridge_relayers(
     env: Bridged, silent: frozenset[int] = frozenset()
 ) -> AbstractAsyncContextManager[list[bytes]]:
-    """Four keepers that hear each other, less the silent ones. Yields all that was said."""
+    """Run four connected relayers, except the silent ones. Yields the published frames."""
     return running(env.route, KEYS, env.sites, silent)
 
 
@@ -166,12 +166,12 @@ async def test_delivery_needs_the_threshold_and_foreign_messages_are_not_signed(
         mailbox = site.parts["mailbox"]
         foreign = calldata("dispatch(uint32,bytes32,bytes)", AWAY, word(raw(site, BOB)), b"hi")
         await site.run([BridgeCall(HOME, mailbox.raw, foreign, 10**18)])
-        async with bridge_relayers(env, frozenset({0, 3})) as said:
+        async with bridge_relayers(env, frozenset({0, 3})) as frames:
             transfer = await send(env, 0, 10**9, ALICE, BOB)
             with fail_after(30):
-                while len({frame[8:] for frame in said}) < 2:
+                while len({frame[8:] for frame in frames}) < 2:
                     await trio.lowlevel.checkpoint()
-            assert {frame[8:40] for frame in said} == {transfer.id}
+            assert {frame[8:40] for frame in frames} == {transfer.id}
             assert await stage(env, transfer) is Stage.SENT
         async with bridge_relayers(env, frozenset({0})):  # one more keeper comes
             await arrival(env, transfer)
@@ -206,9 +206,9 @@ async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
         lane = build_lane(env.route, env.route.crossings()[0], good)
         assert (lane.verifier, lane.cursed) == (VERIFIER, False)
         modules = site.parts["modules"]
-        one = site.harness.web3.to_checksum_address("0x" + "11" * 20)
-        await modules.tx("deploy(address[],uint8)", [one], 1)
-        weak = await modules.call("getAddress(address[],uint8)", [one], 1)
+        validator = site.harness.web3.to_checksum_address("0x" + "11" * 20)
+        await modules.tx("deploy(address[],uint8)", [validator], 1)
+        weak = await modules.call("getAddress(address[],uint8)", [validator], 1)
         router = env.synthetic
         await router.tx(
             "setInterchainSecurityModule(address)", site.harness.web3.to_checksum_address(weak)

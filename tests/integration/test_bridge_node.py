@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.libp2p]
 __all__ = ["anvil_binary"]
 
 
-async def test_lanes_are_shown_as_the_contracts_have_them(
+async def test_the_lanes_command_shows_the_on_chain_state(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     async with bridged(anvil_binary) as env:
@@ -36,8 +36,8 @@ async def test_lanes_are_shown_as_the_contracts_have_them(
             await site.harness.anvil.mine(3)
 
         async def shown(*options: str) -> str:
-            words = ["route", "lanes", "--home", str(tmp_path), *options]
-            run = partial(CliRunner().invoke, app, words)
+            arguments = ["route", "lanes", "--home", str(tmp_path), *options]
+            run = partial(CliRunner().invoke, app, arguments)
             done = await trio.to_thread.run_sync(run)
             assert done.exit_code == 0, done.output
             return done.output
@@ -91,17 +91,17 @@ async def test_keepers_over_gossip_deliver_a_transfer_once(anvil_binary: Path) -
 
 async def test_a_keeper_that_is_not_a_validator_relays_nothing(anvil_binary: Path) -> None:
     async with bridged(anvil_binary) as env:
-        said: list[bytes] = []
-        network = SimpleNamespace(publish=lambda _topic, frame: said.append(frame))
+        frames: list[bytes] = []
+        network = SimpleNamespace(publish=lambda _topic, frame: frames.append(frame))
         idle = relayers_of(env, None, network, b"\x07" * 32)
         await idle.run()
         assert idle.on_frame(b"peer", b"anything") is ACCEPT
-        assert said == []
-        mine = relayers_of(env, None, network, KEYS[0])
-        assert mine.on_frame(b"peer", b"short") == Reject(Reason.MALFORMED)
+        assert frames == []
+        validator = relayers_of(env, None, network, KEYS[0])
+        assert validator.on_frame(b"peer", b"short") == Reject(Reason.MALFORMED)
         other = env.sites.pop(CHAINS[1])
         with pytest.raises(ConfigError, match="which the network does not have"):
             relayers_of(env, None, network, KEYS[0])
         env.sites[CHAINS[1]] = other
         strange = CHAINS[0].to_bytes(4, "big") + bytes(HYPERLANE_FRAME - 4)
-        assert mine.on_frame(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)
+        assert validator.on_frame(b"peer", strange) == Ignore(Reason.BAD_SIGNATURE)

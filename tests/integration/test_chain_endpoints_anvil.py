@@ -20,9 +20,9 @@ from tests.support.waiting import fail_after
 
 pytestmark = pytest.mark.anvil
 
-TELLER = bytes.fromhex("ba" * 20)
+BALANCE_READER = bytes.fromhex("ba" * 20)
 """A contract that returns the balance of the address it is called with."""
-TELLER_CODE = "0x6000353160005260206000f3"
+BALANCE_READER_CODE = "0x6000353160005260206000f3"
 RICH = bytes.fromhex("11" * 20)
 GENESIS = 1_800_000_000
 
@@ -37,7 +37,9 @@ async def twins(binary: Path, count: int) -> AsyncIterator[list[Anvil]]:
             for _ in range(count)
         ]
         for anvil in anvils:
-            await anvil.rpc.call("anvil_setCode", ["0x" + TELLER.hex(), TELLER_CODE])
+            await anvil.rpc.call(
+                "anvil_setCode", ["0x" + BALANCE_READER.hex(), BALANCE_READER_CODE]
+            )
             await anvil.rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(500)])
         await mine(anvils, 2)
         yield anvils
@@ -70,10 +72,10 @@ async def chain_over(
 
 
 async def balance(chain: EvmChain, at: BlockRef) -> int:
-    return int.from_bytes(await chain.call(TELLER, RICH.rjust(32, b"\0"), at), "big")
+    return int.from_bytes(await chain.call(BALANCE_READER, RICH.rjust(32, b"\0"), at), "big")
 
 
-async def lie(anvil: Anvil) -> None:
+async def falsify_balance(anvil: Anvil) -> None:
     """Change a balance without a block: same header, other state."""
     await anvil.rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(10**30)])
 
@@ -82,33 +84,33 @@ async def test_two_of_three_outvote_a_faulty_endpoint(anvil_binary: Path) -> Non
     async with twins(anvil_binary, 3) as anvils, chain_over(anvils, quorum=2) as chain:
         head = await chain.head()
         for byzantine in range(3):
-            await lie(anvils[byzantine])
+            await falsify_balance(anvils[byzantine])
             answers = {await balance(chain, head.ref) for _ in range(5)}
             assert answers == {500}
-            blamed = [index for index, each in enumerate(chain.endpoints.health) if each.lies]
+            blamed = [index for index, health in enumerate(chain.endpoints.health) if health.lies]
             assert set(blamed) <= {byzantine}
-            for each in chain.endpoints.health:
-                each.lies = 0
+            for health in chain.endpoints.health:
+                health.lies = 0
             await anvils[byzantine].rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(500)])
 
 
-async def test_a_proof_needs_no_vote(anvil_binary: Path) -> None:
+async def test_a_state_proof_needs_no_quorum(anvil_binary: Path) -> None:
     async with twins(anvil_binary, 2) as anvils, chain_over(anvils, quorum=1) as chain:
         head = await chain.head()
-        await lie(anvils[0])
+        await falsify_balance(anvils[0])
         assert (await chain.proof(RICH, [], head)).balance == 500
-        await lie(anvils[1])
+        await falsify_balance(anvils[1])
         with pytest.raises(RemoteFault) as caught:
             await chain.proof(RICH, [], head)
         assert caught.value.reason is Reason.BAD_PROOF
 
 
-async def test_one_against_one_is_refused(anvil_binary: Path) -> None:
+async def test_two_disagreeing_endpoints_give_no_quorum(anvil_binary: Path) -> None:
     async with twins(anvil_binary, 2) as anvils, chain_over(anvils) as chain:
         assert chain.endpoints.quorum == 2
         head = await chain.head()
         assert await balance(chain, head.ref) == 500
-        await lie(anvils[1])
+        await falsify_balance(anvils[1])
         with pytest.raises(RemoteFault) as caught:
             await balance(chain, head.ref)
         assert caught.value.reason is Reason.NO_QUORUM
@@ -117,7 +119,7 @@ async def test_one_against_one_is_refused(anvil_binary: Path) -> None:
 
 
 async def until_number(chain: EvmChain, number: int) -> Header:
-    """Return the head once it is there: an endpoint that answers late has no say that time."""
+    """Poll until the head has this number, because a late endpoint is left out of a vote."""
     while (head := await chain.head()).ref.number != number:
         await trio.lowlevel.checkpoint()
     return head
@@ -157,8 +159,8 @@ async def test_reads_survive_a_failed_or_stalled_endpoint(anvil_binary: Path) ->
             assert caught.value.reason is Reason.NO_QUORUM
             event = await watcher.until(Stalled)
             assert isinstance(event, Stalled)
-        for each in chain.endpoints.health:
-            each.open_until = 0.0
+        for health in chain.endpoints.health:
+            health.open_until = 0.0
         await mine(anvils[1:], 4)
         await watcher.until_head(chain)
         nursery.cancel_scope.cancel()

@@ -55,9 +55,9 @@ class WithoutOverrides:
     async def _inner_call(self, to, data):
         if to[2:].lower() != MULTICALL3.hex():
             message = {"to": to, "data": "0x" + data.hex(), "gas": hex(2_000_000)}
-            (found,) = await self.inner.batch([("eth_call", [message, "latest"])])
-            failed = isinstance(found, RpcError)
-            return not failed, bytes.fromhex(((found.data or "0x") if failed else found)[2:])
+            (output,) = await self.inner.batch([("eth_call", [message, "latest"])])
+            failed = isinstance(output, RpcError)
+            return not failed, bytes.fromhex(((output.data or "0x") if failed else output)[2:])
         block = await self.inner.call("eth_getBlockByNumber", ["latest", False])
         fields = {"42cbb15c": "number", "0f28c97d": "timestamp", "3e64a696": "baseFeePerGas"}
         value = block.get(fields.get(data[:4].hex()))
@@ -96,7 +96,7 @@ async def test_a_failing_call_does_not_affect_the_others(anvil_binary, method, b
     assert latest == pinned
     assert (latest.number, latest.timestamp) == (head.ref.number, head.timestamp)
     assert latest.base_fee == head.base_fee > 0
-    assert [(each.ok, each.output) for each in latest.results] == [
+    assert [(result.ok, result.output) for result in latest.results] == [
         (True, b"a"), (False, b""), (False, b""), (False, refusal), (True, b"z"),
     ]  # fmt: skip
     assert latest.results[3].reason.endswith(": no")
@@ -109,25 +109,30 @@ async def test_hundreds_of_reads_are_one_billed_call(anvil_binary):  # noqa: F81
     async with stage(anvil_binary) as (_, chain, counted):
         reading = await read(chain, calls)
         assert counted == {"eth_call": 1}
-    assert [each.output for each in reading.results] == [call.data for call in calls]
+    assert [result.output for result in reading.results] == [call.data for call in calls]
 
 
 async def test_reads_beyond_the_gas_cap_or_the_result_size_are_completed(anvil_binary):  # noqa: F811
     async with stage(anvil_binary) as (_, chain, counted):
         reading = await read(chain, [Call(COSTLY)] * 120 + [Call(HUGE)])
         assert 2 <= counted.total() <= 5
-    assert all(each.ok for each in reading.results)
+    assert all(result.ok for result in reading.results)
     assert len(reading.results[-1].output) == 2 * aggregator.MAX_RESULT
 
 
 async def test_calls_may_write_but_do_not_see_each_other(anvil_binary):  # noqa: F811
     calls = [Call(COUNTER), Call(INVALID), Call(COUNTER), Call(REVERT, b"x"), Call(HUGE)]
     async with stage(anvil_binary) as (_, chain, counted):
-        found = await chain.calls(calls, (await chain.head()).ref)
+        results = await chain.calls(calls, (await chain.head()).ref)
         assert counted["eth_call"] == 2, "one for all, and one for the large result"
         assert not (await read(chain, [Call(COUNTER)])).results[0].ok
-    assert [each.ok for each in found] == [True, False, True, False, True]
-    assert [each.output for each in found[:4]] == [(1).to_bytes(32), b"", (1).to_bytes(32), b"x"]
+    assert [result.ok for result in results] == [True, False, True, False, True]
+    assert [result.output for result in results[:4]] == [
+        (1).to_bytes(32),
+        b"",
+        (1).to_bytes(32),
+        b"x",
+    ]
 
 
 async def test_the_block_number_on_arbitrum_comes_from_arbsys(anvil_binary):  # noqa: F811

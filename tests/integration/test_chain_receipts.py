@@ -34,44 +34,44 @@ async def test_no_endpoint_can_change_invent_or_hide_a_log(anvil_binary: Path) -
                 await rpc.call("eth_sendTransaction", [sent])
             await at.mine()
             header = await at.chain.head()
-            found = await rpc.call("eth_getBlockReceipts", [codec.to_hex(header.ref.hash)])
-        assert {entry["type"] for entry in found} == {"0x0", "0x1", "0x2"}
-        logs = proven_logs(header, found)
+            receipts = await rpc.call("eth_getBlockReceipts", [codec.to_hex(header.ref.hash)])
+        assert {entry["type"] for entry in receipts} == {"0x0", "0x1", "0x2"}
+        logs = proven_logs(header, receipts)
         assert len(logs) == 41, "one transaction reverted"
         for forge in (_change, _invent, _hide, _move, _revive, _renumber):
-            forged = copy.deepcopy(found)
+            forged = copy.deepcopy(receipts)
             forge(forged)
             with pytest.raises(mpt.BadProof):
                 proven_logs(header, forged)
-        _refuses_nonsense(header, found)
+        _refuses_nonsense(header, receipts)
 
 
-def _refuses_nonsense(header: Header, found: list[dict[str, Any]]) -> None:
-    bad: list[Any] = [None, {}, [{}], [None], [{**found[0], "logs": 5}]]
+def _refuses_nonsense(header: Header, receipts: list[dict[str, Any]]) -> None:
+    bad: list[Any] = [None, {}, [{}], [None], [{**receipts[0], "logs": 5}]]
     for nonsense in bad:
         with pytest.raises(ValueError, match=r"."):
             proven_logs(header, nonsense)
 
 
-def _change(found: list[dict[str, Any]]) -> None:
-    found[3]["logs"][0]["data"] = "0x" + "ff" * 8
+def _change(receipts: list[dict[str, Any]]) -> None:
+    receipts[3]["logs"][0]["data"] = "0x" + "ff" * 8
 
 
-def _invent(found: list[dict[str, Any]]) -> None:
-    found[3]["logs"].append(found[3]["logs"][0])
+def _invent(receipts: list[dict[str, Any]]) -> None:
+    receipts[3]["logs"].append(receipts[3]["logs"][0])
 
 
-def _hide(found: list[dict[str, Any]]) -> None:
-    found[3]["logs"].clear()
+def _hide(receipts: list[dict[str, Any]]) -> None:
+    receipts[3]["logs"].clear()
 
 
-def _move(found: list[dict[str, Any]]) -> None:
-    found[3]["logs"][0]["blockHash"] = "0x" + "11" * 32
+def _move(receipts: list[dict[str, Any]]) -> None:
+    receipts[3]["logs"][0]["blockHash"] = "0x" + "11" * 32
 
 
-def _revive(found: list[dict[str, Any]]) -> None:
-    next(entry for entry in found if entry["status"] == "0x0")["status"] = "0x1"
+def _revive(receipts: list[dict[str, Any]]) -> None:
+    next(entry for entry in receipts if entry["status"] == "0x0")["status"] = "0x1"
 
 
-def _renumber(found: list[dict[str, Any]]) -> None:
-    found[3]["logs"][0]["logIndex"] = "0x77"
+def _renumber(receipts: list[dict[str, Any]]) -> None:
+    receipts[3]["logs"][0]["logIndex"] = "0x77"

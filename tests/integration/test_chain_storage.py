@@ -36,15 +36,19 @@ async def test_an_index_is_audited_by_proofs(anvil_binary: Path) -> None:
             sender = (await rpc.call("eth_accounts"))[0]
             sent = await rpc.call("eth_sendTransaction", [{"from": sender, "data": code}])
             await at.mine()
-            made = await rpc.call("eth_getTransactionReceipt", [sent])
-            contract = codec.data(made["contractAddress"])
+            receipt = await rpc.call("eth_getTransactionReceipt", [sent])
+            contract = codec.data(receipt["contractAddress"])
             expected = {0: 6}
             for index, amount in enumerate((1000, 2000, 3000, 4000, 5000, 0), 1):
                 account = bytes([min(index, 5)]) * 32  # the last one takes a balance to zero again
                 data = keccak(b"put(bytes32,address,uint256)")[:4] + encode(
                     ("bytes32", "address", "uint256"), (account, TOKEN, amount)
                 )
-                call = {"from": sender, "to": made["contractAddress"], "data": codec.to_hex(data)}
+                call = {
+                    "from": sender,
+                    "to": receipt["contractAddress"],
+                    "data": codec.to_hex(data),
+                }
                 await rpc.call("eth_sendTransaction", [{**call, "nonce": hex(index)}])
                 expected[vyper_slot(1, account, TOKEN)] = amount
             await at.mine()
@@ -58,7 +62,7 @@ async def test_an_index_is_audited_by_proofs(anvil_binary: Path) -> None:
             }
             slot = f"0x{vyper_slot(1, bytes([1]) * 32, TOKEN):064x}"
             forged = "0x" + "00" * 31 + "07"
-            await rpc.call("anvil_setStorageAt", [made["contractAddress"], slot, forged])
+            await rpc.call("anvil_setStorageAt", [receipt["contractAddress"], slot, forged])
             with pytest.raises(RemoteFault) as caught:
                 await audit(at.chain, contract, expected, header)
             assert caught.value.reason is Reason.BAD_PROOF

@@ -44,8 +44,8 @@ async def test_web3_works_on_trio(anvil_binary: Path) -> None:
                 async with w3.batch_requests() as batch:
                     batch.add(w3.eth.get_balance(sender))
                     batch.add(w3.eth.get_block(1))
-                    found: Any = await batch.async_execute()
-                balance, block = found
+                    results: Any = await batch.async_execute()
+                balance, block = results
                 assert balance > 0
                 assert block["number"] == 1
                 sent = await w3.eth.send_transaction({"from": sender, "to": to, "data": b"x" * 32})

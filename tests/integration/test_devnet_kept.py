@@ -47,7 +47,7 @@ SLASH_TICKS = 10  # from the lie to the block that takes the bond
 
 
 @contextmanager
-def kept(folder: Path) -> Iterator[Control]:
+def kept_devnet(folder: Path) -> Iterator[Control]:
     """Run an idle devnet for the length of the block."""
     try:
         ensure_anvil(Path.home() / ".cache" / "flowkeeper")
@@ -93,7 +93,7 @@ def joining(folder: Path) -> Iterator[None]:
         joiner.wait(20)
 
 
-async def follows(home: Path) -> dict[str, Any] | None:
+async def sealed_status(home: Path) -> dict[str, Any] | None:
     """Return the status of a node that has seen a seal, or None."""
     try:
         text = await trio.Path(home / "keeper.toml").read_text()
@@ -105,16 +105,16 @@ async def follows(home: Path) -> dict[str, Any] | None:
 
 
 async def test_a_keeper_joins_and_follows_what_it_verified(tmp_path: Path) -> None:
-    with kept(tmp_path / "net") as control, joining(control.folder):
-        value = await until("following", partial(follows, control.folder / "joiner"), 60)
+    with kept_devnet(tmp_path / "net") as control, joining(control.folder):
+        value = await until("following", partial(sealed_status, control.folder / "joiner"), 60)
         assert value["final_view"] > 0
         await prove_solvency(control, tmp_path / "statement")
-        await seats(control)
+        await wait_until_seated(control)
         await slashes_a_byzantine_member(control)
 
 
 async def prove_solvency(control: Control, folder: Path) -> None:
-    """Let one of many depositors show its standing, with a key that the tool never sees."""
+    """Let one of many depositors prove its solvency, with a key that the command never sees."""
     spec = network.load(control.folder / "network.json")
     hub = spec.chain(spec.hub)
     vault, token = hub.contract("Vault"), hub.tokens[0].address
@@ -162,12 +162,12 @@ async def keeper(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-async def seats(control: Control) -> None:
+async def wait_until_seated(control: Control) -> None:
     """Wait until the joiner votes and seals with the others in the next epoch, on every chain."""
-    homes = [Path(one["home"]) for one in control.keepers] + [control.folder / "joiner"]
+    homes = [Path(entry["home"]) for entry in control.keepers] + [control.folder / "joiner"]
 
     async def seated() -> list[dict[str, Any]] | None:
-        values = [await follows(home) for home in homes]
+        values = [await sealed_status(home) for home in homes]
         members = [v for v in values if v and v["epoch"] == 2 and v["phase"] == "member"]
         sealed = [v for v in members if v["members"] == 5 and v["sealed_view"] > v["began"] + 4]
         return sealed if len(sealed) == len(homes) else None
@@ -195,18 +195,21 @@ def vote(committee: Committee, signer: EcdsaSigner, view: int, digest: bytes) ->
 
 
 async def slashes_a_byzantine_member(control: Control) -> None:
-    """Speak as a member whose process is gone: two notarize votes for one view."""
+    """Kill a member, and send two conflicting notarize votes with its key."""
     spec = network.load(control.folder / "network.json")
-    homes = [*(Path(one["home"]) for one in control.keepers), control.folder / "joiner"]
+    homes = [*(Path(entry["home"]) for entry in control.keepers), control.folder / "joiner"]
     opened = [keys.load(home / "keys", PASSWORD) for home in homes]
     members = tuple(
-        sorted((Member(one.address, one.peer_id) for one in opened), key=lambda m: m.address)
+        sorted(
+            (Member(member_keys.address, member_keys.peer_id) for member_keys in opened),
+            key=lambda m: m.address,
+        )
     )
     committee = Committee(spec.id, 2, members, spec.digest())
     byzantine = opened[3]
     stop(homes[3])
     signer = EcdsaSigner(byzantine.operator)
-    known = tuple(one["address"] for one in control.keepers[:-1])
+    known = tuple(peer["address"] for peer in control.keepers[:-1])
     p2p = Libp2pNetwork(byzantine.identity, "/ip4/127.0.0.1/tcp/0", known)
     others = frozenset(peer_id_from_text(text.rsplit("/", 1)[1]) for text in known)
     p2p.set_roles(others, others)

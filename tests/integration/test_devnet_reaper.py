@@ -36,7 +36,7 @@ pytestmark = pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="wardens n
 
 @contextmanager
 def parent(end: str, *commands: list[str]) -> Iterator[tuple[subprocess.Popen[str], list[int]]]:
-    """A process with a warden: its first child is not guarded, the others are. Yields pidfds."""
+    """Run a process whose reaper watches all its children but the first. Yields their pidfds."""
     code = PARENT.replace("COMMANDS", repr(list(commands))).replace("END", end)
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=-1, stdout=-1, text=True, cwd=ROOT

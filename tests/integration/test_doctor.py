@@ -29,13 +29,13 @@ pytestmark = pytest.mark.anvil
 A = ChainId(31_579)
 
 
-def worst(found: list[Finding]) -> dict[str, Grade]:
+def worst(findings: list[Finding]) -> dict[str, Grade]:
     grades: dict[str, Grade] = {}
-    for one in found:
+    for finding in findings:
         rank = list(Grade).index
-        known = grades.get(one.check, Grade.OK)
-        grades[one.check] = max(known, one.grade, key=rank)
-        assert one.grade is Grade.OK or one.remedy
+        known = grades.get(finding.check, Grade.OK)
+        grades[finding.check] = max(known, finding.grade, key=rank)
+        assert finding.grade is Grade.OK or finding.remedy
     return grades
 
 
@@ -59,7 +59,7 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         password.touch(0o600)
         password.write_text("secret\n")
         p2p_port, http_port = free_ports(2)
-        mine = home.create(
+        own_keys = home.create(
             tmp_path / "home",
             file,
             {A: (anvil.url,)},
@@ -77,11 +77,11 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
             run: Callable[[], list[Finding]] = lambda: list(  # noqa: E731  a thread runs it
                 examine(tmp_path / "home", offline=False)
             )
-            found = await trio.to_thread.run_sync(run)
+            findings = await trio.to_thread.run_sync(run)
             messages.clear()
-            for one in found:
-                messages.setdefault(one.check, []).append(one.message)
-            return worst(found)
+            for finding in findings:
+                messages.setdefault(finding.check, []).append(finding.message)
+            return worst(findings)
 
         poor = await look()
         expected: dict[str, Any] = dict.fromkeys(
@@ -91,7 +91,9 @@ async def test_the_doctor_follows_a_keepers_state(anvil_binary: Path, tmp_path: 
         assert expected.items() <= poor.items()
         assert poor["bond"] is Grade.WARNING
         assert poor[f"chain_{A}_gas"] is Grade.FAILURE  # live, and nothing to pay with
-        coins = [BatchCall(role_address(mine.operator, lane), value=10**18) for lane in SenderRole]
+        coins = [
+            BatchCall(role_address(own_keys.operator, role), value=10**18) for role in SenderRole
+        ]
         await wallet.send(*coins)
         opened = keys.load(config.load(tmp_path / "home").keys, "secret")
         own = BatchSender(anvil.rpc, A, opened.operator)

@@ -48,10 +48,10 @@ async def test_sigkill_at_every_step(anvil_binary: Path, tmp_path: Path, reorg: 
         for step in range(40):
             database = tmp_path / f"{step}.sqlite"
             await anvil.mine(4)
-            told = await crasher.run(database, anvil.url, step, step)
-            if told.startswith("done"):
+            reply = await crasher.run(database, anvil.url, step, step)
+            if reply.startswith("done"):
                 break
-            names.append(told)
+            names.append(reply)
             if reorg:
                 await anvil.mine(1)  # the one that the killed process asked for comes before it
                 await anvil.rpc.call("anvil_reorg", [3, []])

@@ -1,7 +1,7 @@
 """The current keeper runs a network with the contracts and the home of release 0.1.0.
 
-Its owners take out all that they own, to the last unit. What is left belongs to the house: nobody
-can sign for it, and contracts of that release hand over to nobody (docs/reference/contracts.md).
+The owners withdraw everything. The rest belongs to the liquidity pool, which has no key, and that
+release's contracts cannot migrate it (docs/reference/contracts.md).
 """
 
 import lzma
@@ -70,28 +70,32 @@ async def keeper_on(home: Path) -> AsyncIterator[None]:
             await process.wait()
 
 
-async def left_in(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> Left:
+async def vault_balances(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> Left:
     """Return what every account has in the vaults."""
-    found = {}
-    for one in spec.chains:
-        facts = await read_chain(chains[one.id].rpc, one)
-        assert sum(facts.vault_balances.values()) == sum(n for *_, n in balances(one, facts.table))
-        for account, token, amount in balances(one, facts.table):
-            found[one.id, account, token] = amount
-    return found
+    amounts = {}
+    for chain_spec in spec.chains:
+        facts = await read_chain(chains[chain_spec.id].rpc, chain_spec)
+        assert sum(facts.vault_balances.values()) == sum(
+            n for *_, n in balances(chain_spec, facts.table)
+        )
+        for account, token, amount in balances(chain_spec, facts.table):
+            amounts[chain_spec.id, account, token] = amount
+    return amounts
 
 
 async def publish(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> None:
     """Keep the feeds fresh until cancelled."""
     while True:
-        for one in spec.chains:
-            wallet = BatchSender(chains[one.id].rpc, one.id, chains[one.id].key(0))
+        for chain_spec in spec.chains:
+            wallet = BatchSender(
+                chains[chain_spec.id].rpc, chain_spec.id, chains[chain_spec.id].key(0)
+            )
             await wallet.send(
                 *(
                     BatchCall(
                         feed.address, encode_call("DevFeed", "set_answer", price), gas=200_000
                     )
-                    for feed in one.feeds
+                    for feed in chain_spec.feeds
                     for price in (PRICES[feed.market.rstrip(b"\0")],)
                 )
             )
@@ -106,14 +110,14 @@ async def test_owners_take_everything_out_of_a_network_of_the_first_release(
     assert spec.generation == network.GENERATION_1
     async with AsyncExitStack() as stack:
         chains = {}
-        for one in spec.chains:
-            state = ("--load-state", str(home / f"chain-{one.id}.json"))
-            running = chain_of(anvil_binary, one.id, block_time_s=1, extra=state)
-            chains[one.id] = await stack.enter_async_context(running)
+        for chain_spec in spec.chains:
+            state = ("--load-state", str(home / f"chain-{chain_spec.id}.json"))
+            running = chain_of(anvil_binary, chain_spec.id, block_time_s=1, extra=state)
+            chains[chain_spec.id] = await stack.enter_async_context(running)
             text = (home / "keeper.toml").read_text()
-            port = chains[one.id].url.rsplit(":", 1)[1]
-            (home / "keeper.toml").write_text(text.replace(f"@RPC-{one.id}@", port))
-        before = await left_in(spec, chains)
+            port = chains[chain_spec.id].url.rsplit(":", 1)[1]
+            (home / "keeper.toml").write_text(text.replace(f"@RPC-{chain_spec.id}@", port))
+        before = await vault_balances(spec, chains)
         vault = "0x" + spec.chain(spec.hub).vault.hex()
         code = await chains[spec.hub].rpc.call("eth_getCode", [vault, "latest"])
         assert release_of("Vault", bytes.fromhex(code[2:])) == 1
@@ -127,24 +131,26 @@ async def test_owners_take_everything_out_of_a_network_of_the_first_release(
         await stack.enter_async_context(keeper_on(home))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(publish, spec, chains)
-            asked: Left = {}
+            requested: Left = {}
             with fail_after(LIMIT_S):
                 while True:
-                    now = await left_in(spec, chains)
-                    mine = {place: n for place, n in now.items() if place[1] in owners}
-                    if not mine:
+                    now = await vault_balances(spec, chains)
+                    remaining = {place: n for place, n in now.items() if place[1] in owners}
+                    if not remaining:
                         break
-                    for place, amount in mine.items():
-                        if asked.get(place) != amount:
-                            await ask(chains[place[0]], spec, owners[place[1]], place, amount)
-                            asked[place] = amount
+                    for place, amount in remaining.items():
+                        if requested.get(place) != amount:
+                            await request_withdrawal(
+                                chains[place[0]], spec, owners[place[1]], place, amount
+                            )
+                            requested[place] = amount
                     await trio.sleep(1)
             nursery.cancel_scope.cancel()
     house = {place: n for place, n in before.items() if place[1] not in owners}
     assert now.keys() == house.keys(), "nothing is left but what nobody can sign for"
 
 
-async def ask(
+async def request_withdrawal(
     chain: Anvil, spec: NetworkSpec, secret: bytes, place: tuple[ChainId, bytes, bytes], amount: int
 ) -> None:
     """Ask for all that an account has in a vault."""

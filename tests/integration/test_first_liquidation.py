@@ -24,7 +24,7 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
     assert run == "keeper run --home ~/keeper"
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
-        made, anvil = user.made, user.made.harness.anvil
+        market, anvil = user.made, user.made.harness.anvil
         keeper = KeeperProcess(0, tmp_path / "keeper", user.port, 0)
 
         async def until(holds):
@@ -41,25 +41,29 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             await keeper.start()
             await until(lambda venue: venue.get("acts") == {"recorded": 1})
             assert "1 borrower known" in await user.types(status)
-            await made.usdc.tx("mint", made.harness.deployer, 10**6 * USD)
-            await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
+            await market.usdc.tx("mint", market.harness.deployer, 10**6 * USD)
+            await market.usdc.tx("approve", market.aave.pool.address, MAX_UINT)
             await anvil.mine(2)
-            pair, first = (made.weth.address, made.usdc.address), made.harness.accounts[2]
-            await made.aave.pool.tx("liquidationCall", *pair, first, 7_000 * USD, False)
+            pair, first = (market.weth.address, market.usdc.address), market.harness.accounts[2]
+            await market.aave.pool.tx("liquidationCall", *pair, first, 7_000 * USD, False)
             await until(lambda venue: venue["scoreboard"]["liquidations"])
             assert "this keeper: 1 earlier" in " ".join((await user.types(report)).split())
             await user.types(export)
             assert "File exists" in await user.types(export, fails=True)
             await keeper.stop()
 
-            second = made.harness.accounts[3]
-            await made.aave.borrow(second, made.weth, 10 * ETHER, made.usdc, 15_000 * USD)
+            second = market.harness.accounts[3]
+            await market.aave.borrow(second, market.weth, 10 * ETHER, market.usdc, 15_000 * USD)
             with (tmp_path / "borrowers.csv").open("a") as file:
-                file.write(f"{second}\n{made.harness.accounts[4]}\n")
-            found = json.loads(await user.types(export.replace("export", "import") + " --json"))
-            assert (found["listed"], found["with_debt"], found["without_debt"]) == (3, 2, 1)
+                file.write(f"{second}\n{market.harness.accounts[4]}\n")
+            imported = json.loads(await user.types(export.replace("export", "import") + " --json"))
+            assert (imported["listed"], imported["with_debt"], imported["without_debt"]) == (
+                3,
+                2,
+                1,
+            )
 
-            (tmp_path / "tokens.csv").write_text(made.weth.address)
+            (tmp_path / "tokens.csv").write_text(market.weth.address)
             wrong_list = "keeper venue import base ~/tokens.csv --home ~/keeper --complete-to 1"
             assert "no listed position has debt" in await user.types(wrong_list, fails=True)
 
@@ -78,11 +82,11 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
             assert "neither a chain id" in await user.types(deploy + "e", fails=True)
             await user.types(deploy)
             await until(lambda venue: venue.get("notes") == "")
-            await made.fall(1_790)
+            await market.fall(1_790)
             await until(lambda venue: venue.get("acts", {}).get("succeeded"))
         finally:
             await keeper.stop()
-        profit, wallet = await made.usdc.call("balanceOf", address), made.harness.accounts[5]
+        profit, wallet = await market.usdc.call("balanceOf", address), market.harness.accounts[5]
         assert profit > 250 * USD
         await user.types(withdraw.replace("0xYOUR_WALLET", wallet) + " --yes")
-        assert await made.usdc.call("balanceOf", wallet) == profit
+        assert await market.usdc.call("balanceOf", wallet) == profit

@@ -101,9 +101,9 @@ class Market:
         return receipt["gasUsed"]
 
 
-async def own(harness: EvmHarness, name: str, *args: object) -> Contract:
-    made = artifact(name)
-    return await harness.deploy(list(made.abi), made.bytecode.hex(), *args)
+async def deploy_artifact(harness: EvmHarness, name: str, *args: object) -> Contract:
+    compiled = artifact(name)
+    return await harness.deploy(list(compiled.abi), compiled.bytecode.hex(), *args)
 
 
 @asynccontextmanager
@@ -117,27 +117,27 @@ async def market(binary: Path, debts: dict[int, int]) -> AsyncIterator[Market]:
         await list_reserve(harness, aave, usdc, 6, await harness.feed(E8), (7_500, 8_000, 10_400))
         lender = harness.accounts[1]
         supplies = [(weth, harness.accounts[at], 10 * ETHER) for at in debts]
-        for token, who, amount in ((usdc, lender, 10**6 * USD), *supplies):
-            await token.tx("mint", amount, sender=who)
-            await token.tx("approve", aave.pool.address, MAX_UINT, sender=who)
-            await aave.pool.tx("supply", token.address, amount, who, 0, sender=who)
+        for token, account, amount in ((usdc, lender, 10**6 * USD), *supplies):
+            await token.tx("mint", amount, sender=account)
+            await token.tx("approve", aave.pool.address, MAX_UINT, sender=account)
+            await aave.pool.tx("supply", token.address, amount, account, 0, sender=account)
         for at, debt in debts.items():
-            who = harness.accounts[at]
-            await aave.pool.tx("borrow", usdc.address, debt, 2, 0, who, sender=who)
+            account = harness.accounts[at]
+            await aave.pool.tx("borrow", usdc.address, debt, 2, 0, account, sender=account)
         await anvil.rpc.call("evm_increaseTime", [86_400])
         await feed.tx("updateAnswer", PRICE * E8)
-        committee = await own(harness, "Committee", NETWORK, 10, 100)
+        committee = await deploy_artifact(harness, "Committee", NETWORK, 10, 100)
         key = int.from_bytes(GROUP.public_key.format()[1:], "big")
         await committee.tx("genesis", EPOCH, key, keccak(b"config"), members())
-        snapshots = await own(harness, "Snapshots", committee.address)
-        escrow = await own(harness, "Escrow", snapshots.address, 1_000)
-        repay = await own(harness, "Repay", aave.pool.address)
+        snapshots = await deploy_artifact(harness, "Snapshots", committee.address)
+        escrow = await deploy_artifact(harness, "Escrow", snapshots.address, 1_000)
+        repay = await deploy_artifact(harness, "Repay", aave.pool.address)
         reserve = await aave.pool.call("getReserveData", usdc.address)
         debt_token = Contract(harness, reserve[10], aave.parts["VariableDebtToken"].abi)
-        made = Market(harness, aave, usdc, escrow, repay, debt_token)
-        await usdc.tx("mint", 10**6 * USD, sender=made.payer)
-        await usdc.tx("approve", escrow.address, MAX_UINT, sender=made.payer)
-        yield made
+        deployed = Market(harness, aave, usdc, escrow, repay, debt_token)
+        await usdc.tx("mint", 10**6 * USD, sender=deployed.payer)
+        await usdc.tx("approve", escrow.address, MAX_UINT, sender=deployed.payer)
+        yield deployed
 
 
 def ray_mul(left: int, right: int) -> int:
@@ -156,48 +156,48 @@ def health_of(debt: int) -> int:
 
 
 async def test_a_committed_flow_repays_at_aave(anvil_binary: Path) -> None:
-    async with market(anvil_binary, {2: 15_000 * USD, 3: 14_900 * USD}) as made:
-        liquidatable, other = made.harness.accounts[2], made.harness.accounts[3]
-        assert await made.health(liquidatable) < ETHER
-        assert await made.health(other) < ETHER
-        flow = await made.committed((liquidatable, 5_000 * USD), (other, 20_000 * USD))
-        owed = await made.scaled(liquidatable)
-        assert await made.pay(flow, 0) < 600_000
-        index = await made.index()
+    async with market(anvil_binary, {2: 15_000 * USD, 3: 14_900 * USD}) as env:
+        liquidatable, other = env.harness.accounts[2], env.harness.accounts[3]
+        assert await env.health(liquidatable) < ETHER
+        assert await env.health(other) < ETHER
+        flow = await env.committed((liquidatable, 5_000 * USD), (other, 20_000 * USD))
+        owed = await env.scaled(liquidatable)
+        assert await env.pay(flow, 0) < 600_000
+        index = await env.index()
         left = ray_mul(owed - ray_div(5_000 * USD, index), index)
         assert 10_000 * USD < left < 10_010 * USD, "what was repaid, and a day's interest"
-        assert await made.debt.call("balanceOf", liquidatable) == left
-        assert await made.health(liquidatable) == health_of(left) > ETHER
-        assert await made.usdc.call("balanceOf", liquidatable) == 15_000 * USD, (
+        assert await env.debt.call("balanceOf", liquidatable) == left
+        assert await env.health(liquidatable) == health_of(left) > ETHER
+        assert await env.usdc.call("balanceOf", liquidatable) == 15_000 * USD, (
             "only what was borrowed"
         )
-        owed = await made.scaled(other)
-        await made.pay(flow, 1)
-        debt = ray_mul(owed, await made.index())
-        assert await made.scaled(other) == 0
-        assert await made.health(other) == MAX_UINT
-        assert await made.usdc.call("balanceOf", other) == 14_900 * USD + 20_000 * USD - debt
-        await nothing_stays(made)
-        await a_refused_leg_ends(made, liquidatable)
+        owed = await env.scaled(other)
+        await env.pay(flow, 1)
+        debt = ray_mul(owed, await env.index())
+        assert await env.scaled(other) == 0
+        assert await env.health(other) == MAX_UINT
+        assert await env.usdc.call("balanceOf", other) == 14_900 * USD + 20_000 * USD - debt
+        await check_no_funds_remain(env)
+        await check_refused_legs_pay_the_user(env, liquidatable)
 
 
-async def a_refused_leg_ends(made: Market, user: str) -> None:
+async def check_refused_legs_pay_the_user(env: Market, user: str) -> None:
     """A paused reserve, and an account without debt: the address is paid instead."""
-    before = await made.usdc.call("balanceOf", user)
-    owed, free = await made.scaled(user), made.harness.accounts[4]
-    flow = await made.committed((user, 1_000 * USD), (free, 70 * USD))
-    await made.aave.configurator.tx("setReservePause", made.usdc.address, True)
-    await made.pay(flow, 0)
-    await made.aave.configurator.tx("setReservePause", made.usdc.address, False)
-    await made.pay(flow, 1)
-    assert await made.scaled(user) == owed
-    assert await made.usdc.call("balanceOf", user) == before + 1_000 * USD
-    assert await made.usdc.call("balanceOf", free) == 70 * USD
-    await nothing_stays(made)
+    before = await env.usdc.call("balanceOf", user)
+    owed, free = await env.scaled(user), env.harness.accounts[4]
+    flow = await env.committed((user, 1_000 * USD), (free, 70 * USD))
+    await env.aave.configurator.tx("setReservePause", env.usdc.address, True)
+    await env.pay(flow, 0)
+    await env.aave.configurator.tx("setReservePause", env.usdc.address, False)
+    await env.pay(flow, 1)
+    assert await env.scaled(user) == owed
+    assert await env.usdc.call("balanceOf", user) == before + 1_000 * USD
+    assert await env.usdc.call("balanceOf", free) == 70 * USD
+    await check_no_funds_remain(env)
 
 
-async def nothing_stays(made: Market) -> None:
-    repay = made.repay.address
-    assert await made.usdc.call("balanceOf", repay) == 0
-    assert await made.usdc.call("allowance", repay, made.aave.pool.address) == 0
-    assert await made.usdc.call("balanceOf", made.escrow.address) == 0
+async def check_no_funds_remain(env: Market) -> None:
+    repay = env.repay.address
+    assert await env.usdc.call("balanceOf", repay) == 0
+    assert await env.usdc.call("allowance", repay, env.aave.pool.address) == 0
+    assert await env.usdc.call("balanceOf", env.escrow.address) == 0

@@ -27,16 +27,18 @@ def commands(name):
 
 
 async def test_the_commands_of_both_guides_found_a_network(tmp_path):
-    async with founding.prepared(tmp_path, CACHE, founding.Hosts()) as story:
-        cluster = await story.deploy()
+    async with founding.prepared(tmp_path, CACHE, founding.Hosts()) as scenario:
+        cluster = await scenario.deploy()
         async with publishing_prices(cluster):
-            assert await story.found(cluster, lambda _: None) == 14
+            assert await scenario.found(cluster, lambda _: None) == 14
             typed = {
-                line for one in (story.founder, *story.operators) for line in one.command_lines
+                line
+                for participant in (scenario.founder, *scenario.operators)
+                for line in participant.command_lines
             }
             assert typed == set(commands("deploy-a-network.md"))
-            assert story.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
-            member = story.operators[1]
+            assert scenario.dial_backs == {1: "fine", 2: "fine", 3: "fine"}
+            member = scenario.operators[1]
             assert "dial-back" in await member.run(STATUS)
             assert json.loads(await member.run(POST, "--json"))["bond_wei"] == 7 * 10**18
             assert json.loads(await member.run(LEAVE, "--json"))["status"] == "leaving"

@@ -56,7 +56,7 @@ def start(*arguments: str) -> subprocess.Popen[str]:
 
 
 def keeper(*arguments: str) -> str:
-    """A verb that needs no network runs in this process."""
+    """Run a command that needs no network in this process."""
     result = CliRunner().invoke(app, list(arguments), catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result.stdout
@@ -69,9 +69,9 @@ def homes(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
 
 
 def address(place: Path) -> str:
-    found = re.search(r'listen = "([^"]+)"', (place / "keeper.toml").read_text())
-    assert found is not None
-    return found[1]
+    match = re.search(r'listen = "([^"]+)"', (place / "keeper.toml").read_text())
+    assert match is not None
+    return match[1]
 
 
 @pytest.mark.libp2p
@@ -79,8 +79,8 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
     folder = homes[0].parent
     cards = [folder / f"card{i}.json" for i in range(3)]
     for place, card in zip(homes, cards, strict=True):
-        where = ["--address", address(place), "--out", str(card)]
-        keeper("join", "--home", str(place), *where)
+        card_options = ["--address", address(place), "--out", str(card)]
+        keeper("join", "--home", str(place), *card_options)
     plan_file = folder / "committee.json"
     arguments = [*map(str, cards), "--home", str(homes[0]), "--out", str(plan_file), "--json"]
     config = json.loads(keeper("create", *arguments))["config"]
@@ -89,7 +89,7 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
         options = ["--config", config, "--wait", str(wait), "--quick-keys"]
         return start("accept", str(plan_file), "--home", str(place), *options, "--json")
 
-    # alone, an operator is told who is missing, and no key is made
+    # a lone operator learns which members are missing, and no key is generated
     process = accept(homes[0], 5)
     _, err = process.communicate(timeout=90)
     assert process.returncode == 1
@@ -98,15 +98,15 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
         assert f"{CeremonyPlan.load(plan_file).name_of(missing)} sent nothing" in err
     assert not list(folder.glob("home*/keys/share-*"))
 
-    crew = [accept(place, 60) for place in homes]
-    said: list[dict[str, Any]] = []
-    for process in crew:
+    processes = [accept(place, 60) for place in homes]
+    reports: list[dict[str, Any]] = []
+    for process in processes:
         out, err = process.communicate(timeout=120)
         assert process.returncode == 0, err
-        said.append(json.loads(out))
-    assert len({row["group_key"] for row in said}) == 1
-    assert {row["signers"] for row in said} == {"2 of 3"}
-    assert [row["member"] for row in said] == [0, 1, 2]
+        reports.append(json.loads(out))
+    assert len({row["group_key"] for row in reports}) == 1
+    assert {row["signers"] for row in reports} == {"2 of 3"}
+    assert [row["member"] for row in reports] == [0, 1, 2]
 
     with pytest.raises(KeyFileError, match="never overwritten"):
         keeper("accept", str(plan_file), "--home", str(homes[0]), "--config", config)
@@ -114,33 +114,33 @@ def test_operators_generate_one_key_and_never_overwrite_it(homes: list[Path]) ->
         keeper("accept", str(plan_file), "--home", str(homes[0]), "--config", "0x" + "11" * 32)
 
     (row,) = json.loads(keeper("status", "--home", str(homes[1]), "--json"))
-    assert row["group_key"] == said[0]["group_key"]
+    assert row["group_key"] == reports[0]["group_key"]
     assert row["record"] == "sound"
 
     share_file = homes[2] / "keys" / "share-1.key"
     lost = keyfile.load_key_share(share_file, PASSWORD.encode())
     share_file.unlink()
     keeper("recover", str(homes[0] / "keys" / "recovery-1.bin"), "--home", str(homes[2]))
-    found = keyfile.load_key_share(share_file, PASSWORD.encode())
-    assert isinstance(found, KeyShare)
-    assert found.signing_share == lost.signing_share
+    recovered = keyfile.load_key_share(share_file, PASSWORD.encode())
+    assert isinstance(recovered, KeyShare)
+    assert recovered.signing_share == lost.signing_share
 
     # the third loses everything; the other two deal the same key anew
     for path in (homes[2] / "keys").glob("*-1.*"):
         path.unlink()
     options = ["--config", config, "--dealers", "0,1", "--wait", "60"]
     group = ["--group", str(homes[0] / "keys" / "group-1.bin")]
-    crew = [
+    processes = [
         start(
             *("reshare", str(plan_file), "--home", str(place), *options, *group),
             *("--quick-keys", "--json"),
         )
         for place in homes
     ]
-    for process in crew:
+    for process in processes:
         out, err = process.communicate(timeout=120)
         assert process.returncode == 0, err
-        assert json.loads(out)["group_key"] == said[0]["group_key"]
+        assert json.loads(out)["group_key"] == reports[0]["group_key"]
     renewed = keyfile.load_key_share(share_file, PASSWORD.encode())
     assert renewed.signing_share != lost.signing_share
     assert renewed.group.verifying_key == lost.group.verifying_key

@@ -78,10 +78,10 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
         assert 900 * USD < left < 1_100 * USD, "no more than brings it to the target"
         await env.usdc.tx("transfer", owner, left, sender=keeper)
         await env.fall(1110)  # 1.015: the funds are gone, the order stands
-        found = await until(book, 2)
-        assert (found[1].method, found[1].state) == (RescueMethod.UNWIND, RescueState.DONE), found[
-            1
-        ]
+        rescues = await until(book, 2)
+        assert (rescues[1].method, rescues[1].state) == (RescueMethod.UNWIND, RescueState.DONE), (
+            rescues[1]
+        )
         assert 1.05 < await env.aave.health(owner) / ETHER < 1.15
         nursery.cancel_scope.cancel()
     await closed(chains)
@@ -90,14 +90,14 @@ async def test_a_loan_is_repaid_from_local_funds_then_unwound(
 async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
-    """Its category's terms count; what was planted lets the pool give nothing else out."""
+    """The eMode's terms apply, and the donated dust makes the pool refuse a partial unwind."""
     async with lending(anvil_binary) as env, trio.open_nursery() as nursery:
         anvil, harness, aave = env.harness.anvil, env.harness, env.aave
         owner, outsider = harness.accounts[OWNER], harness.accounts[4]
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
-        speck = await harness.token("DUST", 18)
+        dust = await harness.token("DUST", 18)
         await aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
-        await aave.list_reserve(speck, await harness.feed(E8), (5_000, 6_000, 10_500))
+        await aave.list_reserve(dust, await harness.feed(E8), (5_000, 6_000, 10_500))
         await open_emode(aave, 1, (9_300, 9_500, 10_100), [staked], [env.weth])
         await env.dex.add_pool((staked, env.weth), (50_000 * ETHER, 60_000 * ETHER))
         await aave.pool.tx("setUserEMode", 1, sender=owner)
@@ -112,23 +112,23 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         order = order_of(env, OWNER, collateral=staked.raw, debt=env.weth.raw)
         book.save_order(guarded, await signed_by(env, OWNER, order, unwind, staked))
         guard, executor, chains = guard_of(env, {}, (), book, store)
-        found = await inspected(guard)
-        assert [one.threshold_ppm for one in found.state.collaterals] == [950_000]
-        assert found.state.penalty_ppm == 10_000
-        assert 1.05 < found.state.health_ppm / PPM < 1.06
-        assert not found.state.advice
-        (part,) = found.sources[1:]
+        planned = await inspected(guard)
+        assert [collateral.threshold_ppm for collateral in planned.state.collaterals] == [950_000]
+        assert planned.state.penalty_ppm == 10_000
+        assert 1.05 < planned.state.health_ppm / PPM < 1.06
+        assert not planned.state.advice
+        (part,) = planned.sources[1:]
         assert not part.whole
 
-        await speck.tx("mint", outsider, ETHER)
-        await speck.tx("approve", aave.pool.address, ETHER, sender=outsider)
-        await aave.pool.tx("supply", speck.address, 10**15, owner, 0, sender=outsider)
-        await aave.configurator.tx("setReserveFreeze", speck.address, True)
+        await dust.tx("mint", outsider, ETHER)
+        await dust.tx("approve", aave.pool.address, ETHER, sender=outsider)
+        await aave.pool.tx("supply", dust.address, 10**15, owner, 0, sender=outsider)
+        await aave.configurator.tx("setReserveFreeze", dust.address, True)
         await closed(chains)
         guard, executor, chains = guard_of(env, {}, (), book, store)
-        found = await inspected(guard)
-        assert found.state.advice.startswith("DUST is enabled")
-        assert found.sources[1].whole
+        planned = await inspected(guard)
+        assert planned.state.advice.startswith("DUST is enabled")
+        assert planned.sources[1].whole
 
         price = 2_400 * 957 // 1000  # 1.01
         await feed.tx("set_answer", price * E8)
@@ -138,8 +138,8 @@ async def test_an_emode_loop_is_unwound_despite_donated_dust_collateral(
         await harness.send("0x" + signed.share.hex(), "0x" + permit_call(signed).hex())
         for amount, refused in ((20 * ETHER, True), (200 * ETHER, False)):
             call = signed.order.row(), signed.signature, amount, (swap.address, b"")
-            said = await refusal(unwind, "unwind", *call, sender=outsider)
-            assert bool(said) == refused, "a part is refused, all of it is not"
+            reason = await refusal(unwind, "unwind", *call, sender=outsider)
+            assert bool(reason) == refused, "a part is refused, all of it is not"
         await closed(chains)
         guard, executor, chains = guard_of(env, {}, (), book, store)
         nursery.start_soon(mine, anvil)
@@ -161,7 +161,7 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         trio.open_nursery() as nursery,
     ):
         anvil, there = env.harness.anvil, ContractHarness(other)
-        owner, keeper, relayer = (env.harness.accounts[who] for who in (OWNER, KEEPER, RELAYER))
+        owner, keeper, relayer = (env.harness.accounts[index] for index in (OWNER, KEEPER, RELAYER))
         usdc = await there.token("USDC", 6)
         here_pool, there_pool = await spoke(env.harness), await spoke(there)
         handler = await deploy_across(env.harness, "MulticallHandler")
@@ -177,8 +177,8 @@ async def test_a_bridged_rescue_repays_within_the_fill(anvil_binary: Path, tmp_p
         book = GuardStore(store)
         book.save_account(GuardedAccount(bytes.fromhex(owner[2:]), "aave", GUARD_SETTINGS))
         guard, executor, chains = guard_of(env, {other.chain: other}, (lane,), book, store)
-        for each in (anvil, other):
-            nursery.start_soon(mine, each)
+        for node in (anvil, other):
+            nursery.start_soon(mine, node)
         nursery.start_soon(executor.run)
         nursery.start_soon(guard.run)
         await env.fall(1750)

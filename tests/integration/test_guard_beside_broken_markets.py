@@ -22,26 +22,28 @@ INVALID, ENDLESS_LOOP = "0xfe", "0x5b5f56"
 async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_path, monkeypatch):
     monkeypatch.setenv("KEEPER_PASSWORD", PASSWORD)
     async with newcomer(anvil_binary, tmp_path) as user:
-        made, harness, anvil = user.made, user.made.harness, user.made.harness.anvil
+        aave_market, harness, anvil = user.made, user.made.harness, user.made.harness.anvil
         owner, outsider, borrower = harness.accounts[3:6]
-        blue = await deploy_morpho(harness, made.usdc, made.weth, 10**6 * USD, CACHE)
+        blue = await deploy_morpho(harness, aave_market.usdc, aave_market.weth, 10**6 * USD, CACHE)
         await blue.price(ETHER, 1_890 * USD)
         await blue.borrow(borrower, 10 * ETHER, 15_000 * USD)
         await blue.borrow(owner, 10 * ETHER, 12_000 * USD)
-        await made.aave.borrow(owner, made.weth, 10 * ETHER, made.usdc, 12_000 * USD)
+        await aave_market.aave.borrow(
+            owner, aave_market.weth, 10 * ETHER, aave_market.usdc, 12_000 * USD
+        )
 
         faults = {}
         for number, code in enumerate(BROKEN_ORACLES):
-            market = await another_market(blue, made.usdc, made.weth, number)
+            market = await another_market(blue, aave_market.usdc, aave_market.weth, number)
             await market.borrow(outsider, ETHER // 100, 800_000 if number % 2 else 15 * USD)
             faults[market.oracle.address] = code
-        market = await another_market(blue, await harness.token("BAD", 6), made.weth, 20)
+        market = await another_market(blue, await harness.token("BAD", 6), aave_market.weth, 20)
         await market.borrow(outsider, ETHER, 1_000 * USD)
         faults[market.loan.address] = INVALID
         broken_markets = len(faults)
         token, feed = await harness.token("ODD", 18), await harness.feed(2_000 * E8)
-        await made.aave.list_reserve(token, feed, (8_000, 8_300, 10_500))
-        await made.aave.borrow(outsider, token, 10 * ETHER, made.usdc, 10_000 * USD)
+        await aave_market.aave.list_reserve(token, feed, (8_000, 8_300, 10_500))
+        await aave_market.aave.borrow(outsider, token, 10 * ETHER, aave_market.usdc, 10_000 * USD)
 
         home = "--home ~/keeper"
         init = "keeper init ~/keeper --alone --rpc 8453=https://… --mode live --quick-keys"
@@ -50,7 +52,7 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
         await user.types(
             f"keeper venue add {PLACE} {home} --set poll_s=0.2"
             f" && keeper venue add morpho_blue@base {home} --name blue --set poll_s=0.2"
-            f" --set blue={blue.blue.address} --set dollar={made.usdc.address}"
+            f" --set blue={blue.blue.address} --set dollar={aave_market.usdc.address}"
             f" --set pre_liquidations= --set first_block={section_of(PLACE)['first_block']}"
             f" && keeper venue deploy-helper {home} --chain base"
             f" && keeper guard add {owner} {home} --venue base"
@@ -78,7 +80,9 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
 
         async def rescued_and_liquidated():
             shares = (await blue.blue.call("position", blue.id, owner))[1]
-            healthy = await made.aave.health(owner) > 1.4 * ETHER and shares < 10_000 * USD * 10**6
+            healthy = (
+                await aave_market.aave.health(owner) > 1.4 * ETHER and shares < 10_000 * USD * 10**6
+            )
             return healthy and all(
                 venue(n).get("acts", {}).get("succeeded") for n in ("base", "blue")
             )
@@ -88,11 +92,11 @@ async def test_the_guard_rescues_loans_beside_broken_markets(anvil_binary, tmp_p
             await until(started)
             funds = status["lanes"]["settlement"]
             await anvil.rpc.call("anvil_setBalance", [funds, hex(ETHER)])
-            await made.usdc.tx("mint", funds, 20_000 * USD)
-            await made.fall(1_530)
+            await aave_market.usdc.tx("mint", funds, 20_000 * USD)
+            await aave_market.fall(1_530)
             await blue.price(ETHER, 1_530 * USD)
             await until(rescued_and_liquidated)
-            assert any("no usable price" in why for why in venue("base")["skipped"].values())
+            assert any("no usable price" in reason for reason in venue("base")["skipped"].values())
             assert [venue(name)["trouble"] for name in ("base", "blue")] == ["", ""]
         finally:
             with trio.CancelScope(shield=True):

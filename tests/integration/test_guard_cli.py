@@ -41,8 +41,8 @@ def keeper(home: Path, *arguments: str) -> str:
     return done.output
 
 
-def made(env: Lending, home: Path) -> Path:
-    """Return a home that works alone beside the lending market."""
+def create_home(env: Lending, home: Path) -> Path:
+    """Return the home of a standalone keeper for the lending market."""
     anvil = env.harness.anvil
     home_folder.create(
         home, None, {anvil.chain: (f"ws://127.0.0.1:{anvil.port}",)}, "guard",
@@ -85,7 +85,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
     async with lending(anvil_binary) as env:
         owner, other = env.harness.accounts[OWNER], env.harness.accounts[2]
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
-        home = made(env, tmp_path / "home")
+        home = create_home(env, tmp_path / "home")
 
         async def run(*arguments: str) -> str:
             return await trio.to_thread.run_sync(lambda: keeper(home, *arguments))
@@ -137,23 +137,23 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
         assert "Unwind is deployed" in await run("deploy-helper", "--venue", "aave")
         typed = json.loads(await run(*order))
 
-        def seal(who: int, name: str) -> str:
+        def seal(signer: int, name: str) -> str:
             signable = encode_typed_data(full_message=typed[name])
-            key = env.harness.anvil.key(who)
+            key = env.harness.anvil.key(signer)
             return str(Account.sign_message(signable, key).signature.hex())
 
         again = (*order, "--until", str(typed["until"]), "--signature")
         assert "signed the order, not its owner" in await run(*again, seal(3, "order"))
         assert "no signature of the permit" in await run(*again, seal(OWNER, "order"))
-        whole = (*again, seal(OWNER, "order"), "--permit", seal(OWNER, "permit"))
-        assert "the order is valid until" in await run(*whole)
+        complete = (*again, seal(OWNER, "order"), "--permit", seal(OWNER, "permit"))
+        assert "the order is valid until" in await run(*complete)
         assert "the unwind order cannot be used" not in await run("explain", owner)
         assert "no rescue was needed" in await run("history")
         copy = tmp_path / "copy"
         await trio.to_thread.run_sync(lambda: save(home, tmp_path / "keeper.tar.gz"))
         await trio.to_thread.run_sync(lambda: restore(tmp_path / "keeper.tar.gz", copy))
-        kept = await trio.to_thread.run_sync(lambda: keeper(copy, "list", "--json"))
-        assert json.loads(kept)[0]["unwinds"] == "yes", "a backup has the guard's accounts"
+        restored = await trio.to_thread.run_sync(lambda: keeper(copy, "list", "--json"))
+        assert json.loads(restored)[0]["unwinds"] == "yes", "a backup has the guard's accounts"
         assert "no longer under guard" in await run("remove", owner, "--venue", "aave_v3@aave")
         assert "no account is guarded" in await run("list")
 
@@ -161,14 +161,14 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
 async def test_a_standalone_keeper_decides_in_shadow_mode(
     anvil_binary: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`init`, a venue's section, `run`: then it says what it would do, and sends nothing."""
+    """The keeper records what it would do, and sends nothing."""
     async with lending(anvil_binary) as env:
         liquidatable = env.harness.accounts[2]
         await env.aave.borrow(liquidatable, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         await env.fall(1_800)
         helper = close_contract.deploy(env.harness.anvil.chain)
         await env.harness.send("0x" + helper.to.hex(), "0x" + helper.data.hex())
-        home = made(env, tmp_path / "home")
+        home = create_home(env, tmp_path / "home")
         path = home / "keeper.toml"
         path.write_text(path.read_text().partition("[venues.wrong]")[0])
         settings = replace(config.load(home), http=Http(free_port()))

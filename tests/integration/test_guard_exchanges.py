@@ -66,31 +66,31 @@ async def prepared(venue, account, source, dollars):
 async def test_a_cross_account_is_read_and_topped_up_from_the_funding_wallet(stage):
     exchange, started, account = stage
     exchange.wallet, venue = Decimal(3_000), started()
-    found, reading = await read(venue, account)
-    margin, (source,) = found.state.account, found.sources
+    status, reading = await read(venue, account)
+    margin, (source,) = status.state.account, status.sources
     assert (margin.size_of("ETH"), margin.equity, margin.mismatch) == (-50, 5_000, "")
     assert round(margin.liquidation_price(margin.holdings[0])) == 2_079
     assert (source.unusable, reading.reserves[source.reserve].value) == ("", 3_000 * USD)
     rescue = await prepared(venue, account, source, 1_000)
     await venue.execute(rescue)
-    found, reading = await read(venue, account, rescue)
-    assert (reading.progress[rescue.id].phase, found.state.account.equity) == (Phase.DONE, 6_000)
+    status, reading = await read(venue, account, rescue)
+    assert (reading.progress[rescue.id].phase, status.state.account.equity) == (Phase.DONE, 6_000)
 
 
 async def test_an_order_whose_answer_is_lost_is_looked_up_and_never_repeated(stage):
     exchange, started, account = stage
     exchange.loses_answers, venue = True, started()
-    found, _ = await read(venue, account)
-    rescue = await prepared(venue, account, found.reductions[0], 20_000)
+    status, _ = await read(venue, account)
+    rescue = await prepared(venue, account, status.reductions[0], 20_000)
     with pytest.raises(RemoteFault):
         await venue.execute(rescue)
     await venue.execute(rescue)
     restarted = started()
     await restarted.execute(rescue)
-    found, reading = await read(restarted, account, rescue)
+    status, reading = await read(restarted, account, rescue)
     progress = reading.progress[rescue.id]
     assert (progress.phase, progress.rescue.amount) == (Phase.DONE, 20_000 * USD)
-    assert (len(exchange.writes), found.state.account.size_of("ETH")) == (1, -40)
+    assert (len(exchange.writes), status.state.account.size_of("ETH")) == (1, -40)
 
 
 async def test_a_key_that_can_withdraw_is_refused(stage):
@@ -98,16 +98,19 @@ async def test_a_key_that_can_withdraw_is_refused(stage):
     exchange.can_withdraw, venue = True, started()
     (check,) = await venue.check_keys([account])
     assert (check.fatal, check.text) == (True, "the API key can withdraw")
-    found, _ = await read(venue, account)
-    assert all("can withdraw" in one.unusable for one in (*found.sources, *found.reductions))
+    status, _ = await read(venue, account)
+    assert all(
+        "can withdraw" in funding_source.unusable
+        for funding_source in (*status.sources, *status.reductions)
+    )
 
 
 async def test_profit_is_withdrawn_as_usdc_on_arbitrum_to_the_listed_address(stage):
     exchange, started, account = stage
     exchange.can_withdraw = True
     venue = started(move_profit={"daily_limit": 500, "destinations": {"hyperliquid": SHORT}})
-    found, _ = await read(venue, account)
-    source = found.withdrawals["hyperliquid"].source
+    status, _ = await read(venue, account)
+    source = status.withdrawals["hyperliquid"].source
     assert source.unusable == "only USDC is withdrawn"
     rescue = await prepared(venue, account, source, 400)
     await venue.execute(rescue)

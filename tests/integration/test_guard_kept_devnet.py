@@ -16,18 +16,18 @@ SHORT_FALL = guard.ScenarioInputs(
 
 
 async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Path) -> None:
-    said, home, seen = [], tmp_path / "keeper-0", {}
+    progress, home, seen = [], tmp_path / "keeper-0", {}
 
     async def use(report):
-        url = said[-1].split()[1]
+        url = progress[-1].split()[1]
         for route in ("", "readyz", "status"):
             seen[route] = await request("GET", url + route, timeout_s=30, max_bytes=1 << 22)
         (row,) = json.loads(seen["status"].body)["guards"]
-        for words in (("list",), ("explain", row["account"]), ("history",)):
-            seen[words[0]] = await guard.command(home, "guard", *words)
+        for arguments in (("list",), ("explain", row["account"]), ("history",)):
+            seen[arguments[0]] = await guard.command(home, "guard", *arguments)
         seen["balances"] = await guard.command(home, "wallet", "balances")
 
-    report = await guard.run(tmp_path, CACHE, said.append, script=SHORT_FALL, keep=use)
+    report = await guard.run(tmp_path, CACHE, progress.append, script=SHORT_FALL, keep=use)
     assert report["ok"], report
     assert [seen[route].status for route in ("", "readyz", "status")] == [200] * 3
     assert report["lowest_health"] < 1.12, "it is read before the rescue"

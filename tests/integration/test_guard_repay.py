@@ -34,8 +34,8 @@ async def test_a_debt_is_repaid_only_below_the_bound(anvil_binary: Path) -> None
             return await with_chain([harness.anvil.url], chain, work)
 
         async def deployed(port):
-            (found,) = await outputs(port, [repay_helper.deployed_read()], (await port.head()).ref)
-            return repay_helper.is_deployed(found)
+            (output,) = await outputs(port, [repay_helper.deployed_read()], (await port.head()).ref)
+            return repay_helper.is_deployed(output)
 
         async def spend(call, sender=payer):
             before = await usdc.call("balanceOf", sender)

@@ -64,9 +64,9 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
 
         nursery = await stack.enter_async_context(trio.open_nursery())
 
-        async def run(*words, status=0):
-            done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(app, words, "y\n"))
-            assert done.exit_code == status, (words, done.output, done.exception)
+        async def run(*arguments, status=0):
+            done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(app, arguments, "y\n"))
+            assert done.exit_code == status, (arguments, done.output, done.exception)
             return done.stdout
 
         async def step(expected, *more):
@@ -110,7 +110,7 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
 
             async def announced():
                 return await stage.aave.health(borrower) > 1.12 * ETHER and any(
-                    "was rescued" in one for one in inbox
+                    "was rescued" in message for message in inbox
                 )
 
             await until(protected)
@@ -126,8 +126,8 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
         finally:
             with trio.CancelScope(shield=True):
                 await keeper.stop()
-        assert any(one.startswith("GET /alive") for one in inbox)
-        assert any("The guard has stopped" in one for one in inbox)
+        assert any(message.startswith("GET /alive") for message in inbox)
+        assert any("The guard has stopped" in message for message in inbox)
         await step("guard remove")
         await step("wallet withdraw")
         assert not lines

@@ -19,31 +19,33 @@ def args(signed: SignedOrder, amount: float, venue: str, path: bytes = b"") -> t
     return signed.order.row(), signed.signature, int(amount * USD), (venue, path)
 
 
-async def kept(env: Lending, unwind: Contract) -> list[int]:
-    """Return what the contract holds and lets others take."""
+async def leftovers(env: Lending, unwind: Contract) -> list[int]:
+    """Return the contract's token balances and allowances."""
     share, at = await env.aave.a_token(env.weth), unwind.address
-    held = [await one.call("balanceOf", at) for one in (env.weth, env.usdc, share)]
+    balances = [await token.call("balanceOf", at) for token in (env.weth, env.usdc, share)]
     others = (env.aave.pool.address, env.dex.router02.address)
-    return held + [
-        await one.call("allowance", at, who) for one in (env.weth, env.usdc) for who in others
+    return balances + [
+        await token.call("allowance", at, spender)
+        for token in (env.weth, env.usdc)
+        for spender in others
     ]
 
 
-async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
+async def test_an_unwind_stays_within_the_owners_order(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
         unwind = await env.harness.deploy_own("Unwind", env.aave.pool.address)
         harness, pool = env.harness, env.aave.pool
-        owner, guard, thief = (harness.accounts[who] for who in (OWNER, GUARD, THIEF))
+        owner, guard, thief = (harness.accounts[actor] for actor in (OWNER, GUARD, THIEF))
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         signed = await signed_by(env, OWNER, order_of(env, OWNER), unwind)
         share = await env.aave.a_token(env.weth)
         await harness.send(share.address, "0x" + permit_call(signed).hex(), guard)
         swap = (await env.dex.pool(env.weth, env.usdc)).address
 
-        async def why(amount: float, who: str = thief, **more: object) -> str:
+        async def why(amount: float, actor: str = thief, **more: object) -> str:
             order = {"signed": signed, "venue": swap, "path": b""} | more
             call = args(order["signed"], amount, order["venue"], order["path"])  # type: ignore[arg-type]
-            return await refusal(unwind, "unwind", *call, sender=who)
+            return await refusal(unwind, "unwind", *call, sender=actor)
 
         assert "healthy" in await why(4000)
         await env.fall(1930)
@@ -58,7 +60,7 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
                 spent = had - await share.call("balanceOf", owner)
                 spent -= await env.weth.call("balanceOf", owner)
                 assert 1 < spent * 1930 / ETHER / 4000 < 1.005
-                assert not any(await kept(env, unwind))
+                assert not any(await leftovers(env, unwind))
 
         # the order's own limits
         assert "too much" in await why(9000)
@@ -76,15 +78,15 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
             await share.tx("approve", unwind.address, 0, sender=owner)
             assert await why(4000), "the owner took it back"
 
-        # whoever brings a false pool gets what the order allows, and nothing afterwards
-        made = compile_code(FALSE.read_text(), output_formats=("abi", "bytecode"))
-        false = await harness.deploy(made["abi"], made["bytecode"], env.usdc.address)
+        # a false pool gets what the order allows, and keeps no allowance
+        compiled = compile_code(FALSE.read_text(), output_formats=("abi", "bytecode"))
+        false = await harness.deploy(compiled["abi"], compiled["bytecode"], env.usdc.address)
         await env.usdc.tx("mint", false.address, 100_000 * USD)
         fair = 4000 * ETHER // 1930
-        for part, said in ((10_099, ""), (10_101, "too dear")):
+        for part, expected in ((10_099, ""), (10_101, "too dear")):
             await false.tx("prepare", fair * part // 10_000, b"", False)
-            assert said in await why(4000, venue=false.address)
-            assert bool(said) == bool(await why(4000, venue=false.address))
+            assert expected in await why(4000, venue=false.address)
+            assert bool(expected) == bool(await why(4000, venue=false.address))
         again = unwind.data("unwind", *args(signed, 4000, swap))
         await false.tx("prepare", fair, bytes.fromhex(again[2:]), False)
         assert await why(4000, venue=false.address), "it came in again"
@@ -95,5 +97,5 @@ async def test_what_the_owner_ordered_and_no_more(anvil_binary: Path) -> None:
             await unwind.tx("unwind", *args(signed, 4000, false.address), sender=thief)
             for token in (env.weth, env.usdc, share):
                 assert await token.call("allowance", unwind.address, false.address) == 0
-            assert not any(await kept(env, unwind))
+            assert not any(await leftovers(env, unwind))
         assert pool.address == await unwind.call("pool")

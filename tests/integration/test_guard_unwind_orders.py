@@ -18,7 +18,7 @@ from keeper.guard.formatting import NO_DEBT
 from keeper.guard.unwind_order import helper_data
 from keeper.settings import keys
 from keeper.venues.close_contract import CREATE2_DEPLOYER
-from tests.integration.test_guard_cli import keeper, made
+from tests.integration.test_guard_cli import create_home, keeper
 from tests.support.browser import chromium
 from tests.support.guard_chains import order_of, refusal, signed_by, undone
 from tests.support.lending import E8, ETHER, USD, lending
@@ -32,7 +32,7 @@ HOSTILE = Path(__file__).parents[1] / "contracts/hostile"
 async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Path) -> None:
     async with lending(anvil_binary) as env:
         harness = env.harness
-        owner, guard, outsider = (harness.accounts[who] for who in (OWNER, GUARD, OUTSIDER))
+        owner, guard, outsider = (harness.accounts[index] for index in (OWNER, GUARD, OUTSIDER))
         unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         await env.aave.borrow(owner, env.weth, 10 * ETHER, env.usdc, 15_500 * USD)
         share, pool = (
@@ -50,14 +50,14 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         async def why(signed, dollars, sender=guard, venue=pool.address):
             return await refusal(unwind, "unwind", *args(signed, dollars, venue), sender=sender)
 
-        plain = await order()
-        assert "healthy" in await why(plain, 1_000)
+        basic = await order()
+        assert "healthy" in await why(basic, 1_000)
         await env.fall(1_900)
-        assert await why(plain, 1_000) == ""
-        assert "wrong executor" in await why(plain, 1_000, outsider)
+        assert await why(basic, 1_000) == ""
+        assert "wrong executor" in await why(basic, 1_000, outsider)
         assert "invalid signature" in await why(await order(OUTSIDER), 1_000)
         assert "expired" in await why(await order(until=1), 1_000)
-        assert "too much" in await why(plain, 99_000), "a full unwind needs the signed flag"
+        assert "too much" in await why(basic, 99_000), "a full unwind needs the signed flag"
         assert await why(await order(allow_full=True), 99_000) == ""
 
         code = compile_code(
@@ -65,17 +65,17 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         )
         false = await harness.deploy(code["abi"], code["bytecode"], env.usdc.address)
         await env.usdc.tx("mint", false.address, 100_000 * USD)
-        for bps, said in ((10_099, ""), (10_101, "slippage exceeded")):
+        for bps, expected in ((10_099, ""), (10_101, "slippage exceeded")):
             await false.tx("prepare", 1_000 * ETHER // 1_900 * bps // 10_000, b"", False)
-            found = await why(plain, 1_000, venue=false.address)
-            assert said in found
-            assert bool(said) == bool(found)
+            reason = await why(basic, 1_000, venue=false.address)
+            assert expected in reason
+            assert bool(expected) == bool(reason)
 
         newer = await order(max_amount=1_500 * USD, nonce=2)
         await unwind.tx("unwind", *args(newer, 1_000), sender=guard)
         assert "maximum amount exceeded" in await why(newer, 501)
         assert await why(newer, 500) == ""
-        assert "cancelled" in await why(plain, 500), "using a newer order cancels older ones"
+        assert "cancelled" in await why(basic, 500), "using a newer order cancels older ones"
         for token in (env.weth, env.usdc, share):
             assert await token.call("balanceOf", unwind.address) == 0
         assert (await quoted(env, newer, env.weth, 1_900))[1].capacity == 500 * USD
@@ -95,7 +95,7 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
         pool = await env.dex.pool(env.weth, env.usdc)
         await share.tx("approve", unwind.address, 2**255, sender=owner)
         unbounded = {"below_ppm": NO_DEBT, "above_ppm": NO_DEBT, "allow_full": True}
-        plain, hedge = [
+        basic, hedge = [
             await signed_by(env, OWNER, v2_order(env, **unbounded, max_sold=most), unwind)
             for most in (0, 8 * ETHER)
         ]
@@ -107,14 +107,14 @@ async def test_a_hedge_order_sells_beyond_the_debt_and_pays_the_owner(anvil_bina
         def args(signed, units, venue=pool.address, path=b""):
             return signed.order.row(), signed.signature, units, (venue, path, True), b""
 
-        async def why(*words):
-            return await refusal(unwind, "unwind", *args(*words), sender=guard)
+        async def why(*arguments):
+            return await refusal(unwind, "unwind", *args(*arguments), sender=guard)
 
-        for signed, units in ((plain, 10_000 * USD), (hedge, 2**256 - 1)):
+        for signed, units in ((basic, 10_000 * USD), (hedge, 2**256 - 1)):
             async with undone(harness):
                 await unwind.tx("unwind", *args(signed, units), sender=guard)
                 assert await received() == 0, "only the debt is repaid"
-                assert "no such debt" in await why(plain, 100 * USD)
+                assert "no such debt" in await why(basic, 100 * USD)
         async with undone(harness):
             await env.aave.borrow(owner, env.weth, ETHER, env.weth, ETHER // 10)
             assert "other debt remains" in await why(hedge, 10_000 * USD)
@@ -172,14 +172,17 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
         first = await signed_by(
             env, OWNER, order_of(env, OWNER, collateral=staked.raw), old, staked
         )
-        low_v = [one[:64] + bytes([one[64] - 27]) for one in (first.signature, first.permit)]
-        for each, router, transactions in (
+        low_v = [
+            signature[:64] + bytes([signature[64] - 27])
+            for signature in (first.signature, first.permit)
+        ]
+        for variant, router, transactions in (
             (signed, env.dex.router02, 1),
             (signed, env.dex.router, 1),
             (replace(first, signature=low_v[0], permit=low_v[1]), env.dex.router02, 2),
         ):
             async with undone(harness):
-                position, quote = await quoted(env, each, staked, 2_220, router=router)
+                position, quote = await quoted(env, variant, staked, 2_220, router=router)
                 assert not quote.reason
                 calls = await quote.calls(position, 80_000 * USD)
                 assert len(calls) == transactions
@@ -189,22 +192,22 @@ async def test_a_quote_finds_the_deep_route_and_stays_below_the_ceiling(anvil_bi
 
 async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path) -> None:
     async with lending(anvil_binary) as env:
-        harness, home = env.harness, made(env, tmp_path / "home")
+        harness, home = env.harness, create_home(env, tmp_path / "home")
         contract = await deploy_safe(harness, (2, 3))
         owner, safe = harness.accounts[OWNER], contract.address
 
-        async def run(*words):
-            return await trio.to_thread.run_sync(lambda: keeper(home, *words))
+        async def run(*arguments):
+            return await trio.to_thread.run_sync(lambda: keeper(home, *arguments))
 
-        async def printed(*words):
-            return json.loads((await run(*words)).splitlines()[-1])
+        async def printed(*arguments):
+            return json.loads((await run(*arguments)).splitlines()[-1])
 
         def stored(address):
             with GuardContext(home).open_database() as store:
                 return next(
-                    store.order(one)
-                    for one in store.guarded_accounts()
-                    if one.owner == raw(address)
+                    store.order(account)
+                    for account in store.guarded_accounts()
+                    if account.owner == raw(address)
                 )
 
         def hardware(typed):
@@ -212,42 +215,44 @@ async def test_every_kind_of_wallet_can_order(anvil_binary: Path, tmp_path: Path
             signature = bytes(Account.sign_message(message, harness.anvil.key(OWNER)).signature)
             return (signature[:64] + bytes([signature[64] - 27])).hex()
 
-        for who in (owner, safe):
-            await env.aave.borrow(who, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
-            await run("add", who, "--venue", "aave")
+        for borrower in (owner, safe):
+            await env.aave.borrow(borrower, env.weth, 10 * ETHER, env.usdc, 12_000 * USD)
+            await run("add", borrower, "--venue", "aave")
         await harness.send(
             "0x" + CREATE2_DEPLOYER.hex(), "0x" + helper_data(env.aave.pool.raw, 1).hex()
         )
-        words = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
-        assert (await printed(*words))["order"]["domain"]["version"] == "1"
-        assert "no maximum amount" in await run(*words, "--max-amount", "5")
+        arguments = ("order", owner, "--collateral", "WETH", "--debt", "USDC", "--slip", "0.75")
+        assert (await printed(*arguments))["order"]["domain"]["version"] == "1"
+        assert "no maximum amount" in await run(*arguments, "--max-amount", "5")
         operator = "0x" + keys.load(home / "keys", "guard").address.hex()
         await harness.anvil.rpc.call("anvil_setBalance", [operator, hex(ETHER)])
         await harness.anvil.mine()
         await run("deploy-helper", "--venue", "aave")
 
-        typed = await printed(*words)
+        typed = await printed(*arguments)
         message = typed["order"]["message"]
         assert (message["slip"], message["below"]) == (75, 105 * 10**16)
         assert (message["maxAmount"], message["allowFull"]) == (13_000 * USD, False)
         await env.aave.borrow(owner, env.weth, ETHER, env.usdc, 1_000 * USD)
         signatures = "--signature", hardware(typed["order"]), "--permit", hardware(typed["permit"])
         assert "the order is valid until" in await run(
-            *words, "--until", str(typed["until"]), *signatures
+            *arguments, "--until", str(typed["until"]), *signatures
         )
         assert {stored(owner).signature[64], stored(owner).permit[64]} <= {27, 28}
-        assert (await printed(*words))["order"]["message"]["nonce"] == message["nonce"] + 1
+        assert (await printed(*arguments))["order"]["message"]["nonce"] == message["nonce"] + 1
 
-        words = ("order", safe, "--collateral", "WETH", "--debt", "USDC", "--below", "auto")
-        typed = await printed(*words)
+        arguments = ("order", safe, "--collateral", "WETH", "--debt", "USDC", "--below", "auto")
+        typed = await printed(*arguments)
         assert typed["order"]["message"]["below"] == 110 * 10**16
-        again = (*words, "--until", str(typed["until"]), "--signature")
-        half, whole = (safe_signature(contract, who, typed["order"]) for who in ((2,), (2, 3)))
+        again = (*arguments, "--until", str(typed["until"]), "--signature")
+        half, complete = (
+            safe_signature(contract, signers, typed["order"]) for signers in ((2,), (2, 3))
+        )
         assert "does not accept the order's signature" in await run(*again, half.hex())
-        assert typed["approve"]["data"] in await run(*again, whole.hex())
+        assert typed["approve"]["data"] in await run(*again, complete.hex())
         await harness.send(typed["approve"]["to"], typed["approve"]["data"], safe)
-        assert "the order is valid until" in await run(*again, whole.hex())
-        assert stored(safe).signature == whole
+        assert "the order is valid until" in await run(*again, complete.hex())
+        assert stored(safe).signature == complete
 
 
 WALLET = """
@@ -265,10 +270,10 @@ def test_the_page_passes_exact_numbers_to_the_wallet(tmp_path: Path, monkeypatch
         "owner": "0xAB", "chain": "0x2105", "rows": [("Maximum slippage", "1 %")], "approve": None,
         "order": {"message": {"slip": 100}}, "permit": {"message": {"value": 2**256 - 1}},
     }  # fmt: skip
-    port, found, opened = free_port(), [], threading.Event()
+    port, signatures, opened = free_port(), [], threading.Event()
     monkeypatch.setattr(wallet.webbrowser, "open", lambda _: opened.set())
     asking = threading.Thread(
-        target=lambda: found.append(wallet.sign_order_in_browser(page, port)), daemon=True
+        target=lambda: signatures.append(wallet.sign_order_in_browser(page, port)), daemon=True
     )
     with chromium(tmp_path) as browser:
         asking.start()
@@ -283,4 +288,4 @@ def test_the_page_passes_exact_numbers_to_the_wallet(tmp_path: Path, monkeypatch
         asking.join(20)
     assert switch == ["wallet_switchEthereumChain", [{"chainId": "0x2105"}]]
     assert int(json.loads(permit[1][1])["message"]["value"]) == 2**256 - 1
-    assert found == [(b"\x05", b"\x04")]
+    assert signatures == [(b"\x05", b"\x04")]

@@ -49,7 +49,7 @@ async def loan(env, kind, dollars=15_500, source=SHARE):
 async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
     async with lending(anvil_binary) as env:
         harness, usdc = env.harness, env.usdc
-        owner, guard, thief = (harness.accounts[who] for who in (OWNER, GUARD, OUTSIDER))
+        owner, guard, thief = (harness.accounts[index] for index in (OWNER, GUARD, OUTSIDER))
         unwind = await harness.deploy_own("UnwindV2", env.aave.pool.address)
         token = await loan(env, PLAIN)
         share = await env.aave.a_token(token)
@@ -58,8 +58,8 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
         due, allowed = 1_000_500_000, 1_000 * ETHER // 1_900 * 10_100 // 10_000
 
         async def order(signer=OWNER, **changes):
-            made = v2_order(env, collateral=token.raw, **changes)
-            return await signed_by(env, signer, made, unwind, token)
+            unsigned = v2_order(env, collateral=token.raw, **changes)
+            return await signed_by(env, signer, unsigned, unwind, token)
 
         def trade(proceeds=due, units=allowed):
             data = calldata("trade(uint256,address,uint256)", units, usdc.raw, proceeds)
@@ -126,9 +126,9 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
         assert await usdc.call("balanceOf", owner) == cash + 7
         assert await token.call("balanceOf", owner) == pytest.approx(10**15, abs=2)
         assert await share.call("balanceOf", owner) == pytest.approx(10 * ETHER - allowed, abs=2)
-        for held in (token, usdc, share):
+        for asset in (token, usdc, share):
             for holder in (unwind.address, "0x" + box.hex(), thief):
-                assert await held.call("balanceOf", holder) == 0
+                assert await asset.call("balanceOf", holder) == 0
         assert "cancelled" in await why(signed, trade())
 
 

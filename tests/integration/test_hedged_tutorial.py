@@ -32,8 +32,8 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         trader = stage.address(basis.GUARDED)
         values = {"TRADER": trader, "AAVE": "aave0"}
 
-        async def run(*words):
-            return await trio.to_thread.run_sync(CliRunner().invoke, app, words)
+        async def run(*arguments):
+            return await trio.to_thread.run_sync(CliRunner().invoke, app, arguments)
 
         async def step(expected, *more):
             line = lines.pop(0)
@@ -53,14 +53,14 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         key = json.loads(await step("guard key"))
         values |= {"NONCE": key["nonce"], "APPROVAL": basis.signed(stage, key["approval"])}
         await step("guard key")
-        for words, message in (
+        for arguments, message in (
             (("add", key["agent"], "--venue", "hyperliquid"), f"use its owner's address, {trader}"),
             (
                 ("pair", "aave0:ETH", "hyperliquid:EHT"),
                 "no guarded account at hyperliquid holds EHT",
             ),
         ):
-            assert message in str((await run("guard", *words)).exception)
+            assert message in str((await run("guard", *arguments)).exception)
         assert "it has no unwind order" in await step("guard pair")
         await step("mode live")
         await step("guard deploy-helper")

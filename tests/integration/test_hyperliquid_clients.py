@@ -37,14 +37,14 @@ def test_the_official_sdk_and_ccxt_trade_against_the_stand_in():
             capture_output=True, text=True, timeout=120, check=False,
         )  # fmt: skip
     assert done.returncode == 0, done.stderr
-    found = json.loads(done.stdout)
-    assert found["ccxt"] == [9, 2]
+    results = json.loads(done.stdout)
+    assert results["ccxt"] == [9, 2]
     for name, text in (
         ("bad_price", "tick size"),
         ("too_small", "$10"),
         ("increase", "Reduce only"),
     ):
-        assert text in found[name]["response"]["data"]["statuses"][0]["error"]
+        assert text in results[name]["response"]["data"]["statuses"][0]["error"]
     kinds = "approveAgent", "order", "updateIsolatedMargin", "sendAsset", "withdraw3", "order"
     assert tuple(action["type"] for action in exchange.executed) == kinds
     assert exchange.traders[TRADER].positions["ETH"].size == -7

@@ -44,7 +44,7 @@ async def _no_header(block_hash: bytes) -> None:
 
 
 @dataclass
-class Line:
+class LightClientEnv:
     """A chain, its beacon, and the light client that follows it over REST."""
 
     anvil: Anvil
@@ -71,7 +71,9 @@ class Line:
 
 
 @asynccontextmanager
-async def _line(binary: Path, size: int = 32, blocks: int = 20) -> AsyncIterator[Line]:
+async def _light_client_env(
+    binary: Path, size: int = 32, blocks: int = 20
+) -> AsyncIterator[LightClientEnv]:
     async with chain_of(binary, CHAIN, no_mining=True) as anvil, trio.open_nursery() as nursery:
         await anvil.rpc.call("anvil_setCode", [codec.to_hex(ECHO), ECHO_CODE])
         await anvil.rpc.call("anvil_setCode", [codec.to_hex(STORE), STORE_CODE])
@@ -82,11 +84,13 @@ async def _line(binary: Path, size: int = 32, blocks: int = 20) -> AsyncIterator
         await _mine(anvil, blocks)
         await node.follow()
         url = f"http://127.0.0.1:{port}"
-        found = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized")
-        line = Line(anvil, node, None)  # type: ignore[arg-type]  # made in the next line
-        root = bytes.fromhex(found["data"]["root"][2:])
-        book = TrustStore(Store(":memory:"), CHAIN, beacon.spec, root)
-        line.service = LightClientService(CHAIN, BeaconRest(url), beacon.spec, root, line.now, book)
+        finalized = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized")
+        line = LightClientEnv(anvil, node, None)  # type: ignore[arg-type]  # made in the next line
+        root = bytes.fromhex(finalized["data"]["root"][2:])
+        trust_store = TrustStore(Store(":memory:"), CHAIN, beacon.spec, root)
+        line.service = LightClientService(
+            CHAIN, BeaconRest(url), beacon.spec, root, line.now, trust_store
+        )
         await line.service.step(_no_header)
         assert line.service.last_error == ""
         yield line
@@ -108,16 +112,18 @@ async def _nodes(
 ) -> tuple[tuple[bytes, ...], list[tuple[bytes, ...]]]:
     """Return the proof nodes of an account and of its slots."""
     keys = ["0x" + slot.to_bytes(32, "big").hex() for slot in slots]
-    found = await anvil.rpc.call("eth_getProof", [codec.to_hex(address), keys, hex(number)])
+    response = await anvil.rpc.call("eth_getProof", [codec.to_hex(address), keys, hex(number)])
 
     def nodes(proof: list[str]) -> tuple[bytes, ...]:
         return tuple([codec.data(node) for node in proof])
 
-    return nodes(found["accountProof"]), [nodes(each["proof"]) for each in found["storageProof"]]
+    return nodes(response["accountProof"]), [
+        nodes(entry["proof"]) for entry in response["storageProof"]
+    ]
 
 
-async def test_from_the_committee_of_512_to_an_account(anvil_binary: Path) -> None:
-    async with _line(anvil_binary, size=512) as line:
+async def test_an_account_is_proven_from_a_sync_committee_of_512(anvil_binary: Path) -> None:
+    async with _light_client_env(anvil_binary, size=512) as line:
         await _send(line.anvil, ECHO, b"\x2a" * 32)
         await line.mine(1)
         await line.mine(12)
@@ -138,7 +144,10 @@ async def test_from_the_committee_of_512_to_an_account(anvil_binary: Path) -> No
 
 
 async def test_a_chain_that_the_committee_did_not_sign_is_never_final(anvil_binary: Path) -> None:
-    async with _line(anvil_binary) as line, chain_of(anvil_binary, CHAIN, no_mining=True) as twin:
+    async with (
+        _light_client_env(anvil_binary) as line,
+        chain_of(anvil_binary, CHAIN, no_mining=True) as twin,
+    ):
         await twin.mine(30)
         chain = EvmChain(CHAIN, [twin.url], line.service.finality, poll_s=0.02)
         watcher = Watcher()
@@ -153,7 +162,7 @@ async def test_a_chain_that_the_committee_did_not_sign_is_never_final(anvil_bina
 
 
 async def test_the_beacon_follows_block_by_block(anvil_binary: Path) -> None:
-    async with _line(anvil_binary) as line:
+    async with _light_client_env(anvil_binary) as line:
         anchor = line.final().ref.number
         for _ in range(6):
             count = len(line.beacon.blocks)
@@ -167,18 +176,18 @@ async def test_the_beacon_follows_block_by_block(anvil_binary: Path) -> None:
 
 
 async def test_the_beacon_follows_a_reorg(anvil_binary: Path) -> None:
-    async with _line(anvil_binary) as line:
+    async with _light_client_env(anvil_binary) as line:
         gone = line.beacon.blocks[-1].execution.block_hash
         await line.anvil.rpc.call("anvil_reorg", [2, []])
         await line.mine(12)
         assert line.service.last_error == ""
-        hashes = [each.execution.block_hash for each in line.beacon.blocks]
+        hashes = [beacon_block.execution.block_hash for beacon_block in line.beacon.blocks]
         assert gone not in hashes
-        for each in line.beacon.blocks:
-            which = [hex(each.execution.number), False]
+        for beacon_block in line.beacon.blocks:
+            which = [hex(beacon_block.execution.number), False]
             block = await line.anvil.rpc.call("eth_getBlockByNumber", which)
-            assert codec.data(block["hash"]) == each.execution.block_hash
-        slots = [each.slot for each in line.beacon.blocks]
+            assert codec.data(block["hash"]) == beacon_block.execution.block_hash
+        slots = [beacon_block.slot for beacon_block in line.beacon.blocks]
         assert slots == sorted(set(slots))
 
 
@@ -205,28 +214,28 @@ async def test_the_process_and_its_faults_over_rest(anvil_binary: Path) -> None:
             stdin=subprocess.DEVNULL,
         )
         try:
-            found: Any = None
+            finalized: Any = None
 
             async def up() -> bool:
-                nonlocal found
-                found = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized")
-                return isinstance(found, dict) and "data" in found
+                nonlocal finalized
+                finalized = await get_json("127.0.0.1", port, "/eth/v1/beacon/headers/finalized")
+                return isinstance(finalized, dict) and "data" in finalized
 
             await _wait(up)
-            told = await get_json("127.0.0.1", port, "/eth/v1/beacon/genesis")
-            assert int(told["data"]["genesis_time"]) == start
+            genesis = await get_json("127.0.0.1", port, "/eth/v1/beacon/genesis")
+            assert int(genesis["data"]["genesis_time"]) == start
             spec = BeaconSpec(
-                bytes.fromhex(told["data"]["genesis_validators_root"][2:]),
-                ((0, bytes.fromhex(told["data"]["genesis_fork_version"][2:])),),
+                bytes.fromhex(genesis["data"]["genesis_validators_root"][2:]),
+                ((0, bytes.fromhex(genesis["data"]["genesis_fork_version"][2:])),),
                 slots_per_epoch=2,
                 epochs_per_period=64,
             )
             head = await anvil.rpc.call("eth_getBlockByNumber", ["latest", False])
             now = int(head["timestamp"], 16) - start + 100
-            root = bytes.fromhex(found["data"]["root"][2:])
+            root = bytes.fromhex(finalized["data"]["root"][2:])
             source = BeaconRest(f"http://127.0.0.1:{port}")
-            book = TrustStore(Store(":memory:"), CHAIN, spec, root)
-            service = LightClientService(CHAIN, source, spec, root, lambda: now, book)
+            trust_store = TrustStore(Store(":memory:"), CHAIN, spec, root)
+            service = LightClientService(CHAIN, source, spec, root, lambda: now, trust_store)
             await service.step(_no_header)
             assert service.last_error == ""
             before = service.anchor()

@@ -88,12 +88,12 @@ def test_proofs_interoperate_both_ways(folder: Path) -> None:
         timeout=60,
         check=True,
     )
-    found = json.loads(out.stdout)
-    assert found["verified"] == [True] * count
-    assert found["tampered"] == found["swapped"] == [False] * count
-    assert found["padded"] == "0x" + tree.root.hex()
-    assert found["leaf"] == hexed[0]
+    results = json.loads(out.stdout)
+    assert results["verified"] == [True] * count
+    assert results["tampered"] == results["swapped"] == [False] * count
+    assert results["padded"] == "0x" + tree.root.hex()
+    assert results["leaf"] == hexed[0]
     decisions = [tree.leaf(i) for i in range(count)]
-    assert found["decisionRoot"] == "0x" + merkle_root(decisions).hex()
-    for i, proof in enumerate(found["decisionProofs"]):
+    assert results["decisionRoot"] == "0x" + merkle_root(decisions).hex()
+    for i, proof in enumerate(results["decisionProofs"]):
         assert proof == ["0x" + node.hex() for node in merkle_proof(decisions, i)]

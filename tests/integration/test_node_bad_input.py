@@ -131,10 +131,10 @@ def test_a_damaged_database(tmp_path: Path) -> None:
 
 
 def test_the_http_port_is_in_use(tmp_path: Path) -> None:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        taken.listen()
-        port: int = taken.getsockname()[1]
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        listener.listen()
+        port: int = listener.getsockname()[1]
         error = run(make_home(tmp_path, http_port=port))
     assert str(port) in error
     assert "[http] port" in error
@@ -171,9 +171,9 @@ def test_a_keeper_waits_for_its_chains_and_locks_its_home(tmp_path: Path) -> Non
         assert "port" not in error
     finally:
         first.terminate()
-        _, said = first.communicate(timeout=30)
+        _, errors = first.communicate(timeout=30)
     assert first.returncode == 0
-    assert "SECRET" not in said
+    assert "SECRET" not in errors
 
 
 @pytest.mark.anvil

@@ -31,16 +31,16 @@ def test_common_time_formats_are_accepted() -> None:
         parse_time("noon", now)
 
 
-async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    shop.poll()
-    shop.liquidate()
+async def test_an_assistant_gets_an_explanation_with_its_proof(tmp_path: Path) -> None:
+    dashboard = DashboardFixture(tmp_path)
+    dashboard.poll()
+    dashboard.liquidate()
 
-    at = datetime.fromtimestamp(shop.now, UTC).isoformat()
-    view = shop.env.snapshot.header.view
+    at = datetime.fromtimestamp(dashboard.now, UTC).isoformat()
+    view = dashboard.env.snapshot.header.view
     (tmp_path / "records").mkdir()
     with RecordWriter(tmp_path / "records" / "record-000001.fkrec") as record:
-        record.append(Sealed(view, int(shop.now * 1000), b"", b"", b""))
+        record.append(Sealed(view, int(dashboard.now * 1000), b"", b"", b""))
 
     def converse(port: int) -> dict[str, Any]:
         text = FILE.replace("port = 1\n", f"port = {port}\n")
@@ -49,40 +49,42 @@ async def test_an_assistant_learns_why_and_gets_the_proof(tmp_path: Path) -> Non
 
         async def ask() -> dict[str, Any]:
             async with Client(server) as client:
-                found = {}
+                answers = {}
                 for tool in (await client.list_tools()).tools:
                     assert tool.annotations.read_only_hint
                 for name, arguments in (
                     ("how_things_stand", {}),
                     ("what_happened", {}),
-                    ("account", {"identity": "0x" + shop.liquidated.hex()}),
+                    ("account", {"identity": "0x" + dashboard.liquidated.hex()}),
                     ("agreed_state", {"at": at}),
                     ("liquidations_at", {"at": at}),
                 ):
                     answer = await client.call_tool(name, arguments)
                     assert not answer.is_error, answer
-                    found[name] = json.loads(answer.content[0].text)
-                return found
+                    answers[name] = json.loads(answer.content[0].text)
+                return answers
 
         return asyncio.run(ask())
 
-    status = StatusRoutes("live", shop.metrics, lambda: Health(()), (), lambda: shop.snapshots)
-    routes = status.routes() | shop.overview.routes()
+    status = StatusRoutes(
+        "live", dashboard.metrics, lambda: Health(()), (), lambda: dashboard.snapshots
+    )
+    routes = status.routes() | dashboard.overview.routes()
     async with trio.open_nursery() as nursery:
         server = Server("127.0.0.1", free_port(), routes)
         await nursery.start(server.run)
-        found = await trio.to_thread.run_sync(converse, server.port)
+        answers = await trio.to_thread.run_sync(converse, server.port)
         nursery.cancel_scope.cancel()
-    assert found["how_things_stand"]["verdict"]["title"] == "Your keeper works."
-    assert "liquidated" in found["what_happened"]["rows"][0]["text"]
-    assert found["account"]["proofs"]
-    assert found["agreed_state"]["sealed"]
-    assert found["agreed_state"]["view"] == view
-    then = found["liquidations_at"]
+    assert answers["how_things_stand"]["verdict"]["title"] == "Your keeper works."
+    assert "liquidated" in answers["what_happened"]["rows"][0]["text"]
+    assert answers["account"]["proofs"]
+    assert answers["agreed_state"]["sealed"]
+    assert answers["agreed_state"]["view"] == view
+    then = answers["liquidations_at"]
     assert then["answer"].startswith("Nothing could be liquidated: no account was below its limit.")
     (proof,) = map(loads, then["proof"])
     assert (fault(proof, lambda _: True), proof.view) == (None, view)
-    assert bool(proof.proof) == bool(shop.env.snapshot.decisions), "empty: nothing was decided"
+    assert bool(proof.proof) == bool(dashboard.env.snapshot.decisions), "empty: nothing was decided"
     assert "the header is not" in str(
         fault(
             replace(proof, header=replace(proof.header, values=(*proof.header.values[:-1], 7))),

@@ -20,33 +20,33 @@ pytestmark = pytest.mark.filterwarnings("ignore:'imghdr' is deprecated:Deprecati
 
 @pytest.fixture
 def receiver():
-    one = Receiver()
-    yield one
-    one.close()
+    server = Receiver()
+    yield server
+    server.close()
 
 
-async def test_a_fault_brings_one_message_and_its_end_another(
+async def test_a_fault_and_its_recovery_each_send_one_message(
     tmp_path: Path, receiver: Receiver
 ) -> None:
-    shop = DashboardFixture(tmp_path)
-    messenger = Notifier(Notify((receiver.url,)), Metrics())
-    shop.overview._notifier = messenger
+    dashboard = DashboardFixture(tmp_path)
+    notifier = Notifier(Notify((receiver.url,)), Metrics())
+    dashboard.overview._notifier = notifier
 
     def looks(seconds: float) -> None:
         for _ in range(int(seconds / POLL_S)):
-            shop.poll(POLL_S)
+            dashboard.poll(POLL_S)
 
     async def next_message() -> dict[str, str]:
         return await trio.to_thread.run_sync(receiver.got.get, True, 20)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(messenger.run)
-        shop.poll()
-        shop.active_alerts[A] = "no new block for 12 s"
+        nursery.start_soon(notifier.run)
+        dashboard.poll()
+        dashboard.active_alerts[A] = "no new block for 12 s"
         looks(15)
         first = await next_message()
         looks(60)
-        shop.active_alerts.clear()
+        dashboard.active_alerts.clear()
         looks(25)
         second = await next_message()
         looks(60)

@@ -42,7 +42,7 @@ def test_a_generated_file_is_current(name: str, request: pytest.FixtureRequest) 
 def test_every_panel_queries_an_existing_metric() -> None:
     known = {"keeper_log_lost_lines", *declared()}
     for _, _, _, query, _ in monitoring.PANELS:
-        names = {word for word in known if word in query}
+        names = {metric for metric in known if metric in query}
         assert names, query
 
 
@@ -89,10 +89,10 @@ async def firing(port: int) -> set[str]:
     with fail_after(90):
         while True:
             try:
-                found = await trio.to_thread.run_sync(ask, port, "alerts")
+                response = await trio.to_thread.run_sync(ask, port, "alerts")
             except OSError:  # it has not begun to listen
-                found = {"alerts": []}
-            names = {a["labels"]["alertname"] for a in found["alerts"] if a["state"] == "firing"}
+                response = {"alerts": []}
+            names = {a["labels"]["alertname"] for a in response["alerts"] if a["state"] == "firing"}
             if names:
                 return names
             await trio.lowlevel.checkpoint()
@@ -113,29 +113,31 @@ async def test_a_running_keeper_whose_chain_is_gone_fires_its_alert(
         await keeper.start()
         try:
             with fail_after(60):
-                while not (said := await keeper.ready()) or not said["ready"]:  # noqa: ASYNC110
+                while not (readiness := await keeper.ready()) or not readiness["ready"]:  # noqa: ASYNC110
                     await trio.sleep(0.1)
-            with prometheus(tmp_path, keeper.http_port) as asked:
+            with prometheus(tmp_path, keeper.http_port) as prometheus_port:
                 await anvil.stop()
                 with fail_after(90):
-                    while "KeeperChain" not in await firing(asked):  # noqa: ASYNC110
+                    while "KeeperChain" not in await firing(prometheus_port):  # noqa: ASYNC110
                         await trio.sleep(0.2)
         finally:
             await keeper.stop()
 
 
 async def test_a_fault_fires_its_alert_and_every_panel_is_answered(tmp_path: Path) -> None:
-    shop = DashboardFixture(tmp_path)
-    routes = StatusRoutes("live", shop.metrics, lambda: Health(()), ()).routes()
+    dashboard = DashboardFixture(tmp_path)
+    routes = StatusRoutes("live", dashboard.metrics, lambda: Health(()), ()).routes()
     server = Server("127.0.0.1", free_port(), routes)
-    shop.active_alerts[A] = "no new block for 12 s"
+    dashboard.active_alerts[A] = "no new block for 12 s"
     for _ in range(4):
-        shop.poll()
+        dashboard.poll()
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run)
         with prometheus(tmp_path, server.port) as port:
             assert await firing(port) == {"KeeperChain"}
             for title, _, _, query, _ in monitoring.PANELS:
-                found = await trio.to_thread.run_sync(lambda q=query: ask(port, "query", query=q))
-                assert found["resultType"] == "vector", title
+                response = await trio.to_thread.run_sync(
+                    lambda q=query: ask(port, "query", query=q)
+                )
+                assert response["resultType"] == "vector", title
         nursery.cancel_scope.cancel()

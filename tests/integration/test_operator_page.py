@@ -93,10 +93,10 @@ async def test_a_newcomer_finds_every_answer(shop: DashboardFixture, tmp_path: P
             browser.wait(
                 "return document.querySelector('h1').innerText === 'A chain cannot be read.'"
             )
-            told = browser.text("#verdict")
-            assert "keeper doctor" in told
-            assert "https://rpc.example" in told
-            assert not any(secret in told for secret in ("word", "SECRET", "key=1"))
+            verdict = browser.text("#verdict")
+            assert "keeper doctor" in verdict
+            assert "https://rpc.example" in verdict
+            assert not any(secret in verdict for secret in ("word", "SECRET", "key=1"))
 
     def fall_silent() -> None:
         shop.active_alerts[A] = (

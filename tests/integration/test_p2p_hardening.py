@@ -1,6 +1,6 @@
 """Each known weakness of py-libp2p 0.8.1 affects the stock host and not the hardened one.
 
-Each test attacks both. If stock survived one day, its guard could go; if ours does not, it went.
+Each test attacks both. If the stock host survives, that hardening is no longer needed.
 """
 
 import gc
@@ -61,7 +61,7 @@ VICTIM, ATTACKER = 0, 9
 
 
 @asynccontextmanager
-async def ours(limits: Limits | None = None) -> AsyncIterator[tuple[Libp2pNetwork, Attacker]]:
+async def hardened(limits: Limits | None = None) -> AsyncIterator[tuple[Libp2pNetwork, Attacker]]:
     address = f"/ip4/127.0.0.1/tcp/{free_ports(1)[0]}"
     network = Libp2pNetwork(seed_of(VICTIM), address, (), limits)
     network.set_roles(ids(VICTIM), ids(ATTACKER))
@@ -118,7 +118,7 @@ async def handler_bug(attacker: Attacker) -> None:
 async def test_1_peer_input_never_ends_the_process(
     attack: Callable[[Attacker], Awaitable[None]], name: str
 ) -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
 
         def handler(_peer: bytes, _frame: bytes) -> bytes:
             raise KeyError("a bug of ours that a peer's bytes found")
@@ -153,13 +153,13 @@ async def dial_in_plaintext(address: str, victim: bytes) -> bool:
 async def test_2_only_noise_is_negotiated() -> None:
     async with stock() as (_, address, _pubsub):
         assert await dial_in_plaintext(address, id_of(0)), "stock takes unencrypted peers"
-    async with ours() as (network, _):
+    async with hardened() as (network, _):
         assert not await dial_in_plaintext(network.addresses[0], id_of(VICTIM))
 
 
 async def test_3_a_slot_is_released_when_a_connection_ends() -> None:
     limits = Limits(connections=8, connects_burst=100.0)
-    async with ours(limits) as (network, attacker):
+    async with hardened(limits) as (network, attacker):
         for _ in range(12):
             await (await attacker.connect()).close()
         await eventually(lambda: not network.is_connected(id_of(ATTACKER)))
@@ -203,7 +203,7 @@ async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(Socket, "_receive", counted)
     local_socket, remote_socket = trio.socket.socketpair()
     remote_socket.shutdown(trio.socket.SHUT_WR)  # and hears us
-    async with ours() as (network, _):
+    async with hardened() as (network, _):
         assert network._host is not None
         stream = TrioTCPStream(trio.SocketStream(local_socket))
         await network._host.get_network()._handle_inbound_connection(stream, address)
@@ -230,7 +230,7 @@ async def test_4_listening_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(HardenedPubsub, "wait_until_ready", ready_first)
     monkeypatch.setattr(Swarm, "listen", then_listen)
-    async with ours():
+    async with hardened():
         assert order == ["services", "listen"]
 
 
@@ -281,7 +281,7 @@ async def overrun(attacker: Attacker, protocol: str) -> int:
 
 
 async def test_5_windows_are_enforced() -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         network.serve(StreamProtocol.SYNC, lambda _peer, _frame: b"")
         await overrun(attacker, StreamProtocol.SYNC)
         await eventually(lambda: drops(network).get(Reason.OVERSIZE))
@@ -300,7 +300,7 @@ async def test_5_windows_are_enforced() -> None:
 
 
 async def test_5_streams_are_bounded() -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         await attacker.connect()
         await eventually(lambda: network.is_connected(attacker.me))
         assert network._host is not None
@@ -314,7 +314,7 @@ async def test_5_streams_are_bounded() -> None:
 
 
 async def test_5_connections_of_a_peer_are_bounded() -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         async with trio.open_nursery() as nursery:
             for _ in range(8):  # all admitted before the first is there
                 nursery.start_soon(attacker.connect)
@@ -326,7 +326,7 @@ async def test_5_connections_of_a_peer_are_bounded() -> None:
 async def test_5_a_peer_banned_during_its_handshake_is_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         monkeypatch.setattr(
             network.gate, "check_handshake", lambda _peer: None
         )  # an earlier answer
@@ -359,7 +359,7 @@ async def test_5_untrusted_peers_are_evicted_before_keepers() -> None:
 
 
 async def test_5_a_port_is_taken_once() -> None:
-    async with ours() as (network, _):
+    async with hardened() as (network, _):
         again = Libp2pNetwork(seed_of(1), network.addresses[0])
         with pytest.raises(LocalError, match="in use"), fail_after(TIMEOUT_S):
             await again.run()
@@ -497,7 +497,7 @@ async def test_9_a_burst_of_gossip_arrives_whole() -> None:
 
 
 async def test_10_dialling_has_no_needless_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with ours() as (network, _):
+    async with hardened() as (network, _):
         host = new_host(key_pair=create_new_key_pair(seed_of(ATTACKER)))
         peer = PeerInfo(ID(id_of(VICTIM)), [Multiaddr(network.addresses[0])])
         async with host.run([]):
@@ -521,7 +521,7 @@ async def test_10_dialling_has_no_needless_delay(monkeypatch: pytest.MonkeyPatch
 
 
 async def test_11_identify_is_answered_but_never_trusted() -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         await attacker.connect()
         with pytest.raises(NETWORK_FAULTS):
             await attacker.stream("/ipfs/id/push/1.0.0")
@@ -531,7 +531,7 @@ async def test_11_identify_is_answered_but_never_trusted() -> None:
 
 
 class HeldOpen(ConnectionWatch):
-    """Lets nobody finish closing before something has happened."""
+    """Delays every disconnect notification until an event is set."""
 
     def __init__(self, happened: trio.Event) -> None:
         super().__init__(lambda _peer: None)
@@ -560,7 +560,7 @@ async def comes_back_while_closed(
 
 async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
     peer = id_of(ATTACKER)
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         assert network._host is not None
         swarm = network._host.get_network()
         connections = network.connections
@@ -579,7 +579,7 @@ async def test_12_a_peer_that_reconnects_during_a_disconnect_is_kept() -> None:
 OUTSIDER = 8
 
 
-async def hears_of(attacker: Attacker, address: str) -> None:
+async def announce_addresses(attacker: Attacker, address: str) -> None:
     """Tell a host where others can be dialled: by a record, and by a prune that names a peer."""
     own = create_signed_peer_record(
         ID(attacker.me), [Multiaddr(address)], create_new_key_pair(attacker.seed).private_key
@@ -588,11 +588,11 @@ async def hears_of(attacker: Attacker, address: str) -> None:
     other = create_signed_peer_record(
         ID(id_of(OUTSIDER)), [Multiaddr(address)], outsider.private_key
     ).marshal_envelope()
-    told = rpc_pb2.RPC(senderRecord=own)
-    prune = told.control.prune.add(topicID=Topic.BIDS, backoff=1)
+    announcement = rpc_pb2.RPC(senderRecord=own)
+    prune = announcement.control.prune.add(topicID=Topic.BIDS, backoff=1)
     prune.peers.add(peerID=id_of(OUTSIDER), signedPeerRecord=other)
     stream = await attacker.stream(MESHSUB)
-    await stream.write(rpc(told))
+    await stream.write(rpc(announcement))
     flood = rpc_pb2.RPC()
     for _ in range(ENTRIES_MAX + 1):
         flood.control.graft.add(topicID=Topic.BIDS)
@@ -608,9 +608,9 @@ async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
 
     async with trio.open_nursery() as nursery:
         listeners = await nursery.start(partial(trio.serve_tcp, trap, 0, host="127.0.0.1"))
-        where = f"/ip4/127.0.0.1/tcp/{listeners[0].socket.getsockname()[1]}"
-        async with ours() as (network, attacker):
-            await hears_of(attacker, where)
+        trap_address = f"/ip4/127.0.0.1/tcp/{listeners[0].socket.getsockname()[1]}"
+        async with hardened() as (network, attacker):
+            await announce_addresses(attacker, trap_address)
             await eventually(lambda: drops(network).get(Reason.OVERSIZE))
             assert network._host is not None
             known = set(network._host.get_peerstore().peer_ids())
@@ -618,7 +618,7 @@ async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
             assert isinstance(network._host.get_network().auto_connector, NoDialler)
         assert not dialled.is_set()
         async with stock() as (host, address, _), attacked(address) as attacker:
-            await hears_of(attacker, where)
+            await announce_addresses(attacker, trap_address)
             with fail_after(TIMEOUT_S):
                 await dialled.wait()
             assert ID(attacker.me) in host.get_peerstore().peer_ids(), "and will dial it too"
@@ -628,13 +628,13 @@ async def test_13_addresses_from_untrusted_peers_are_not_dialled() -> None:
 async def prunes(attacker: Attacker, topics: int) -> None:
     stream = await attacker.stream(MESHSUB)
     for number in range(topics):
-        said = rpc_pb2.RPC()
-        said.control.prune.add(topicID=f"invented {number}", backoff=1 << 30)
-        await stream.write(rpc(said))
+        control = rpc_pb2.RPC()
+        control.control.prune.add(topicID=f"invented {number}", backoff=1 << 30)
+        await stream.write(rpc(control))
 
 
 async def test_14_data_from_untrusted_peers_is_not_stored() -> None:
-    async with ours() as (network, attacker):
+    async with hardened() as (network, attacker):
         await prunes(attacker, 50)
         await eventually(lambda: network.gate.traffic(attacker.me).received_bytes > 50 * 20)
         router = next(

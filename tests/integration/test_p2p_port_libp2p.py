@@ -1,4 +1,4 @@
-"""The real host keeps the contract of the port, over TCP on loopback."""
+"""The real libp2p host passes the network port's contract tests, over TCP on loopback."""
 
 from typing import Any
 

@@ -40,7 +40,7 @@ async def test_each_impurity_is_named(
 ) -> None:
     monkeypatch.setattr(
         "policies.authoring.check.nondeterministic_calls", lambda _text: []
-    )  # one file holds all sins
+    )  # one file holds all the faulty policies
     spec = PolicySpec(name, plugin(name), budget_ms=40 if name == "Slow" else 1000)
     report = await check_policy(spec, VIEWS)
     assert not report.ok
@@ -70,7 +70,7 @@ async def test_an_honest_policy_passes(target: str, monkeypatch: pytest.MonkeyPa
     assert set(seen) >= {"reference", "again", "hash seed", "shifted", "shuffled", "extremes"}
 
 
-BUILT_INS = [one.target for one in installed() if one.target.startswith("policies.")]
+BUILT_INS = [entry.target for entry in installed() if entry.target.startswith("policies.")]
 
 
 @pytest.mark.parametrize("target", BUILT_INS)
@@ -83,7 +83,7 @@ async def test_every_built_in_policy_passes_on_views_that_need_action(target: st
 
 @pytest.mark.parametrize("name", ["Liquidation", "Routing", "Filling"])
 async def test_a_policy_decides_in_its_process_as_in_this_one(name: str) -> None:
-    """What the host brings back is what the policy says, state carried along; and it does act."""
+    """The host returns the policy's own decisions and state, and the policy acts at least once."""
     module = importlib.import_module(f"policies.{name.lower()}")
     policy, state, acts = getattr(module, name)(), b"", 0
     host = PolicyHost(PolicySpec(name, f"policies.{name.lower()}:{name}", budget_ms=5_000))

@@ -130,9 +130,9 @@ def test_no_shows_cost_their_lock(record: Path) -> None:
 
 
 def test_a_damaged_record_is_refused_with_its_place(record: Path, tmp_path: Path) -> None:
-    bent = bytearray(record.read_bytes())
-    bent[len(bent) // 2] ^= 1
-    (tmp_path / "bent.fkrec").write_bytes(bytes(bent))
+    damaged = bytearray(record.read_bytes())
+    damaged[len(damaged) // 2] ^= 1
+    (tmp_path / "bent.fkrec").write_bytes(bytes(damaged))
     done = CliRunner().invoke(app, ["backtest", str(tmp_path / "bent.fkrec")])
     assert done.exit_code == 1
     assert "byte" in str(done.exception)

@@ -25,7 +25,7 @@ async def test_an_own_position_is_reduced_once_before_it_is_liquidatable(
 ) -> None:
     holdings = Holdings(10_000 * USD, 60_000 * USD, {VENUE: 60_000 * USD})
     async with keeper_with(anvil_binary, holdings) as keeper:
-        await reduces(keeper, tmp_path)
+        await check_reduction(keeper, tmp_path)
 
 
 async def fallen(keeper: OwnKeeper, below_ppm: int) -> Snapshot:
@@ -47,7 +47,7 @@ async def decides_on(view: int, entries: list[Entry]) -> bool:
             return True
 
 
-async def reduces(keeper: OwnKeeper, home: Path) -> None:
+async def check_reduction(keeper: OwnKeeper, home: Path) -> None:
     setting, account = keeper.setting, keeper.account
     start, target = 1_400_000, 1_700_000
     config = {"accounts": ["0x" + account.hex()], "start_ppm": start, "target_ppm": target}
@@ -77,10 +77,10 @@ async def reduces(keeper: OwnKeeper, home: Path) -> None:
     size = {leg.market: leg.size for leg in before.legs[account] if leg.size and leg.chain == VENUE}
     left = {leg.market: leg.size for leg in after.legs[account] if leg.size and leg.chain == VENUE}
     assert 0 < left[ETH] < size[ETH]
-    refuses_others(own, before, account)
+    check_refused_steps(own, before, account)
 
 
-def refuses_others(own: DeleverageRunner, snapshot: Snapshot, account: bytes) -> None:
+def check_refused_steps(own: DeleverageRunner, snapshot: Snapshot, account: bytes) -> None:
     """Check the steps that the runner refuses from any policy."""
     venue = own._venues[VENUE]
     assert venue is not None

@@ -24,14 +24,14 @@ BAND = 5_000 * USD
 
 async def test_the_smaller_side_of_a_basis_grows_once(anvil_binary: Path, tmp_path: Path) -> None:
     async with keeper_with(anvil_binary, Holdings(100_000 * USD, 20_000 * USD, SIDES)) as keeper:
-        await hedges(keeper, tmp_path)
+        await check_hedging(keeper, tmp_path)
 
 
 def sizes(snapshot: Snapshot, account: bytes) -> dict[int, int]:
     return {leg.chain: leg.size for leg in snapshot.legs[account] if leg.market == ETH and leg.size}
 
 
-async def hedges(keeper: OwnKeeper, home: Path) -> None:
+async def check_hedging(keeper: OwnKeeper, home: Path) -> None:
     setting, account, owner = keeper.setting, keeper.account, keeper.address
     config = {"band": BAND, "hold_ms": 0, "max_cost_ppm": 50_000}
     spec = PolicySpec("hedging", "policies.hedging:Hedging", config, budget_ms=5_000)
@@ -61,10 +61,10 @@ async def hedges(keeper: OwnKeeper, home: Path) -> None:
     assert 0 < net <= BAND * 600_001 // 1_000_000
     (trade,) = hedger.status()["trades"]
     assert "short on chain" in trade["why"]
-    refuses_others(hedger, show(after))
+    check_refused_steps(hedger, show(after))
 
 
-def refuses_others(hedger: Hedger, view: api.MarketView) -> None:
+def check_refused_steps(hedger: Hedger, view: api.MarketView) -> None:
     """Check the steps that the hedger refuses from any policy."""
     assert hedger._last_view is not None
     row = next(venue for venue in hedger._last_view.venues if venue.chain == HUB)

@@ -199,15 +199,17 @@ async def test_an_unknown_plug_in_is_a_fault_with_its_name() -> None:
 async def test_a_failing_policy_is_logged_once_and_counted(tmp_path: Path) -> None:
     metrics, store = Metrics(), Store(tmp_path / "it.db")
     policy = PolicySpec("Crashing", plugin("Crashing"))
-    seat = PolicyInstance("liquidation", "", policy, tmp_path, store, lambda _entry: None, metrics)
+    instance = PolicyInstance(
+        "liquidation", "", policy, tmp_path, store, lambda _entry: None, metrics
+    )
     with structlog.testing.capture_logs() as logs:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(seat.host.run)
+            nursery.start_soon(instance.host.run)
             for number in (1, 2, 3):
-                await seat.decide(market_view(number))
+                await instance.decide(market_view(number))
             nursery.cancel_scope.cancel()
     (failure,) = (line for line in logs if line["event"] == "policy_failed")
-    assert failure["error"] == seat.host.last_fault != ""
+    assert failure["error"] == instance.host.last_fault != ""
     assert (
         b'keeper_policy_faults_total{cause="exception",kind="liquidation"} 1.0'
         in metrics.exposition()

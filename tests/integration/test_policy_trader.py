@@ -139,7 +139,7 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
                 if mode is Mode.DRY:
                     assert fake_p2p.frames == [], "it might win what it would not execute"
                 else:
-                    await wins(committee, trader, fake_p2p, me)
+                    await check_award(committee, trader, fake_p2p, me)
                 nursery.cancel_scope.cancel()
         (shown,) = [one.view for one in fake_p2p.entries if isinstance(one, Viewed)][:1]
         assert {one.chain for one in shown.gas} == {HUB, VENUE}
@@ -150,7 +150,7 @@ async def test_a_trader_bids_the_value_of_a_task_and_wins_it(
         assert {one.gas_units for one in shown.tasks} == {170_000}
 
 
-async def wins(
+async def check_award(
     committee: SoloCommittee, trader: AuctionRunner, fake_p2p: FakeNetwork, me: bytes
 ) -> None:
     """Follow one round to its award."""

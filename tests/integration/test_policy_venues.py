@@ -254,10 +254,10 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
     async with bench_of(anvil_binary, extra=("--auto-impersonate",)) as bench:
         harness = bench.harness
         deployment = await lending(harness)
-        people = [
+        borrowers = [
             to_checksum_address((0xD0000 + number).to_bytes(20, "big")) for number in range(50)
         ]
-        for place, person in enumerate(people):
+        for place, person in enumerate(borrowers):
             await harness.anvil.rpc.call("anvil_setBalance", [person, hex(10 * ETHER)])
             await borrow(deployment, person, 6_000 + 190 * place)
         here = await harness.anvil.rpc.call("eth_blockNumber")
@@ -278,7 +278,7 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
             report = await drill(target, spec, CACHE)
         assert report.accounts == 50
         assert report.complete, [line for line in report.lines if not line.liquidated]
-        assert {line.account for line in report.lines} == {person.lower() for person in people}
+        assert {line.account for line in report.lines} == {person.lower() for person in borrowers}
         totals = [sum(x.realised for x in report.lines), sum(x.predicted for x in report.lines)]
         assert within(*totals, ppm=20_000), totals
         assert all(line.health_before_ppm < PPM <= line.health_after_ppm for line in report.lines)

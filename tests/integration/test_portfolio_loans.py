@@ -38,14 +38,14 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
             options = PortfolioOptions(
                 list(sections), {"blue": url}, {anvil.chain: [anvil.url]}, sections=sections
             )
-            found = await fetch_portfolio(owner, options)
-        assert (found.unknown, len(reads)) == ({}, 4)
-        on_aave, on_morpho = found.accounts
+            portfolio = await fetch_portfolio(owner, options)
+        assert (portfolio.unknown, len(reads)) == ({}, 4)
+        on_aave, on_morpho = portfolio.accounts
         assert float(1 / (1 - on_aave.distance)) == pytest.approx(await aave.health(owner) / ETHER)
         assert float(on_morpho.liquidation_price(on_morpho.holdings[0])) == pytest.approx(
             1_000, 1e-4
         )
-        assert found.to_json()["net_delta"][0]["size"] == "15"
+        assert portfolio.to_json()["net_delta"][0]["size"] == "15"
 
         saver = env.harness.accounts[2]
         await aave.lend(env.weth, 3 * ETHER, saver)
@@ -53,6 +53,11 @@ async def test_loans_are_read_with_two_calls_each_and_agree_with_the_contracts(
         options = PortfolioOptions(["pool"], rpc={anvil.chain: [anvil.url]}, sections=sections)
         for person, accounts, trips in ((saver, ["supplied"], 3), ("0x" + "12" * 20, [], 2)):
             reads.clear()
-            found = await fetch_portfolio(person, options)
-            assert ([one.name for one in found.accounts], len(reads)) == (accounts, trips)
-            assert [row["size"] for row in found.to_json()["net_delta"]] == ["3"] * len(accounts)
+            portfolio = await fetch_portfolio(person, options)
+            assert ([account.name for account in portfolio.accounts], len(reads)) == (
+                accounts,
+                trips,
+            )
+            assert [row["size"] for row in portfolio.to_json()["net_delta"]] == ["3"] * len(
+                accounts
+            )

@@ -39,7 +39,7 @@ def net(tmp_path, anvil_binary):
 
 
 def keeper(*arguments):
-    return CliRunner().invoke(app, [str(word) for word in arguments])
+    return CliRunner().invoke(app, [str(argument) for argument in arguments])
 
 
 def answer(*arguments):

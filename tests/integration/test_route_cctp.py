@@ -92,11 +92,11 @@ async def test_a_transfer_is_attested_and_delivered_once_across_a_restart(anvil_
                 await run_until(ShipmentState.SENT)
                 await run_until(ShipmentState.ARRIVED)
             nursery.cancel_scope.cancel()
-        held = []
+        balances = []
         for one in spec.chains:
             head = await chains[one.id].head()
             raw = await chains[one.id].call(one.tokens[0].address, balance_of(ME), head.ref)
-            held.append(int.from_bytes(raw, "big"))
+            balances.append(int.from_bytes(raw, "big"))
             await chains[one.id].aclose()
-        assert held[0] == 90_000 * USD
-        assert 109_998 * USD <= held[1] <= 110_000 * USD
+        assert balances[0] == 90_000 * USD
+        assert 109_998 * USD <= balances[1] <= 110_000 * USD

@@ -56,8 +56,8 @@ coin_wei = 1000000000000000000
 @asynccontextmanager
 async def process(home: Path, ports: list[int]) -> AsyncIterator[trio.Process]:
     """Run the fourth keeper, and kill it with SIGKILL at the end."""
-    words = ["-m", "tests.support.route_node", str(home), "0", *map(str, ports)]
-    start = partial(trio.run_process, [sys.executable, *words], cwd=ROOT, check=False)
+    arguments = ["-m", "tests.support.route_node", str(home), "0", *map(str, ports)]
+    start = partial(trio.run_process, [sys.executable, *arguments], cwd=ROOT, check=False)
     async with trio.open_nursery() as nursery:
         running = await nursery.start(start)
         try:
@@ -73,7 +73,7 @@ def on_disk(home: Path) -> tuple[list[Shipment], list[Task | None]]:
         closing(Store(home / "keeper.db", read_only=True)) as store,
     ):
         shipments, ledger = ShipmentStore(store).all(), TransactionLedger(store)
-        tasks = [ledger.task(one.main_key) for one in shipments]
+        tasks = [ledger.task(shipment.main_key) for shipment in shipments]
         return shipments, [None if task is None else task.state for task in tasks]
     return [], []  # it has not begun
 
@@ -125,8 +125,8 @@ async def test_a_routing_policy_transfers_once_across_a_kill(
                         if int(pending["pending"], 16) and tasks == [None]:
                             await anvil.mine()  # the approval
                     await trio.sleep(0.02)
-            (one,) = shipments
-            assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
+            (shipment,) = shipments
+            assert (shipment.state, shipment.amount) == (ShipmentState.WANTED, FLOOR)
             assert await dispatched(env) == 0, "killed before it was mined"
             await anvil.rpc.call("evm_setAutomine", [True])
             nursery.start_soon(mining, env)
@@ -136,21 +136,21 @@ async def test_a_routing_policy_transfers_once_across_a_kill(
                     if not shipments[0].open:
                         break
                     await trio.sleep(0.1)
-        assert [(row.id, row.state) for row in shipments] == [(one.id, ShipmentState.ARRIVED)]
+        assert [(row.id, row.state) for row in shipments] == [(shipment.id, ShipmentState.ARRIVED)]
         assert await dispatched(env) == 1, "sent once"
         assert await env.token.call("balanceOf", checked) == 1_000 * USD - FLOOR
         assert await env.synthetic.call("balanceOf", checked) == FLOOR
         count = await anvil.rpc.call("eth_getTransactionCount", ["0x" + ME.hex(), "latest"])
         assert int(count, 16) == 2, "an approval and a transfer"
-        await explained(tmp_path, one)
+        await check_explanation(tmp_path, shipment)
 
 
-async def explained(home: Path, one: Shipment) -> None:
+async def check_explanation(home: Path, shipment: Shipment) -> None:
     """The record says why it was moved, as for other policies."""
     (record,) = (home / "records").glob("*.fkrec")
     acts = [row for row in RecordReader(record) if isinstance(row, Decided)]
     assert acts[0].desk == "funds"
-    run = partial(CliRunner().invoke, app, ["policy", "explain", one.task.hex(), str(record)])
+    run = partial(CliRunner().invoke, app, ["policy", "explain", shipment.task.hex(), str(record)])
     done = await trio.to_thread.run_sync(run)
     assert done.exit_code == 0, done.output
     assert "is 300000000 short" in done.output.replace("\n", " ")

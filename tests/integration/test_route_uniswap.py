@@ -68,18 +68,18 @@ class Dex:
         """Return (bought, price after) of the real quoter."""
         sold, got = self.tokens if down else self.tokens[::-1]
         order = (sold.address, got.address, amount, fee, 0)
-        found = await self.uniswap.quoter.call("quoteExactInputSingle", order)
-        return int(found[0]), int(found[1])
+        result = await self.uniswap.quoter.call("quoteExactInputSingle", order)
+        return int(result[0]), int(result[1])
 
     async def agree(self, book: TickState, amounts: list[int]) -> int:
         """Compare both directions at every amount; return the most ticks crossed."""
         crossed = 0
         for amount in amounts:
             for down in (True, False):
-                mine = sell(book, amount, down)
-                theirs = await self.quoted(book.fee_ppm, amount, down)
-                assert (mine.amount_out, mine.sqrt_price) == theirs, (amount, down)
-                crossed = max(crossed, mine.crossed)
+                computed = sell(book, amount, down)
+                expected = await self.quoted(book.fee_ppm, amount, down)
+                assert (computed.amount_out, computed.sqrt_price) == expected, (amount, down)
+                crossed = max(crossed, computed.crossed)
         return crossed
 
 
@@ -161,12 +161,14 @@ async def test_a_small_window_promises_less_and_a_wrong_state_other_amounts(
 ) -> None:
     async with dex_of(anvil_binary) as dex:
         pool = await dex.pool(500, (1, 1), [(-50_000, 50_000, 10**24, 10**24)])
-        whole, small = await dex.read(pool, window=60_000), await dex.read(pool, window=2_600)
+        full, small = await dex.read(pool, window=60_000), await dex.read(pool, window=2_600)
         amount = 10**25
-        mine, short = sell(whole, amount, True), sell(small, amount, True)
-        assert short.amount_in < mine.amount_in <= amount
-        assert 0 < short.amount_out < mine.amount_out == (await dex.quoted(500, amount, True))[0]
-        thin = replace(whole, fee_ppm=501)
+        computed, short = sell(full, amount, True), sell(small, amount, True)
+        assert short.amount_in < computed.amount_in <= amount
+        assert (
+            0 < short.amount_out < computed.amount_out == (await dex.quoted(500, amount, True))[0]
+        )
+        thin = replace(full, fee_ppm=501)
         assert sell(thin, 10**20, True).amount_out != (await dex.quoted(500, 10**20, True))[0]
         with pytest.raises(RemoteFault, match="no Uniswap v3 pool"):
             await read_ticks(dex.chain, dex.tokens[0].raw, (await dex.chain.head()).ref)
@@ -190,8 +192,8 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
         tokens = tuple(Token(name, token.raw, 18) for name, token in names)
         graph, lane = tmp_path / "graph.json", {"lanes": [lane_to_json(lane_of(1))]}
 
-        async def run(*words: str) -> Result:
-            call = partial(CliRunner().invoke, app, ["route", *words])
+        async def run(*arguments: str) -> Result:
+            call = partial(CliRunner().invoke, app, ["route", *arguments])
             return await trio.to_thread.run_sync(call)
 
         async def pools(known: tuple[Token, ...]) -> Result:
@@ -205,14 +207,14 @@ async def test_pools_are_read_into_a_graph_and_quoted_to_the_wei(
         assert isinstance(outsider.exception, ConfigError)
         assert "no token of chain" in str(outsider.exception)
         graph.write_text((await pools(tokens)).output)
-        kept = parse_graph(graph.read_text(), "graph")
-        assert kept.lanes == (lane_of(1),)
+        parsed = parse_graph(graph.read_text(), "graph")
+        assert parsed.lanes == (lane_of(1),)
         for down in (True, False):
             start, end = ("AAA", "BBB") if down else ("BBB", "AAA")
-            words = ["--from", f"{CHAIN}:{start}", "--to", f"{CHAIN}:{end}"]
-            found = await run(
-                "quote", "--graph", str(graph), *words, "--amount", str(10**22), "--json"
+            arguments = ["--from", f"{CHAIN}:{start}", "--to", f"{CHAIN}:{end}"]
+            result = await run(
+                "quote", "--graph", str(graph), *arguments, "--amount", str(10**22), "--json"
             )
-            assert found.exit_code == 0, found.output
+            assert result.exit_code == 0, result.output
             bought, _ = await dex.quoted(3000, 10**22, down)
-            assert json.loads(found.stdout)["plan"]["delivered"] == bought
+            assert json.loads(result.stdout)["plan"]["delivered"] == bought

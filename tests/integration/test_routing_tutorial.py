@@ -34,8 +34,8 @@ class Reader(Shell):
         with trio.move_on_after(scaled_timeout(60)):
             while True:
                 status = await get_json("127.0.0.1", port, "/status") or {}
-                if found := "order_auctions" in status and find(status):
-                    return found
+                if match := "order_auctions" in status and find(status):
+                    return match
                 await trio.sleep(0.3)
         raise AssertionError(status)
 

@@ -33,8 +33,8 @@ def init(home: Path, *more: str) -> dict[str, object]:
     if done.exception is not None and not isinstance(done.exception, SystemExit):
         raise done.exception
     assert done.exit_code == 0, done.output
-    found: dict[str, object] = json.loads(done.stdout)
-    return found
+    findings: dict[str, object] = json.loads(done.stdout)
+    return findings
 
 
 async def until(node: StandaloneNode, *, ready: bool) -> None:
@@ -63,7 +63,7 @@ async def test_a_standalone_keeper_reports_its_chains(
     home, port = tmp_path / "home", free_port()
     async with chain_of(anvil_binary) as anvil, chain_of(anvil_binary, 31502) as other:
         chains = [f"--rpc={one.chain}={one.url}" for one in (anvil, other)]
-        made = await trio.to_thread.run_sync(lambda: init(home, *chains, f"--http-port={port}"))
+        created = await trio.to_thread.run_sync(lambda: init(home, *chains, f"--http-port={port}"))
         assert sorted(one.name for one in home.iterdir()) == ["keeper.toml", "keys"]
         settings = config.load(home)
         assert (settings.node.mode, settings.standalone) == ("shadow", True)
@@ -75,7 +75,7 @@ async def test_a_standalone_keeper_reports_its_chains(
             await until(node, ready=True)
             status = await get_json("127.0.0.1", port, "/status")
             assert status["phase"] == "alone"
-            assert str(made["address"]).lower() == status["address"]
+            assert str(created["address"]).lower() == status["address"]
             assert set(status["chains"]) == {"31501", "31502"}
             ready = await get_json("127.0.0.1", port, "/readyz")
             assert ready == {"ready": True, "reasons": [], "notes": []}
@@ -84,9 +84,9 @@ async def test_a_standalone_keeper_reports_its_chains(
             page = await get_json("127.0.0.1", port, "/overview")
             assert page["verdict"]["why"] == "It follows 2 chains."
             assert [row["standing"] for row in page["network"]["chains"]] == ["read", "read"]
-            found = await trio.to_thread.run_sync(examined, home)
-            assert not [one for one in found if one.grade is Grade.FAILURE]
-            checks = {one.check for one in found}
+            findings = await trio.to_thread.run_sync(examined, home)
+            assert not [one for one in findings if one.grade is Grade.FAILURE]
+            checks = {one.check for one in findings}
             assert {"network", "chain_31501_gas"} <= checks
             assert not checks & {"bond", "p2p_port", "bootstrap", "chain_31501_contracts"}
             await other.stop()
@@ -125,13 +125,13 @@ async def test_the_key_can_be_in_a_remote_signer(
                 done = await node.executor.submit(intent, settled=False)
             assert done.succeeded
             assert await node.chains[anvil.chain].balances([b"\x77" * 20]) == (7,)
-            found = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}
-            assert found["signer_urgent"].message.startswith(f"signs for {account}")
-            assert account[2:] in found[f"chain_{anvil.chain}_gas"].message.lower()
+            findings = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}
+            assert findings["signer_urgent"].message.startswith(f"signs for {account}")
+            assert account[2:] in findings[f"chain_{anvil.chain}_gas"].message.lower()
             service.load(b"\5" * 32)
-            found = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}
-            assert found["signer_urgent"].grade is Grade.FAILURE
-            assert "load that key" in found["signer_urgent"].remedy
+            findings = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}
+            assert findings["signer_urgent"].grade is Grade.FAILURE
+            assert "load that key" in findings["signer_urgent"].remedy
             nursery.cancel_scope.cancel()
     service.close()
 
@@ -142,14 +142,14 @@ def examined(home: Path) -> list[Finding]:
 
 def test_invalid_options_are_refused_before_anything_is_written(tmp_path: Path) -> None:
     home, good = tmp_path / "home", "--rpc=1=http://127.0.0.1:1"
-    for more, said in (
+    for more, expected in (
         ([good, "--mode=lively"], "lively"),
         ([good, "--http-port=70000"], "at most 65535"),
         (["--rpc=1=htp:/127.0.0.1"], "is not a URL"),
         (["--rpc=one=http://127.0.0.1"], "is not a valid endpoint"),
         ([good, "--network=network.json"], "exclude each other"),
     ):
-        with pytest.raises(ConfigError, match=said):
+        with pytest.raises(ConfigError, match=expected):
             init(home, *more)
         assert not home.exists()
     runner = CliRunner()
@@ -171,7 +171,7 @@ def test_a_tilde_is_the_users_home(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 def test_a_standalone_home_can_join_a_network(tmp_path: Path) -> None:
     home = tmp_path / "home"
-    made = init(home, "--rpc=1=http://127.0.0.1:1")
+    created = init(home, "--rpc=1=http://127.0.0.1:1")
     spec = NetworkSpec(
         bytes(32), 0, 1000, ChainId(1), (ChainSpec(ChainId(1), ()), ChainSpec(ChainId(10), ())),
         Parameters.devnet([1, 10]).encode(),
@@ -190,6 +190,6 @@ def test_a_standalone_home_can_join_a_network(tmp_path: Path) -> None:
     assert settings.p2p.listen.endswith("/tcp/4111")
     assert set(settings.endpoints) == {1, 10}
     assert "# my own words" in (home / "keeper.toml").read_text()
-    assert "0x" + keys.load(settings.keys, "alone").address.hex() == str(made["address"]).lower()
+    assert "0x" + keys.load(settings.keys, "alone").address.hex() == str(created["address"]).lower()
     again = CliRunner().invoke(app, join)
     assert "in a network already" in str(again.exception)

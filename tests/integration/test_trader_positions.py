@@ -25,9 +25,9 @@ ETH = 10**8
 
 @pytest.fixture(scope="module")
 def folder(anvil_binary, tmp_path_factory):
-    made = tmp_path_factory.mktemp("net")
-    with running_chains(anvil_binary, made, (HUB, VENUE, OTHER_VENUE)):
-        yield made
+    directory = tmp_path_factory.mktemp("net")
+    with running_chains(anvil_binary, directory, (HUB, VENUE, OTHER_VENUE)):
+        yield directory
 
 
 @pytest.fixture

@@ -24,12 +24,12 @@ DEVNET = "keeper devnet up --scenario idle --keep -n 2 --dir net"
 PAYEE = "0x70997970C51812dc3A010C7d01b50e0d17dc79C8"
 
 
-def until(what, check, seconds=90):
+def until(description, check, seconds=90):
     deadline = time.monotonic() + scaled_timeout(seconds)
-    while not (found := check()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+    while not (result := check()):
+        assert time.monotonic() < deadline, f"timed out waiting for {description}"
         time.sleep(0.5)
-    return found
+    return result
 
 
 class Reader:
@@ -40,8 +40,8 @@ class Reader:
         self.environment = os.environ | {"XDG_STATE_HOME": str(folder / "state")}
 
     def argv(self, line):
-        program, *words = shlex.split(line)
-        return [sys.executable, *(["-m", "keeper"] if program == "keeper" else []), *words]
+        program, *arguments = shlex.split(line)
+        return [sys.executable, *(["-m", "keeper"] if program == "keeper" else []), *arguments]
 
     def run(self, line, check=True):
         done = subprocess.run(
@@ -107,28 +107,28 @@ def check_trader(reader, output):
     folder = reader.folder
     client = Client(folder / "net", folder / "trader.key", state_dir=folder / "state/flowkeeper")
     intents = client.intents()
-    assert sorted((one.kind, one.state) for one in intents) == [
+    assert sorted((intent.kind, intent.state) for intent in intents) == [
         (kind, "completed") for kind in ("deliver", "hold", "protect", "withdraw")
     ]
-    topped_up = next(one for one in intents if one.kind == "protect").steps[0].result
+    topped_up = next(intent for intent in intents if intent.kind == "protect").steps[0].result
     assert 0 < topped_up["deposited_uusd"] <= 20_000 * USD
     state = client.show()
-    assert [(one.chain, one.size) for one in state.positions] == [(31502, 2 * 10**8)]
+    assert [(intent.chain, intent.size) for intent in state.positions] == [(31502, 2 * 10**8)]
     assert state.health_ppm >= 50 * USD
-    held = state.balances[1].wallet + state.balances[1].deposited
-    assert (102_000 - 260) * USD < held < (102_000 - 250) * USD  # fees are a few dollars
+    total = state.balances[1].wallet + state.balances[1].deposited
+    assert (102_000 - 260) * USD < total < (102_000 - 250) * USD  # fees are a few dollars
     assert Client(folder / "net", address=PAYEE).show().balances[0].wallet == 250 * USD
     assert "withdrawal paid" in output["python first_trade.py"]
 
 
 def check_policy_author(reader):
     (task, *_) = executed(reader.json("keeper policy tasks net/joiner/records"))
-    story = reader.json(f"keeper policy explain {task['task'][2:]} net/joiner/records")
+    history = reader.json(f"keeper policy explain {task['task'][2:]} net/joiner/records")
     me = reader.json("keeper status --home net/joiner")["address"]
-    assert story["awards"][0]["ranks"][0].lower() == me.lower()
-    assert len(story["awards"][0]["ranks"]) > 1, "the built-in policy must have bid too"
-    assert {decision["why"] for decision in story["decisions"]} == {"a share of the bonus"}
-    assert story["receipts"][-1]["status"]
+    assert history["awards"][0]["ranks"][0].lower() == me.lower()
+    assert len(history["awards"][0]["ranks"]) > 1, "the built-in policy must have bid too"
+    assert {decision["why"] for decision in history["decisions"]} == {"a share of the bonus"}
+    assert history["receipts"][-1]["status"]
 
 
 def test_both_tutorials_reach_their_results(tmp_path, anvil_binary):

@@ -89,9 +89,9 @@ class Member:
             work=TEST_KDF_COST,
         )
 
-    async def run(self, *words: str, code: int = 0) -> str:
+    async def run(self, *options: str, code: int = 0) -> str:
         """Run `keeper vault WORDS` in a thread, as it runs its own loop."""
-        arguments = ["vault", *words, "--home", str(self.home)]
+        arguments = ["vault", *options, "--home", str(self.home)]
         env = {"KEEPER_PASSWORD": "secret", "COLUMNS": "200"}
         run = partial(CliRunner().invoke, app, arguments, env=env)
         result = await trio.to_thread.run_sync(run)

@@ -32,7 +32,7 @@ NEW = 1_890
 
 
 @asynccontextmanager
-async def floor_at(
+async def venue_runner_at(
     keeper: Keeper, node: MevShare, home: Path, mode: str, store: Store
 ) -> AsyncIterator[VenueRunner]:
     """Run a node's desks, one venue with an auction, from its keeper.toml."""
@@ -64,11 +64,11 @@ async def floor_at(
 
 async def borrower(keeper: Keeper) -> str:
     """Return somebody who falls ill at the new price; the pools trade at it already."""
-    made = keeper.made
+    market = keeper.made
     await keeper.helper()
-    user = str(made.harness.accounts[2])
-    await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-    await made.dex.move(made.weth, made.usdc, (ETHER, NEW * USD))
+    user = str(market.harness.accounts[2])
+    await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+    await market.dex.move(market.weth, market.usdc, (ETHER, NEW * USD))
     return user
 
 
@@ -77,12 +77,12 @@ async def test_bids_are_reported_in_shadow_mode_and_won_or_lost_live(
 ) -> None:
     async with keeper_at(anvil_binary, extra=("--order", "fifo")) as keeper, mev_share() as node:
         user = await borrower(keeper)
-        await lies(keeper, user)
+        await check_false_price(keeper, user)
         await shadow(keeper, node, tmp_path)
         await live(keeper, node, tmp_path, user)
 
 
-async def lies(keeper: Keeper, user: str) -> None:
+async def check_false_price(keeper: Keeper, user: str) -> None:
     """A false price of the debt makes somebody look ill, and no tip larger than what is earned."""
     venue = await keeper.venue()
     assert isinstance(venue, AaveVenue)
@@ -93,15 +93,15 @@ async def lies(keeper: Keeper, user: str) -> None:
     ahead, view = foreseen
     (act,), _ = Liquidation(LiquidationConfig()).decide(view, b"")
     assert isinstance(act, Act)
-    whole = ahead.whole(plan_of(view.view, act).steps, ETHER)
-    assert whole is not None
-    least = int.from_bytes(whole.call.data[4 + 8 * 32 :][:32], "big")
+    atomic = ahead.whole(plan_of(view.view, act).steps, ETHER)
+    assert atomic is not None
+    least = int.from_bytes(atomic.call.data[4 + 8 * 32 :][:32], "big")
     assert least >= 2_000 * USD, "an ether of tip, at what a USDC costs now"
 
 
 async def shadow(keeper: Keeper, node: MevShare, home: Path) -> None:
     """Nothing is sent, no key is needed, and a feed of something else is noticed."""
-    async with floor_at(keeper, node, home, "shadow", Store(":memory:")) as runner:
+    async with venue_runner_at(keeper, node, home, "shadow", Store(":memory:")) as runner:
         ahead = runner.oracle_bidder
         assert ahead is not None
         await node.tell(update(keeper.made.feed.address, [NEW * 10**18]))  # other decimals
@@ -114,43 +114,43 @@ async def shadow(keeper: Keeper, node: MevShare, home: Path) -> None:
 
 async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
     """A lost bid leaves its nonce, a won one pays, and the desk outlives the stream."""
-    made, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
+    market, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
     (home / "bidder.key").write_text(anvil.key(BIDDER).hex())
-    me, maker = made.harness.accounts[BIDDER], "0x" + "00" * 20
+    me, maker = market.harness.accounts[BIDDER], "0x" + "00" * 20
 
-    async def count(what: str, who: str) -> int:
-        return int(await anvil.rpc.call(what, [who, "latest"]), 16)
+    async def count(method: str, address: str) -> int:
+        return int(await anvil.rpc.call(method, [address, "latest"]), 16)
 
     async def build(bundle: dict[str, Any]) -> None:
         """Make a block of the oracle's transaction and the bid, as a builder does."""
         await anvil.rpc.call("evm_setAutomine", [False])
-        told = made.feed.data("set_answer", NEW * E8)
-        sent = {"from": made.harness.deployer, "to": made.feed.address, "data": told}
+        price_update = market.feed.data("set_answer", NEW * E8)
+        sent = {"from": market.harness.deployer, "to": market.feed.address, "data": price_update}
         await anvil.rpc.call("eth_sendTransaction", [sent])
         await anvil.rpc.call("eth_sendRawTransaction", [bundle["body"][1]["tx"]])
         await anvil.mine()
         await anvil.rpc.call("evm_setAutomine", [True])
 
-    async with floor_at(keeper, node, home, "live", store) as runner:
+    async with venue_runner_at(keeper, node, home, "live", store) as runner:
         ahead = runner.oracle_bidder
         assert ahead is not None
-        await node.tell(update(made.feed.address, [1_999 * E8] * 5))  # nobody falls ill
-        await node.tell(update(made.feed.address, [NEW * E8] * 5))
+        await node.tell(update(market.feed.address, [1_999 * E8] * 5))  # nobody falls ill
+        await node.tell(update(market.feed.address, [NEW * E8] * 5))
         await keeper.mine_until(lambda: ahead.ended["lost"] == 1)
         assert ahead.updates == 2
         assert len(node.bundles) == 1
         assert await count("eth_getTransactionCount", me) == 0
 
         node.take, before = build, await count("eth_getBalance", maker)
-        await node.tell(update(made.feed.address, [NEW * E8] * 5))
+        await node.tell(update(market.feed.address, [NEW * E8] * 5))
         await keeper.mine_until(lambda: bool(ahead.ended["won"]))
         assert ahead.ended == {"sent": 2, "lost": 1, "won": 1}
         assert 300_000 < runner.venue.gas_units != ASSUMED_GAS, "the receipt prices the next bid"
         paid = await count("eth_getBalance", maker) - before
         assert paid > ETHER // 20, "nine tenths of some hundred dollars"
         assert 0 < ahead.realised < 200 * USD
-        assert await made.aave.health(user) > ETHER
-        assert await made.usdc.call("balanceOf", me) > 100 * USD
+        assert await market.aave.health(user) > ETHER
+        assert await market.usdc.call("balanceOf", me) > 100 * USD
         assert runner.status()["auction"]["bids"]["won"] == 1
         assert not runner.status()["trouble"]
         assert not runner.ended, "nothing was left to the desk"
@@ -159,6 +159,6 @@ async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
         for stream in list(node.listeners):
             await trio.aclose_forcefully(stream)
         await keeper.mine_until(lambda: "auction: " in runner.status()["trouble"])
-        await made.fall(1_700)
+        await market.fall(1_700)
         await keeper.mine_until(lambda: bool(runner.ended))
         assert runner.ended == {"succeeded": 1}

@@ -44,51 +44,55 @@ class Env:
 
     async def build(self, keeper):
         self.keeper, self.made, self.rng = keeper, keeper.made, random.Random(7)
-        made, harness = self.made, self.made.harness
+        market, harness = self.made, self.made.harness
         self.staked = await harness.token("wstETH", 18)
-        feed = await harness.deploy(*compiled(DERIVED), made.feed.address)
-        await made.aave.list_reserve(self.staked, feed, (7_000, 7_500, 10_600))
-        await open_emode(made.aave, 1, (9_300, 9_500, 10_100), [self.staked], [made.weth])
-        self.crowd, self.pool = await Crowd.deploy(harness), made.aave.pool
-        self.shares = [await made.aave.a_token(token) for token in (made.weth, self.staked)]
-        for token in (made.weth, self.staked, made.usdc):
+        feed = await harness.deploy(*compiled(DERIVED), market.feed.address)
+        await market.aave.list_reserve(self.staked, feed, (7_000, 7_500, 10_600))
+        await open_emode(market.aave, 1, (9_300, 9_500, 10_100), [self.staked], [market.weth])
+        self.crowd, self.pool = await Crowd.deploy(harness), market.aave.pool
+        self.shares = [await market.aave.a_token(token) for token in (market.weth, self.staked)]
+        for token in (market.weth, self.staked, market.usdc):
             await token.tx("mint", self.crowd.address(0), 10**30)
             await self.crowd.act([action(0, token, "approve", self.pool.address, MAX_UINT)])
         return self
 
-    def position(self, who, held, amount, debt, owed, mode=0):
-        user = self.crowd.address(who)
+    def position(self, member, collateral, amount, debt, owed, mode=0):
+        user = self.crowd.address(member)
         return [
-            action(0, self.pool, "supply", held.address, amount, user, 0),
-            *[action(who, self.pool, "setUserEMode", mode)] * bool(mode),
-            action(who, self.pool, "borrow", debt.address, owed, 2, 0, user),
+            action(0, self.pool, "supply", collateral.address, amount, user, 0),
+            *[action(member, self.pool, "setUserEMode", mode)] * bool(mode),
+            action(member, self.pool, "borrow", debt.address, owed, 2, 0, user),
         ]
 
-    def random_position(self, who):
-        made, amount, used = (
+    def random_position(self, member):
+        market, amount, used = (
             self.made,
             self.rng.randrange(ETHER // 10, ETHER),
             self.rng.uniform(0.5, 0.99),
         )
         if self.rng.random() < 0.3:
-            return self.position(who, self.staked, amount, made.weth, int(amount * 1.116 * used), 1)
-        held = self.rng.choice([made.weth, self.staked])
-        return self.position(who, held, amount, made.usdc, int(amount / ETHER * 1_600 * used * USD))
+            return self.position(
+                member, self.staked, amount, market.weth, int(amount * 1.116 * used), 1
+            )
+        collateral = self.rng.choice([market.weth, self.staked])
+        return self.position(
+            member, collateral, amount, market.usdc, int(amount / ETHER * 1_600 * used * USD)
+        )
 
     async def change(self, count, borrowers):
-        rng, made, pool, actions = self.rng, self.made, self.pool, []
+        rng, market, pool, actions = self.rng, self.made, self.pool, []
         for _ in range(count):
-            who, other = (rng.randrange(1, borrowers + 1) for _ in range(2))
-            user, amount = self.crowd.address(who), rng.randrange(ETHER // 20)
-            token = rng.choice([made.weth, self.staked]).address
+            member, other = (rng.randrange(1, borrowers + 1) for _ in range(2))
+            user, amount = self.crowd.address(member), rng.randrange(ETHER // 20)
+            token = rng.choice([market.weth, self.staked]).address
             choices = [
-                (who, rng.choice(self.shares), "transfer", self.crowd.address(other), amount),
-                (who, pool, "withdraw", token, amount, user),
+                (member, rng.choice(self.shares), "transfer", self.crowd.address(other), amount),
+                (member, pool, "withdraw", token, amount, user),
                 (0, pool, "supply", token, amount, user, 0),
-                (0, pool, "repay", made.usdc.address, rng.randrange(1_000 * USD), 2, user),
-                (who, pool, "borrow", made.usdc.address, rng.randrange(100 * USD), 2, 0, user),
-                (who, pool, "setUserEMode", rng.randrange(2)),
-                (who, pool, "setUserUseReserveAsCollateral", token, rng.random() < 0.5),
+                (0, pool, "repay", market.usdc.address, rng.randrange(1_000 * USD), 2, user),
+                (member, pool, "borrow", market.usdc.address, rng.randrange(100 * USD), 2, 0, user),
+                (member, pool, "setUserEMode", rng.randrange(2)),
+                (member, pool, "setUserUseReserveAsCollateral", token, rng.random() < 0.5),
             ]
             actions.append(action(*rng.choice(choices)))
         await self.crowd.act(actions)
@@ -113,11 +117,11 @@ class Env:
         """Return how many are liquidatable, after checking every health factor against the pool."""
         head, venue = await self.follow(), self.venue
         await venue.view((), head)
-        users = [self.crowd.address(who) for who in range(1, borrowers + 1)]
+        users = [self.crowd.address(member) for member in range(1, borrowers + 1)]
         market = calls.AaveDeployment(CHAIN, self.pool.raw, b"", b"")
         reads = [calls.account_data_read(market, user) for user in users]
-        found = await outputs(self.keeper.chain, reads, head.ref)
-        real = np.array([calls.decode_health_factor(data) / 1e6 for data in found])
+        results = await outputs(self.keeper.chain, reads, head.ref)
+        real = np.array([calls.decode_health_factor(data) / 1e6 for data in results])
         local = venue._scores.health[[venue.book.row(user) for user in users]]
         assert np.all(local[real < 1] < CANDIDATE_HEALTH_FACTOR), (
             "no liquidatable borrower is missed"
@@ -132,7 +136,9 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
     async with keeper_at(anvil_binary) as keeper:
         env, store = await Env().build(keeper), Store(":memory:")
         rpc, changes = keeper.made.harness.anvil.rpc, max(60, count // 10)
-        await env.crowd.act([a for who in range(1, count + 1) for a in env.random_position(who)])
+        await env.crowd.act(
+            [a for member in range(1, count + 1) for a in env.random_position(member)]
+        )
         await env.start(store)
         assert await env.compare(count) == 0
         await env.change(changes, count)
@@ -178,13 +184,13 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
 
 async def test_an_auction_sees_past_large_loops_and_moves_derived_prices(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        env, made = await Env().build(keeper), keeper.made
+        env, market = await Env().build(keeper), keeper.made
         loops = [
-            each
-            for who in range(2, 72)
-            for each in env.position(who, env.staked, 200 * ETHER, made.weth, 220 * ETHER, 1)
+            step
+            for member in range(2, 72)
+            for step in env.position(member, env.staked, 200 * ETHER, market.weth, 220 * ETHER, 1)
         ]
-        borrower = env.position(1, env.staked, 10 * ETHER, made.usdc, 16_700 * USD)
+        borrower = env.position(1, env.staked, 10 * ETHER, market.usdc, 16_700 * USD)
         await env.crowd.act([*loops, *borrower])
         await env.start(Store(":memory:"))
         await env.venue.view((), await env.follow())

@@ -29,11 +29,11 @@ DEBTS = (500, 1_000, 1_500, 2_500, 5_000, 20_000, 100_000)
 HEALTHS = (98, 96, 94, 92, 90, 88, 86, 80)
 
 
-async def somebody(keeper: Keeper, number: int) -> str:
+async def funded_account(keeper: Keeper, number: int) -> str:
     """Return an account of an outsider who can pay gas."""
-    who = str(to_checksum_address((0xD0000 + number).to_bytes(20, "big")))
-    await keeper.made.harness.anvil.rpc.call("anvil_setBalance", [who, hex(10 * ETHER)])
-    return who
+    borrower = str(to_checksum_address((0xD0000 + number).to_bytes(20, "big")))
+    await keeper.made.harness.anvil.rpc.call("anvil_setBalance", [borrower, hex(10 * ETHER)])
+    return borrower
 
 
 def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
@@ -45,29 +45,29 @@ async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
 ) -> None:
     """Small debts, and all that are deep under water, must be closed whole: no dust may stay."""
     async with keeper_at(anvil_binary, extra=ANYBODY) as keeper:
-        made = keeper.made
+        market = keeper.made
         await keeper.helper()
-        await made.feed.tx("set_answer", 4_000 * E8)
+        await market.feed.tx("set_answer", 4_000 * E8)
         people = {}
         for place, (debt, health) in enumerate((d, h) for d in DEBTS for h in HEALTHS):
-            who = people[debt, health] = await somebody(keeper, place)
-            held = debt * health * ETHER * 100 // (1_750 * 8_300)
-            await made.aave.borrow(who, made.weth, held, made.usdc, debt * USD)
-        await made.fall(1_750)
+            borrower = people[debt, health] = await funded_account(keeper, place)
+            collateral = debt * health * ETHER * 100 // (1_750 * 8_300)
+            await market.aave.borrow(borrower, market.weth, collateral, market.usdc, debt * USD)
+        await market.fall(1_750)
         for most in (False, True):
             venue = await keeper.venue()
             config = {"min_profit": 0, "close_most": most}
             view, decided = await keeper.decided(venue, list(people.values()), **config)
-            await made.harness.anvil.rpc.call("evm_increaseTime", [12])
-            await made.harness.anvil.mine()
+            await market.harness.anvil.rpc.call("evm_increaseTime", [12])
+            await market.harness.anvil.mine()
             ended = {}
-            for cell, who in people.items():
-                one = decided[who]
-                if isinstance(one, Act):
-                    ended[cell] = await keeper.tried(venue, view, one)
+            for cell, borrower in people.items():
+                decision = decided[borrower]
+                if isinstance(decision, Act):
+                    ended[cell] = await keeper.tried(venue, view, decision)
                 else:
-                    assert isinstance(one, Skip)
-                    assert "does not pay" in one.why, "only for too little profit"
+                    assert isinstance(decision, Skip)
+                    assert "does not pay" in decision.why, "only for too little profit"
                     assert cell[0] <= 1_000
                     ended[cell] = "ok"
             assert set(ended.values()) == {"ok"}, (most, ended)
@@ -76,42 +76,42 @@ async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
 async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_binary: Path) -> None:
     """Its category's bonus counts, the pool keeps a tenth, and no own funds are needed."""
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
-        await made.aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
-        await open_emode(made.aave, 1, (9_300, 9_500, 10_100), [staked], [made.weth])
-        await made.dex.add_pool((staked, made.weth), (50_000 * ETHER, 60_000 * ETHER))
+        await market.aave.list_reserve(staked, feed, (0, 0, 0))  # collateral in the eMode only
+        await open_emode(market.aave, 1, (9_300, 9_500, 10_100), [staked], [market.weth])
+        await market.dex.add_pool((staked, market.weth), (50_000 * ETHER, 60_000 * ETHER))
         await keeper.helper()
-        user, pool = harness.accounts[2], made.aave.pool
+        user, pool = harness.accounts[2], market.aave.pool
         await pool.tx("setUserEMode", 1, sender=user)
-        await made.aave.lend(staked, 1_000 * ETHER, user)
-        await pool.tx("borrow", made.weth.address, 1_100 * ETHER, 2, 0, user, sender=user)
+        await market.aave.lend(staked, 1_000 * ETHER, user)
+        await pool.tx("borrow", market.weth.address, 1_100 * ETHER, 2, 0, user, sender=user)
         price = 2_400 * E8 * 96 // 100
         await feed.tx("set_answer", price)
-        await made.dex.move(staked, made.weth, (ETHER, ETHER * price // (2_000 * E8)))
+        await market.dex.move(staked, market.weth, (ETHER, ETHER * price // (2_000 * E8)))
         async with keeper.runner(keeper.section()) as runner:
             await keeper.mine_until(lambda: bool(runner.ended), keeper.steady(60))
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert runner.predicted > 1_000 * USD
             assert within(runner.realised, runner.predicted), runner.status()
         assert await staked.call("balanceOf", harness.accounts[6]) == 0
-        assert await made.aave.health(user) > ETHER
+        assert await market.aave.health(user) > ETHER
 
 
 async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
     anvil_binary: Path,
 ) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         gho = await harness.token("GHO", 18)
-        await made.aave.list_reserve(gho, await harness.feed(E8), (0, 0, 0))
-        await made.aave.lend(gho, 10**6 * ETHER)
-        await made.dex.add_pool((gho, made.weth), (10**7 * ETHER, 5_000 * ETHER))
+        await market.aave.list_reserve(gho, await harness.feed(E8), (0, 0, 0))
+        await market.aave.lend(gho, 10**6 * ETHER)
+        await market.dex.add_pool((gho, market.weth), (10**7 * ETHER, 5_000 * ETHER))
         await keeper.helper()
         user = harness.accounts[2]
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 9_500 * USD)
-        await made.aave.pool.tx("borrow", gho.address, 6_400 * ETHER, 2, 0, user, sender=user)
-        await made.fall(1_890)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 9_500 * USD)
+        await market.aave.pool.tx("borrow", gho.address, 6_400 * ETHER, 2, 0, user, sender=user)
+        await market.fall(1_890)
         venue = await keeper.venue()
         view, decided = await keeper.decided(venue, [user], close_most=True)
         act = decided[user]
@@ -119,17 +119,17 @@ async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
         assert act.size // USD == 7_950, "half of both debts, not of one"
         assert await keeper.tried(venue, view, act) == "ok"
 
-        await made.aave.configurator.tx("setReservePause", made.usdc.address, True)
+        await market.aave.configurator.tx("setReservePause", market.usdc.address, True)
         view, decided = await keeper.decided(venue, [user])
         act = decided[user]
         assert isinstance(act, Act)
         assert "GHO" in act.why
         assert await keeper.tried(venue, view, act) == "ok"
-        await made.aave.configurator.tx("setReservePause", gho.address, True)
+        await market.aave.configurator.tx("setReservePause", gho.address, True)
         view, decided = await keeper.decided(venue, [user])
         assert not view.tasks
         assert "GHO is paused, USDC is paused" in venue.refused
-        await made.aave.configurator.tx("setReservePause", gho.address, False, 600)
+        await market.aave.configurator.tx("setReservePause", gho.address, False, 600)
         view, decided = await keeper.decided(venue, [user])
         assert not view.tasks
         assert "GHO is in its grace period after a pause" in venue.refused
@@ -137,13 +137,13 @@ async def test_a_repayable_debt_is_chosen_and_a_pause_is_reported(
 
 async def test_collateral_that_is_lent_out_is_refused_for_that_reason(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         await keeper.helper()
         user, whale = harness.accounts[2:4]
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        left = await made.weth.call("balanceOf", (await made.aave.a_token(made.weth)).address)
-        await made.aave.borrow(whale, made.usdc, 70_000_000 * USD, made.weth, left)
-        await made.feed.tx("set_answer", 1_890 * E8)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+        left = await market.weth.call("balanceOf", (await market.aave.a_token(market.weth)).address)
+        await market.aave.borrow(whale, market.usdc, 70_000_000 * USD, market.weth, left)
+        await market.feed.tx("set_answer", 1_890 * E8)
         _, decided = await keeper.decided(await keeper.venue(), [user])
         assert isinstance(decided[user], Skip)
         assert "cannot hand out any WETH now" in decided[user].why
@@ -154,15 +154,15 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
 ) -> None:
     """Own funds repay, the pool gives its aTokens, and they are sold once it has the money."""
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         await keeper.helper()
         user, whale, me = harness.accounts[2], harness.accounts[3], harness.accounts[6]
-        share = await made.aave.a_token(made.weth)
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        await made.usdc.tx("mint", me, 20_000 * USD)
-        left = await made.weth.call("balanceOf", share.address)
-        await made.aave.borrow(whale, made.usdc, 70_000_000 * USD, made.weth, left)
-        await made.fall(1_890)
+        share = await market.aave.a_token(market.weth)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+        await market.usdc.tx("mint", me, 20_000 * USD)
+        left = await market.weth.call("balanceOf", share.address)
+        await market.aave.borrow(whale, market.usdc, 70_000_000 * USD, market.weth, left)
+        await market.fall(1_890)
         _, decided = await keeper.decided(await keeper.venue(shares_ppm=48_000), [user])
         assert isinstance(decided[user], Skip), "a bonus of 5 % less its tenth is too little"
         store, section = Store(":memory:"), keeper.section(shares_ppm=40_000)
@@ -170,25 +170,25 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
             await keeper.mine_until(lambda: "all WETH is lent out" in runner.status()["trouble"])
             assert await share.call("balanceOf", me) > ETHER
             assert runner.realised == 0, "nothing is earned before it is sold"
-            assert await made.aave.health(user) > ETHER
-        await made.aave.lend(made.weth, 100 * ETHER)
+            assert await market.aave.health(user) > ETHER
+        await market.aave.lend(market.weth, 100 * ETHER)
         async with keeper.runner(section, store=store) as runner:  # after a restart
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert within(runner.realised, runner.predicted, 20_000), runner.status()
             assert not runner.status()["trouble"]
         assert await share.call("balanceOf", me) < ETHER // 1000, "interest since then at most"
-        assert await made.weth.call("balanceOf", me) == 0
+        assert await market.weth.call("balanceOf", me) == 0
 
 
 async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path) -> None:
     """Nobody is ill any more then, and still what was seized is sold."""
     async with keeper_at(anvil_binary) as keeper:
-        made, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
+        market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         user, me = harness.accounts[2], harness.accounts[6]
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        await made.usdc.tx("mint", me, 20_000 * USD)
-        await made.fall(1_890)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+        await market.usdc.tx("mint", me, 20_000 * USD)
+        await market.fall(1_890)
         try:
             async with keeper.runner(keeper.section(), store=store) as runner:
                 call = runner.venue.call
@@ -202,22 +202,22 @@ async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path)
                 await keeper.mine_until(lambda: False)
         except* RuntimeError:
             pass
-        assert await made.weth.call("balanceOf", me) > 0
-        assert await made.aave.health(user) > ETHER
+        assert await market.weth.call("balanceOf", me) > 0
+        assert await market.aave.health(user) > ETHER
         async with keeper.runner(keeper.section(), store=store) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}, runner.status()
-        assert await made.weth.call("balanceOf", me) == 0
+        assert await market.weth.call("balanceOf", me) == 0
 
 
 async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
+        market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         await keeper.helper()
         user, me = harness.accounts[2], harness.accounts[6]
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        await made.fall(1_890)
-        asked = keeper.chain.receipt
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+        await market.fall(1_890)
+        real_receipt = keeper.chain.receipt
 
         async def dying(transaction: bytes) -> Any:
             raise RuntimeError("power loss")
@@ -228,8 +228,8 @@ async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binar
                 await keeper.mine_until(lambda: False)
         except* RuntimeError:
             pass
-        keeper.chain.receipt = asked
-        assert await made.usdc.call("balanceOf", me) > 0, "it was mined"
+        keeper.chain.receipt = real_receipt
+        assert await market.usdc.call("balanceOf", me) > 0, "it was mined"
         async with keeper.runner(keeper.section(), store=store) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}
@@ -244,9 +244,11 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
 ) -> None:
     """A newcomer without funds sees what he would earn; endpoints that cannot tell are named."""
     async with keeper_at(anvil_binary) as keeper:
-        made, harness, simulate = keeper.made, keeper.made.harness, keeper.chain.simulate
-        await made.aave.borrow(harness.accounts[2], made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        await made.fall(1_890)
+        market, harness, simulate = keeper.made, keeper.made.harness, keeper.chain.simulate
+        await market.aave.borrow(
+            harness.accounts[2], market.weth, 10 * ETHER, market.usdc, 15_900 * USD
+        )
+        await market.fall(1_890)
 
         async def ignores(call: Read, at: Any = None) -> Any:
             return await simulate(replace(call, code=b""), at)
@@ -257,22 +259,22 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
         async def told(mode: Mode) -> tuple[dict[str, int], int, str]:
             async with keeper.runner(keeper.section(), mode) as runner:
                 await keeper.mine_until(lambda: bool(runner.ended or runner.status()["trouble"]))
-                said = runner.status()
-                return dict(runner.ended), runner.predicted, said["notes"] + said["trouble"]
+                status = runner.status()
+                return dict(runner.ended), runner.predicted, status["notes"] + status["trouble"]
 
         shadow = await told(Mode.SHADOW)
         for mode, ended in ((Mode.SHADOW, {"recorded": 1}), (Mode.DRY, {"rehearsed": 1})):
             keeper.chain.simulate = simulate
-            acts, predicted, said = await told(mode)
-            assert (acts, said) == (ended, close_contract.MISSING)
+            acts, predicted, status = await told(mode)
+            assert (acts, status) == (ended, close_contract.MISSING)
             assert predicted > 100 * USD
             for endpoint in (ignores, refuses):
                 keeper.chain.simulate = endpoint
                 assert "cannot simulate a contract that is not deployed" in (await told(mode))[2]
         keeper.chain.simulate = simulate
         await keeper.helper()
-        where = "0x" + close_contract.helper_address().hex()
-        code = await harness.anvil.rpc.call("eth_getCode", [where, "latest"])
+        helper = "0x" + close_contract.helper_address().hex()
+        code = await harness.anvil.rpc.call("eth_getCode", [helper, "latest"])
         assert code == "0x" + close_contract.helper_code().hex()
         async with keeper.runner(keeper.section()) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
@@ -284,11 +286,11 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
 ) -> None:
     """Somebody sells first: what was seized is sold for less later, and never booked before."""
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         user, me = harness.accounts[2], harness.accounts[6]
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, 15_900 * USD)
-        await made.fall(1_890)
-        section = keeper.section(router=made.dex.router.address)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, 15_900 * USD)
+        await market.fall(1_890)
+        section = keeper.section(router=market.dex.router.address)
         async with keeper.runner(
             section, Mode.SHADOW
         ) as runner:  # no funds, no helper, yet an answer
@@ -296,7 +298,7 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
             assert runner.ended == {"recorded": 1}
             assert runner.predicted > 100 * USD
             assert "deploy-helper" in runner.status()["notes"]
-        await made.usdc.tx("mint", me, 20_000 * USD)
+        await market.usdc.tx("mint", me, 20_000 * USD)
         async with keeper.runner(section) as runner:
             call, sold, waiting = runner.venue.call, [], []
 
@@ -328,7 +330,7 @@ async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
             )
             assert runner.venue.separate_gas_units == used > 0, "receipts price the next task"
             assert used == pytest.approx(TWO_STEP_GAS, rel=0.1)
-        assert await made.weth.call("balanceOf", me) == 0
+        assert await market.weth.call("balanceOf", me) == 0
         assert sold[-1] == 2
 
 
@@ -369,16 +371,16 @@ def transferFrom(owner: address, to: address, amount: uint256) -> bool:
 async def test_an_allowance_is_asked_for_once(anvil_binary: Path) -> None:
     """A token that cannot promise without end is not asked again at every look."""
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         code = compile_code(SHORT, output_formats=("abi", "bytecode"))
         uni = await harness.deploy(code["abi"], code["bytecode"])
-        await made.aave.list_reserve(uni, await harness.feed(10 * E8), (0, 0, 0))
-        await made.aave.lend(uni, 10**6 * ETHER)
+        await market.aave.list_reserve(uni, await harness.feed(10 * E8), (0, 0, 0))
+        await market.aave.lend(uni, 10**6 * ETHER)
         user, me = harness.accounts[2], harness.accounts[6]
-        await made.aave.borrow(user, made.weth, 10 * ETHER, uni, 1_500 * ETHER)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, uni, 1_500 * ETHER)
         await uni.tx("mint", me, 5_000 * ETHER)
         looks = []
-        async with keeper.runner(keeper.section(router=made.dex.router.address)) as runner:
+        async with keeper.runner(keeper.section(router=market.dex.router.address)) as runner:
             look = runner.venue.view
 
             async def counted(users, head):
@@ -396,22 +398,22 @@ async def test_an_allowance_is_asked_for_once(anvil_binary: Path) -> None:
 
 async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
-        blue = await deploy_morpho(harness, made.usdc, made.weth, 20_000_000 * USD, CACHE)
+        market, harness = keeper.made, keeper.made.harness
+        blue = await deploy_morpho(harness, market.usdc, market.weth, 20_000_000 * USD, CACHE)
         await blue.price(ETHER, 2_000 * USD)
         user = harness.accounts[2]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
-        await made.fall(1_890)
+        await market.fall(1_890)
         await blue.price(ETHER, 1_890 * USD)
         section = {
             "kind": "morpho_blue",
             "chain": CHAIN,
             "blue": blue.blue.address,
-            "oracle": made.aave.oracle.address,
-            "coin": made.weth.address,
-            "dollar": made.usdc.address,
-            "router": made.dex.router02.address,
-            "quoter": made.dex.quoter.address,
+            "oracle": market.aave.oracle.address,
+            "coin": market.weth.address,
+            "dollar": market.usdc.address,
+            "router": market.dex.router02.address,
+            "quoter": market.dex.quoter.address,
         }
         async with keeper.runner(section, Mode.SHADOW) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
@@ -425,7 +427,7 @@ async def test_morpho_blue_is_liquidated_without_funds_or_loan(anvil_binary: Pat
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert within(runner.realised, runner.predicted), runner.status()
-        assert await made.usdc.call("balanceOf", harness.accounts[6]) > 100 * USD
+        assert await market.usdc.call("balanceOf", harness.accounts[6]) > 100 * USD
         assert (await blue.blue.call("position", blue.id, user))[1] < 16_500 * USD * 10**6
 
 

@@ -101,19 +101,21 @@ def onMorphoRepay(repaid: uint256, data: Bytes[1]):
 
 
 async def sound_market(keeper):
-    made = keeper.made
-    blue = await deploy_morpho(made.harness, made.usdc, made.weth, 20_000_000 * USD, CACHE)
+    lending_market = keeper.made
+    blue = await deploy_morpho(
+        lending_market.harness, lending_market.usdc, lending_market.weth, 20_000_000 * USD, CACHE
+    )
     await blue.price(ETHER, 2_000 * USD)
     await keeper.helper()
     section = {
         "kind": "morpho_blue",
         "chain": CHAIN,
         "blue": blue.blue.address,
-        "oracle": made.aave.oracle.address,
-        "coin": made.weth.address,
-        "dollar": made.usdc.address,
-        "router": made.dex.router02.address,
-        "quoter": made.dex.quoter.address,
+        "oracle": lending_market.aave.oracle.address,
+        "coin": lending_market.weth.address,
+        "dollar": lending_market.usdc.address,
+        "router": lending_market.dex.router02.address,
+        "quoter": lending_market.dex.quoter.address,
     }
     return blue, section
 
@@ -133,31 +135,37 @@ async def another_market(blue, loan, collateral, number):
 
 async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
     async with keeper_at(anvil_binary, extra=("--auto-impersonate",)) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        lending_market, harness = keeper.made, keeper.made.harness
         (blue, section), rpc = await sound_market(keeper), harness.anvil.rpc
         user, other = harness.accounts[2:4]
         await blue.borrow(user, 10 * ETHER, 16_500 * USD)
         expected = {}
-        for number, (code, why) in enumerate(BROKEN_ORACLES.items()):
-            market = await another_market(blue, made.usdc, made.weth, number)
+        for number, (code, reason) in enumerate(BROKEN_ORACLES.items()):
+            market = await another_market(blue, lending_market.usdc, lending_market.weth, number)
             await market.borrow(other, ETHER // 100, 800_000 if number % 2 else 15 * USD)
             await rpc.call("anvil_setCode", [market.oracle.address, code])
-            expected[f"WETH/USDC 0x{market.id.hex()}"] = why
-        broken = await another_market(blue, await harness.token("BAD", 6), made.weth, 20)
+            expected[f"WETH/USDC 0x{market.id.hex()}"] = reason
+        broken = await another_market(blue, await harness.token("BAD", 6), lending_market.weth, 20)
         await broken.borrow(other, ETHER, 1_000 * USD)
         await rpc.call("anvil_setCode", [broken.loan.address, "0xfe"])
         expected[f"WETH/-{broken.loan.raw.hex()[:6]} 0x{broken.id.hex()}"] = "nor Uniswap prices"
 
-        worthless = await another_market(blue, made.usdc, await harness.token("JUNK", 18), 21)
+        worthless = await another_market(
+            blue, lending_market.usdc, await harness.token("JUNK", 18), 21
+        )
         for number in range(70):
-            who = f"0x{0xD0000 + number:040x}"
-            await rpc.call("anvil_setBalance", [who, hex(ETHER)])
-            await worthless.borrow(who, 100 * ETHER, 165_000 * USD)
+            borrower = f"0x{0xD0000 + number:040x}"
+            await rpc.call("anvil_setBalance", [borrower, hex(ETHER)])
+            await worthless.borrow(borrower, 100 * ETHER, 165_000 * USD)
         expected[f"sale of JUNK@{worthless.id[:4].hex()} for USDC"] = "no route"
-        unlisted = await another_market(blue, await harness.token("EURC", 6), made.weth, 22)
-        await made.dex.add_pool((unlisted.loan, made.usdc), (10**7 * USD, 10**7 * USD))
+        unlisted = await another_market(
+            blue, await harness.token("EURC", 6), lending_market.weth, 22
+        )
+        await lending_market.dex.add_pool(
+            (unlisted.loan, lending_market.usdc), (10**7 * USD, 10**7 * USD)
+        )
         await unlisted.borrow(user, 10 * ETHER, 16_500 * USD)
-        await made.fall(1_890)
+        await lending_market.fall(1_890)
         for market in (blue, worthless, unlisted):
             await market.price(ETHER, 1_890 * USD)
 
@@ -178,8 +186,8 @@ async def test_sound_markets_are_served_beside_broken_ones(anvil_binary):
             assert not status["trouble"]
             assert runner.venue.gas_units == pytest.approx(ASSUMED_GAS, rel=0.1)
             assert status["skipped"].keys() == expected.keys()
-            assert all(why in status["skipped"][name] for name, why in expected.items())
-        for token in (made.usdc, unlisted.loan):
+            assert all(reason in status["skipped"][name] for name, reason in expected.items())
+        for token in (lending_market.usdc, unlisted.loan):
             assert await token.call("balanceOf", harness.accounts[6]) > 100 * USD
 
 
@@ -193,7 +201,7 @@ async def pre_liquidation(harness, blue):
 
 async def test_only_a_borrower_who_authorized_it_is_pre_liquidated(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        lending_market, harness = keeper.made, keeper.made.harness
         blue, section = await sound_market(keeper)
         factory, contract = await pre_liquidation(harness, blue)
         users = harness.accounts[2:5]
@@ -208,11 +216,11 @@ async def test_only_a_borrower_who_authorized_it_is_pre_liquidated(anvil_binary)
             await blue.blue.tx("setAuthorization", whom, allowed, sender=user)
         async with keeper.runner(section | {"pre_liquidations": factory}) as runner:
             await keeper.mine_until(lambda: runner.status()["with_debt"] == 4)
-            await made.fall(1_870)
+            await lending_market.fall(1_870)
             await blue.price(ETHER, 1_870 * USD)
             await keeper.mine_until(lambda: bool(runner.ended))
             assert runner.ended == {"succeeded": 1}, runner.status()
             assert abs(runner.realised - runner.predicted) < runner.predicted // 50
-        held = [(await blue.blue.call("position", blue.id, user))[2] for user in users]
-        assert held[0] < held[1] == held[2] == 10 * ETHER
-        assert await made.usdc.call("balanceOf", harness.accounts[6]) > 30 * USD
+        collateral = [(await blue.blue.call("position", blue.id, user))[2] for user in users]
+        assert collateral[0] < collateral[1] == collateral[2] == 10 * ETHER
+        assert await lending_market.usdc.call("balanceOf", harness.accounts[6]) > 30 * USD

@@ -20,23 +20,23 @@ __all__ = ["anvil_binary"]
 
 
 async def borrowers(keeper, *debts):
-    made = keeper.made
-    users = made.harness.accounts[2 : 2 + len(debts)]
+    market = keeper.made
+    users = market.harness.accounts[2 : 2 + len(debts)]
     for user, debt in zip(users, debts, strict=True):
-        await made.aave.borrow(user, made.weth, 10 * ETHER, made.usdc, debt * USD)
-    await made.usdc.tx("mint", made.harness.deployer, 10**6 * USD)
-    await made.usdc.tx("approve", made.aave.pool.address, MAX_UINT)
+        await market.aave.borrow(user, market.weth, 10 * ETHER, market.usdc, debt * USD)
+    await market.usdc.tx("mint", market.harness.deployer, 10**6 * USD)
+    await market.usdc.tx("approve", market.aave.pool.address, MAX_UINT)
     await keeper.helper()
     return users
 
 
-def rival(made, user, amount=7_000 * USD):
-    return "liquidationCall", made.weth.address, made.usdc.address, user, amount, False
+def rival(market, user, amount=7_000 * USD):
+    return "liquidationCall", market.weth.address, market.usdc.address, user, amount, False
 
 
 async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, anvil = keeper.made, keeper.made.harness.anvil
+        market, anvil = keeper.made, keeper.made.harness.anvil
         lost, second = await borrowers(keeper, 15_900, 15_000)
         relay = PrivateRelay(anvil.rpc)
 
@@ -47,38 +47,38 @@ async def test_a_lost_race_through_a_relay_does_not_stop_the_next_liquidation(an
         async with serve(relay) as url:
             keeper.chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20, send=[url])
             try:
-                await made.fall(1_890)
+                await market.fall(1_890)
                 async with keeper.runner(keeper.section()) as runner:
                     await keeper.mine_until(lambda: bool(relay.held))
-                    await made.fall(1_790)
+                    await market.fall(1_790)
                     await keeper.mine_until(lambda: len(relay.held) == 2 or bool(runner.ended))
-                    await made.aave.pool.tx(*rival(made, lost, MAX_UINT))
+                    await market.aave.pool.tx(*rival(market, lost, MAX_UINT))
                     await keeper.mine_until(lambda: bool(runner.ended["succeeded"]), mine)
-                    assert await made.aave.health(second) > ETHER
+                    assert await market.aave.health(second) > ETHER
             finally:
                 await keeper.chain.aclose()
 
 
 async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
+        market, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
         slow, guarded, sniped = await borrowers(keeper, 15_900, 15_900, 15_000)
         keeper.guarded = {bytes.fromhex(guarded[2:])}
         async with keeper.runner(keeper.section(), Mode.SHADOW, store) as runner:
             await keeper.mine_until(lambda: runner.status()["with_debt"] == 3)
-            await made.fall(1_890)
+            await market.fall(1_890)
             await keeper.mine_until(lambda: bool(runner.ended))
             await anvil.mine(2)
             for user in (slow, guarded):
-                await made.aave.pool.tx(*rival(made, user))
-            await made.dex.move(made.weth, made.usdc, (ETHER, 1_790 * USD))
+                await market.aave.pool.tx(*rival(market, user))
+            await market.dex.move(market.weth, market.usdc, (ETHER, 1_790 * USD))
             await anvil.rpc.call("evm_setAutomine", [False])
             for to, call in (
-                (made.feed, ("set_answer", 1_790 * 10**8)),
-                (made.aave.pool, rival(made, sniped)),
+                (market.feed, ("set_answer", 1_790 * 10**8)),
+                (market.aave.pool, rival(market, sniped)),
             ):
                 sent = {
-                    "from": made.harness.deployer,
+                    "from": market.harness.deployer,
                     "to": to.address,
                     "data": to.data(*call),
                     "gas": hex(10**6),
@@ -97,13 +97,13 @@ async def test_the_scoreboard_compares_real_liquidations_with_decisions(anvil_bi
 
 async def test_a_new_candidate_takes_one_read_and_is_confirmed_afterwards(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
-        made, chain, venue = keeper.made, keeper.chain, await keeper.venue()
+        market, chain, venue = keeper.made, keeper.chain, await keeper.venue()
         taken, open_ = await borrowers(keeper, 15_900, 15_800)
         head = await chain.head()
         await venue.view([bytes.fromhex(user[2:]) for user in (taken, open_)], head)
         await venue.maintain(head)
-        await made.fall(1_890)
-        await made.aave.pool.tx(*rival(made, taken))  # the book has not seen this yet
+        await market.fall(1_890)
+        await market.aave.pool.tx(*rival(market, taken))  # the book has not seen this yet
         head, calls, requests = await chain.head(), chain.calls, []
 
         async def counted(reads, at):

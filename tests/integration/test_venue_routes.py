@@ -122,16 +122,16 @@ def swap_api(share, usdc, keeper):
 async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeypatch):
     monkeypatch.setenv("ZEROX_API_KEY", "secret")
     async with keeper_at(anvil_binary) as keeper:
-        made, harness = keeper.made, keeper.made.harness
+        market, harness = keeper.made, keeper.made.harness
         shares = [
-            await harness.deploy(*compiled(SHARE), made.weth.address, kind) for kind in range(3)
+            await harness.deploy(*compiled(SHARE), market.weth.address, kind) for kind in range(3)
         ]
         for share, user in zip(shares, harness.accounts[2:], strict=False):
-            await made.aave.list_reserve(share, made.feed, (8_000, 8_300, 10_500))
-            await made.aave.borrow(user, share, 10 * ETHER, made.usdc, 15_900 * USD)
-        await made.fall(1_890)
-        assert await made.feed.call("latestAnswer") == 1_890 * E8
-        monkeypatch.setattr(zerox, "request", swap_api(shares[2], made.usdc, keeper.address))
+            await market.aave.list_reserve(share, market.feed, (8_000, 8_300, 10_500))
+            await market.aave.borrow(user, share, 10 * ETHER, market.usdc, 15_900 * USD)
+        await market.fall(1_890)
+        assert await market.feed.call("latestAnswer") == 1_890 * E8
+        monkeypatch.setattr(zerox, "request", swap_api(shares[2], market.usdc, keeper.address))
         section = keeper.section(routes={"zerox": {"url": "http://127.0.0.1:9"}})
         async with keeper.runner(section, Mode.SHADOW) as runner:  # before the helper is deployed
             await keeper.mine_until(lambda: runner.ended["recorded"] == 3)
@@ -142,6 +142,6 @@ async def test_each_kind_of_route_sells_in_one_transaction(anvil_binary, monkeyp
             await keeper.mine_until(lambda: runner.ended.total() >= 3)
             assert runner.ended == {"succeeded": 3}, runner.status()
             assert abs(runner.realised - expected) < expected // 20
-        assert await made.usdc.call("balanceOf", harness.accounts[6]) > 400 * USD
+        assert await market.usdc.call("balanceOf", harness.accounts[6]) > 400 * USD
         for user in harness.accounts[2:5]:
-            assert await made.aave.health(user) > ETHER
+            assert await market.aave.health(user) > ETHER

@@ -76,60 +76,60 @@ async def spark(binary: Path) -> AsyncIterator[Keeper]:
         await dex.add_pool((tokens["wstETH"], tokens["WETH"]), (50_000 * ETHER, 60_000 * ETHER))
         await dex.add_pool((tokens["USDC"], tokens["WETH"]), (20_000_000 * USD, 10_000 * ETHER))
         chain = EvmChain(CHAIN, [anvil.url], DepthFinality(1), attempt_s=20)
-        made: Any = SimpleNamespace(harness=plain, aave=aave, dex=dex, tokens=tokens)
-        made.weth, made.usdc = tokens["WETH"], tokens["USDC"]
+        market: Any = SimpleNamespace(harness=plain, aave=aave, dex=dex, tokens=tokens)
+        market.weth, market.usdc = tokens["WETH"], tokens["USDC"]
         try:
-            yield Keeper(made, chain, bytes.fromhex(harness.accounts[ME][2:]), anvil.key(ME))
+            yield Keeper(market, chain, bytes.fromhex(harness.accounts[ME][2:]), anvil.key(ME))
         finally:
             await chain.aclose()
 
 
 async def loop(keeper: Keeper) -> str:
     """Let somebody borrow ether on staked ether, in their eMode, at a health of 1.02."""
-    made: Any = keeper.made
-    pool, held, who = made.aave.pool, made.tokens["wstETH"], made.harness.accounts[OWNER]
-    await held.tx("mint", who, 100 * ETHER)
-    await held.tx("approve", pool.address, MAX_UINT, sender=who)
-    await pool.tx("supply", held.address, 100 * ETHER, who, 0, sender=who)
-    await pool.tx("setUserEMode", 1, sender=who)
+    market: Any = keeper.made
+    pool, held, borrower = market.aave.pool, market.tokens["wstETH"], market.harness.accounts[OWNER]
+    await held.tx("mint", borrower, 100 * ETHER)
+    await held.tx("approve", pool.address, MAX_UINT, sender=borrower)
+    await pool.tx("supply", held.address, 100 * ETHER, borrower, 0, sender=borrower)
+    await pool.tx("setUserEMode", 1, sender=borrower)
     owed = 10_794 * ETHER // 100
-    await pool.tx("borrow", made.tokens["WETH"].address, owed, 2, 0, who, sender=who)
-    return str(who)
+    await pool.tx("borrow", market.tokens["WETH"].address, owed, 2, 0, borrower, sender=borrower)
+    return str(borrower)
 
 
 async def fall(keeper: Keeper, percent: int) -> None:
     """Let staked ether lose against ether."""
-    made: Any = keeper.made
+    market: Any = keeper.made
     price = 2_400 * (100 - percent) // 100
-    await made.tokens["wstETH feed"].tx("set_answer", price * E8)
-    await made.dex.move(made.tokens["wstETH"], made.tokens["WETH"], (2_000, price))
+    await market.tokens["wstETH feed"].tx("set_answer", price * E8)
+    await market.dex.move(market.tokens["wstETH"], market.tokens["WETH"], (2_000, price))
 
 
 async def share_of(keeper: Keeper, token: Any) -> Contract:
     """Return the aToken of a reserve."""
-    made: Any = keeper.made
-    where = (await made.aave.pool.call("getReserveData", token.address))[8]
+    market: Any = keeper.made
+    where = (await market.aave.pool.call("getReserveData", token.address))[8]
     path = "artifacts/contracts/protocol/tokenization/AToken.sol/AToken.json"
-    return EvmHarness(made.harness.anvil).at(AAVE, path, where)
+    return EvmHarness(market.harness.anvil).at(AAVE, path, where)
 
 
 async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_path: Path) -> None:
     async with spark(anvil_binary) as keeper, trio.open_nursery() as nursery:
-        made: Any = keeper.made
-        staked, ether, harness = made.tokens["wstETH"], made.tokens["WETH"], made.harness
-        who = await loop(keeper)
-        made.aave.a_token = partial(share_of, keeper)
+        market: Any = keeper.made
+        staked, ether, harness = market.tokens["wstETH"], market.tokens["WETH"], market.harness
+        borrower = await loop(keeper)
+        market.aave.a_token = partial(share_of, keeper)
         await ether.tx("mint", harness.accounts[KEEPER], ETHER)
         book = GuardStore(store := Store(tmp_path / "keeper.db"))
         guarded = GuardedAccount(
-            bytes.fromhex(who[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
+            bytes.fromhex(borrower[2:]), "aave", GuardSettings(1_005_000, 1_030_000, 10**12)
         )
         book.save_account(guarded)
-        unwind = await harness.deploy_own("Unwind", made.aave.pool.address)
+        unwind = await harness.deploy_own("Unwind", market.aave.pool.address)
         wanted = {"collateral": staked.raw, "debt": ether.raw}
-        order = order_of(made, OWNER, **wanted)
-        book.save_order(guarded, await signed_by(made, OWNER, order, unwind, staked))
-        guard, executor, chains = guard_of(made, {}, (), book, store)
+        order = order_of(market, OWNER, **wanted)
+        book.save_order(guarded, await signed_by(market, OWNER, order, unwind, staked))
+        guard, executor, chains = guard_of(market, {}, (), book, store)
         found = (await inspected(guard)).state
         assert found.collaterals[0].threshold_ppm == 930_000, "that of its eMode"
         assert found.penalty_ppm == 10_000
@@ -140,18 +140,18 @@ async def test_the_guard_repays_and_unwinds_on_spark(anvil_binary: Path, tmp_pat
         first, second = (await until(book, 2))[:2]
         assert (first.method, first.state) == (RescueMethod.REPAY, RescueState.DONE), first
         assert (second.method, second.state) == (RescueMethod.UNWIND, RescueState.DONE), second
-        assert (await made.aave.pool.call("getUserAccountData", who))[5] > 1.025 * ETHER
+        assert (await market.aave.pool.call("getUserAccountData", borrower))[5] > 1.025 * ETHER
         nursery.cancel_scope.cancel()
     await closed(chains)
 
 
 async def test_spark_is_liquidated_by_the_rules_of_aave_v3_0(anvil_binary: Path) -> None:
     async with spark(anvil_binary) as keeper:
-        made: Any = keeper.made
+        market: Any = keeper.made
         await keeper.helper()
-        who = await loop(keeper)
+        borrower = await loop(keeper)
         await fall(keeper, 4)
-        row = keeper.section(tokens={"WETH": made.tokens["WETH"].address}, first_block=0)
+        row = keeper.section(tokens={"WETH": market.tokens["WETH"].address}, first_block=0)
         assert row.keys() | {"morpho"} == known_deployments()["aave_v3@spark"].keys() | {"kind"}
         async with keeper.runner(row) as runner:
             await keeper.mine_until(lambda: bool(runner.ended))
@@ -160,4 +160,4 @@ async def test_spark_is_liquidated_by_the_rules_of_aave_v3_0(anvil_binary: Path)
             assert abs(runner.realised - runner.predicted) * 100 <= runner.predicted, (
                 runner.status()
             )
-        assert (await made.aave.pool.call("getUserAccountData", who))[5] > ETHER
+        assert (await market.aave.pool.call("getUserAccountData", borrower))[5] > ETHER

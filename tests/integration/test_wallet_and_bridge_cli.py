@@ -113,10 +113,10 @@ async def test_usdc_is_bridged_withdrawn_and_its_key_exported(
         assert "has 1000 USDC there, not 2000" in await run(*test, "--amount", "2,000")
         assert await usdc[ARBITRUM].call("balanceOf", guard) == 1_000 * USD
 
-        attest, circle._attest = circle._attest, (held := []).extend
+        attest, circle._attest = circle._attest, (delayed := []).extend
         assert "has not arrived after 1 s" in await run(*test, "--timeout", "1")
         circle._attest = attest
-        attest(held)
+        attest(delayed)
         assert (await run(*test, "--json"))["amount"] == "1"
         assert await usdc[ARBITRUM].call("balanceOf", guard) == 999 * USD, "it was sent once"
         assert await usdc[BASE].call("balanceOf", guard) == USD - 100

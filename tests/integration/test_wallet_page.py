@@ -27,12 +27,12 @@ window.ethereum = { request: async ({ method, params }) => {
 def test_the_command_receives_the_wallets_signature(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    typed, port, found = typed_data(CLAIM, SECRET), free_port(), list[bytes]()
+    typed, port, signatures = typed_data(CLAIM, SECRET), free_port(), list[bytes]()
     message = encode_typed_data(full_message=typed)
     signature = bytes(Account.sign_message(message, trader(3).secret).signature)
     opened = threading.Event()
     monkeypatch.setattr(wallet.webbrowser, "open", lambda _: opened.set())
-    asking = threading.Thread(target=lambda: found.append(wallet.sign_in_browser(typed, port)))
+    asking = threading.Thread(target=lambda: signatures.append(wallet.sign_in_browser(typed, port)))
     with chromium(tmp_path) as browser:
         asking.start()
         assert opened.wait(20)
@@ -48,4 +48,4 @@ def test_the_command_receives_the_wallets_signature(
         browser.wait("return document.querySelector('#say').innerText.startsWith('Signed')")
         assert browser.run("return window.asked") == typed
         asking.join(20)
-    assert found == [signature]
+    assert signatures == [signature]

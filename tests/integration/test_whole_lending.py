@@ -24,7 +24,7 @@ async def test_a_lender_earns_what_a_trader_loses(anvil_binary: Path) -> None:
     async with two_chains(anvil_binary, 4) as net:
         lena, alice = (net.indexes[VENUE].anvil.key(at) for at in (6, 5))
         lender, trader = (
-            net.network.account(net.wallet(VENUE, one).address) for one in (lena, alice)
+            net.network.account(net.wallet(VENUE, secret).address) for secret in (lena, alice)
         )
         await net.deposit(HUB, lender, LENT)
         await net.deposit(HUB, trader, 1_000 * USD)

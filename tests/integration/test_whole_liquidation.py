@@ -76,7 +76,7 @@ async def test_the_winner_liquidates_and_is_paid_on_the_other_chain(
         award = await awarded(net, alice)
         ranks = award.fields[6]
         assert isinstance(ranks, tuple)
-        best = [one.address for one in reversed(net.keepers)]
+        best = [keeper.address for keeper in reversed(net.keepers)]
         assert list(ranks) == best[: net.parameters.competition.ranks]
         size, price, start = ints(award.fields[4], award.fields[5], award.fields[7])
         await net.wait_for(VENUE, start)
@@ -85,10 +85,10 @@ async def test_the_winner_liquidates_and_is_paid_on_the_other_chain(
         done = await net.execute(award, ranks[0])
         with pytest.raises(LocalError, match="reverted"):
             await net.execute(award, ranks[0])
-        purse = net.network.account(ranks[0])
+        keeper_account = net.network.account(ranks[0])
         pot = await net.ask(VENUE, "Perps", "pot")
         assert await net.ask(VENUE, "Perps", "realised", pot) == price
-        bonus = price + await net.ask(VENUE, "Perps", "realised", purse)
+        bonus = price + await net.ask(VENUE, "Perps", "realised", keeper_account)
         snapshot = await net.view()
         assert net.competition.awards == ()
         assert snapshot.margins[alice].healthy
@@ -96,13 +96,13 @@ async def test_the_winner_liquidates_and_is_paid_on_the_other_chain(
         assert left.size == SIZE - size
         before = await balance(net, alice)
         await net.settle()
-        assert await balance(net, purse) == bonus - price
+        assert await balance(net, keeper_account) == bonus - price
         assert await balance(net, alice) < before
         assert net.competition.missed == ()
-        await told(net, done.transaction, done.gas_used)
+        await check_reported_gas(net, done.transaction, done.gas_used)
 
 
-async def told(net: TwoChains, transaction: str, gas_used: int) -> None:
+async def check_reported_gas(net: TwoChains, transaction: str, gas_used: int) -> None:
     """Check what the event says the winner's transaction cost, for its refund."""
     rpc = net.indexes[VENUE].anvil.rpc
     receipt = await rpc.call("eth_getTransactionReceipt", [transaction])
@@ -137,20 +137,26 @@ async def test_an_absent_winner_pays_half_to_its_substitute(anvil_binary: Path) 
         assert int(await rpc.call("eth_getBalance", ["0x" + payee.hex(), "latest"]), 16) == (
             lock // 2
         )
-        held = await rpc.call("eth_getBalance", ["0x" + net.contract(HUB, "Bonds").hex(), "latest"])
-        assert int(held, 16) == 4 * BOND - lock // 2
+        balance = await rpc.call(
+            "eth_getBalance", ["0x" + net.contract(HUB, "Bonds").hex(), "latest"]
+        )
+        assert int(balance, 16) == 4 * BOND - lock // 2
         await net.view()
         assert net.competition.in_flight == ()
-        assert [(one.keeper, one.count) for one in net.competition.missed] == [(ranks[0], 1)]
+        assert [(keeper.keeper, keeper.count) for keeper in net.competition.missed] == [
+            (ranks[0], 1)
+        ]
 
 
 async def test_with_all_keepers_gone_an_ordinary_account_liquidates(anvil_binary: Path) -> None:
     async with opened(anvil_binary, 4) as (net, alice):
         passer_by = net.indexes[VENUE].anvil.key(7)
-        purse = net.network.account(net.wallet(VENUE, passer_by).address)
+        keeper_account = net.network.account(net.wallet(VENUE, passer_by).address)
         perps = net.contract(VENUE, "Perps")
         flag = BatchCall(perps, encode_call("Perps", "flag", alice), gas=500_000)
-        take = BatchCall(perps, encode_call("Perps", "liquidate_public", alice, ETH, SIZE, purse))
+        take = BatchCall(
+            perps, encode_call("Perps", "liquidate_public", alice, ETH, SIZE, keeper_account)
+        )
         with pytest.raises(LocalError, match="reverted"):  # within its credit
             await net.send(VENUE, passer_by, flag)
         await net.set_price(FALLEN)
@@ -166,7 +172,7 @@ async def test_with_all_keepers_gone_an_ordinary_account_liquidates(anvil_binary
         await net.send(VENUE, passer_by, take)
         size, _, _ = await net.ask(VENUE, "Perps", "position", alice, ETH)
         assert size == 0
-        assert await net.ask(VENUE, "Perps", "realised", purse) > 0
+        assert await net.ask(VENUE, "Perps", "realised", keeper_account) > 0
 
 
 async def test_a_false_head_of_the_venue_takes_the_bond_on_the_hub(anvil_binary: Path) -> None:

@@ -1,1 +1,1 @@
-"""A package of its own, so that its arena ends with it and not with the whole run."""
+"""A separate package, so that its test bed stops after these tests and not after the whole run."""

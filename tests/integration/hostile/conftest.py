@@ -1,4 +1,4 @@
-"""One arena for all hostile tests: starting two processes costs more than most attacks."""
+"""One test bed for all hostile tests: starting its processes costs more than most attacks."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""A message in another keeper's name: the signature is the forger's, so is the blame."""
+"""A message in another keeper's name penalises the peer that signed it."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""Garbage on every road: the stream dies, the third one takes the connection with it."""
+"""Malformed data closes its stream on every protocol, and a third offence closes the connection."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""A valid signature of somebody who has no say, on the gossip and on the consensus road."""
+"""Validly signed gossip and consensus messages from a non-member are refused."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""Frames larger than their road allows: refused by their length, before a byte of them is held."""
+"""A frame above its protocol's size limit is refused by its length, before it is buffered."""
 
 import pytest
 import trio

@@ -1,4 +1,4 @@
-"""The same signed message again and again: seen once, then counted as what it is, a flood."""
+"""A replayed signed message is accepted once, and its copies count as a flood."""
 
 import pytest
 import trio

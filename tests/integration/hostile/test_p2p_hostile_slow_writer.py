@@ -1,4 +1,4 @@
-"""A peer that writes a byte now and then: it holds one stream of its own and nothing of ours."""
+"""A peer that writes one byte at a time blocks only its own stream."""
 
 import pytest
 import trio
@@ -12,8 +12,8 @@ pytestmark = pytest.mark.libp2p
 
 async def drip(attacker: Attacker) -> None:
     streams = [
-        await attacker.stream(road)
-        for road in (StreamProtocol.CONSENSUS, StreamProtocol.PEERS, MESHSUB)
+        await attacker.stream(protocol)
+        for protocol in (StreamProtocol.CONSENSUS, StreamProtocol.PEERS, MESHSUB)
     ]
     for _ in range(100):
         for stream in streams:

@@ -1,4 +1,4 @@
-"""Thousands of topics: only ours exist, and whoever insists is cut off."""
+"""A peer that subscribes or publishes to thousands of unknown topics is disconnected."""
 
 import pytest
 import trio

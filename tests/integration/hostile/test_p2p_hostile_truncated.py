@@ -1,5 +1,6 @@
-"""Frames that stop in the middle: an end inside a frame is the network's fault and costs nothing,
-but a stream of nothing else must not cost us anything either.
+"""Truncated frames do not harm honest traffic.
+
+They carry no penalty, because the network can cause them.
 """
 
 import pytest

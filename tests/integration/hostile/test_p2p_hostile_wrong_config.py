@@ -1,4 +1,4 @@
-"""A member that speaks of another network or epoch: named, and cut off if it does not stop."""
+"""A member that keeps sending another configuration's messages is reported and disconnected."""
 
 import itertools
 
