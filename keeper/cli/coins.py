@@ -88,7 +88,7 @@ def register(
 ) -> None:
     """Register an account's exit key. The first key is permanent."""
     try:
-        raw = bytes.fromhex(public.strip().removeprefix("0x"))
+        raw = bytes.fromhex(public.strip().lower().removeprefix("0x"))
     except ValueError:
         raw = b""
     raw = raw[1:] if len(raw) == 33 else raw
@@ -198,7 +198,9 @@ def exit_(
         exit_path = parse_descriptor(line)
         secret = read_secret(key_file)
         rules = next(
-            network for network in NETWORKS.values() if to.lower().startswith(network.prefix + "1")
+            network
+            for network in NETWORKS.values()
+            if to.strip().lower().startswith(network.prefix + "1")
         )
     except StopIteration:
         raise ConfigError(f"{to!r} is not an address of a known chain", where="TO") from None

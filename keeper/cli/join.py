@@ -66,7 +66,10 @@ def join(
         Path | None, typer.Option("--home", help="Home of the keeper that joins a network.")
     ] = None,
     rpc: Annotated[
-        list[str] | None, typer.Option(help="CHAIN=URL of a chain that the home does not name.")
+        list[str] | None,
+        typer.Option(
+            help="CHAIN=URL of a chain that the home does not name, or in place of a devnet's."
+        ),
     ] = None,
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
     address: Address = "",
@@ -133,11 +136,17 @@ def join(
     running = control.read(folder)
     running.require_network()
     home = folder / name
-    if not (home / "keeper.toml").exists():
+    chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
+    if (home / "keeper.toml").exists():
+        if chains or peers or address:
+            _check_repeated_options(home, chains, peers, address, p2p_port)
+    else:
         port_given = (
             getattr(context.get_parameter_source("p2p_port"), "name", "DEFAULT") != "DEFAULT"
         )
-        _create_devnet_home(running, home, p2p_port if port_given else free_port())
+        _create_devnet_home(
+            running, home, p2p_port if port_given else free_port(), chains, peers, address
+        )
     for policy_name in policy or ():
         _set_live(home, policy_name)
     if not has_bond(home):  # an earlier attempt may have stopped before bonding
@@ -229,18 +238,35 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
         fund_senders(home, gas)
 
 
-def _create_devnet_home(running: control.Control, home: Path, p2p_port: int) -> None:
+def _create_devnet_home(
+    running: control.Control,
+    home: Path,
+    p2p_port: int,
+    endpoints: Mapping[ChainId, tuple[str, ...]],
+    bootstrap: tuple[str, ...],
+    address: str,
+) -> None:
+    """Create a home. The given endpoints and bootstrap peers replace the devnet's own."""
+    defaults: dict[ChainId, tuple[str, ...]] = {
+        ChainId(int(chain)): (url,) for chain, url in running.chains.items()
+    } | ({CHAIN: running.coins} if running.coins else {})
+    if unknown := sorted(endpoints.keys() - defaults.keys()):
+        raise ConfigError(
+            f"this devnet has no chain {unknown[0]}",
+            where="--rpc",
+            remedy=f"its chains are {', '.join(map(str, defaults))}",
+        )
     bridges = running.folder / playground.BRIDGES
     home_folder.create(
         home,
         running.folder / "network.json",
-        {ChainId(int(chain)): (url,) for chain, url in running.chains.items()}
-        | ({CHAIN: running.coins} if running.coins else {}),
+        {**defaults, **endpoints},
         PASSWORD,
         mode="live",
         p2p_port=p2p_port,
         http_port=free_port(),
-        bootstrap=(running.keepers[0]["address"],),
+        bootstrap=bootstrap or (running.keepers[0]["address"],),
+        address=address,
         password_file=running.folder / "password",
         work=TEST_KDF_COST,
         sections=bridges.read_text() if bridges.exists() else "",

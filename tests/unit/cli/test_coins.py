@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 from keeper.chain.bitcoin.encoding import address, locking_script, pay_to_taproot
 from keeper.chain.bitcoin.exit import parse_descriptor
 from keeper.chain.bitcoin.networks import NETWORKS
+from keeper.chain.bitcoin.vault import EXIT_AFTER
 from keeper.chain.index.table import EMPTY_TABLE
 from keeper.cli import coins
 from keeper.common.errors import ConfigError
@@ -132,3 +133,25 @@ def test_an_amount_above_the_balance_is_refused(sent, monkeypatch) -> None:
         coins.ask("50000000", _payee(), Path("eth.key"))
     coins.ask("6", _payee(), Path("eth.key"))
     assert len(sent) == 1
+
+
+def test_a_public_key_is_read_in_any_case_and_with_spaces(sent) -> None:
+    key = PrivateKey(b"\x07" * 32).public_key.format()
+    for text in (f" 0X{key[1:].hex().upper()} ", f"0x{key.hex()}\n", key[1:].hex()):
+        coins.register(text, Path("eth.key"))
+    assert [amount for _, amount, _ in sent] == [int.from_bytes(key[1:], "big")] * 3
+
+
+def test_an_exit_reads_its_arguments_in_upper_case_and_with_spaces(tmp_path, monkeypatch) -> None:
+    asked = []
+
+    async def record(exit_path, secret, to, *options):
+        asked.append((exit_path.owner, secret, to))
+        return {}
+
+    monkeypatch.setattr(coins, "_exit", record)
+    owner, file = PrivateKey(b"\xab" * 32).public_key.format()[1:], tmp_path / "exit.key"
+    file.write_text(" 0X" + "AB" * 32)
+    line = f" tr({owner.hex()},and_v(v:pk({owner.hex()}),older({EXIT_AFTER}))) ".upper()
+    coins.exit_(line, f" {_payee().upper()} ", file, "http://127.0.0.1:1", as_json=True)
+    assert asked == [(owner, b"\xab" * 32, b"\x00\x14" + b"\x99" * 20)]

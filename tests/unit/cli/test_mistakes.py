@@ -288,7 +288,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
     monkeypatch.setattr(
         join,
         "_create_devnet_home",
-        lambda _, home, port: (home.mkdir(), (home / "keeper.toml").touch()),
+        lambda _, home, *options: (home.mkdir(), (home / "keeper.toml").touch()),
     )
     monkeypatch.setattr(join, "has_bond", lambda _: bonded.pop(0))
     monkeypatch.setattr(join, "load", lambda *_: keys)
