@@ -4,13 +4,18 @@ This is a check of `keeper doctor`. The pin is the hash that network.json gives 
 """
 
 from collections.abc import Sequence
+from functools import partial
+from typing import Any
 
 from keeper.chain.bitcoin.client import network_of
 from keeper.chain.bitcoin.daemons import checked_pin
+from keeper.chain.bitcoin.retry import with_retries
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Finding, RpcCall, failure, ok, warning
 from keeper.settings.network import ChainSpec
+
+_OVERLOADED = "check the daemon's load and any proxy in front of it, or raise its rpcworkqueue"
 
 
 async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> list[Finding]:
@@ -23,16 +28,20 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
     network, findings = network_of(chain), []
     for index, url in enumerate(urls):
         check, name = f"chain_{chain.id}_daemon_{index}", redact_url(url)
+        faults: list[RemoteFault] = []
+        read = partial(_read, rpc, url, faults)
         try:
-            genesis_hash = await rpc(url, "getblockhash", (0,))
-            state = await rpc(url, "getblockchaininfo", ())
+            genesis_hash = await read("getblockhash", 0)
+            state = await read("getblockchaininfo")
             behind = state["headers"] - state["blocks"]
             pruned_below = state.get("pruneheight", 0) if state.get("pruned") else None
             start = pin
             if pin and state["blocks"] >= chain.start_block:
-                start = await rpc(url, "getblockhash", (chain.start_block,))
+                start = await read("getblockhash", chain.start_block)
         except (RemoteFault, KeyError, TypeError) as error:
             remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
+            if "HTTP status 503" in str(error):
+                remedy = _OVERLOADED
             findings.append(failure(check, f"{name} does not answer as a daemon: {error}", remedy))
             continue
         if genesis_hash != network.genesis_id[::-1].hex():
@@ -59,6 +68,26 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
                 )
                 grade = failure
             findings.append(grade(check, text, "run the daemon with prune=0"))
+        elif faults:
+            text = (
+                f"{name} is at block {state['blocks']}, but answered only on a retry: {faults[-1]}"
+            )
+            findings.append(warning(check, text, _OVERLOADED))
         else:
             findings.append(ok(check, f"{name}: {network.name}, block {state['blocks']}"))
     return findings
+
+
+async def _read(
+    rpc: RpcCall, url: str, faults: list[RemoteFault], method: str, *params: int
+) -> Any:
+    """Call a method with the keeper's own retries, and append each failed attempt to `faults`."""
+
+    async def attempt() -> Any:
+        try:
+            return await rpc(url, method, params)
+        except RemoteFault as fault:
+            faults.append(fault)
+            raise
+
+    return await with_retries(attempt)

@@ -62,3 +62,18 @@ async def test_the_start_block_and_its_pin_are_checked(start, pin, grade, said) 
     )
     assert found.grade is grade
     assert said in found.message
+
+
+@pytest.mark.parametrize(("failures", "grade"), [(1, Grade.WARNING), (9, Grade.FAILURE)])
+async def test_a_busy_daemon_is_asked_again(failures, grade, autojump_clock) -> None:
+    busy = [RemoteFault("daemon", Reason.ENDPOINT_DOWN, "HTTP status 503")] * failures
+
+    async def ask(url, method, params):
+        if busy:
+            raise busy.pop()
+        return FIRST if method == "getblockhash" else SYNCED
+
+    (found,) = await check_daemons(SPEC, ["http://127.0.0.1:1"], ask)
+    assert found.grade is grade
+    assert "503" in found.message
+    assert "rpcworkqueue" in found.remedy
