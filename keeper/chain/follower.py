@@ -24,7 +24,7 @@ from typing import Protocol
 import trio
 
 from keeper.chain.finality import DepthFinality, FinalityRule, LightClientFinality, Tag
-from keeper.chain.port import BlockRef, Emit, Header, Level, Stalled, Unfinal
+from keeper.chain.port import BlockRef, Emit, Header, Level, Resumed, Stalled, Unfinal
 from keeper.chain.tracker import RETAINED_HEADERS, Event, NeedsParent, Tracker
 from keeper.common.errors import RemoteFault
 from keeper.common.units import ChainId
@@ -157,14 +157,15 @@ class ChainFollower:
     async def run(self, emit: Emit) -> None:
         """Follow until cancelled; return only after a DeepReorg beyond the window."""
         self._new_block_at = self._empty_poll_at = self._block_earliest_at = trio.current_time()
-        stalled, reason, failing_since = False, "", math.inf
+        reason, failing_since = "", math.inf
+        reported = ""  # the kind of stall that the last event described
         while True:
             self._poked, began = trio.Event(), trio.current_time()
             try:
                 before = self.tracker.head
                 if await self._step(emit):
                     self._record_block_time(before)
-                    stalled = False
+                    reported = ""
                 else:
                     self._empty_poll_at = began
                 if self.tracker.head is None:
@@ -176,9 +177,12 @@ class ChainFollower:
             idle_s = trio.current_time() - self._new_block_at
             halted = idle_s >= max(self._stall_s, 5 * self.block_s)
             unanswered = trio.current_time() - failing_since >= UNANSWERED_S
-            if (halted or unanswered) and not stalled:
-                stalled = True
-                await emit(Stalled(self._chain, int(idle_s), reason))
+            stall = "unanswered" if unanswered else "halted" if halted else ""
+            if stall != reported:
+                reported = stall
+                await emit(
+                    Stalled(self._chain, int(idle_s), reason) if stall else Resumed(self._chain)
+                )
             if self.sample_s and failing_since == math.inf:
                 await trio.sleep(self.sample_s)
                 continue
@@ -325,7 +329,8 @@ class ChainFollower:
                 lag_s / _FINAL_READS_PER_LAG if isinstance(self._finality, Tag) else 0
             )
             reason = f"the newest final block is {lag} s older than the head"
-            if lag < MAX_FINALITY_LAG_S:
+            # Finality by depth cannot stall on its own, and six Bitcoin blocks often take an hour.
+            if lag < MAX_FINALITY_LAG_S or isinstance(self._finality, DepthFinality):
                 self._finality_stalled_at = None
                 return
         if self._finality_stalled_at is None:

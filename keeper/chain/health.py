@@ -12,6 +12,7 @@ from keeper.chain.port import (
     ChainEvent,
     DeepReorg,
     FinalizedBlock,
+    Resumed,
     Retract,
     Stalled,
     Unfinal,
@@ -28,7 +29,7 @@ class ChainHealth:
 
     Args:
         chain: the chain's client.
-        heard: called after each event has been applied.
+        on_event: called after each event has been applied.
     """
 
     def __init__(self, chain: Chain, on_event: Callable[[ChainEvent], None]) -> None:
@@ -38,8 +39,23 @@ class ChainHealth:
         self.time = 0
         """The chain's clock: unix seconds of the newest block seen."""
         self.final: BlockRef | None = None
-        self.stall_error, self.finality_error = "", ""
-        """Why the chain cannot be followed, and why its finality has stalled; or empty strings."""
+        self.finality_error = ""
+        """Why finality has stalled, or an empty string."""
+        self._stall_cause = ""
+        self._last_block_at: float | None = None
+        """The time of the newest block's arrival, while the chain is stalled."""
+
+    @property
+    def stall_error(self) -> str:
+        """Why the chain cannot be followed, or an empty string."""
+        if self._last_block_at is None:
+            return self._stall_cause
+        seconds = int(trio.current_time() - self._last_block_at)
+        return f"no new block for {seconds} s: {self._stall_cause}"
+
+    @stall_error.setter
+    def stall_error(self, error: str) -> None:
+        self._stall_cause, self._last_block_at = error, None
 
     async def run(self) -> None:
         """Follow the chain until cancelled."""
@@ -57,8 +73,11 @@ class ChainHealth:
                 self.finality_error = f"nothing becomes final: {reason}"
                 log.warning("nothing_final", chain=self.chain.id, why=reason)
             case Stalled(_, seconds, reason):
-                self.stall_error = f"no new block for {seconds} s: {reason}"
+                self._stall_cause, self._last_block_at = reason, trio.current_time() - seconds
                 log.warning("chain_stalled", chain=self.chain.id, seconds=seconds, why=reason)
+            case Resumed():
+                if self._last_block_at is not None:  # an error of another kind stays
+                    self.stall_error = ""
             case DeepReorg(ref):
                 self.stall_error = f"reorg below finality at {ref}"
                 log.error("deep_reorg", chain=self.chain.id, block=ref.number)

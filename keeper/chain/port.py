@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 
 
@@ -185,6 +187,13 @@ class Stalled:
 
 
 @dataclass(frozen=True, slots=True)
+class Resumed:
+    """The endpoints respond again after `Stalled`, and the next block is not overdue."""
+
+    chain: ChainId
+
+
+@dataclass(frozen=True, slots=True)
 class Unfinal:
     """New blocks arrive but none becomes final. Emitted once, until finality resumes."""
 
@@ -205,8 +214,22 @@ class DeepReorg:
     tracked: bool
 
 
-ChainEvent = Advance | Retract | FinalizedBlock | Stalled | Unfinal | DeepReorg
+ChainEvent = Advance | Retract | FinalizedBlock | Stalled | Resumed | Unfinal | DeepReorg
 Emit = Callable[[ChainEvent], Awaitable[None]]
+
+
+class BlockNotDue(RemoteFault):
+    """A final block cannot be read yet, by a rule that makes every keeper wait equally.
+
+    Args:
+        block: the first block that has to wait.
+        readable: its parent, or None if the keeper reads no earlier block of this chain.
+        detail: the cause and the expected end of the wait.
+    """
+
+    def __init__(self, block: BlockRef, readable: BlockRef | None, detail: str) -> None:
+        super().__init__(f"chain {block.chain}", Reason.MISSING_BLOCK, detail)
+        self.readable = readable
 
 
 class Chain(Protocol):
