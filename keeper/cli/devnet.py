@@ -42,7 +42,7 @@ from keeper.devnet.feeds import (
 )
 from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, Profile, load_profiles
 from keeper.devnet.launch import run_cluster
-from keeper.devnet.litecoind import mining
+from keeper.devnet.litecoind import MAX_HISTORY, mining
 from keeper.devnet.progress import Progress
 from keeper.devnet.scenarios import (
     basis,
@@ -111,6 +111,14 @@ def up(
     coins: Annotated[
         bool, typer.Option("--coins", help="Add a Litecoin chain as collateral; needs litecoind.")
     ] = False,
+    coin_history: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            max=MAX_HISTORY,
+            help="With --coins: extra past blocks, for keepers to catch up on.",
+        ),
+    ] = 0,
     weather: Annotated[
         str,
         typer.Option(
@@ -145,6 +153,8 @@ def up(
         devnet_dir = (directory or Path()).resolve()  # created before the report is written
         if not devnet_dir.is_relative_to(report.parent.resolve()):
             raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
+    if coin_history and not coins:
+        raise ConfigError("--coin-history needs a Litecoin chain", remedy="add --coins")
     if coins and scenario in STANDALONE:
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
     given = {
@@ -184,7 +194,7 @@ def up(
             else:
                 exit_status = trio.run(
                     _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
-                    light_client, coins, profiles, as_json,
+                    light_client, coins, coin_history, profiles, as_json,
                 )  # fmt: skip
         if as_json:
             print_json({"report": value})
@@ -271,6 +281,7 @@ async def _up(
     report: Path | None,
     light_client: bool,
     coins: bool,
+    coin_history: int,
     profiles: list[Profile],
     as_json: bool,
 ) -> int:
@@ -284,6 +295,7 @@ async def _up(
                 chains=chains, providers=profiles,
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=coins or scenario == "bitcoin",
+                coin_history=coin_history,
                 sections=neutral.SECTIONS if scenario == "neutral" else "",
                 hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                 playground=keep or scenario == "orders",

@@ -14,15 +14,11 @@ from keeper.cli.coins import coins_text, parse_address, parse_coins
 from keeper.cli.common.output import JsonFlag, print_value
 from keeper.common.errors import ConfigError
 from keeper.devnet import control
-from keeper.devnet.litecoind import LEDGER, mine_blocks
+from keeper.devnet.litecoind import LEDGER
 
-app = typer.Typer(no_args_is_help=True, help="Use a running devnet's Litecoin wallet and miner.")
+app = typer.Typer(no_args_is_help=True, help="Use a running devnet's Litecoin wallet.")
 Folder = Annotated[Path, typer.Option("--dir", help="Directory of a running devnet.")]
-MAX_BLOCKS = 10_000
-"""The daemon's time per block grows with the chain; this many take a few minutes."""
-_BATCH = 1_000
 _LABEL = "withdrawals"
-_OP_TRUE = "51"
 
 
 @app.command()
@@ -51,28 +47,6 @@ def wallet(folder: Folder = Path("net"), as_json: JsonFlag = False) -> None:
         "daemon": control.read(folder).coins[0],
     }
     print_value("The devnet's wallet", value, as_json=as_json)
-
-
-@app.command()
-def mine(
-    blocks: Annotated[int, typer.Argument(min=1, max=MAX_BLOCKS, help="Number of blocks.")],
-    folder: Folder = Path("net"),
-    as_json: JsonFlag = False,
-) -> None:
-    """Mine Litecoin blocks at once, to confirm a deposit or to let a new keeper catch up."""
-    # The rewards go to a script outside the wallet, which would slow down with each of them.
-    address = _call(folder, "decodescript", _OP_TRUE)["p2sh"]
-
-    async def mine_batches() -> int:
-        height = 0
-        async with aclosing(_connect(folder)) as rpc:
-            for mined in range(0, blocks, _BATCH):
-                if mined:
-                    typer.echo(f"mined {mined:,} of {blocks:,} blocks", err=True)
-                height = await mine_blocks(rpc, min(_BATCH, blocks - mined), address)
-        return height
-
-    print_value("Mined", {"blocks": blocks, "height": trio.run(mine_batches)}, as_json=as_json)
 
 
 def _connect(folder: Path) -> HttpRpc:

@@ -90,6 +90,7 @@ async def run_cluster(
     providers: Sequence[Profile] = (),
     tick_ms: int = TICK_MS,
     coins: bool = False,
+    coin_history: int = 0,
     hourly: int = HOURLY_LIMIT_UUSD,
     sections: str = "",
     playground: bool = False,
@@ -108,6 +109,7 @@ async def run_cluster(
         providers: a simulated RPC provider's profile for each chain; none by default.
         tick_ms: length of a tick.
         coins: also run two daemons of a UTXO chain.
+        coin_history: the number of extra past blocks with which that chain starts.
         hourly: µUSD of a token that a vault releases per hour without delay.
         sections: extra settings for the first keeper.
         playground: run a bridge between the chains, and a filling policy on every keeper.
@@ -122,9 +124,11 @@ async def run_cluster(
             spec = AnvilSpec(ChainId(FIRST_CHAIN + index), block_time_s=block_s, accounts=accounts)
             anvils[spec.chain] = await stack.enter_async_context(run_anvil(binary, spec, guard))
         daemons: list[Litecoind] = []
+        if coin_history:
+            announce(f"mining {coin_history:,} past Litecoin blocks")
         for name in ("litecoin-0", "litecoin-1") if coins else ():
             first = daemons[0] if daemons else None
-            running = run_litecoind(folder / name, guard, beside=first)
+            running = run_litecoind(folder / name, guard, beside=first, history=coin_history)
             daemons.append(await stack.enter_async_context(running))
         announce("deploying contracts")
         depths = [profile.final_blocks for profile in providers] or [2] * chains

@@ -47,7 +47,10 @@ LTC = symbol("LTC")
 FIRST_PRICE = 80 * 10**8
 BLOCK_S = 2.0
 """The block interval while `mining`. On the real chain it is 150 s."""
+MAX_HISTORY = 10_000
+"""The most extra blocks at the start. The daemon's time per block grows with the chain."""
 _EXTENSION_HEIGHT = 432
+_OP_TRUE = "51"
 _START_S, _STOP_S = 30.0, 20.0
 
 
@@ -165,7 +168,11 @@ def find_litecoind() -> Path:
 
 @asynccontextmanager
 async def run_litecoind(
-    folder: Path, guard: RegisterChild | None = None, *extra: str, beside: Litecoind | None = None
+    folder: Path,
+    guard: RegisterChild | None = None,
+    *extra: str,
+    beside: Litecoind | None = None,
+    history: int = 0,
 ) -> AsyncIterator[Litecoind]:
     """Run a daemon inside the context. The first daemon has coins to spend.
 
@@ -174,6 +181,7 @@ async def run_litecoind(
         guard: receives the process id, so that the process ends when this one does.
         extra: further flags.
         beside: a daemon whose chain it follows.
+        history: the number of extra past blocks with which a new chain starts.
 
     Raises:
         UnreachableError: it is not installed, or does not come up.
@@ -202,7 +210,7 @@ async def run_litecoind(
         if beside is not None:
             await _wait_until_synced(daemon, beside)
         elif await daemon.submit("getblockcount") == 0:
-            await _mine_initial_blocks(daemon)
+            await _mine_initial_blocks(daemon, history)
         yield daemon
     finally:
         with trio.CancelScope(shield=True):
@@ -223,20 +231,30 @@ async def _wait_until_ready(daemon: Litecoind) -> None:
 
 
 async def _wait_until_synced(daemon: Litecoind, other: Litecoind) -> None:
-    with trio.move_on_after(_START_S):
-        height = await other.submit("getblockcount")
-        await daemon.submit("waitforblockheight", height, int(1000 * _START_S))
-        return
-    raise UnreachableError("a second litecoind does not follow the first", where=daemon.rpc.name)
+    """Wait until a daemon has the other's blocks, for as long as it makes progress."""
+    target, height = await other.submit("getblockcount"), 0
+    while height < target:
+        reached = await daemon.submit("waitforblockheight", target, int(1000 * _START_S))
+        if reached["height"] <= height:
+            raise UnreachableError(
+                "a second litecoind does not follow the first", where=daemon.rpc.name
+            )
+        height = reached["height"]
 
 
-async def _mine_initial_blocks(daemon: Litecoind) -> None:
-    """Mine past coinbase maturity and the extension block, with timestamps some hours ago."""
+async def _mine_initial_blocks(daemon: Litecoind, history: int) -> None:
+    """Mine past coinbase maturity and the extension block, with timestamps some hours ago.
+
+    The median-time rule advances timestamps by a second every six blocks. Many blocks mined at the
+    present time would therefore lie in the future, and keepers would have to wait for them.
+    """
     await daemon.submit("createwallet", "devnet")
     daemon.wallet = await daemon.submit("getnewaddress")
     await daemon.submit("setmocktime", int(time.time()) - 4 * 3600)
     await daemon.mine(_EXTENSION_HEIGHT - 1)
     await daemon.pay(await daemon.submit("getnewaddress", "", "mweb"), 50 * UNITS_PER_COIN)
     await daemon.mine(10)
+    # These rewards go to a script outside the wallet, which would slow down with each of them.
+    await mine_blocks(daemon.rpc, history, (await daemon.submit("decodescript", _OP_TRUE))["p2sh"])
     await daemon.submit("setmocktime", 0)
     await daemon.mine()

@@ -41,7 +41,6 @@ async def follow(guide, folder, *more):
 async def test_coins_are_deposited_and_withdrawn(tmp_path, anvil_binary):
     output = await follow("deposit-bitcoin.md", tmp_path, MISTAKES)
     assert "[ 4 = 4 ]" in output.replace("'", "")
-    assert "mined 2,000 of 2,500 blocks" in output
     for refusal in ("already has the permanent exit key", "not 50000000", "repeat this after 20"):
         assert refusal in output
 

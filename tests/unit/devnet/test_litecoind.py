@@ -1,10 +1,13 @@
-"""The devnet's miner tolerates a second miner on the same daemon."""
+"""The devnet's miner tolerates a second miner, and mines no block with a future timestamp."""
+
+import time
 
 import pytest
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.devnet.litecoind import mine_blocks
+from keeper.devnet.litecoind import mine_blocks, run_litecoind
+from tests.support.coins import require_litecoind
 
 
 class Daemon:
@@ -33,3 +36,15 @@ async def test_blocks_of_another_miner_count_toward_the_target():
 async def test_a_rejected_block_is_an_error_if_the_chain_did_not_grow():
     with pytest.raises(RemoteFault, match="not accepted"):
         await mine_blocks(Daemon(foreign=0), 1, "address")
+
+
+async def test_a_history_has_past_timestamps_and_reaches_the_second_daemon(tmp_path):
+    require_litecoind()
+    async with (
+        run_litecoind(tmp_path / "0", history=120) as first,
+        run_litecoind(tmp_path / "1", beside=first) as second,
+    ):
+        assert await second.submit("getblockcount") == 442 + 120
+        tip = await second.submit("getblockheader", await second.submit("getbestblockhash"))
+    assert tip["time"] <= time.time()
+    assert tip["mediantime"] < time.time() - 3 * 3600
