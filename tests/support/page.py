@@ -68,7 +68,7 @@ class Watched:
     def __init__(self, at: ChainId, active_alerts: dict[ChainId, str]) -> None:
         self._at, self._errors = at, active_alerts
         self.chain, self.index = SimpleNamespace(calls_a_day=0, progress=""), None
-        self.behind = ""
+        self.behind = self.waiting = ""
 
     @property
     def last_error(self) -> str:

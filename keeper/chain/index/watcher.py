@@ -33,6 +33,7 @@ from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table
 from keeper.chain.port import (
+    BlockNotDue,
     BlockRef,
     Chain,
     ChainEvent,
@@ -128,6 +129,8 @@ class Watcher:
         self._feeds = PriceFeeds(spec, chain, self._health)
         self._audit_error, self._finality_error, self.unproven = "", "", ""
         self._index_error = ""
+        self.waiting = ""
+        """Describes an expected wait for the next final block, which is not an error."""
         self._lag = CutLag()
         self._polled = chain if isinstance(chain, PolledChain) else None
         self._addresses = self._contracts(self._store)
@@ -194,7 +197,9 @@ class Watcher:
             await self._finalized.wait()
             self._finalized = trio.Event()
             final = self._health.final
-            if final is not None and not await self._index_up_to(final):
+            if final is None or await self._index_up_to(final):
+                self.waiting = ""
+            else:
                 self._finalized.set()
                 await trio.sleep(RETRY_S)
 
@@ -218,10 +223,16 @@ class Watcher:
                     await self._handle_finality_violation(newest, first)
                     return True
                 await self._append(self.index, following)
+        except BlockNotDue as wait:
+            self._index_error = ""
+            if wait.readable is not None:
+                await self._index_up_to(wait.readable)
+            self.waiting = wait.detail
+            return False
         except RemoteFault as fault:
             if self._index_error != str(fault):
                 log.warning("index_waits", chain=self.spec.id, error=str(fault))
-            self._index_error = str(fault)
+            self._index_error, self.waiting = str(fault), ""
             return False
         self._index_error = ""
         return True
@@ -247,7 +258,7 @@ class Watcher:
             try:
                 return await self._read_to(self.index, at)
             except RemoteFault as fault:
-                if fault.reason is not Reason.MISSING_BLOCK:
+                if fault.reason is not Reason.MISSING_BLOCK or isinstance(fault, BlockNotDue):
                     raise
                 log.warning("cut_is_gone", chain=self.spec.id, block=str(at))
         return await self._read_to(self.index, ref)

@@ -80,6 +80,11 @@ class NetworkStatus:
             "behind": cooldown.text if cooldown else "",
         }
         waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]
+        waits += [
+            ("chain_waits", f"chain {chain}: {watcher.waiting}")
+            for chain, watcher in self._parts.watchers.items()
+            if watcher.waiting
+        ]
         votes = [("votes_missing", text) for text in self.missing_votes().values()]
         lags = [
             ("chain_behind", f"chain {chain}: {lag}")

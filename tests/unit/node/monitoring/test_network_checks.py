@@ -91,6 +91,16 @@ async def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:
     assert page.dashboard.sections(page.now)["network"]["chains"][0]["standing"] == "behind"
 
 
+async def test_an_expected_wait_for_a_block_is_a_note_and_no_alert(tmp_path: Path) -> None:
+    page = DashboardFixture(tmp_path)
+    page.work.session = Mock(committee=page.committee, last_error="", missing_votes=dict)
+    chain, watcher = next(iter(page.parts.watchers.items()))
+    reasons, watcher.waiting = page.status.health().reasons, "block 7 waits"
+    assert page.status.health().notes == (("chain_waits", f"chain {chain}: block 7 waits"),)
+    assert [code for code, _ in page.status.health().reasons] == [code for code, _ in reasons]
+    assert kinds(page, 0) == set()
+
+
 async def test_a_halt_names_the_members_whose_votes_are_missing(tmp_path: Path) -> None:
     page, missing = DashboardFixture(tmp_path), {2: "member 2 does not vote"}
     page.work.session = Mock(committee=page.committee, last_error="", missing_votes=missing.copy)
