@@ -11,6 +11,7 @@ chains. `submit` broadcasts a transaction to every daemon.
 
 import time
 from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
 from functools import partial
 from typing import NoReturn
 
@@ -18,19 +19,21 @@ import structlog
 import trio
 
 from keeper.chain.bitcoin.blocks import BitcoinBlock
-from keeper.chain.bitcoin.daemons import HEADERS_PER_BATCH, Daemons, trusted_headers
+from keeper.chain.bitcoin.daemons import Daemons, trusted_headers
 from keeper.chain.bitcoin.header_store import HeaderStore
 from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
+from keeper.chain.bitcoin.headers import Branch
 from keeper.chain.bitcoin.hub_events import HubEvents
 from keeper.chain.bitcoin.ledger import BitcoinLedger, Record
 from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork, sha256d
-from keeper.chain.bitcoin.scan import Scan
+from keeper.chain.bitcoin.scan import CACHED_BLOCKS, Scan
 from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.finality import DepthFinality
 from keeper.chain.follower import ChainFollower
 from keeper.chain.index.table import IndexedLog, Table, initial_table
 from keeper.chain.port import (
     AccountProof,
+    BlockNotDue,
     BlockRef,
     Call,
     Chain,
@@ -244,24 +247,52 @@ class BitcoinChain:
 
     # the vault's records ---------------------------------------------------------------------
 
-    async def _scan_to(self, last: BlockRef) -> None:
-        """Scan the blocks up to a final one, in order, because each builds on the previous."""
-        daemons = await self._open()
+    async def _scan_to(self, last: int, goal: int = 0) -> None:
+        """Scan the blocks up to a final height, in order, because each builds on the previous.
+
+        Args:
+            last: that height.
+            goal: the height that `progress` names, if the caller continues beyond `last`.
+
+        Raises:
+            BlockNotDue: the hub has no final block yet that is later than one of the blocks.
+        """
+        daemons, goal = await self._open(), max(goal, last)
         async with self._reading:
-            if self.scan.height >= last.number:
+            if self.scan.height >= last:
                 return
             self._check_branch(daemons)
-            start = max(self.spec.start_block, self.scan.height + 1)
-            for height in range(start, last.number + 1):
-                self._scanning_to = (
-                    last.number if last.number - height > HEADERS_PER_BATCH else None
-                )
+            hub_final = await self._hub_events.hub.head(Level.FINAL)
+            for height in range(max(self.spec.start_block, self.scan.height + 1), last + 1):
+                if daemons.branch.at(height).time >= hub_final.timestamp:
+                    self._scanning_to = None
+                    raise self._not_due(daemons.branch, height, hub_final)
+                self._scanning_to = goal if goal - height > CACHED_BLOCKS else None
                 block = await daemons.block(height)
-                hub_events = await self._hub_events.until(block.header.time)
+                hub_events = await self._hub_events.until(block.header.time, hub_final)
                 rate = _average_fee_rate(self.network, height, block)
                 self.scan.apply_block(height, block, rate, hub_events, self._hub_events.resume)
-            daemons.prune(last.number)
-            self._headers.prune(last.number)
+            daemons.prune(last)
+            self._headers.prune(last)
+
+    def _not_due(self, branch: Branch, height: int, hub_final: Header) -> BlockNotDue:
+        """Describe the wait for a block whose hub events cannot all be known yet."""
+        block = self._as_header(height, branch.at(height))
+        final = max(height, branch.height - self.spec.finality_depth)
+        hub_lag_s = int(self._clock()) - hub_final.timestamp
+        detail = (
+            f"block {height:,} has the timestamp {_date_text(block.timestamp)}, so every keeper"
+            f" waits for a later final block on the hub, until about"
+            f" {_date_text(block.timestamp + 1 + hub_lag_s)}"
+        )
+        latest = max(branch.at(at).time for at in range(height, final + 1))
+        if latest > block.timestamp:
+            detail += (
+                f"; blocks up to {final:,} wait until about {_date_text(latest + 1 + hub_lag_s)}"
+            )
+        has_parent = height > self.spec.start_block
+        parent = BlockRef(self.id, BlockNumber(height - 1), block.parent) if has_parent else None
+        return BlockNotDue(block.ref, parent, detail)
 
     def _check_branch(self, daemons: Daemons) -> None:
         """Drop scanned blocks that are no longer on the current branch."""
@@ -281,7 +312,7 @@ class BitcoinChain:
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[ChainLog, ...]:
         """Return the vault's records of final blocks, each the parent of the next."""
-        await self._scan_to(headers[-1].ref)
+        await self._scan_to(headers[-1].ref.number)
         refs = {int(header.ref.number): header.ref for header in headers}
         logs: list[ChainLog] = []
         for height, records in self.scan.records(min(refs), max(refs)):
@@ -297,16 +328,23 @@ class BitcoinChain:
     async def span(
         self, addresses: Sequence[bytes], first: int, last: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[int, tuple[ChainLog, ...]]:
-        """Return the vault's records from a height up to a final block."""
+        """Return the vault's records from a height toward a final block, and the height reached.
+
+        One call scans few new blocks, so that the caller records its progress in between.
+        """
         first = max(first, self.spec.start_block)
-        logs = await self.stretch(addresses, await self.ancestors(last, first))
-        return last.number, tuple(row for row in logs if not topics or row.topics[0] in topics)
+        until = min(last.number, max(self.scan.height, first + CACHED_BLOCKS - 1))
+        await self.ancestors(last, last.number)  # raises if the block has left the branch
+        await self._scan_to(until, last.number)
+        (header,) = await self.by_number([until])
+        end = last if until == last.number else header.ref
+        return until, await self.history(addresses, BlockNumber(first), end, topics)
 
     async def logs(
         self, addresses: Sequence[bytes], at: BlockRef, topics: Sequence[bytes] = ()
     ) -> tuple[ChainLog, ...]:
         """Return the vault's records of one final block."""
-        return (await self.span(addresses, at.number, at, topics))[1]
+        return await self.history(addresses, at.number, at, topics)
 
     async def history(
         self,
@@ -316,7 +354,9 @@ class BitcoinChain:
         topics: Sequence[bytes] = (),
     ) -> tuple[ChainLog, ...]:
         """Return the vault's records of final blocks."""
-        return (await self.span(addresses, first, last, topics))[1]
+        headers = await self.ancestors(last, max(first, self.spec.start_block))
+        logs = await self.stretch(addresses, headers)
+        return tuple(row for row in logs if not topics or row.topics[0] in topics)
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         """Return the vault's balance at a final block. No other call is supported."""
@@ -392,3 +432,7 @@ def _average_fee_rate(network: BitcoinNetwork, height: int, block: BitcoinBlock)
     """Return a block's average fee rate, in base units per 1,000 virtual bytes."""
     earned = sum(output.value for output in block.transactions[0][1].outputs)
     return 1000 * max(0, earned - network.subsidy(height)) // block.vsize
+
+
+def _date_text(at: int) -> str:
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S} UTC"

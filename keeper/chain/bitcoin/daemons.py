@@ -3,32 +3,39 @@
 getbestblockhash ─▶ find the fork point ─▶ validate headers in batches ─▶ adopt if more work
 getblock         ─▶ verify every transaction against the proven header
 
+A request without an answer is repeated alone, and the headers before a lasting failure are kept.
 The pin is the trusted id of the block at which validation starts.
 """
 
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from decimal import Decimal
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import structlog
 import trio
 
+from keeper.chain.batching import MAX_BATCH
 from keeper.chain.bitcoin.blocks import BitcoinBlock, read_block
 from keeper.chain.bitcoin.headers import RETARGET_BLOCKS, BitcoinHeader, Branch
 from keeper.chain.bitcoin.networks import BitcoinNetwork
+from keeper.chain.bitcoin.retry import with_retries
 from keeper.chain.bitcoin.transactions import Outpoint
+from keeper.chain.concurrent import gather
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.http import HttpRpc
-from keeper.chain.rpc import Rpc, RpcError, malformed
+from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down, malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 
 log = structlog.get_logger(__name__)
 
-HEADERS_PER_BATCH = 500
-"""The headers per batch: 40 KB, and a fifth of a second of scrypt."""
+T = TypeVar("T")
+
+HEADERS_PER_ROUND = 500
+"""The headers requested at once, in several batches: 40 KB, and a fifth of a second of scrypt."""
 ATTEMPT_S = 20.0
 """The timeout of one request or batch: a daemon may flush its disk, and a block has megabytes."""
 _RPC_ALREADY_MINED, _RPC_UNKNOWN_TRANSACTION = -27, -5
@@ -75,7 +82,7 @@ class Daemons:
         self._logged_faults: dict[int, Reason] = {}
         """The current fault of each failing daemon, by its position. Only a change is logged."""
         self.catching_up_to: int | None = None
-        """A daemon's height while more than one batch of its headers is missing."""
+        """A daemon's height while more than one round of its headers is missing."""
 
     async def sync(self) -> None:
         """Fetch the new headers of every daemon that answers. Cancellation keeps the progress.
@@ -101,34 +108,33 @@ class Daemons:
         """Fetch one daemon's new headers, and return its fault if it fails."""
         try:
             await self._follow(rpc)
-        except trio.TooSlowError:
-            detail = f"no answer within {ATTEMPT_S:.0f} s"
-            return RemoteFault(rpc.name, Reason.ENDPOINT_DOWN, detail)
         except RemoteFault as fault:
             return fault
         return None
 
     async def _follow(self, rpc: Rpc) -> None:
-        with trio.fail_after(ATTEMPT_S):
-            best = _bytes(rpc, await rpc.call("getbestblockhash"))[::-1]
-            if best in self._heights:
-                return
-            daemon_height = await rpc.call("getblockcount")
-            if type(daemon_height) is not int:
-                raise malformed(rpc.name, "getblockcount did not return an integer")
+        # The first request is not repeated, so that a dead daemon delays the others only once.
+        best = await _in_time(rpc, partial(rpc.call, "getbestblockhash"))
+        if _bytes(rpc, best)[::-1] in self._heights:
+            return
+        daemon_height = await _read(rpc, "getblockcount")
+        if type(daemon_height) is not int:
+            raise malformed(rpc.name, "getblockcount did not return an integer")
         fork = await self._fork_point(rpc, min(daemon_height, self.branch.height))
         candidate = self.branch.fork(fork)
         while candidate.height < daemon_height:
             heights = range(
-                candidate.height + 1, min(daemon_height, candidate.height + HEADERS_PER_BATCH) + 1
+                candidate.height + 1, min(daemon_height, candidate.height + HEADERS_PER_ROUND) + 1
             )
             self.catching_up_to = daemon_height if heights[-1] < daemon_height else None
-            raws = await self._headers(rpc, heights)
+            raws, fault = await _fetch_headers(rpc, heights)
             await trio.to_thread.run_sync(self._extend, rpc, candidate, raws)
             if candidate.work_since(fork) > self.branch.work_since(fork):
                 self._adopt(candidate, fork)
                 fork = candidate.height
-            if candidate.height < daemon_height and candidate.height // HEADERS_PER_BATCH % 20 == 0:
+            if fault is not None:
+                raise fault
+            if candidate.height < daemon_height and candidate.height // HEADERS_PER_ROUND % 20 == 0:
                 log.info(
                     "bitcoin_headers",
                     ledger=self.network.name,
@@ -157,8 +163,7 @@ class Daemons:
         """Return the highest block that a daemon's chain has in common with ours."""
         step = 1
         while True:
-            with trio.fail_after(ATTEMPT_S):
-                block_id = _bytes(rpc, await rpc.call("getblockhash", [height]))[::-1]
+            block_id = _bytes(rpc, await _read(rpc, "getblockhash", height))[::-1]
             if self._heights.get(block_id) == height:
                 return height
             if height == self.branch.first:
@@ -167,11 +172,6 @@ class Daemons:
                 )
                 raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, detail)
             height, step = max(self.branch.first, height - step), 2 * step
-
-    async def _headers(self, rpc: Rpc, heights: Sequence[int]) -> list[bytes]:
-        ids = await _batch_or_raise(rpc, [("getblockhash", [height]) for height in heights])
-        raws = await _batch_or_raise(rpc, [("getblockheader", [id_, False]) for id_ in ids])
-        return [_bytes(rpc, raw)[:80] for raw in raws]
 
     def height_of(self, block: bytes) -> int | None:
         """Return the height of a block of the present chain, by its id."""
@@ -199,7 +199,7 @@ class Daemons:
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
 
-        return await self.endpoints.first_answer(fetch)
+        return await self._first_answer(fetch)
 
     async def is_in_mempool(self, txid: bytes) -> bool:
         """Return whether a transaction is in a daemon's mempool.
@@ -217,7 +217,7 @@ class Daemons:
                 return False
             return True
 
-        return await self.endpoints.first_answer(fetch)
+        return await self._first_answer(fetch)
 
     async def is_spent(self, coin: Outpoint) -> bool:
         """Return whether a mined transaction has spent an output that is known to have existed.
@@ -229,7 +229,10 @@ class Daemons:
         async def fetch(rpc: Rpc) -> bool:
             return await rpc.call("gettxout", [coin.txid[::-1].hex(), coin.index, False]) is None
 
-        return await self.endpoints.first_answer(fetch)
+        return await self._first_answer(fetch)
+
+    async def _first_answer(self, fetch: Callable[[Rpc], Awaitable[T]]) -> T:
+        return await with_retries(partial(self.endpoints.first_answer, fetch))
 
     async def send(self, raw: bytes) -> None:
         """Broadcast a transaction to every daemon.
@@ -251,13 +254,59 @@ class Daemons:
             raise RemoteFault("daemons", Reason.TX_REFUSED, last_error)
 
 
-async def _batch_or_raise(rpc: Rpc, requests: Sequence[tuple[str, Sequence[Any]]]) -> list[Any]:
-    with trio.fail_after(ATTEMPT_S):
-        results = await rpc.batch(requests)
+async def _in_time(rpc: Rpc, request: Callable[[], Awaitable[T]]) -> T:
+    with trio.move_on_after(ATTEMPT_S):
+        return await request()
+    raise endpoint_down(rpc.name, f"no answer within {ATTEMPT_S:.0f} s")
+
+
+async def _read(rpc: Rpc, method: str, *params: Any) -> Any:
+    return await with_retries(partial(_in_time, rpc, partial(rpc.call, method, params)))
+
+
+async def _batch_or_raise(rpc: Rpc, requests: Sequence[Request]) -> list[Any]:
+    results = await _in_time(rpc, partial(rpc.batch, requests))
     for result in results:
         if isinstance(result, RpcError):
             raise result
     return results
+
+
+async def _read_batches(
+    rpc: Rpc, requests: Sequence[Request]
+) -> tuple[list[Any], RemoteFault | None]:
+    """Return the results up to the first batch that keeps failing, and that batch's fault.
+
+    All batches are sent at once. Failed ones are repeated one at a time, to relieve the daemon.
+    """
+
+    async def attempt(batch: Sequence[Request]) -> list[Any] | None:
+        try:
+            return await _batch_or_raise(rpc, batch)
+        except RemoteFault:
+            return None
+
+    batches = [requests[at : at + MAX_BATCH] for at in range(0, len(requests), MAX_BATCH)]
+    answers = await gather([partial(attempt, batch) for batch in batches])
+    results: list[Any] = []
+    for batch, answer in zip(batches, answers, strict=True):
+        if answer is not None:
+            results += answer
+            continue
+        try:
+            results += await with_retries(partial(_batch_or_raise, rpc, batch))
+        except RemoteFault as fault:
+            return results, fault
+    return results, None
+
+
+async def _fetch_headers(
+    rpc: Rpc, heights: Sequence[int]
+) -> tuple[list[bytes], RemoteFault | None]:
+    """Return the headers at these heights, or the first ones and the fault that ended them."""
+    ids, id_fault = await _read_batches(rpc, [("getblockhash", [height]) for height in heights])
+    raws, fault = await _read_batches(rpc, [("getblockheader", [id_, False]) for id_ in ids])
+    return [_bytes(rpc, raw)[:80] for raw in raws], fault or id_fault
 
 
 def checked_pin(height: int, pin: str) -> str:
@@ -291,9 +340,9 @@ async def trusted_headers(
     endpoints = Endpoints([HttpRpc(url) for url in urls], attempt_s=ATTEMPT_S)
 
     async def fetch(rpc: Rpc) -> list[BitcoinHeader]:
-        raw = _bytes(rpc, await rpc.call("getblockheader", [pin, False]))
+        raw = _bytes(rpc, await _read(rpc, "getblockheader", pin, False))
         last = BitcoinHeader.of(raw[:80])
-        before = _bytes(rpc, await rpc.call("getblockheader", [last.parent[::-1].hex(), False]))
+        before = _bytes(rpc, await _read(rpc, "getblockheader", last.parent[::-1].hex(), False))
         headers = [BitcoinHeader.of(before[:80]), last]
         if last.id[::-1].hex() != pin or headers[0].id != last.parent:
             raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, "the block does not match the pin")

@@ -19,10 +19,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from keeper.chain.bitcoin.ledger import HubEvent, NewKey, NewOwner, WithdrawalRequest
-from keeper.chain.port import Chain, Level, Log
-from keeper.common.errors import RemoteFault
+from keeper.chain.port import Chain, Header, Log
 from keeper.common.hashing import keccak
-from keeper.common.reasons import Reason
 from keeper.contracts.records.committee import EPOCH_INSTALLED
 from keeper.contracts.records.events import address, address_at, unsigned
 from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
@@ -55,16 +53,16 @@ class HubEvents:
         """The block to read from after a restart. Some events may then be returned again."""
         return self._pending[0][1] if self._pending else self.first
 
-    async def until(self, time: int) -> list[HubEvent]:
+    async def until(self, time: int, final: Header) -> list[HubEvent]:
         """Return the events since the previous call, up to a timestamp.
 
+        Args:
+            time: the timestamp.
+            final: a final block of the hub with a later timestamp.
+
         Raises:
-            RemoteFault: the hub has no final block after that time yet, or cannot be read.
+            RemoteFault: the hub cannot be read.
         """
-        final = await self.hub.head(Level.FINAL)
-        if final.timestamp <= time:
-            detail = f"its final block is older than {time}, which a Bitcoin-family chain waits for"
-            raise RemoteFault(f"chain {self.spec.id}", Reason.MISSING_BLOCK, detail)
         contracts = [at for name, at in self.spec.contracts if name in ("Vault", "Committee")]
         topics = (WITHDRAW_REQUESTED_TOPIC, EPOCH_INSTALLED)
         while self.first <= final.ref.number and not self._is_past(time):

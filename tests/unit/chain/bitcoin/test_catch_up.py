@@ -1,4 +1,4 @@
-"""A new keeper catches up on headers, also across a restart, and reports failing daemons."""
+"""A keeper catches up through slow and failing daemons, and waits for blocks from the future."""
 
 from dataclasses import replace
 
@@ -8,7 +8,8 @@ from structlog.testing import capture_logs
 
 from keeper.chain.bitcoin import daemons
 from keeper.chain.bitcoin.client import BitcoinChain
-from keeper.chain.rpc import RpcError
+from keeper.chain.index.watcher import Watcher
+from keeper.chain.rpc import RpcError, endpoint_down
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, mined
@@ -87,3 +88,130 @@ async def test_a_daemon_of_another_chain_is_logged_while_a_second_one_works(monk
     assert client.branch.height == 1
     (entry,) = logs
     assert entry["error"].startswith("foreign: untrusted_root")
+
+
+class FaultyDaemon(FakeDaemon):
+    """Fails each request for which `fails(its number, its first call)` is true."""
+
+    def __init__(self, blocks, fails=lambda number, call: False, hangs=False):
+        super().__init__()
+        self.fails, self.hangs, self.requests, self.answered = fails, hangs, 0, []
+        for _ in range(blocks):
+            self.mine()
+        self._by_id = {block[0].id[::-1].hex(): block for block in self.blocks}
+
+    def _find(self, block):
+        return self._by_id.get(block) or super()._find(block)
+
+    async def batch(self, requests):
+        self.requests += 1
+        if self.fails(self.requests, requests[0]):
+            await trio.sleep(10**6 if self.hangs else 0)
+            raise endpoint_down(self.name, "HTTP status 503")
+        await trio.sleep(0.01)
+        self.answered += [method for method, _ in requests]
+        return [await FakeDaemon.call(self, *request) for request in requests]
+
+    async def call(self, method, params=()):
+        return (await self.batch([(method, params)]))[0]
+
+
+@pytest.fixture
+def connect(monkeypatch):
+    """Return a function that creates a client of a fake daemon."""
+
+    async def inline(function, *arguments):
+        return function(*arguments)
+
+    def create(daemon, hub=None, **options):
+        monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
+        spec = replace(COINS, ledger="bitcoin-regtest")
+        return BitcoinChain(spec, ["daemon"], store, hub or Hub(), HUB, **options)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", inline)
+    store = Store(":memory:")
+    yield create
+    store.close()
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+@pytest.mark.parametrize("period", [2, 3, 4, 5, 7, 11, 13])
+async def test_periodic_failures_cost_only_the_failed_requests(
+    connect, period, hangs, autojump_clock
+):
+    daemon = FaultyDaemon(620, lambda number, call: number % period == 0, hangs)
+    chain = connect(daemon)
+    assert (await chain.head()).ref.number == daemon.answered.count("getblockheader") == 620
+    (header,) = await chain.by_number([30])
+    await chain.history((), 0, header.ref)
+    assert daemon.answered.count("getblock") == chain.scan.height + 1 == 31
+
+
+async def test_the_headers_before_a_lasting_failure_are_kept(connect, autojump_clock):
+    chain = connect(FaultyDaemon(620, lambda number, call: call == ("getblockhash", [301])))
+    with pytest.raises(RemoteFault, match="503"):
+        await chain.head()
+    assert chain.progress == "catching up: validated header 300 of 620"
+
+
+async def test_a_dead_daemon_gets_one_request_per_poll(connect, autojump_clock):
+    daemon = FaultyDaemon(1, lambda number, call: True)
+    with pytest.raises(RemoteFault, match="503"):
+        await connect(daemon).head()
+    assert daemon.requests == 1
+
+
+async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, autojump_clock):
+    daemon = FaultyDaemon(400, lambda number, call: call[0] == "getblock" and 20 < number < 60)
+    chain = connect(daemon)
+    watcher = Watcher(chain.spec, chain)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher.run)
+        for condition in (lambda: "503" in watcher.last_error, lambda: chain.scan.height > 200):
+            for _ in range(600):
+                if condition():
+                    break
+                await trio.sleep(0.1)
+            assert condition()
+        assert "503" not in watcher.last_error
+        assert chain.progress.endswith("of 398")
+        await trio.sleep(5)
+        assert (watcher.index.newest.number, watcher.last_error, chain.progress) == (398, "", "")
+        nursery.cancel_scope.cancel()
+
+
+class LaggingHub(Hub):
+    """Its final block is 15 minutes old."""
+
+    now = 1_800_000_000  # 2027-01-15 08:00:00 UTC
+
+    async def head(self, level=None):
+        return replace(await super().head(), timestamp=self.now - 900)
+
+
+async def test_a_block_from_the_future_is_an_explained_wait_and_no_error(connect, autojump_clock):
+    daemon, hub = FaultyDaemon(10), LaggingHub()
+    for ahead_s in (3_600, 7_000, 10, 20):
+        daemon.mine(time=hub.now + ahead_s)
+    chain = connect(daemon, hub, clock=lambda: hub.now)
+    watcher = Watcher(chain.spec, chain)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watcher.run)
+        await trio.sleep(5)
+        assert (watcher.index.newest.number, watcher.last_error) == (10, "")
+        assert watcher.waiting == (
+            "block 11 has the timestamp 2027-01-15 09:00:00 UTC, so every keeper waits for a later"
+            " final block on the hub, until about 2027-01-15 09:15:01 UTC;"
+            " blocks up to 12 wait until about 2027-01-15 10:11:41 UTC"
+        )
+        for seconds, newest, waiting in (
+            (4_500, 10, "block 11"),
+            (1, 11, "block 12"),
+            (3_400, 12, ""),
+        ):
+            hub.now += seconds
+            await trio.sleep(2)
+            assert (watcher.index.newest.number, watcher.waiting[:8]) == (newest, waiting)
+            assert watcher.last_error == ""
+        assert daemon.answered.count("getblock") == 13
+        nursery.cancel_scope.cancel()
