@@ -140,8 +140,8 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
     ref = env.snapshot.cut[A]
     sent = []
 
-    async def block_hash(_: object, asked: object) -> bytes:
-        assert asked == ref
+    async def block_hash(_: object, requested: object) -> bytes:
+        assert requested == ref
         return ref.hash if true else b"\1" * 32
 
     def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
@@ -163,7 +163,7 @@ def test_challenge_reports_whether_the_chain_contradicts_the_header(
 
 def challenge_selector() -> bytes:
     entry = next(e for e in artifact("Vault").abi if e.get("name") == "challenge")
-    types = ",".join(abi_type(one) for one in entry["inputs"])
+    types = ",".join(abi_type(parameter) for parameter in entry["inputs"])
     return keccak(f"challenge({types})".encode())[:4]
 
 

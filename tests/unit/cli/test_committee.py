@@ -17,7 +17,7 @@ NAMES = ("share-1.key", "recovery-1.bin", "group-1.bin")
 
 
 def run(*arguments: object) -> str:
-    result = CliRunner().invoke(committee.app, [str(word) for word in arguments])
+    result = CliRunner().invoke(committee.app, [str(argument) for argument in arguments])
     if result.exception:
         raise result.exception
     return result.output
@@ -27,7 +27,7 @@ def test_a_share_is_restored_with_its_public_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
-    folder, given = tmp_path / "home", tmp_path / "given.bin"
+    folder, recovery = tmp_path / "home", tmp_path / "given.bin"
     urls = {ChainId(1): ("http://127.0.0.1:1",)}
     created = home.create(
         folder, None, urls, "word", mode="off", p2p_port=None, http_port=1, work=TEST_KDF_COST
@@ -35,8 +35,8 @@ def test_a_share_is_restored_with_its_public_files(
     net = Ceremonies(2, 3).run()
     member = replace(created, identity=net.seeds[0].reveal())
     monkeypatch.setattr(committee, "_open_home", lambda _: (config.load(folder), member))
-    given.write_bytes(net.recovery().encode())
-    arguments = ("recover", given, "--home", folder)
+    recovery.write_bytes(net.recovery().encode())
+    arguments = ("recover", recovery, "--home", folder)
     for lost in (NAMES, NAMES[1:], NAMES[:1]):  # all, all but the share, the share alone
         for name in lost:
             (folder / "keys" / name).unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""`keeper evidence`, `explain` and `replay` over what a keeper of a small committee kept."""
+"""`keeper evidence`, `explain` and `replay` on the records of a small committee's member."""
 
 import json
 from collections.abc import Callable
@@ -81,7 +81,7 @@ def home(tmp_path: Path) -> Path:
 
 
 def run(app: typer.Typer, *arguments: object) -> tuple[int, str]:
-    result = CliRunner().invoke(app, [str(one) for one in arguments])
+    result = CliRunner().invoke(app, [str(argument) for argument in arguments])
     if result.exception is not None and not isinstance(result.exception, SystemExit):
         raise result.exception
     return result.exit_code, result.output
@@ -92,7 +92,7 @@ def test_evidence_is_listed_and_verified(home: Path, tmp_path: Path) -> None:
     assert code == 0
     assert "nullify" in text
     listed = json.loads(run(evidence.app, "list", "--home", home, "--json")[1])
-    assert [one["member"] for one in listed] == [2, 2]
+    assert [pair["member"] for pair in listed] == [2, 2]
     code, text = run(evidence.app, "verify", "1", "--home", home, "--json")
     shown = json.loads(text)
     assert (code, shown["holds"]) == (0, True)
@@ -122,8 +122,8 @@ def test_a_missing_or_invalid_pair_is_not_submitted(home: Path) -> None:
 def test_evidence_goes_to_json_and_to_the_contract() -> None:
     assert from_json(to_json(GOOD), "here") == GOOD
     a, b = GOOD.first.signature, GOOD.second.signature
-    words = ((2, NO_DIGEST, (a[:32], a[32:])), (3, BLOCK, (b[:32], b[32:])))
-    expected = encode_call("Bonds", "slash_conflict", 1, COMMITTEE.config, 7, *words)
+    votes = ((2, NO_DIGEST, (a[:32], a[32:])), (3, BLOCK, (b[:32], b[32:])))
+    expected = encode_call("Bonds", "slash_conflict", 1, COMMITTEE.config, 7, *votes)
     assert slash_call(GOOD) == expected
 
 
@@ -184,7 +184,7 @@ def test_why_a_view_was_skipped(home: Path, events: tuple[str, ...], verdict: st
     assert value["verdict"] == f"skipped: {verdict}"
 
 
-def fly(path: Path) -> None:
+def write_flight_record(path: Path) -> None:
     """Record one keeper of a committee of one, with real signatures."""
     committee = Committee(COMMITTEE.network, 1, COMMITTEE.members[:1], COMMITTEE.parameters_digest)
     timing = Timing(0.0, tick_s=1.0)
@@ -211,7 +211,7 @@ def fly(path: Path) -> None:
 
 def test_a_record_is_replayed(tmp_path: Path) -> None:
     path = tmp_path / "flight"
-    fly(path)
+    write_flight_record(path)
     code, text = run(replay.app, path, "--json")
     value = json.loads(text)
     assert (code, value["identical"], value["final_blocks"]) == (0, True, 5)
@@ -222,7 +222,7 @@ def test_a_record_is_replayed(tmp_path: Path) -> None:
 
 def test_a_mismatched_record_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "flight"
-    fly(path)
+    write_flight_record(path)
     monkeypatch.setattr("p2p.consensus.core._CERTIFIED_EVENTS", dict.fromkeys(Kind, "other"))
     code, _ = run(replay.app, path, "--json")
     assert code == 1

@@ -56,6 +56,6 @@ def test_an_option_that_the_scenario_would_ignore_is_refused(scenario, option):
 def test_a_replayed_series_is_short_and_keeps_its_lowest_and_last_price():
     for length in range(2, 400):
         series = [5, 1, *range(10, 8 + length)]
-        kept = devnet._downsample(series)
-        assert len(kept) <= devnet.MAX_SERIES
-        assert (min(kept), kept[-1]) == (1, series[-1])
+        sampled = devnet._downsample(series)
+        assert len(sampled) <= devnet.MAX_SERIES
+        assert (min(sampled), sampled[-1]) == (1, series[-1])

@@ -26,7 +26,7 @@ RECORDED = {
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """A node that answers, without one."""
+    """Stub the status route of a running node."""
     status: dict[str, Any] = {"hedging": RECORDED}
     http = type("Http", (), {"host": "127.0.0.1", "port": 1})
     monkeypatch.setattr(hedge.config, "load", lambda home: type("Config", (), {"http": http}))
@@ -47,9 +47,9 @@ def test_it_prints_the_nodes_hedging_status(
 ) -> None:
     done = CliRunner().invoke(hedge.app, [command])
     assert done.exit_code == 0, done.output
-    assert all(word in done.output for word in words)
-    plain = CliRunner().invoke(hedge.app, [command, "--json"])
-    assert SAYS in json.dumps(json.loads(plain.stdout))
+    assert all(expected in done.output for expected in words)
+    as_json = CliRunner().invoke(hedge.app, [command, "--json"])
+    assert SAYS in json.dumps(json.loads(as_json.stdout))
 
 
 def test_a_node_without_the_policy_names_the_command(node: dict[str, Any]) -> None:

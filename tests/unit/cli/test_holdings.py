@@ -29,5 +29,5 @@ async def test_a_liquidator_is_funded_for_ten_liquidations_above_its_alert(
     )
     settings = SimpleNamespace(venues={"aave": {"chain": 1}}, standalone=True, modes={})
     estimates = GasEstimates(lambda: {(1, "osaka/liquidation/"): [(time.time(), receipt)]})
-    (found,) = await _read_chain(settings, port, {"operator": bytes(20)}, [], set(), 0, estimates)
-    assert (found.purpose, found.recommended) == ("liquidations", millions * 10**6 * GWEI)
+    (holding,) = await _read_chain(settings, port, {"operator": bytes(20)}, [], set(), 0, estimates)
+    assert (holding.purpose, holding.recommended) == ("liquidations", millions * 10**6 * GWEI)

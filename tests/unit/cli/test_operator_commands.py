@@ -82,11 +82,11 @@ def test_a_policy_is_promoted_separately(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="shadow to live skips dry"):
         moved("liquidation", "closer", "live")
 
-    # A node that has to go further for one policy takes no other along.
+    # Raising the node's mode for one policy leaves the other policies' modes unchanged.
     (tmp_path / "keeper.toml").write_text(FILE.replace("off", "shadow"))
     assert moved("routing", "routing", "shadow") == ("off", "shadow", both)
     assert moved("routing", "routing", "dry") == ("shadow", "dry", both | {"routing": "dry"})
-    # The node's mode is the highest there is.
+    # The node's mode is the upper limit for all policies.
     text = (tmp_path / "keeper.toml").read_text().replace('mode = "dry"', "mode = 'off'")
     (tmp_path / "keeper.toml").write_text(text)
     assert config.load(tmp_path).mode_of("routing") == "off"
@@ -107,7 +107,7 @@ def test_a_file_that_cannot_be_changed_stays_as_it_was(tmp_path: Path) -> None:
 
 
 def test_a_policy_is_checked_with_the_settings_it_will_run_with(tmp_path: Path) -> None:
-    """What an earlier policy left there would keep this one from starting."""
+    """Settings left by an earlier policy would keep this one from starting."""
     text = FILE.replace("off", "shadow") + '[policies]\nliquidation = "closer"\n'
     (tmp_path / "keeper.toml").write_text(text + "[policy.liquidation]\nshare_ppm = 1\n")
     arguments = ["policy", "promote", "closer", "--home", str(tmp_path), "--to", "dry"]

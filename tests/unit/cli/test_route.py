@@ -150,7 +150,7 @@ def test_its_own_moves_do_not_count_as_demand() -> None:
     assert means(sent) == {1: 0, 10: 0}
     _, came = policy.decide(holdings(120_000, 10**10 - amount, 10**6 + amount), sent)
     assert means(came) == {1: 0, 10: 0}
-    # not carried out: then what left was somebody else's doing
+    # The move was not executed, so the outflow counts as demand.
     _, other = policy.decide(holdings(60_000, 10**10 - amount, 10**6), state)
     assert means(other)[1] == amount * 10**6 // 60_000
     _, spent = policy.decide(holdings(180_000, 10**10 - amount, amount), came)
@@ -173,7 +173,9 @@ def test_own_transfers_do_not_count_as_demand_even_when_in_flight() -> None:
 
     # one arrives as the next one leaves: as much is in flight as before
     assert seen(10**10 - 500, 10**6 + 500, (-500, 500)) == {1: 0, 10: 0}
-    assert seen(10**10 - 500, 10**6 + 500, None) != {1: 0, 10: 0}, "the control: it is not told"
+    assert seen(10**10 - 500, 10**6 + 500, None) != {1: 0, 10: 0}, (
+        "control: own transfers are not reported"
+    )
     came_back = seen(10**10 + 500, 10**6, (500, 0))
     assert came_back == {1: 0, 10: 0}
     assert seen(10**10 - 600, 10**6, (-500, 0))[1] > 0, "what others took is demand"

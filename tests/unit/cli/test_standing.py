@@ -28,7 +28,7 @@ class HTTP:
 
 
 def run(*arguments: object) -> Any:
-    return CliRunner().invoke(standing.app, [str(word) for word in arguments])
+    return CliRunner().invoke(standing.app, [str(argument) for argument in arguments])
 
 
 def ask(folder: Path, *more: object) -> Any:
@@ -37,7 +37,7 @@ def ask(folder: Path, *more: object) -> Any:
 
 
 @pytest.mark.usefixtures("node")
-def test_from_the_question_to_the_auditor(tmp_path: Path) -> None:
+def test_a_statement_is_requested_proven_verified_and_opened(tmp_path: Path) -> None:
     folder, out, signed = tmp_path / "s", tmp_path / "file.json", tmp_path / "signature"
     request = ask(folder)
     assert json.loads(request.stdout)["stand so well"] == 20

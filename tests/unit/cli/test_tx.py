@@ -33,9 +33,17 @@ def key(number: int) -> bytes:
 
 
 def plan(number: int) -> Intent:
-    why = f"reason {number}"
+    reason = f"reason {number}"
     return Intent(
-        key(number), CHAIN, SenderRole.URGENT, bytes(20), b"", BlockNumber(9), Wei(10**15), 0, why
+        key(number),
+        CHAIN,
+        SenderRole.URGENT,
+        bytes(20),
+        b"",
+        BlockNumber(9),
+        Wei(10**15),
+        0,
+        reason,
     )
 
 
@@ -96,7 +104,7 @@ def test_show_finds_by_task_and_by_transaction(run: Run) -> None:
     for name in ("0x0101", "aaaa"):
         shown = json.loads(run("show", name, "--json"))
         assert shown["task"] == "0x" + "01" * 32
-        assert [each["hash"] for each in shown["attempts"]] == ["0x" + "aa" * 32]
+        assert [attempt["hash"] for attempt in shown["attempts"]] == ["0x" + "aa" * 32]
     assert "the task" in run("show", "01")
     with pytest.raises(ConfigError, match="no task starts"):
         run("show", "ff")
@@ -106,7 +114,7 @@ def test_show_finds_by_task_and_by_transaction(run: Run) -> None:
 
 def test_explain(run: Run) -> None:
     text = run("explain", "01")
-    for word in ("reason 1", "planned", "signed", "sent", "mined", "final", "It succeeded."):
-        assert word in text
+    for expected in ("reason 1", "planned", "signed", "sent", "mined", "final", "It succeeded."):
+        assert expected in text
     assert "more than the task allows" in run("explain", "02")
     assert "still open" in json.loads(run("explain", "03", "--json"))["advice"]

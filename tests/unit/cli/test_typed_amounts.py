@@ -26,7 +26,7 @@ def withdrawn(monkeypatch, amount, asset="USDC", balances=()):
         read=lambda _chain, index, *_: (balances[index],),
     )
     monkeypatch.setattr(vault, "vaults", lambda *_: range(len(balances)))
-    monkeypatch.setattr(vault, "request_withdrawal", lambda *given, check: given[3])
+    monkeypatch.setattr(vault, "request_withdrawal", lambda *arguments, check: arguments[3])
     return client.withdraw(amount, asset, chain=1, to="0x" + "11" * 20, wait=False)
 
 

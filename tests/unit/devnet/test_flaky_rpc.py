@@ -42,7 +42,7 @@ class Node:
                 number = int(params[0], 16)
                 return self.blocks[number] if number < len(self.blocks) else None
             case "eth_getBlockByHash":
-                return next((one for one in self.blocks if one["hash"] == params[0]), None)
+                return next((block for block in self.blocks if block["hash"] == params[0]), None)
         return []
 
     async def batch(self, requests: Any) -> list[Any]:
@@ -60,8 +60,8 @@ def test_every_profile_is_read_and_scaled() -> None:
         load_profiles("fog", 2, 1)
 
 
-async def persisting(ask: Callable[[], Awaitable[Any]]) -> Any:
-    """Ask again whenever the provider has one of its moods."""
+async def retrying(ask: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a request until the provider answers without a fault."""
     while True:
         try:
             return await ask()
@@ -71,9 +71,9 @@ async def persisting(ask: Callable[[], Awaitable[Any]]) -> Any:
 
 @pytest.mark.parametrize("over", [serve, serve_socket])
 async def test_a_chain_is_followed_through_a_bad_provider(over: Any) -> None:
-    """Refused, cut off, lagging, and final 400 blocks below the head, outside of any window."""
-    moods = replace(load("base"), latency_s=0, batch=20, limited_every=0, broken_every=7)
-    more = replace(moods, stale_every=5, calls_per_s=10**6)
+    """The provider refuses, disconnects and lags, and its finality takes 400 blocks."""
+    faulty = replace(load("base"), latency_s=0, batch=20, limited_every=0, broken_every=7)
+    more = replace(faulty, stale_every=5, calls_per_s=10**6)
     profile = replace(more, final_s=400, block_s=1, final_step=32, drop_s=1)
     node, finals = Node(700), list[int]()
     provider = Provider(profile, node)
@@ -91,8 +91,8 @@ async def test_a_chain_is_followed_through_a_bad_provider(over: Any) -> None:
         with trio.fail_after(20):
             await done.wait()
             assert finals == [299 - 299 % 32]
-            final = await persisting(lambda: chain.head(Level.FINAL))
-            headers = await persisting(lambda: chain.ancestors(final.ref, 100))
+            final = await retrying(lambda: chain.head(Level.FINAL))
+            headers = await retrying(lambda: chain.ancestors(final.ref, 100))
             assert len(headers) == final.ref.number - 99
             assert provider.refused["batch"] > 0
             assert chain.endpoints.health[0].rpc.max_batch <= 20

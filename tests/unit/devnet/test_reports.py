@@ -49,7 +49,7 @@ class _Answer(BaseHTTPRequestHandler):
         requests = json.loads(self.rfile.read(int(self.headers["content-length"])))
         calls = requests if isinstance(requests, list) else [requests]
         replies = [
-            {"jsonrpc": "2.0", "id": one["id"], "result": self.server.result} for one in calls
+            {"jsonrpc": "2.0", "id": call["id"], "result": self.server.result} for call in calls
         ]
         raw = (
             self.server.raw
@@ -69,9 +69,9 @@ def providers() -> Iterator[list[Provider]]:
     """Return a list whose providers end with the test."""
     started: list[Provider] = []
     yield started
-    for one in started:
-        one.shutdown()
-        one.server_close()
+    for provider in started:
+        provider.shutdown()
+        provider.server_close()
 
 
 @pytest.mark.parametrize(
@@ -126,8 +126,8 @@ def test_an_owner_command_fails_over_to_the_next_endpoint(providers: list[Provid
     assert head_time(settings, ChainId(1)) == 100
 
 
-class Picky:
-    """A chain like Polygon: whoever tips less than 25 gwei is refused."""
+class MinimumTipChain:
+    """A chain like Polygon, which refuses a tip below 25 gwei."""
 
     id = ChainId(137)
     usual = Wei(30 * GWEI)
@@ -138,7 +138,7 @@ class Picky:
     async def fees(self) -> Fees:
         return Fees(Wei(GWEI), self.usual)
 
-    async def pending_nonce(self, who: bytes) -> int:
+    async def pending_nonce(self, account: bytes) -> int:
         return 0
 
     async def simulate(self, call: object, at: object) -> Simulation:
@@ -154,7 +154,7 @@ class Picky:
 
 
 async def test_the_priority_fee_follows_the_chains_usual_fee(tmp_path: Path) -> None:
-    chain: Any = Picky()
+    chain: Any = MinimumTipChain()
     owner = CliSender(
         chain, sender_of(mnemonic_key(0)), PendingTransactions(tmp_path / "notes"), lambda _: None
     )

@@ -139,13 +139,15 @@ ORDER = encode_call("Perps", "order", 0, ETH, 1, False, 0)[:4]
 
 
 def snapshot(number: int = 1, cut: int = 7) -> Any:
-    """A basis that is four ether long on the first chain, and one short on the second."""
+    """A snapshot of an account that is four ether long on the first chain and one short on the
+    second.
+    """
     return SimpleNamespace(
         number=number, cut={chain: SimpleNamespace(number=cut) for chain in (FIRST, SECOND)}
     )
 
 
-def shown(seen: Any) -> MarketView:
+def view_of(seen: Any) -> MarketView:
     legs = [
         Leg(chain, bytes([chain]) * 20, ETH, PERP, size * UNIT, 0, 0)
         for chain, size in ((FIRST, 4), (SECOND, -1))
@@ -167,7 +169,7 @@ def hedger(
     executor, policy = Executor(chains), InlinePolicy()
     untyped: Any = Hedger
     return (
-        untyped(network, OWNER, FUNDS_ACCOUNT, policy, executor, chains, shown, credit),
+        untyped(network, OWNER, FUNDS_ACCOUNT, policy, executor, chains, view_of, credit),
         chains,
         executor,
         policy,
@@ -201,7 +203,7 @@ async def test_an_order_is_placed_once_until_a_cut_shows_it(autojump_clock: obje
         nursery.cancel_scope.cancel()
 
 
-async def test_a_chain_that_is_silent_is_not_traded_on(autojump_clock: object) -> None:
+async def test_no_order_is_placed_on_an_unreadable_chain(autojump_clock: object) -> None:
     runner, chains, executor, policy = hedger()
     chains[SECOND].silent = True
     async with trio.open_nursery() as nursery:
@@ -241,9 +243,9 @@ async def test_credit_is_renewed_before_it_expires(autojump_clock: object) -> No
             runner.on_final(snapshot(number))
             await trio.sleep(5)
         nursery.cancel_scope.cancel()
-    wanted = encode_call("Perps", "request_credit", 0, 20_000 * USD)
-    asked = [(x.chain, x.data) for x in executor.sent if x.data[:4] == wanted[:4]]
-    assert asked == [(SECOND, wanted)]
+    request = encode_call("Perps", "request_credit", 0, 20_000 * USD)
+    renewals = [(x.chain, x.data) for x in executor.sent if x.data[:4] == request[:4]]
+    assert renewals == [(SECOND, request)]
 
 
 def test_the_status_is_empty_before_the_first_view() -> None:

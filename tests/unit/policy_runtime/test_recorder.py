@@ -1,4 +1,4 @@
-"""The node's record never costs the node anything: a slow disk, a full one, a lost entry."""
+"""A slow disk, a full disk or a lost entry of the record never stops the node."""
 
 import threading
 from pathlib import Path
@@ -50,7 +50,7 @@ def written(folder: Path) -> list[Entry]:
     return list(RecordReader(file))
 
 
-async def ran(writer: CompetitionRecorder, *entries: Entry) -> None:
+async def write_all(writer: CompetitionRecorder, *entries: Entry) -> None:
     """Run until the entries are written."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(writer.run)
@@ -61,7 +61,7 @@ async def ran(writer: CompetitionRecorder, *entries: Entry) -> None:
 
 
 async def test_entries_are_written_in_order_and_flushed_on_close(tmp_path: Path) -> None:
-    await ran(recorder(tmp_path), *(bid(number) for number in range(50)))
+    await write_all(recorder(tmp_path), *(bid(number) for number in range(50)))
     assert written(tmp_path) == [bid(number) for number in range(50)]
 
 
@@ -75,14 +75,14 @@ async def test_a_full_disk_ends_the_record_and_not_the_node(
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(RecordFolder, "append", full)
-    await ran(writer, bid(1), bid(2))
+    await write_all(writer, bid(1), bid(2))
     assert lost(metrics) == 2
 
 
 async def test_a_folder_that_cannot_be_made_costs_the_record_only(tmp_path: Path) -> None:
     (tmp_path / "records").write_text("a file is in the way")
     metrics = Metrics()
-    await ran(recorder(tmp_path / "records", metrics), bid(1))
+    await write_all(recorder(tmp_path / "records", metrics), bid(1))
     assert lost(metrics) == 2, "the folder, and the entry"
 
 
@@ -131,7 +131,7 @@ async def test_reveals_are_written_with_their_bidder_unless_malformed(tmp_path: 
 
 async def test_an_entry_that_cannot_be_encoded_is_dropped_alone(tmp_path: Path) -> None:
     metrics = Metrics()
-    await ran(recorder(tmp_path, metrics), bid(1), RecordedBid(2, b"t" * 32, 2**200), bid(3))
+    await write_all(recorder(tmp_path, metrics), bid(1), RecordedBid(2, b"t" * 32, 2**200), bid(3))
     assert (written(tmp_path), lost(metrics)) == ([bid(1), bid(3)], 1)
 
 
@@ -148,7 +148,7 @@ async def test_a_won_order_is_listed_with_its_rebate_once(tmp_path: Path) -> Non
     )
     for view in (5, 6):
         writer.on_final(SimpleNamespace(state=agreed, header=SimpleNamespace(view=view)))
-    await ran(writer)
+    await write_all(writer)
     assert written(tmp_path)[1:] == [Awarded(5, order, (winner, second), 700, ORDERS)]
     (row,) = tasks_of(tmp_path)
     assert (row.task, row.bid, row.price) == (order, 800, 700)

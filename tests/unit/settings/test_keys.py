@@ -14,7 +14,7 @@ from keeper.settings import keys
 SECRET = bytes(range(1, 33))
 
 
-def asked() -> str:
+def no_password() -> str:
     raise AssertionError("a plain key needs no password")
 
 
@@ -28,7 +28,7 @@ def asked() -> str:
 )
 def test_a_plain_key_is_read_as_editors_save_it(tmp_path: Path, raw: bytes) -> None:
     (tmp_path / "key").write_bytes(raw)
-    assert keys.read_secret(tmp_path / "key", asked) == SECRET
+    assert keys.read_secret(tmp_path / "key", no_password) == SECRET
 
 
 def test_init_imports_a_wallet_keystore(tmp_path: Path) -> None:

@@ -32,8 +32,8 @@ def edited(**fields: Any) -> dict[str, Any]:
 
 def test_a_set_round_trips_through_json() -> None:
     venue = VenueParameters(ChainId(A), bytes(range(20)), 1)
-    for one in (BASE, replace(BASE, margin=replace(BASE.margin, venues=(venue,)))):
-        assert parse(json.loads(json.dumps(to_json(one)))) == one
+    for parameters in (BASE, replace(BASE, margin=replace(BASE.margin, venues=(venue,)))):
+        assert parse(json.loads(json.dumps(to_json(parameters)))) == parameters
     assert to_json(BASE)["margin"]["markets"][0]["symbol"] == "ETH-USD"
 
 
@@ -104,8 +104,8 @@ def logged(net: ClearingEnv, raw: bytes) -> None:
 
 
 def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
-    found = run_command("show")
-    assert (parse(found["set"]), found["proposed"], found["refused"]) == (BASE, None, None)
+    shown = run_command("show")
+    assert (parse(shown["set"]), shown["proposed"], shown["refused"]) == (BASE, None, None)
     step = replace(BASE, margin=replace(BASE.margin, leg_cost=BASE.margin.leg_cost + 1))
     logged(net, step.encode())
     open_ = run_command("show")["proposed"]
@@ -114,8 +114,8 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     assert 0 < open_["wait_s"] <= BASE.breakers.step_delay_s
     assert "validated in" in runner.invoke(cli.app, ["show"]).output
     net.view(skip=2 * BASE.breakers.step_delay_s)
-    found = run_command("show")
-    assert (parse(found["set"]), found["proposed"]) == (step, None)
+    shown = run_command("show")
+    assert (parse(shown["set"]), shown["proposed"]) == (step, None)
     logged(net, BASE.encode()[:-1])
     assert "do not decode" in run_command("show")["proposed"]["refused"]
     net.view(skip=2 * BASE.breakers.step_delay_s)
@@ -140,12 +140,12 @@ def test_propose_sends_only_changes_that_keepers_would_accept(
     assert sent == []
     done = run_command("propose", str(file), "--key", str(key))
     assert done["changes"] == [["margin.leg_cost", 100_000, 110_000]]
-    ((chain, (one,)),) = sent
+    ((chain, (call,)),) = sent
     raw = parse(edited(leg_cost=110_000)).encode()
-    assert (chain, one.to) == (A, address(A, "Breaker"))
-    assert one.data == encode_call("Breaker", "propose_parameters", raw)
-    for value, word in ((edited(leg_cost=110_001), "larger"), ({"a": 1}, "missing or unknown")):
+    assert (chain, call.to) == (A, address(A, "Breaker"))
+    assert call.data == encode_call("Breaker", "propose_parameters", raw)
+    for value, message in ((edited(leg_cost=110_001), "larger"), ({"a": 1}, "missing or unknown")):
         file.write_text(json.dumps(value))
-        with pytest.raises(ConfigError, match=word):
+        with pytest.raises(ConfigError, match=message):
             run_command("propose", str(file), "--key", str(key))
     assert len(sent) == 1

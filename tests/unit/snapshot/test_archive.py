@@ -46,10 +46,10 @@ def seal(view: int, root: bytes) -> tuple[int, int, int]:
 
 
 def filled(views: int) -> tuple[Archive, list[tuple[bytes, Snapshot]]]:
-    archive, made = Archive(Store(":memory:")), snapshots(views)
-    for digest, snapshot in made:
+    archive, derived = Archive(Store(":memory:")), snapshots(views)
+    for digest, snapshot in derived:
         archive.add(digest, snapshot, 1_000 + snapshot.header.view)
-    return archive, made
+    return archive, derived
 
 
 def test_a_view_round_trips_and_only_its_first_seal_is_kept() -> None:

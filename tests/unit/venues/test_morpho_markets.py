@@ -19,8 +19,8 @@ from keeper.venues.uniswap_v3 import Dex
 
 CHAIN, AT = ChainId(1), BlockRef(ChainId(1), BlockNumber(1), bytes(32))
 HEAD = Header(AT, bytes(32), Timestamp(1_000), b"", b"", Wei(1), 0, 0)
-BLUE, ORACLE, PRICES, RATES = (bytes([one]) * 20 for one in range(1, 5))
-LOAN, HELD, COIN, WHO = (bytes([one]) * 20 for one in range(5, 9))
+BLUE, ORACLE, PRICES, RATES = (bytes([number]) * 20 for number in range(1, 5))
+LOAN, HELD, COIN, WHO = (bytes([number]) * 20 for number in range(5, 9))
 MARKET, DEX = b"\x09" * 32, Dex(CHAIN, b"\x0a" * 20, b"\x0b" * 20)
 LLTV = 86 * WAD // 100
 OWED, COLLATERAL = 900 * 10**6, 1_000 * 10**6
@@ -89,19 +89,19 @@ async def test_a_failing_oracle_makes_no_position_liquidatable() -> None:
 @pytest.mark.parametrize(
     ("cover_ppm", "collateral"), [(1_000_400, False), (1_100_000, False), (999_000, True)]
 )
-async def test_collateral_is_taken_whole_only_where_more_is_owed(
+async def test_all_collateral_is_seized_only_if_the_debt_exceeds_it(
     cover_ppm: int, collateral: bool
 ) -> None:
-    """Morpho takes no more shares of a debt than there are."""
+    """Morpho rejects a repayment of more debt shares than the borrower has."""
     probe = venue_of(Chain(PRICE_SCALE))
     await probe.view([MARKET + WHO], HEAD)
-    (one,) = probe._borrowers.values()
-    due = OWED * (PPM + one.market.params.bonus_ppm) // PPM * cover_ppm // PPM
+    (borrower,) = probe._borrowers.values()
+    due = OWED * (PPM + borrower.market.params.bonus_ppm) // PPM * cover_ppm // PPM
     venue = venue_of(Chain(due * PRICE_SCALE // COLLATERAL))
     view = await venue.view([MARKET + WHO], HEAD)
     size = min(OWED, OWED * cover_ppm // PPM)
     args = (("account", view.tasks[0].account), ("size", size))
-    whole = venue.whole([Step("a", CHAIN, StepKind.LIQUIDATE, BLUE, args)])
-    assert whole is not None
-    seized, shares = decode_output(CLOSE, whole.call.data[4:])[3:5]
+    atomic = venue.whole([Step("a", CHAIN, StepKind.LIQUIDATE, BLUE, args)])
+    assert atomic is not None
+    seized, shares = decode_output(CLOSE, atomic.call.data[4:])[3:5]
     assert (seized, shares) == ((COLLATERAL, 0) if collateral else (0, OWED * 10**6))

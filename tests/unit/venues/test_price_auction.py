@@ -1,4 +1,4 @@
-"""Price auctions as their documentation has them: events, bundles, signatures, and bad ones."""
+"""Price auctions follow their documentation: events, bundles, signatures and invalid input."""
 
 import json
 from typing import Any
@@ -33,9 +33,12 @@ def raw(event: object) -> bytes:
 
 
 def test_an_update_is_the_median_of_its_report() -> None:
-    found = decode_price_update(raw(update(FEED, [7, 1, 9, 5])), FEEDS)
-    assert found is not None
-    assert (found.tx_hash, dict(found.answers)) == (b"\x11" * 32, {next(iter(FEEDS)): 7})
+    price_update = decode_price_update(raw(update(FEED, [7, 1, 9, 5])), FEEDS)
+    assert price_update is not None
+    assert (price_update.tx_hash, dict(price_update.answers)) == (
+        b"\x11" * 32,
+        {next(iter(FEEDS)): 7},
+    )
 
 
 def changed(**sent: object) -> dict[str, object]:
@@ -74,8 +77,8 @@ def test_other_events_of_the_stream_are_ignored(event: bytes) -> None:
 def test_events_are_reassembled_from_any_chunks() -> None:
     text = b':ping\r\n\r\nevent: x\ndata: {"a":\ndata:1}\n\n:\ndata: b\r\n\r\n'
     reader = EventReader()
-    found = [event for at in range(len(text)) for event in reader.feed(text[at : at + 1])]
-    assert found == [b'{"a":\n1}', b"b"] == EventReader().feed(text)
+    events = [event for at in range(len(text)) for event in reader.feed(text[at : at + 1])]
+    assert events == [b'{"a":\n1}', b"b"] == EventReader().feed(text)
     for flood in (b"data: " + b"x" * MAX_EVENT, b"data: 12345678\n" * (MAX_EVENT // 8 + 1)):
         with pytest.raises(ValueError, match="larger than"):
             EventReader().feed(flood)
@@ -123,7 +126,7 @@ async def test_a_relay_request_is_authenticated_and_a_refusal_is_reported() -> N
         await relay.aclose()
 
 
-def test_bids_are_kept_until_it_is_known_how_they_ended() -> None:
+def test_a_bid_is_stored_until_its_outcome_is_known() -> None:
     store = Store(":memory:")
     BidStore(store, "one").add(BID)
     BidStore(store, "one").add(BID)
@@ -136,14 +139,14 @@ def test_bids_are_kept_until_it_is_known_how_they_ended() -> None:
 def test_the_section_is_read_and_an_invalid_one_names_the_cause() -> None:
     read = parse(section_of(ROW, AuctionSection))
     assert (read.feeds, read.share_ppm) == ({symbol("WETH"): bytes.fromhex(FEED[2:])}, 900_000)
-    for changes, why in (
+    for changes, message in (
         ({"feeds": {}}, "names no feeds"),
         ({"feeds": {"WETH": "0x12"}}, "is not an address"),
         ({"share_ppm": 0}, "share_ppm: at least 1"),
         ({"share_ppm": "90%"}, "share_ppm: expected `int`"),
         ({"feed": 1}, "unknown key 'feed'"),
     ):
-        with pytest.raises(ValueError, match=why):
+        with pytest.raises(ValueError, match=message):
             parse(section_of({**ROW, **changes}, AuctionSection))
     with pytest.raises(ConfigError, match="http"):
         parse(section_of({**ROW, "stream": "ws://127.0.0.1"}, AuctionSection))
@@ -161,8 +164,8 @@ def test_the_bidder_is_a_dedicated_account_with_a_key_only_in_live_mode() -> Non
 
     assert bidding_signer(executor(Mode.SHADOW), place, lambda: b"no key") is None
     assert bidding_signer(executor(Mode.DRY), place, lambda: b"no key") is None
-    found = bidding_signer(executor(Mode.LIVE), place, lambda: b"\x08" * 32)
-    assert found is not None
-    assert found.address == Signer(b"\x08" * 32).address
+    bidder = bidding_signer(executor(Mode.LIVE), place, lambda: b"\x08" * 32)
+    assert bidder is not None
+    assert bidder.address == Signer(b"\x08" * 32).address
     with pytest.raises(ConfigError, match="sending keys"):
         bidding_signer(executor(Mode.LIVE), place, lambda: key)

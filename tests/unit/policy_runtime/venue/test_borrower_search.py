@@ -1,4 +1,4 @@
-"""The search for borrowers goes on where it was: a refusal or a restart loses no span."""
+"""The borrower scan resumes after a refusal or a restart without losing a block range."""
 
 from collections.abc import Sequence
 from contextlib import suppress

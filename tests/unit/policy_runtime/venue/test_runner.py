@@ -119,7 +119,7 @@ def test_a_sale_may_ask_for_no_less_than_the_limit_below_the_price() -> None:
     assert "a price for both assets" in act_fault(priceless, ACT)
 
 
-def test_acts_of_one_view_are_one_a_task_and_together_within_the_funds() -> None:
+def test_a_view_allows_one_act_per_task_within_the_total_funds() -> None:
     other = change(TASK, task=b"u" * 32)
     view = change(VIEW, tasks=(TASK, other))
     big = numbers(CLOSE, size=3_000 * 10**6)
@@ -143,7 +143,7 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
     def bid(price: int, name: bytes = b"t" * 32) -> Act:
         return Act(name, price, Wide(1), 1, "", profit=price)
 
-    asked = [
+    decisions = [
         bid(20),
         bid(70),
         bid(-1),
@@ -152,8 +152,8 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
         Skip(b"t" * 32, ""),
         bid(4, b"s" * 32),
     ]
-    desired = desired_bids_of(asked, tasks, {b"s" * 32})
-    assert [(one.price, one.standing) for one in desired] == [
+    desired = desired_bids_of(decisions, tasks, {b"s" * 32})
+    assert [(offer.price, offer.standing) for offer in desired] == [
         (20, False),
         (50, False),
         (0, False),
@@ -162,9 +162,9 @@ def test_a_bid_needs_an_existing_task_and_is_capped_by_the_agreed_bonus() -> Non
 
 
 def test_a_sale_without_a_seizure_is_refused() -> None:
-    plain = change(CLOSE, blobs=tuple(x for x in CLOSE.blobs if x[0] != "collateral"))
-    assert act_fault(VIEW, change(ACT, steps=(plain,))) == ""
-    assert "names no collateral" in act_fault(VIEW, change(ACT, steps=(plain, SALE)))
+    no_collateral = change(CLOSE, blobs=tuple(x for x in CLOSE.blobs if x[0] != "collateral"))
+    assert act_fault(VIEW, change(ACT, steps=(no_collateral,))) == ""
+    assert "names no collateral" in act_fault(VIEW, change(ACT, steps=(no_collateral, SALE)))
 
 
 def test_gas_is_bounded_by_the_bonus_and_not_by_the_policys_estimate() -> None:
@@ -172,7 +172,7 @@ def test_gas_is_bounded_by_the_bonus_and_not_by_the_policys_estimate() -> None:
     assert max_profit(VIEW, boast) == max_profit(VIEW, ACT) == 1_000 * 10**6 * 50_000 // PPM
 
 
-def people(count: int) -> list[bytes]:
+def addresses(count: int) -> list[bytes]:
     return [number.to_bytes(20, "big") for number in range(1, count + 1)]
 
 
@@ -180,11 +180,9 @@ def test_all_accounts_are_polled_in_turn_and_risky_ones_always() -> None:
     store = Store(":memory:")
     roster = BorrowerSet(store, "aave", 10)
     assert (roster.scanned, roster.next_batch()) == (9, [])
-    everybody = people(2 * ROTATION_SIZE + 10)
+    everybody = addresses(2 * ROTATION_SIZE + 10)
     roster.add(everybody, 50)
-    assert roster.next_batch() == roster.next_batch() == everybody, (
-        "a look that failed is done again"
-    )
+    assert roster.next_batch() == roster.next_batch() == everybody, "a failed read is repeated"
     roster.record_near(everybody, [Near(900_000, everybody[3], 5)])
     seen: set[bytes] = set()
     for _ in range(3):
@@ -196,7 +194,7 @@ def test_all_accounts_are_polled_in_turn_and_risky_ones_always() -> None:
     assert seen == set(everybody)
     late = b"\xff" * 20
     roster.add([late], None)
-    assert late in roster.next_batch(), "whoever is new is looked at at once"
+    assert late in roster.next_batch(), "a new borrower is read at once"
     again = BorrowerSet(store, "aave", 10)
     assert (again.scanned, len(again)) == (50, len(everybody) + 1)
     assert len(BorrowerSet(store, "perp", 0)) == 0
@@ -205,7 +203,7 @@ def test_all_accounts_are_polled_in_turn_and_risky_ones_always() -> None:
 def test_dust_accounts_do_not_crowd_out_others() -> None:
     """2,000 liquidatable dust accounts do not delay the detection of another one."""
     roster = BorrowerSet(Store(":memory:"), "aave", 0)
-    everybody = people(10_000)
+    everybody = addresses(10_000)
     roster.add(everybody, 1)
     dust, borrower = everybody[:MAX_NEAR], everybody[-1]
     owed = dict.fromkeys(dust, 10_000) | {borrower: 5_000 * 10**6}
@@ -221,7 +219,7 @@ def test_dust_accounts_do_not_crowd_out_others() -> None:
             looked, [Near(999_000, user, owed[user]) for user in looked if user in owed]
         )
         looked = roster.next_batch()
-        assert borrower in looked, "seen near once, he is looked at in every block"
+        assert borrower in looked, "a borrower at risk is read in every block"
         assert len(looked) <= MAX_NEAR + ROTATION_SIZE + MAX_UNREAD
 
 
@@ -247,12 +245,12 @@ PERP = {
 
 
 def test_venues_are_read_from_the_configuration() -> None:
-    one, two = venues_of({"perp": PERP, "aave": AAVE}, "keeper.toml")
-    assert (one.name, one.chain, one.first_block) == ("aave", ChainId(1), 9)
-    assert isinstance(one.parsed, AaveSpec)
-    assert one.parsed.sales == ((WETH, USDC, 500),)
-    assert isinstance(two.parsed, PerpSpec)
-    assert two.first_block == 0
+    aave, perp = venues_of({"perp": PERP, "aave": AAVE}, "keeper.toml")
+    assert (aave.name, aave.chain, aave.first_block) == ("aave", ChainId(1), 9)
+    assert isinstance(aave.parsed, AaveSpec)
+    assert aave.parsed.sales == ((WETH, USDC, 500),)
+    assert isinstance(perp.parsed, PerpSpec)
+    assert perp.first_block == 0
 
 
 @pytest.mark.parametrize(
@@ -305,7 +303,7 @@ def test_only_fields_marked_updatable_change_live() -> None:
     ]
 
 
-def test_a_view_without_the_act_is_another_view() -> None:
+def test_an_act_for_a_task_on_another_chain_is_refused() -> None:
     other = change(VIEW, tasks=(change(TASK, chain=7),))
     assert "not the task's" in act_fault(other, ACT)
 

@@ -26,13 +26,13 @@ def ask(env: ClearingEnv, account: bytes, token: bytes, amount: int = 1) -> None
 
 def answered(env: ClearingEnv, views: int, accounts: list[bytes]) -> set[bytes]:
     """Return the accounts that are answered within some views. Only their answers are delivered."""
-    found: set[bytes] = set()
+    served: set[bytes] = set()
     for _ in range(views):
         for decision in env.view().decisions:
             if fields(decision)[0] in accounts:
                 env.bring(decision)
-                found.add(fields(decision)[0])
-    return found
+                served.add(fields(decision)[0])
+    return served
 
 
 @pytest.mark.parametrize("named", [False, True])
@@ -127,7 +127,7 @@ def test_an_undeliverable_release_backs_off_exponentially() -> None:
 
 def test_the_backoff_state_is_bounded() -> None:
     many = {number.to_bytes(16, "big"): (1 + number % 3, 7) for number in range(3_000)}
-    kept = backoff.decode(backoff.encode(many, many))
-    assert len(kept) == backoff.MAX_TRACKED
-    assert sum(times == 1 for times, _ in kept.values()) == 48
+    tracked = backoff.decode(backoff.encode(many, many))
+    assert len(tracked) == backoff.MAX_TRACKED
+    assert sum(times == 1 for times, _ in tracked.values()) == 48
     assert backoff.encode(many, ()) == b""

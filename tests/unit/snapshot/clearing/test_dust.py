@@ -25,11 +25,11 @@ def test_dust_is_not_evaluated_when_a_price_moves(monkeypatch: pytest.MonkeyPatc
     for number in range(DUST):
         env.deposit(trader(1_000 + number), A, 1)
     env.view()
-    evaluated, whole = list[int](), Engine.margin
+    evaluated, real_margin = list[int](), Engine.margin
 
     def counted(self: Engine, rows: Any) -> Any:
         evaluated.append(len(rows))
-        return whole(self, rows)
+        return real_margin(self, rows)
 
     monkeypatch.setattr(Engine, "margin", counted)
     before = env.snapshot.margins[alice].equity

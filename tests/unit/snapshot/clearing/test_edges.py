@@ -49,8 +49,8 @@ def opened(env, account, collateral, size):
 
 def test_the_backoff_keeps_the_2_048_requests_with_the_most_attempts():
     tries = {number.to_bytes(16): (1 + number, 0) for number in range(2_050)}
-    kept = backoff.decode(backoff.encode(tries, tries))
-    assert sorted(attempts for attempts, _ in kept.values()) == list(range(3, 2_051))
+    tracked = backoff.decode(backoff.encode(tries, tries))
+    assert sorted(attempts for attempts, _ in tracked.values()) == list(range(3, 2_051))
 
 
 @pytest.mark.parametrize(

@@ -22,8 +22,8 @@ HOUSE_A, HOUSE_B = pool_account(NETWORK, A), pool_account(NETWORK, B)
 FUND = 5_000 * USD
 
 
-def bring_all(env: ClearingEnv, views: int) -> None:
-    """Decide views and bring what moves tokens at once."""
+def deliver_all(env: ClearingEnv, views: int) -> None:
+    """Decide views, and deliver transfers and releases at once."""
     for _ in range(views):
         for decision in env.view().decisions:
             if decision.kind in ("Transfer", "Release"):
@@ -47,7 +47,7 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
     for model in env.chains.values():
         model.elapse(env.parameters.clearing.credit_blocks + 1)
     env.request_withdraw(ALICE, A, 900 * USD)  # a hedge needs next to nothing
-    bring_all(env, 3)
+    deliver_all(env, 3)
     assert wealth(env, ALICE) == 100 * USD
     env.prices[ETH] = (2_000 + won // 2) * 10**8
     assert env.close(ALICE, chain=A) == won * USD
@@ -58,12 +58,12 @@ def hedged(env: ClearingEnv, won: int = 2_000) -> None:
 def test_a_loss_is_paid_with_what_other_venues_owe_the_loser() -> None:
     env = ClearingEnv()
     hedged(env)
-    bring_all(env, 24)  # A's pool is still empty, so Alice's gain is not paid
+    deliver_all(env, 24)  # A's pool is still empty, so Alice's gain is not paid
     assert env.balance(INSURANCE, A) == FUND
     ledger = decode(env.snapshot.state.rules[LEDGER_STATE])
     assert [key for key in ledger.settled if key[2] == HOUSE_B and key[0] == A]
     env.deposit(HOUSE_A, A, 10_000 * USD)  # others lose at A later
-    bring_all(env, 24)
+    deliver_all(env, 24)
     assert env.balance(INSURANCE, A) == FUND
     assert wealth(env, ALICE) == 100 * USD  # she won as much as she lost
     assert wealth(env, HOUSE_B) == 2_000 * USD
@@ -83,17 +83,17 @@ def test_a_gain_that_is_on_its_way_is_waited_for() -> None:
     assert env.balance(INSURANCE, A) == FUND
     for decision in late:
         env.bring(decision)
-    bring_all(env, 24)
+    deliver_all(env, 24)
     assert env.balance(INSURANCE, A) == FUND
     assert wealth(env, ALICE) == 100 * USD
 
 
 @pytest.mark.parametrize("won", [0, 1_500])
-def test_insurance_pays_what_was_lost_over_all_venues_together(won: int) -> None:
+def test_insurance_pays_the_net_loss_over_all_venues(won: int) -> None:
     env = ClearingEnv()
     env.deposit(HOUSE_A, A, 10_000 * USD)
     hedged(env, won)
-    bring_all(env, 40)
+    deliver_all(env, 40)
     assert wealth(env, ALICE) == 0
     assert FUND - env.balance(INSURANCE, A) == (1_900 - won) * USD
     assert wealth(env, HOUSE_B) == 2_000 * USD

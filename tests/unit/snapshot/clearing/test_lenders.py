@@ -23,7 +23,7 @@ ALICE, LENA, LEO = trader(1), trader(2), trader(3)
 ALL = 10**6
 
 
-def live(env: ClearingEnv, views: int = 12) -> None:
+def run_views(env: ClearingEnv, views: int = 12) -> None:
     """Decide some views and deliver all their decisions."""
     for _ in range(views):
         for decision in env.view().decisions:
@@ -38,7 +38,7 @@ def elapse(env: ClearingEnv, seconds: int) -> None:
 def with_position(env: ClearingEnv, size: int) -> None:
     env.deposit(ALICE, A, 2_000 * USD)
     env.request_credit(ALICE, 1_000 * USD)
-    live(env)
+    run_views(env)
     env.increase(ALICE, size)
 
 
@@ -46,7 +46,7 @@ def lenders(env: ClearingEnv) -> set[bytes]:
     return set(decode(env.snapshot.state.rules["transfer"]).pool_shares[B].lenders)
 
 
-def own(env: ClearingEnv, account: bytes) -> int:
+def total_balance(env: ClearingEnv, account: bytes) -> int:
     return env.balance(account, A) + env.balance(account, B)
 
 
@@ -55,12 +55,12 @@ def test_a_lender_gets_back_what_it_lent_to_the_unit() -> None:
     env.deposit(HOUSE, A, 3_000 * USD + 7)
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=700 * USD)
-    live(env)
-    assert own(env, LENA) == 300 * USD
-    assert own(env, HOUSE) == 3_700 * USD + 7
+    run_views(env)
+    assert total_balance(env, LENA) == 300 * USD
+    assert total_balance(env, HOUSE) == 3_700 * USD + 7
     env.request_pool(LENA, part=ALL)
-    live(env, 30)
-    assert own(env, LENA) == 1_000 * USD - 1  # rounded against the withdrawing lender
+    run_views(env, 30)
+    assert total_balance(env, LENA) == 1_000 * USD - 1  # rounded against the withdrawing lender
     assert lenders(env) == set()
 
 
@@ -69,33 +69,37 @@ def test_lenders_share_the_gains_and_losses_of_the_pool() -> None:
     env.deposit(LENA, A, 3_000 * USD)
     env.deposit(LEO, A, 1_000 * USD)
     env.request_pool(LENA, lend=3_000 * USD)
-    live(env)
+    run_views(env)
     with_position(env, 2 * UNIT)
     env.prices[ETH] = 2_200 * 10**8  # the pool has an unrealised loss of 400
     env.request_pool(LEO, lend=1_000 * USD)
-    live(env)
+    run_views(env)
     env.prices[ETH] = 2_000 * 10**8
     env.close(ALICE)
-    live(env)
+    run_views(env)
     for account in (LENA, LEO):
         env.request_pool(account, part=ALL)
-    live(env, 30)
-    assert abs(own(env, LEO) - 4_000 * USD * 1_000 // 3_600) < 9
-    assert own(env, LENA) + own(env, LEO) <= 4_000 * USD <= own(env, LENA) + own(env, LEO) + 9
+    run_views(env, 30)
+    assert abs(total_balance(env, LEO) - 4_000 * USD * 1_000 // 3_600) < 9
+    assert (
+        total_balance(env, LENA) + total_balance(env, LEO)
+        <= 4_000 * USD
+        <= total_balance(env, LENA) + total_balance(env, LEO) + 9
+    )
 
 
 def test_a_request_waits_until_every_cut_has_passed_its_time() -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 1_000 * USD)
-    live(env)
+    run_views(env)
     env.request_pool(LENA, lend=1_000 * USD)
     for _ in range(20):
         env.chains[B].mine()  # the other chain is stalled
         assert not [
             decision for decision in env.view(mine=False).decisions if decision.kind == "Transfer"
         ]
-    live(env)
-    assert own(env, LENA) == 0
+    run_views(env)
+    assert total_balance(env, LENA) == 0
 
 
 def test_an_account_cannot_lend_more_than_its_free_funds() -> None:
@@ -105,13 +109,13 @@ def test_an_account_cannot_lend_more_than_its_free_funds() -> None:
     env.request_pool(LENA, lend=1_000 * USD)
     env.request_pool(LENA, lend=1)
     env.request_pool(LEO, lend=1_000 * USD)
-    live(env)
+    run_views(env)
     assert lenders(env) == {LENA}
     with_position(env, 9 * UNIT)
     env.request_pool(ALICE, lend=1_900 * USD)  # her position needs them
-    live(env)
+    run_views(env)
     assert lenders(env) == {LENA}
-    assert own(env, INSURANCE) == 5_000 * USD
+    assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
 def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
@@ -120,13 +124,13 @@ def test_the_same_funds_cannot_be_lent_to_two_pools() -> None:
     env.deposit(LENA, A, 1_000 * USD)
     for chain in (A, B):
         env.request_pool(LENA, lend=1_000 * USD, chain=chain)
-    live(env)
+    run_views(env)
     assert len(decode(env.snapshot.state.rules["transfer"]).pool_shares[A].lenders) == 1
     assert lenders(env) == set()
-    assert own(env, INSURANCE) == 5_000 * USD
+    assert total_balance(env, INSURANCE) == 5_000 * USD
 
 
-def test_money_that_is_asked_back_or_for_credit_is_not_lent_as_well() -> None:
+def test_funds_requested_for_a_withdrawal_or_credit_are_not_also_lent() -> None:
     """Both would be granted in one view, on the same money."""
     env = ClearingEnv()
     for account in (LENA, LEO):
@@ -136,42 +140,42 @@ def test_money_that_is_asked_back_or_for_credit_is_not_lent_as_well() -> None:
         env.view()
     env.request_credit(LENA, 500 * USD)
     env.request_withdraw(LEO, B, 1)
-    live(env)
+    run_views(env)
     assert env.chains[B].credits[LENA][0] == 500 * USD
-    assert {own(env, account) for account in (LENA, LEO)} == {1_000 * USD}
+    assert {total_balance(env, account) for account in (LENA, LEO)} == {1_000 * USD}
 
 
 def test_a_withdrawal_waits_for_capital_that_open_positions_need() -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
-    live(env)
+    run_views(env)
     with_position(env, 2 * UNIT)
     env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 2_000 * USD)
     env.request_pool(LENA, part=ALL)
-    live(env, 40)
-    assert abs(own(env, LENA) - 2_000 * USD) < 9
+    run_views(env, 40)
+    assert abs(total_balance(env, LENA) - 2_000 * USD) < 9
     assert env.chains[B].credits[HOUSE][0] == 0, "queued withdrawals back no credit"
     env.close(ALICE)
     env.chains[B].log("Perps", "AtRisk(uint256)", [], ["uint256"], 0)
-    live(env, 20)
-    assert own(env, LENA) >= 4_000 * USD - 2
+    run_views(env, 20)
+    assert total_balance(env, LENA) >= 4_000 * USD - 2
 
 
 def test_requests_wait_while_a_price_is_stale() -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
-    live(env)
+    run_views(env)
     with_position(env, UNIT)
     price = env.prices.pop(ETH)
-    live(env)
+    run_views(env)
     env.request_pool(LENA, part=ALL)
-    live(env, 30)
-    assert own(env, LENA) == 0
+    run_views(env, 30)
+    assert total_balance(env, LENA) == 0
     env.prices[ETH] = price
-    live(env, 30)
-    assert own(env, LENA) > 3_000 * USD
+    run_views(env, 30)
+    assert total_balance(env, LENA) > 3_000 * USD
 
 
 @pytest.mark.parametrize(("ether", "waits", "least"), [(1, False, 3_990), (500, True, 3_199)])
@@ -182,15 +186,15 @@ def test_a_pool_token_with_a_retired_feed_does_not_trap_lenders(
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
     env.deposit(HOUSE, A, ether * 10**15, WETH)  # thousandths: losers pay with what they have
-    live(env)
+    run_views(env)
     del env.prices[WETH]
-    live(env)
+    run_views(env)
     env.request_pool(LENA, part=ALL)
-    live(env, 30)
-    assert (own(env, LENA) == 0) is waits
+    run_views(env, 30)
+    assert (total_balance(env, LENA) == 0) is waits
     elapse(env, BAD_DEBT_WAIT_S)
-    live(env, 30)
-    assert own(env, LENA) > least * USD, "her part of what is sure"
+    run_views(env, 30)
+    assert total_balance(env, LENA) > least * USD, "her share of the priced assets"
 
 
 def test_lenders_get_no_share_of_the_pools_initial_funds() -> None:
@@ -198,11 +202,11 @@ def test_lenders_get_no_share_of_the_pools_initial_funds() -> None:
     env.deposit(HOUSE, B, 9_000 * USD)
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=1_000 * USD)
-    live(env)
+    run_views(env)
     env.deposit(HOUSE, B, 5_000 * USD)  # a gift to all alike
     env.request_pool(LENA, part=ALL)
-    live(env, 30)
-    assert abs(own(env, LENA) - 1_500 * USD) < 9
+    run_views(env, 30)
+    assert abs(total_balance(env, LENA) - 1_500 * USD) < 9
 
 
 def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
@@ -210,21 +214,21 @@ def test_lenders_bear_an_uninsured_loss_before_winning_traders() -> None:
     bob = trader(4)
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
-    live(env)
+    run_views(env)
     with_position(env, 10 * UNIT)
     env.deposit(bob, A, 2_000 * USD)
     env.request_credit(bob, 1_000 * USD)
-    live(env)
+    run_views(env)
     env.increase(bob, -10 * UNIT)
     env.prices[ETH] = 1_700 * 10**8  # alice lost 3,000 of the 2,000 that she has
     env.close(ALICE)
     env.close(bob)
-    live(env, 8)
+    run_views(env, 8)
     elapse(env, LIFETIME_S)
-    live(env, 30)
-    assert own(env, ALICE) == 0
-    assert own(env, bob) == 5_000 * USD
-    assert own(env, HOUSE) == 3_000 * USD
+    run_views(env, 30)
+    assert total_balance(env, ALICE) == 0
+    assert total_balance(env, bob) == 5_000 * USD
+    assert total_balance(env, HOUSE) == 3_000 * USD
 
 
 def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
@@ -232,17 +236,17 @@ def test_a_withdrawal_waits_until_insurance_has_paid() -> None:
     env.deposit(INSURANCE, A, 5_000 * USD)
     env.deposit(LENA, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
-    live(env)
+    run_views(env)
     with_position(env, 10 * UNIT)
     env.prices[ETH] = 1_700 * 10**8
     env.close(ALICE)
     env.request_pool(LENA, part=ALL)
-    live(env, 5)
-    assert own(env, LENA) == 0
+    run_views(env, 5)
+    assert total_balance(env, LENA) == 0
     elapse(env, env.parameters.clearing.credit_blocks)
-    live(env, 60)
-    assert own(env, INSURANCE) == 4_000 * USD
-    assert own(env, LENA) >= 7_000 * USD - 2
+    run_views(env, 60)
+    assert total_balance(env, INSURANCE) == 4_000 * USD
+    assert total_balance(env, LENA) >= 7_000 * USD - 2
 
 
 def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() -> None:
@@ -251,32 +255,32 @@ def test_a_withdrawal_waits_two_hours_for_a_bad_debt_and_then_bears_its_share() 
     for account in (LENA, LEO):
         env.deposit(account, A, 4_000 * USD)
     env.request_pool(LENA, lend=4_000 * USD)
-    live(env)
+    run_views(env)
     with_position(env, 10 * UNIT)
     env.prices[ETH] = 1_700 * 10**8  # alice lost 3,000 of the 2,000 that she has, and stays
     env.request_pool(LENA, part=ALL)
     env.request_pool(LEO, lend=4_000 * USD)
-    live(env)
+    run_views(env)
     assert BAD_DEBT_WAIT_S == 7_200, "keepers of all releases must agree on it"
     elapse(env, BAD_DEBT_WAIT_S - 60)
-    live(env)
-    assert own(env, LENA) == 0
+    run_views(env)
+    assert total_balance(env, LENA) == 0
     elapse(env, 60)
-    live(env)
-    assert own(env, LENA) == 4_000 * USD, "all of the pool's tokens"
+    run_views(env)
+    assert total_balance(env, LENA) == 4_000 * USD, "all of the pool's tokens"
     env.close(ALICE)
     elapse(env, env.parameters.clearing.credit_blocks)
-    live(env, 60)
-    assert 5_990 * USD < own(env, LENA) <= 6_000 * USD, "the debt was lost for her"
-    assert own(env, INSURANCE) == 4_000 * USD
-    assert own(env, LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
+    run_views(env, 60)
+    assert 5_990 * USD < total_balance(env, LENA) <= 6_000 * USD, "the debt was lost for her"
+    assert total_balance(env, INSURANCE) == 4_000 * USD
+    assert total_balance(env, LEO) == 4_000 * USD, "nobody buys a debt that may be lost"
 
 
 def test_a_loan_request_is_served_only_once() -> None:
     env = ClearingEnv()
     env.deposit(LENA, A, 1_000 * USD)
     env.request_pool(LENA, lend=300 * USD)
-    live(env, 60)
-    assert own(env, LENA) == 700 * USD
+    run_views(env, 60)
+    assert total_balance(env, LENA) == 700 * USD
     with pytest.raises(Refused):
         env.bring(next(decision for decision in env.sealed if decision.kind == "Transfer"))
