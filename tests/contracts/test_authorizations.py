@@ -48,13 +48,13 @@ class Chain:
 
     def do(self, to: bytes, data: bytes) -> None:
         env = self.env
-        done = env.boa_env.execute_code(
+        result = env.boa_env.execute_code(
             to_address=hexed(to), sender=hexed(env.actor("keeper")), data=data
         )
-        assert not done.is_error, bytes(done.output)
+        assert not result.is_error, bytes(result.output)
         self.table = self.table.apply(
             IndexedLog(bytes(at), tuple(t.to_bytes(32, "big") for t in topics), bytes(payload))
-            for at, topics, payload in done.get_log_entries()
+            for at, topics, payload in result.get_log_entries()
         )
 
     async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
@@ -67,7 +67,7 @@ class Chain:
         return SimpleNamespace(newest=SimpleNamespace(table=self.table))
 
 
-def decided(env: ContractEnv, kind: LeafKind, name: str, *fields: Any) -> Decision:
+def make_decision(env: ContractEnv, kind: LeafKind, name: str, *fields: Any) -> Decision:
     leaf = kind.leaf(*env.place(name), *fields)
     return Decision(kind.name, ChainId(env.chain), env.at[name], leaf, leaf, fields)
 
@@ -77,10 +77,10 @@ async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> 
     spec = ChainSpec(ChainId(env.chain), tuple((name, env.at[name]) for name in names))
     network = NetworkSpec(NETWORK, 0, 500, spec.id, (spec,), generation=GENERATION_2)
     fund(env, "rich", 9 * USD)
-    rich, poor = (account_id(env.actor(who)) for who in ("rich", "poor"))
+    rich, poor = (account_id(env.actor(actor)) for actor in ("rich", "poor"))
     move = (rich, poor, env.at["DevToken"], 9 * USD, 1, env.now + 99)
-    revocation = decided(env, leaves.REVOCATION_LEAF, "Committee", EPOCH)
-    transfer = decided(env, leaves.TRANSFER_LEAF, "Vault", *move)
+    revocation = make_decision(env, leaves.REVOCATION_LEAF, "Committee", EPOCH)
+    transfer = make_decision(env, leaves.TRANSFER_LEAF, "Vault", *move)
 
     before = genesis(setting())
     header = replace(before.header, epoch=EPOCH, view=VIEW)

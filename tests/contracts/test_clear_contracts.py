@@ -138,7 +138,7 @@ class Net:
             for market, price in sorted(((ETH_USD, self.eth * E8), (USDC, E8)))
         )
         body = ObservationBody(self.tick, (head,), prices, self.commitments, self.reveals)
-        observed = [AttachedObservation(i, who, body) for i, who in enumerate(MEMBERS)]
+        observed = [AttachedObservation(i, address, body) for i, address in enumerate(MEMBERS)]
         result = derive(
             self.setting, self, self.snapshot, self.number, self.tick, observed, self.bodies
         )
@@ -155,14 +155,14 @@ class Net:
         return () if state is None else state.stolen
 
     def only(self, kind: str) -> Decision:
-        (found,) = [d for d in self.snapshot.decisions if d.kind == kind]
-        return found
+        (decision,) = [d for d in self.snapshot.decisions if d.kind == kind]
+        return decision
 
     def send(self, call: Call, sender: str = "anyone") -> None:
         """Send calldata as an executor would, and index the logs."""
-        who = self.env.actor(sender)
+        address = self.env.actor(sender)
         result = self.env.boa_env.execute_code(
-            to_address=hexed(call.to), sender=hexed(who), data=call.data
+            to_address=hexed(call.to), sender=hexed(address), data=call.data
         )
         if result.is_error:
             raise Reverted(bytes(result.output)[68:].rstrip(b"\0").decode(errors="replace"))
@@ -246,15 +246,15 @@ def test_release_and_transfer_on_real_contracts(opened: Net) -> None:
         close(net.env, "alice", 4 * E8, call=net.call)
         before = net.balance(alice)
         net.settle()
-        won = net.balance(alice) - before
-        assert 390 * USD < won < 400 * USD  # 400 less the venue's fees
+        profit = net.balance(alice) - before
+        assert 390 * USD < profit < 400 * USD  # 400 less the venue's fees
         for _ in range(net.setting.parameters.clearing.credit_blocks):
             net.env.mine()
         token = net.env.at["DevToken"]
         to = net.env.actor("alice")
-        net.call("Vault", "request_withdraw", 0, token, before + won, to, sender="alice")
+        net.call("Vault", "request_withdraw", 0, token, before + profit, to, sender="alice")
         spec = net.network.chain(net.chain)
-        assert [r.amount for r in withdraw_requests(spec, net.table)] == [before + won]
+        assert [r.amount for r in withdraw_requests(spec, net.table)] == [before + profit]
         net.view()
         net.bring(net.only("Release"))
         assert net.balance(alice) == 0
@@ -303,14 +303,14 @@ def test_winner_executes_by_certificate_and_is_paid(opened: Net) -> None:
         award = auction(net, keepers)
         net.env.mine(net.setting.parameters.competition.start_blocks + 1)
         sealed = net.env.seal(award.leaf)
-        purse, size = account_id(keepers[0]), net.competition.awards[0].task.size
-        call = execute(award, sealed.seal, sealed.proof(award.leaf), size, purse)
+        receiver, size = account_id(keepers[0]), net.competition.awards[0].task.size
+        call = execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver)
         with pytest.raises(Reverted):
             net.send(call, "keeper 1")
         net.send(call, "keeper 0")
         net.settle()
         assert net.competition.awards == ()
-        assert net.balance(purse) > 0
+        assert net.balance(receiver) > 0
         assert net.snapshot.margins[account_id(net.env.actor("alice"))].healthy
 
 
@@ -329,16 +329,16 @@ def test_an_account_pays_the_bonus_that_was_used_to_size_its_liquidation(
         computed = bonus_ppm(margin.equity, margin.requirement, rules)
         assert award.fields[-1] == computed < rules.bonus_max_ppm
         if venues_own:
-            named = (*award.fields[:-1], 10**6)
-            leaf = leaves.AWARD_LEAF.leaf(*net.env.place("Awards"), *named)
-            award = replace(award, fields=named, leaf=leaf)
+            fields = (*award.fields[:-1], 10**6)
+            leaf = leaves.AWARD_LEAF.leaf(*net.env.place("Awards"), *fields)
+            award = replace(award, fields=fields, leaf=leaf)
         before = net.env.call("Perps", "realised", account_id(keepers[0])).value
         sealed = net.env.seal(award.leaf)
-        purse = account_id(keepers[0])
+        receiver = account_id(keepers[0])
         proof = sealed.proof(award.leaf)
-        net.send(execute(award, sealed.seal, proof, task.size, purse), "keeper 0")
-        got = net.env.call("Perps", "realised", purse).value - before + award.fields[5]
-        assert abs(got - task.value * (25_000 if venues_own else computed) // 10**6) <= 1
+        net.send(execute(award, sealed.seal, proof, task.size, receiver), "keeper 0")
+        bonus = net.env.call("Perps", "realised", receiver).value - before + award.fields[5]
+        assert abs(bonus - task.value * (25_000 if venues_own else computed) // 10**6) <= 1
         after = net.view().margins[alice].health_ppm
         assert (after + 100 >= rules.target_health_ppm) is not venues_own
 
@@ -351,8 +351,8 @@ def test_execution_by_a_later_rank_penalises_the_absent_winner(opened: Net) -> N
         rules = net.setting.parameters.competition
         net.env.mine(rules.start_blocks + rules.exclusive_blocks + 1)
         sealed = net.env.seal(award.leaf)
-        purse, size = account_id(keepers[1]), net.competition.awards[0].task.size
-        net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, purse), "keeper 1")
+        receiver, size = account_id(keepers[1]), net.competition.awards[0].task.size
+        net.send(execute(award, sealed.seal, sealed.proof(award.leaf), size, receiver), "keeper 1")
         net.setting = replace(net.setting, rule_set=2)
         net.view()
         assert [(m.keeper, m.count) for m in net.competition.missed] == [(keepers[0], 1)]

@@ -31,9 +31,11 @@ class ExitNet(Net):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        beside = [self.env.at["Perps"]] if self.venues else []
+        local_venues = [self.env.at["Perps"]] if self.venues else []
         sizes = [(self.env.at["DevToken"], BIG)]
-        self.env.deploy("Vault", self.env.at["Snapshots"], 50, EXIT_DELAY, HAND_OVER, sizes, beside)
+        self.env.deploy(
+            "Vault", self.env.at["Snapshots"], 50, EXIT_DELAY, HAND_OVER, sizes, local_venues
+        )
         (spec,) = self.network.chains
         contracts = dict(spec.contracts) | {"Vault": self.env.at["Vault"]}
         spec = replace(spec, contracts=tuple(sorted(contracts.items())))
@@ -42,10 +44,10 @@ class ExitNet(Net):
         self.setting = replace(self.setting, network=self.network, rules=rules)
         self.chain = ChainId(self.env.chain)
 
-    def exit(self, who: str) -> int:
+    def exit(self, owner: str) -> int:
         """Take everything out of an account by the exit rule; return what arrived."""
         token, payee = self.env.at["DevToken"], self.env.actor("payee")
-        self.call("Vault", "exit", 0, token, payee, sender=who)
+        self.call("Vault", "exit", 0, token, payee, sender=owner)
         return int(self.env.call("DevToken", "balanceOf", payee).value)
 
     def live(self, views: int) -> None:
@@ -55,9 +57,9 @@ class ExitNet(Net):
                 self.bring(decision)
 
 
-def opened(**how: bool) -> ExitNet:
+def net_with_position(**options: bool) -> ExitNet:
     """Return a chain on which alice is long 4 ETH, and has paid her fee."""
-    net = ExitNet(**how)
+    net = ExitNet(**options)
     fund(net, account_id(net.env.actor("alice")), 1_000 * USD)
     fund(net, pool_account(net.network, net.chain), 5_000 * USD)
     fund(net, system_account(net.network, SystemAccount.INSURANCE), 1_000 * USD)
@@ -68,7 +70,7 @@ def opened(**how: bool) -> ExitNet:
     return net
 
 
-def lose(net: ExitNet) -> None:
+def close_at_a_loss(net: ExitNet) -> None:
     """Let the price fall and alice close."""
     net.eth = 1_900
     set_price(net.env, "ETH", 1_900)
@@ -76,7 +78,7 @@ def lose(net: ExitNet) -> None:
 
 
 def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> None:
-    net = opened()
+    net = net_with_position()
     insurance = system_account(net.network, SystemAccount.INSURANCE)
     for _ in range(3):  # repeated attempts fail too
         net.call("Vault", "start_exit", 0, sender="alice")
@@ -84,7 +86,7 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
         net.env.mine(EXIT_DELAY)
         with pytest.raises(Reverted, match="no exit under way"):
             net.exit("alice")
-    lose(net)
+    close_at_a_loss(net)
     net.live(12)
     assert net.balance(insurance) == 1_000 * USD  # her own collateral paid
     for _ in range(net.setting.parameters.clearing.credit_blocks):
@@ -97,17 +99,17 @@ def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> 
 
 
 def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> None:
-    net = opened(watched=False)
-    kept = net.balance(account_id(net.env.actor("alice")))
+    net = net_with_position(watched=False)
+    collateral = net.balance(account_id(net.env.actor("alice")))
     net.call("Vault", "start_exit", 0, sender="alice")
     net.live(2)
     net.env.mine(EXIT_DELAY)
-    lose(net)
-    assert net.exit("alice") == kept
+    close_at_a_loss(net)
+    assert net.exit("alice") == collateral
 
 
 def test_a_position_on_another_chain_blocks_the_exit() -> None:
-    net = opened(venues=False)
+    net = net_with_position(venues=False)
     net.call("Vault", "start_exit", 0, sender="alice")
     net.live(2)
     net.env.mine(EXIT_DELAY)

@@ -41,8 +41,8 @@ def frost_sign(
     nonces = [generate_nonces(shares[i], seeded((seed, i))) for i in chosen]
     package = SigningPackage(message, sorted_commitments([n.commitments for n in nonces]))
     session = SigningSession(group, package)
-    made = {i: sign(session, shares[i], n) for i, n in zip(chosen, nonces, strict=True)}
-    signature = aggregate(session, made)
+    signature_shares = {i: sign(session, shares[i], n) for i, n in zip(chosen, nonces, strict=True)}
+    signature = aggregate(session, signature_shares)
     assert isinstance(signature, Signature)
     return signature
 
@@ -105,13 +105,13 @@ class CommitteeFixture:
         return (*voted(merkle_root(rows), view=view, **other), merkle_proof(rows, 0))
 
     def propose(self, change: tuple[Any, ...], view: int = 5, **place: Any) -> Any:
-        words = self.under_votes(self.change_leaf(change, **place), view)
-        return self.env.call("Committee", "propose_change_by_votes", *words, change)
+        arguments = self.under_votes(self.change_leaf(change, **place), view)
+        return self.env.call("Committee", "propose_change_by_votes", *arguments, change)
 
     def revoke(self, revoked: int = 1, **other: Any) -> Any:
         place = (NETWORK, other.get("epoch", 1), self.env.chain, self.env.at["Committee"])
-        words = self.under_votes(leaves.REVOCATION_LEAF.leaf(*place, revoked), **other)
-        return self.env.call("Committee", "revoke", *words, revoked)
+        arguments = self.under_votes(leaves.REVOCATION_LEAF.leaf(*place, revoked), **other)
+        return self.env.call("Committee", "revoke", *arguments, revoked)
 
 
 @pytest.fixture(scope="module")
@@ -139,10 +139,12 @@ def test_every_bip340_vector(committee: CommitteeFixture) -> None:
         ry = root if root % 2 == 0 else P - root
         px, expected = int(row["public key"], 16), row["verification result"] == "TRUE"
         if len(message) == 32:
-            got = committee.env.call("Committee", "verify_bip340", px, message, rx, ry, s).value
-            assert got == expected, row
-        got = committee.env.call("Committee", "verify_bip340_bytes", px, message, rx, ry, s).value
-        assert got == expected, row
+            actual = committee.env.call("Committee", "verify_bip340", px, message, rx, ry, s).value
+            assert actual == expected, row
+        actual = committee.env.call(
+            "Committee", "verify_bip340_bytes", px, message, rx, ry, s
+        ).value
+        assert actual == expected, row
 
 
 def test_the_published_taproot_frost_signature(committee: CommitteeFixture) -> None:
@@ -223,8 +225,8 @@ def test_genesis_happens_once_and_by_the_deployer() -> None:
         committee.genesis()
     assert committee.env.call("Committee", "current").value == 1
     assert committee.env.call("Committee", "network").value == NETWORK
-    got = committee.env.call("Committee", "members", 1).value
-    assert [bytes.fromhex(address[2:]) for address in got] == members(4)
+    actual = committee.env.call("Committee", "members", 1).value
+    assert [bytes.fromhex(address[2:]) for address in actual] == members(4)
     assert committee.env.call("Committee", "quorum", 1).value == 3
     assert committee.env.call("Committee", "is_member", 1, members(4)[2]).value
     assert not committee.env.call("Committee", "is_member", 1, members(5)[4]).value
@@ -336,17 +338,19 @@ def test_bad_changes_are_refused(committee: CommitteeFixture) -> None:
     ):
         with env.reverts("committee: not in the root"):
             committee.propose(change, **place)
-    *words, proof = committee.under_votes(committee.change_leaf(change))
+    *arguments, proof = committee.under_votes(committee.change_leaf(change))
     call = ("Committee", "propose_change_by_votes")
     with env.reverts("committee: not in the root"):
-        env.call(*call, *words, proof, committee.change(old_expiry=7))
+        env.call(*call, *arguments, proof, committee.change(old_expiry=7))
 
 
 def test_a_stolen_group_key_cannot_change_the_committee(committee: CommitteeFixture) -> None:
     """No call that takes a seal installs members, and a seal is not a vote."""
     abi = artifact("Committee").abi
-    taking = [one["name"] for one in abi if any("rx" in str(i) for i in one.get("inputs", ()))]
-    assert sorted(taking) == [
+    seal_functions = [
+        entry["name"] for entry in abi if any("rx" in str(i) for i in entry.get("inputs", ()))
+    ]
+    assert sorted(seal_functions) == [
         "retire",
         "take",
         "verify_bip340",

@@ -15,7 +15,7 @@ def secret(index: int) -> bytes:
     return ContractEnv.key(f"keeper {index}")
 
 
-class Real(Keeper):
+class BondedKeeper(Keeper):
     """A keeper with the key that its bond is registered under."""
 
     @property
@@ -23,7 +23,7 @@ class Real(Keeper):
         return EcdsaSigner(secret(self.index))
 
 
-class RealEquivocator(Equivocator):
+class BondedEquivocator(Equivocator):
     """An equivocating keeper with its bonded key."""
 
     @property
@@ -40,8 +40,8 @@ def test_equivocation_evidence_slashes_only_the_equivocator(env: ContractEnv) ->
     )
     committee = Committee(NETWORK, EPOCH, members, keccak(b"parameters"))
     cluster = Cluster(
-        SIZE, 3, faults=NetworkFaults(calm_at=0.0), committee=committee, keeper=Real,
-        byzantine_members={BYZANTINE: RealEquivocator}, scheme=EcdsaSigner(secret(0)),
+        SIZE, 3, faults=NetworkFaults(calm_at=0.0), committee=committee, keeper=BondedKeeper,
+        byzantine_members={BYZANTINE: BondedEquivocator}, scheme=EcdsaSigner(secret(0)),
     )  # fmt: skip
     cluster.run(2.0)
     evidence = cluster.keepers[0].evidence[0]
@@ -83,5 +83,5 @@ def test_a_certificate_of_a_run_proves_its_root_on_chain(env: ContractEnv) -> No
     arguments = finality_arguments(block, proof)
     assert env.call("Committee", "verify_votes", *arguments).value
     env.call("Snapshots", "ensure_votes", *arguments)
-    lie = (*arguments[:2], keccak(b"another root"), *arguments[3:])
-    assert not env.call("Committee", "verify_votes", *lie).value
+    forged = (*arguments[:2], keccak(b"another root"), *arguments[3:])
+    assert not env.call("Committee", "verify_votes", *forged).value

@@ -20,8 +20,8 @@ NAMES = sorted(path.stem for path in FOLDER.glob("*.vy") if path.stem[0].isupper
 
 def test_committed_artefacts_are_those_of_the_sources() -> None:
     script = [sys.executable, str(ROOT / "scripts" / "compile-contracts"), "--check"]
-    done = subprocess.run(script, capture_output=True, text=True, timeout=300, check=False)
-    assert (done.returncode, done.stdout) == (0, ""), done.stdout + done.stderr
+    result = subprocess.run(script, capture_output=True, text=True, timeout=300, check=False)
+    assert (result.returncode, result.stdout) == (0, ""), result.stdout + result.stderr
 
 
 def test_the_check_names_a_stale_artefact(tmp_path: Path) -> None:
@@ -37,16 +37,16 @@ sys.exit(module.main(["--check", "DevFeed"]))
     committed["bytecode"] += "00"
     (tmp_path / "DevFeed.json").write_text(json.dumps(committed))
     (tmp_path / "Gone.json").write_text("{}")
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-B", "-c", code],
         capture_output=True,
         text=True,
         timeout=120,
         check=False,
     )
-    assert done.returncode == 1
-    assert "DevFeed: the committed artefact is not that of the source" in done.stdout
-    assert "Gone: an artefact without a source" in done.stdout
+    assert result.returncode == 1
+    assert "DevFeed: the committed artefact is not that of the source" in result.stdout
+    assert "Gone: an artefact without a source" in result.stdout
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -54,8 +54,8 @@ def test_every_contract_fits_a_chain_and_is_documented(name: str) -> None:
     source = (FOLDER / f"{name}.vy").read_text()
     assert "@license Apache-2.0" in source
     assert "@notice" in source
-    made = artifact(name)
-    assert len(made.bytecode) < 2 * 24_576  # EIP-3860
+    compiled = artifact(name)
+    assert len(compiled.bytecode) < 2 * 24_576  # EIP-3860
     for block in source.split("@external\n")[1:]:
         head = block[: block.index('"""') + 3] if '"""' in block else block
         assert '"""' in head, f"{name}: {block.splitlines()[1]} has no NatSpec"

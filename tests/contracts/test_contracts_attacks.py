@@ -66,8 +66,8 @@ def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, byt
     return fields, sealed, leaf
 
 
-def stake(env: ContractEnv, who: str) -> tuple[int, ...]:
-    return tuple(env.call("Bonds", "stake", env.actor(who)).value)
+def stake(env: ContractEnv, actor: str) -> tuple[int, ...]:
+    return tuple(env.call("Bonds", "stake", env.actor(actor)).value)
 
 
 def rotate(env: ContractEnv) -> None:
@@ -144,11 +144,11 @@ def shared_seal(env: ContractEnv, root: bytes, signers: int) -> tuple[Any, ...]:
     nonces = [generate_nonces(shares[i], seeded(("attack", signers, i))) for i in chosen]
     package = SigningPackage(digest, sorted_commitments([n.commitments for n in nonces]))
     session = SigningSession(as_if, package)
-    made = [
+    signature_shares = [
         sign(session, replace(shares[i], group=as_if), nonce)
         for i, nonce in zip(chosen, nonces, strict=True)
     ]
-    z = sum(share.z for share in made) % group.suite.group.order
+    z = sum(share.z for share in signature_shares) % group.suite.group.order
     point = group.suite.normalize(session.group_commitment)
     return (EPOCH, env.view, root, *Signature(group.suite, point, z).evm())
 
@@ -192,14 +192,14 @@ def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
 
 def test_a_rank_acts_early(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
-    for who in ("keeper 1", "keeper 2", "keeper 3"):
+    for actor in ("keeper 1", "keeper 2", "keeper 3"):
         with auction.reverts("awards: not your turn"):
-            execute(auction, sealed, leaf, fields, sender=who)
+            execute(auction, sealed, leaf, fields, sender=actor)
     auction.mine(3)
     execute(auction, sealed, leaf, fields, sender="keeper 1")
 
 
-def heal(env: ContractEnv, task: bytes) -> None:
+def void_task(env: ContractEnv, task: bytes) -> None:
     leaf = env.attest("Awards", "Healed(bytes32 task)", task)
     sealed = env.seal(leaf)
     env.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
@@ -209,7 +209,7 @@ def test_a_recovered_account_is_not_liquidated_and_its_winner_not_slashed(
     auction: ContractEnv,
 ) -> None:
     fields, sealed, leaf = award(auction)
-    heal(auction, fields["task"])
+    void_task(auction, fields["task"])
     auction.mine(3)
     with auction.reverts("awards: task is done"):
         execute(auction, sealed, leaf, fields, sender="keeper 1")
@@ -222,7 +222,7 @@ def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: Cont
     # The account recovers in rank 0's window and is liquidatable again before rank 1's.
     fields, sealed, leaf = award(auction)
     set_price(auction, "ETH", 2_000)
-    heal(auction, fields["task"])
+    void_task(auction, fields["task"])
     set_price(auction, "ETH", 1_800)
     auction.mine(3)
     with auction.reverts("awards: task is done"):
@@ -230,8 +230,10 @@ def test_an_account_that_recovers_and_falls_again_needs_a_new_task(auction: Cont
     assert stake(auction, "keeper 0")[0] == 2 * ETHER
     again, sealed, leaf = award(auction, task=keccak(b"sick again"))
     auction.mine(3)
-    done = execute(auction, sealed, leaf, again, sender="keeper 1")
-    assert [one["amount"] for one in auction.events(done, "Awards", "NoShow")] == [again["lock"]]
+    receipt = execute(auction, sealed, leaf, again, sender="keeper 1")
+    assert [event["amount"] for event in auction.events(receipt, "Awards", "NoShow")] == [
+        again["lock"]
+    ]
 
 
 def test_a_reorg_of_the_target_chain(auction: ContractEnv) -> None:
@@ -278,8 +280,8 @@ def test_bidding_high_and_not_showing(auction: ContractEnv) -> None:
             10 * USD
         )
     auction.mine(3)
-    done = execute(auction, sealed, leaf, fields, sender="keeper 1")
-    (missed,) = auction.events(done, "Awards", "NoShow")
+    receipt = execute(auction, sealed, leaf, fields, sender="keeper 1")
+    (missed,) = auction.events(receipt, "Awards", "NoShow")
     penalise(auction, amount=missed["amount"], beneficiary=auction.actor("keeper 1"))
     assert stake(auction, "keeper 0")[0] == ETHER
     assert auction.call("Bonds", "claimable", auction.actor("keeper 1")).value == ETHER // 2
@@ -367,11 +369,11 @@ def test_the_whole_network_is_down(auction: ContractEnv) -> None:
     # no certificate, no committee: an ordinary account liquidates after `public_after` seconds
     lose_keepers(auction)
     rotate(auction)
-    account, purse = account_id(auction.actor("trader")), account_id(auction.actor("passer-by"))
+    account, receiver = account_id(auction.actor("trader")), account_id(auction.actor("passer-by"))
     auction.call("Perps", "flag", account, sender="passer-by")
-    call = ("Perps", "liquidate_public", account, ETH_USD, 10 * E8, purse)
+    call = ("Perps", "liquidate_public", account, ETH_USD, 10 * E8, receiver)
     with auction.reverts("perps: not public yet"):
         auction.call(*call, sender="passer-by")
     auction.mine(20)
     auction.call(*call, sender="passer-by")
-    assert auction.call("Perps", "realised", purse).value == 450 * USD
+    assert auction.call("Perps", "realised", receiver).value == 450 * USD

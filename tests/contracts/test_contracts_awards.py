@@ -40,12 +40,12 @@ def unhealthy(env: ContractEnv) -> ContractEnv:
     return env
 
 
-def realised(env: ContractEnv, who: str) -> int:
-    return int(env.call("Perps", "realised", account_id(env.actor(who))).value)
+def realised(env: ContractEnv, actor: str) -> int:
+    return int(env.call("Perps", "realised", account_id(env.actor(actor))).value)
 
 
-def bond(env: ContractEnv, who: str) -> tuple[int, int, int, int, int]:
-    value = env.call("Bonds", "stake", env.actor(who)).value
+def bond(env: ContractEnv, actor: str) -> tuple[int, int, int, int, int]:
+    value = env.call("Bonds", "stake", env.actor(actor)).value
     return (value[0], value[1], value[2], value[3], value[4])
 
 
@@ -55,7 +55,7 @@ def award(env: ContractEnv, **changes: Any) -> tuple[dict[str, Any], Sealed, byt
     return fields, sealed, leaf
 
 
-def heal(env: ContractEnv, task: bytes) -> Receipt:
+def void_task(env: ContractEnv, task: bytes) -> Receipt:
     leaf = env.attest("Awards", "Healed(bytes32 task)", task)
     sealed = env.seal(leaf)
     return env.call("Awards", "void", sealed.seal, sealed.proof(leaf), task)
@@ -63,14 +63,14 @@ def heal(env: ContractEnv, task: bytes) -> Receipt:
 
 def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
-    done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
-    (event,) = unhealthy.events(done, "Awards", "Executed")
+    receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    (event,) = unhealthy.events(receipt, "Awards", "Executed")
     assert (event["rank"], event["size"], event["bonus"]) == (0, 10 * E8, 450 * USD)
     assert realised(unhealthy, "keeper 0") == 400 * USD
     assert realised(unhealthy, "trader") == -(2_000 + 450 + 10) * USD
     pot = unhealthy.call("Perps", "pot").value
     assert unhealthy.call("Perps", "realised", pot).value == 50 * USD
-    assert not unhealthy.events(done, "Awards", "NoShow")
+    assert not unhealthy.events(receipt, "Awards", "NoShow")
     assert unhealthy.call("Awards", "state", fields["task"]).value == 1
     split = unhealthy.call("Perps", "distribute")
     assert split.value == 50 * USD
@@ -81,7 +81,7 @@ def test_the_winner_pays_the_price_out_of_its_bonus(unhealthy: ContractEnv) -> N
         5 * USD,
     ]
     accounts = ("trader", "house", "keeper 0", *(f"share {i}" for i in range(4)))
-    assert sum(realised(unhealthy, who) for who in accounts) == 0
+    assert sum(realised(unhealthy, actor) for actor in accounts) == 0
 
 
 def test_the_split_loses_nothing_to_rounding(unhealthy: ContractEnv) -> None:
@@ -119,9 +119,9 @@ def test_each_rank_can_execute_only_from_its_window_on(
         with unhealthy.reverts(reason):
             execute(unhealthy, sealed, leaf, fields, sender=who)
         return
-    done = execute(unhealthy, sealed, leaf, fields, sender=who)
+    receipt = execute(unhealthy, sealed, leaf, fields, sender=who)
     missed = who != "keeper 0"
-    assert len(unhealthy.events(done, "Awards", "NoShow")) == missed
+    assert len(unhealthy.events(receipt, "Awards", "NoShow")) == missed
     # only the winner owes the price
     assert realised(unhealthy, who) == (450 if missed else 400) * USD
 
@@ -130,8 +130,8 @@ def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: Contra
     lock = ETHER // 10 + 1
     fields, sealed, leaf = award(unhealthy, lock=lock)
     unhealthy.mine(3)
-    done = execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
-    (event,) = unhealthy.events(done, "Awards", "NoShow")
+    receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
+    (event,) = unhealthy.events(receipt, "Awards", "NoShow")
     assert event["amount"] == lock
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER, "a sealed award alone takes no bond"
     penalise(unhealthy, amount=lock, beneficiary=unhealthy.actor("keeper 1"))
@@ -149,9 +149,9 @@ def test_a_no_show_is_logged_and_its_penalty_splits_to_the_wei(unhealthy: Contra
 def test_a_winner_that_a_chain_halt_delayed_keeps_its_turn(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     unhealthy.mine(1, 20)
-    done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
-    assert [one["rank"] for one in unhealthy.events(done, "Awards", "Executed")] == [0]
-    assert unhealthy.events(done, "Awards", "NoShow") == []
+    receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    assert [event["rank"] for event in unhealthy.events(receipt, "Awards", "Executed")] == [0]
+    assert unhealthy.events(receipt, "Awards", "NoShow") == []
 
 
 def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
@@ -164,7 +164,7 @@ def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
     with unhealthy.reverts("awards: task is done"):
         execute(unhealthy, sealed, leaf, again, sender="keeper 1")
     with unhealthy.reverts("awards: task is done"):
-        heal(unhealthy, fields["task"])
+        void_task(unhealthy, fields["task"])
 
 
 def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: ContractEnv) -> None:
@@ -179,8 +179,8 @@ def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: Contr
 def test_a_position_that_shrank_can_be_closed_whole(unhealthy: ContractEnv) -> None:
     close(unhealthy, "trader", 8 * E8)
     fields, sealed, leaf = award(unhealthy)
-    done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
-    assert unhealthy.events(done, "Awards", "Executed")[0]["size"] == 2 * E8
+    receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    assert unhealthy.events(receipt, "Awards", "Executed")[0]["size"] == 2 * E8
 
 
 def test_a_closed_position_cannot_be_liquidated_and_causes_no_penalty(
@@ -206,8 +206,8 @@ def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
         set_price(unhealthy, "ETH", 1_590)
     elif what == "the owner reduces":
         close(unhealthy, "trader", 12 * E8 // 10)
-    done = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
-    bonus = unhealthy.events(done, "Awards", "Executed")[0]["bonus"]
+    receipt = execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
+    bonus = unhealthy.events(receipt, "Awards", "Executed")[0]["bonus"]
     assert bonus < fields["price"]
     pot = unhealthy.call("Perps", "pot").value
     assert (
@@ -218,12 +218,12 @@ def test_a_winner_can_execute_even_if_the_bonus_is_below_the_price(
 
 def test_a_voided_task_cannot_be_executed_by_any_rank(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
-    healed = heal(unhealthy, fields["task"])
+    healed = void_task(unhealthy, fields["task"])
     assert unhealthy.events(healed, "Awards", "Voided") == [{"task": fields["task"]}]
-    for who, blocks in (("keeper 0", 0), ("keeper 1", 3)):
+    for actor, blocks in (("keeper 0", 0), ("keeper 1", 3)):
         unhealthy.mine(blocks)
         with unhealthy.reverts("awards: task is done"):
-            execute(unhealthy, sealed, leaf, fields, sender=who)
+            execute(unhealthy, sealed, leaf, fields, sender=actor)
     assert bond(unhealthy, "keeper 0")[0] == 2 * ETHER
 
 
@@ -282,9 +282,9 @@ def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
     with unhealthy.boa_env.anchor():
         execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
     unhealthy.mine()
-    for who in ("keeper 0", "keeper 1"):
+    for actor in ("keeper 0", "keeper 1"):
         with unhealthy.reverts("awards: award is over"):
-            execute(unhealthy, sealed, leaf, fields, sender=who)
+            execute(unhealthy, sealed, leaf, fields, sender=actor)
 
 
 def test_without_bonds_on_the_chain_only_ranks_act(unhealthy: ContractEnv) -> None:
@@ -312,10 +312,10 @@ def test_the_permission_is_gone_outside_the_call(unhealthy: ContractEnv) -> None
 
 def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
-    for purse in (fields["account"], bytes(32)):
+    for receiver in (fields["account"], bytes(32)):
         with unhealthy.reverts("perps: bad purse"):
             unhealthy.call(
                 *("Awards", "execute", sealed.seal, sealed.proof(leaf), award_tuple(fields)),
-                *(10 * E8, purse),
+                *(10 * E8, receiver),
                 sender="keeper 0",
             )

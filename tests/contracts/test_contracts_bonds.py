@@ -46,8 +46,8 @@ def stake(env: ContractEnv, i: int = 0) -> tuple[int, ...]:
     return tuple(env.call("Bonds", "stake", env.actor(f"keeper {i}")).value)
 
 
-def native_balance(env: ContractEnv, who: bytes) -> int:
-    return int(env.boa_env.get_balance(hexed(who)))
+def native_balance(env: ContractEnv, address: bytes) -> int:
+    return int(env.boa_env.get_balance(hexed(address)))
 
 
 def vote(kind: int, digest: bytes, keeper: int = 0, **changes: Any) -> tuple[Any, ...]:
@@ -71,10 +71,10 @@ def lock(env: ContractEnv, **changes: Any) -> Receipt:
 
 
 def test_a_keeper_joins_with_its_worker_key_and_another_admin(env: ContractEnv) -> None:
-    made = join(env, 0)
-    (event,) = env.events(made, "Bonds", "Bond")
+    receipt = join(env, 0)
+    (event,) = env.events(receipt, "Bonds", "Bond")
     assert (event["amount"], event["locked"], event["status"]) == (2 * ETHER, 0, 1)
-    assert env.events(made, "Bonds", "Peer")[0]["peer"] == b"peer"
+    assert env.events(receipt, "Bonds", "Peer")[0]["peer"] == b"peer"
     assert env.call("Bonds", "is_active", env.actor("keeper 0")).value is True
     with env.reverts("bonds: joined already"):
         join(env, 0)
@@ -140,8 +140,8 @@ def test_conflicting_votes_slash_the_bond(
     bonds: ContractEnv, a: tuple[int, bytes], b: tuple[int, bytes]
 ) -> None:
     before = native_balance(bonds, bonds.actor("reporter"))
-    done = conflict(bonds, vote(*a), vote(*b))
-    (event,) = bonds.events(done, "Bonds", "Slashed")
+    receipt = conflict(bonds, vote(*a), vote(*b))
+    (event,) = bonds.events(receipt, "Bonds", "Slashed")
     assert event["amount"] == 2 * ETHER
     assert stake(bonds)[:2] == (0, 0)
     assert stake(bonds)[4] == 4
@@ -231,7 +231,7 @@ def observe(env: ContractEnv, number: int, hashed: bytes) -> tuple[Any, ...]:
     return observation, sig, number, hashed, merkle_proof(rows, 0)
 
 
-def remember(env: ContractEnv, hashes: dict[int, bytes]) -> None:
+def set_block_hashes(env: ContractEnv, hashes: dict[int, bytes]) -> None:
     """Give the chain's last 256 blocks known hashes."""
     past = [hashes.get(env.block - 1 - i, keccak(b"block")) for i in range(256)]
     env.boa_env.evm.patch.prev_hashes = past
@@ -239,7 +239,7 @@ def remember(env: ContractEnv, hashes: dict[int, bytes]) -> None:
 
 def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: ContractEnv) -> None:
     number = bonds.block - 3
-    remember(bonds, {number: keccak(b"true")})
+    set_block_hashes(bonds, {number: keccak(b"true")})
     right = observe(bonds, number, keccak(b"true"))
     with bonds.reverts("heads: the head is right"):
         bonds.call("Bonds", "slash_head", *right, sender="reporter")
@@ -250,8 +250,10 @@ def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: Cont
         bonds.call("Bonds", "slash_head", *observe(bonds, bonds.block, NONE), sender="reporter")
     member = bonds.actor("operator 0")
     bonds.call("Bonds", "join", bonds.actor("admin"), b"", sender=member, value=ETHER)
-    done = bonds.call("Bonds", "slash_head", *false, sender="reporter")
-    assert [one["head"] for one in bonds.events(done, "Committee", "FalseHead")] == [false[3]]
+    receipt = bonds.call("Bonds", "slash_head", *false, sender="reporter")
+    assert [event["head"] for event in bonds.events(receipt, "Committee", "FalseHead")] == [
+        false[3]
+    ]
     assert bonds.call("Bonds", "stake", member).value[0] == ETHER, "it may be a finality failure"
     penalise(bonds, task=false[3], keeper=member, amount=ETHER)
     assert bonds.call("Bonds", "stake", member).value[0] == 0
@@ -275,13 +277,13 @@ def test_older_heads_are_judged_by_the_history_contract(bonds: ContractEnv) -> N
     with bonds.reverts("heads: history too short"):
         bonds.call("Bonds", "slash_head", *false, sender="reporter")
     bonds.boa_env.set_code(HISTORY, code)
-    done = bonds.call("Bonds", "slash_head", *false, sender="reporter")
-    assert len(bonds.events(done, "Committee", "FalseHead")) == 1
+    receipt = bonds.call("Bonds", "slash_head", *false, sender="reporter")
+    assert len(bonds.events(receipt, "Committee", "FalseHead")) == 1
 
 
 def test_a_head_with_a_forged_observation_is_rejected(bonds: ContractEnv) -> None:
     number = bonds.block - 3
-    remember(bonds, {number: keccak(b"true")})
+    set_block_hashes(bonds, {number: keccak(b"true")})
     observation, sig, *rest = observe(bonds, number, keccak(b"false"))
     forged = (*observation[:2], 10, *observation[3:])
     with pytest.raises(Exception, match=r"not a member|bad signature"):

@@ -69,7 +69,7 @@ class Queued:
 
     def challenge(self, **changes: Any) -> None:
         """Submit the challenge, optionally with some arguments changed."""
-        shown = {
+        arguments = {
             "chain": ChainId(self.env.chain),
             "vault": self.env.at["Vault"],
             "header": self.header,
@@ -78,7 +78,7 @@ class Queued:
             "leaf": self.leaf,
             **changes,
         }
-        call = challenge_call(**shown)
+        call = challenge_call(**arguments)
         result = self.env.boa_env.execute_code(
             to_address=hexed(call.to), sender=hexed(self.env.actor("anyone")), data=call.data
         )

@@ -119,20 +119,20 @@ class Scene:
         job = (self.pool.address, self.me, self.debt.address, self.collateral.address, cover)
         route = (self.router.address, False, b"")
         with boa.env.prank(self.me):
-            found: int = self.close.close(
+            profit: int = self.close.close(
                 job, route, self.lender.address, kind, min_profit, value=value
             )
-        return found
+        return profit
 
     def left(self) -> list[int]:
         """Return the contract's token balances and the allowances that it has granted."""
         here = self.close.address
         spenders = (self.pool, self.lender, self.router)
-        held = [token.balanceOf(here) for token in (self.debt, self.collateral)]
-        return held + [
-            token.allowance(here, one.address)
+        balances = [token.balanceOf(here) for token in (self.debt, self.collateral)]
+        return balances + [
+            token.allowance(here, spender.address)
             for token in (self.debt, self.collateral)
-            for one in spenders
+            for spender in spenders
         ]
 
 
@@ -141,9 +141,9 @@ def _made() -> Scene:
     debt, collateral = (boa.load(str(TOKEN), name, name, 6) for name in ("USDC", "DAI"))
     close = boa.load(str(SOURCE))
     fakes = [boa.loads(FAKE, debt.address, collateral.address) for _ in range(3)]
-    for one in fakes:
+    for fake in fakes:
         for token in (debt, collateral):
-            token.mint(one.address, 10**6 * USD)
+            token.mint(fake.address, 10**6 * USD)
     me = boa.env.generate_address("keeper")
     boa.env.set_balance(me, 10**18)
     return Scene(close, debt, collateral, *fakes, me)
@@ -235,10 +235,10 @@ def test_reentrant_calls_are_rejected(scene: Scene) -> None:
 
 
 def test_a_tip_reaches_the_block_builder_only_with_a_profit(scene: Scene) -> None:
-    maker = boa.env.evm.vm.state.coinbase
-    before = boa.env.get_balance("0x" + maker.hex())
+    builder = boa.env.evm.vm.state.coinbase
+    before = boa.env.get_balance("0x" + builder.hex())
     scene.call(value=7)
-    assert boa.env.get_balance("0x" + maker.hex()) == before + 7
+    assert boa.env.get_balance("0x" + builder.hex()) == before + 7
     with boa.reverts():
         scene.call(min_profit=10**12, value=7)
     assert boa.env.get_balance(scene.me) == 10**18 - 7
@@ -251,7 +251,7 @@ def test_collateral_that_the_pool_did_not_buy_goes_to_the_caller(scene: Scene) -
     assert not any(scene.left())
 
 
-def swapped(
+def close_with_swaps(
     scene: Scene, swaps: list[tuple[Any, ...]], min_profit: int = 0, sender: str = ""
 ) -> int:
     """Liquidate with a flash loan, and sell through the sender's sandbox."""
@@ -274,8 +274,8 @@ def sale(scene: Scene, owner: str, amount: int = 0) -> tuple[Any, ...]:
 
 
 def test_swaps_sell_the_whole_balance_or_return_the_rest(scene: Scene) -> None:
-    assert swapped(scene, [sale(scene, scene.me)]) == 25 * USD
-    assert swapped(scene, [sale(scene, scene.me, 520 * USD)]) == 20 * USD
+    assert close_with_swaps(scene, [sale(scene, scene.me)]) == 25 * USD
+    assert close_with_swaps(scene, [sale(scene, scene.me, 520 * USD)]) == 20 * USD
     assert scene.collateral.balanceOf(scene.me) == 5 * USD
     box = sandbox_of(scene, scene.me)
     assert scene.collateral.allowance(box, scene.router.address) == 0
@@ -287,9 +287,9 @@ def test_the_profit_check_decides_whatever_the_swaps_do(scene: Scene) -> None:
     diverts = (token.address, other, token.address, 0, token.transfer.prepare_calldata(other, USD))
     rest = sale(scene, scene.me)
     with boa.reverts():
-        swapped(scene, [diverts])
+        close_with_swaps(scene, [diverts])
     with boa.reverts("close: too little profit"):
-        swapped(scene, [(scene.debt.address, *diverts[1:]), rest], min_profit=25 * USD)
+        close_with_swaps(scene, [(scene.debt.address, *diverts[1:]), rest], min_profit=25 * USD)
 
 
 def test_swaps_cannot_use_an_allowance_that_was_given_to_close(scene: Scene) -> None:
@@ -298,9 +298,9 @@ def test_swaps_cannot_use_an_allowance_that_was_given_to_close(scene: Scene) -> 
     token.approve(scene.close.address, 2**256 - 1, sender=scene.me)
     data = token.transferFrom.prepare_calldata(scene.me, other, 1_000 * USD)
     takes = [(token.address, other, token.address, 0, data)]
-    assert swapped(scene, [sale(scene, other)], sender=other) == 25 * USD, "the control"
+    assert close_with_swaps(scene, [sale(scene, other)], sender=other) == 25 * USD, "the control"
     with boa.reverts():
-        swapped(scene, [*takes, sale(scene, other)], sender=other)
+        close_with_swaps(scene, [*takes, sale(scene, other)], sender=other)
     with boa.reverts("sandbox: not the caller's sandbox"):
         scene.close.load_swaps(other, takes, sender=other)
     with boa.reverts("sandbox: not the caller's sandbox"):
@@ -314,12 +314,12 @@ def test_swaps_cannot_use_an_allowance_that_was_given_to_close(scene: Scene) -> 
 
 def test_a_sandbox_runs_only_its_owners_swaps(scene: Scene) -> None:
     other = boa.env.generate_address("other")
-    swapped(scene, [sale(scene, scene.me)])
+    close_with_swaps(scene, [sale(scene, scene.me)])
     assert sandbox_of(scene, other) != sandbox_of(scene, scene.me)
     for owner in (scene.me, other):
         data = scene.close.load_swaps.prepare_calldata(owner, [sale(scene, other)])
-        done = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
-        assert b"not the caller's sandbox" in done.output
+        result = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
+        assert b"not the caller's sandbox" in result.output
 
 
 def calls_of(computation: Any) -> Iterator[Any]:
@@ -330,8 +330,10 @@ def calls_of(computation: Any) -> Iterator[Any]:
 
 
 def test_a_swap_is_called_only_by_the_sandbox(scene: Scene) -> None:
-    swapped(scene, [sale(scene, scene.me)])
-    router, close = (bytes.fromhex(each.address[2:]) for each in (scene.router, scene.close))
+    close_with_swaps(scene, [sale(scene, scene.me)])
+    router, close = (
+        bytes.fromhex(contract.address[2:]) for contract in (scene.router, scene.close)
+    )
     messages = list(calls_of(scene.close._computation))
     callers = {"0x" + message.sender.hex() for message in messages if message.to == router}
     assert callers == {sandbox_of(scene, scene.me)}
@@ -380,16 +382,16 @@ def test_a_lender_cannot_redirect_a_sale_to_its_own_sandbox(scene: Scene) -> Non
     assert boa.env.get_code(sandbox_of(scene, lender)), "the nested call ran"
     assert scene.collateral.balanceOf(sandbox_of(scene, lender)) == 0
     with boa.reverts("sandbox: swaps are already running"):
-        swapped(scene, [sale(scene, scene.me)])
+        close_with_swaps(scene, [sale(scene, scene.me)])
 
 
 def test_a_sandboxs_delegate_call_accepts_no_swaps_from_another_caller(scene: Scene) -> None:
     other, close = boa.env.generate_address("other"), scene.close
-    swapped(scene, [sale(scene, scene.me)])
+    close_with_swaps(scene, [sale(scene, scene.me)])
     for action in (
         close.load_swaps.prepare_calldata(scene.me, [sale(scene, other)]),
         close.run_swaps.prepare_calldata(scene.debt.address, scene.debt.address, other),
     ):
         data = close.with_swaps.prepare_calldata([], action)
-        done = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
-        assert b"not the caller's sandbox" in done.output
+        result = boa.env.execute_code(sandbox_of(scene, scene.me), sender=other, data=data)
+        assert b"not the caller's sandbox" in result.output

@@ -34,9 +34,9 @@ def chains(env: ContractEnv) -> tuple[ContractEnv, ContractEnv]:
     other.deploy("DevToken", "Padding", "PAD", 6, alias="Padding")  # another address than here
     other.deploy("Escrow", other.at["Snapshots"], ESCAPE)
     for chain in (env, other):
-        for who in ("alice", "bob"):
-            chain.call("DevToken", "mint", chain.actor(who), 1_000)
-            chain.call("DevToken", "approve", chain.at["Escrow"], 1_000, sender=who)
+        for actor in ("alice", "bob"):
+            chain.call("DevToken", "mint", chain.actor(actor), 1_000)
+            chain.call("DevToken", "approve", chain.at["Escrow"], 1_000, sender=actor)
     return env, other
 
 
@@ -87,8 +87,8 @@ class Swap:
     def enter(self, function: str, index: int, leg: FlowLeg | None = None) -> Receipt:
         *args, asked = self.flow.entry(index)
         asked = asked if leg is None else leg.struct
-        chain, who = self.chains[index], self.parties[index][0]
-        return chain.call("Escrow", function, *args, asked, sender=who)
+        chain, actor = self.chains[index], self.parties[index][0]
+        return chain.call("Escrow", function, *args, asked, sender=actor)
 
     def pledge(self, index: int) -> Receipt:
         return self.enter("pledge", index)
@@ -117,9 +117,9 @@ class Swap:
     def held(self) -> list[int]:
         """Tokens of (alice, bob) on the first chain, then on the second."""
         return [
-            chain.call("DevToken", "balanceOf", chain.actor(who)).value
+            chain.call("DevToken", "balanceOf", chain.actor(actor)).value
             for chain in self.chains
-            for who in ("alice", "bob")
+            for actor in ("alice", "bob")
         ]
 
 
@@ -231,19 +231,19 @@ def test_an_altered_leg_is_rejected(
 
 def test_a_leg_outside_the_flow_is_rejected(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap, here = make_swap(chains), chains[0]
-    mine, theirs = swap.legs
+    own_leg, other_leg = swap.legs
     terms, root, path, _ = swap.flow.entry(0)
     with here.reverts("escrow: another leg"):
-        here.call("Escrow", "prepare", terms, root, path, mine.struct, sender="bob")
+        here.call("Escrow", "prepare", terms, root, path, own_leg.struct, sender="bob")
     with here.reverts("escrow: another leg"):  # a leg of the other chain
         here.call("Escrow", "prepare", *swap.flow.entry(1), sender="bob")
-    more = Flow.of(NETWORK, swap.terms, [mine, theirs, replace(mine, amount=1)])
+    more = Flow.of(NETWORK, swap.terms, [own_leg, other_leg, replace(own_leg, amount=1)])
     with here.reverts("escrow: not a leg of the flow"):
         here.call("Escrow", "prepare", terms, root, *more.entry(2)[2:], sender="alice")
     with here.reverts("escrow: not a leg of the flow"):  # half of a path
-        here.call("Escrow", "prepare", terms, root, [], mine.struct, sender="alice")
+        here.call("Escrow", "prepare", terms, root, [], own_leg.struct, sender="alice")
     with here.reverts("escrow: no such leg"):
-        far = replace(mine, index=16)
+        far = replace(own_leg, index=16)
         here.call("Escrow", "prepare", terms, root, path, far.struct, sender="alice")
     here.call("Escrow", "prepare", *more.entry(0), sender="alice")  # of another flow
     swap.prepare(0)
@@ -333,12 +333,14 @@ def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[ContractEnv, Contract
     here.call("DevToken", "mint", here.actor("carol"), 1_000)
     here.call("DevToken", "approve", here.at["Escrow"], 1_000, sender="carol")
     base = make_swap(chains, deposit=7).legs[0]
-    legs = [replace(base, payer=here.actor(who), amount=at + 1) for at, who in enumerate(payers)]
+    legs = [
+        replace(base, payer=here.actor(actor), amount=at + 1) for at, actor in enumerate(payers)
+    ]
     terms = FlowTerms(EPOCH, 0, here.now + ARM_S, here.now + LOCK_S)
     flow = Flow.of(NETWORK, terms, legs)
-    for index, who in enumerate(payers):
+    for index, actor in enumerate(payers):
         function = "pledge" if index == 1 else "prepare"
-        here.call("Escrow", function, *flow.entry(index), sender=who)
+        here.call("Escrow", function, *flow.entry(index), sender=actor)
     leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), flow=flow.id, outcome=ABORT, late=2)
     sealed = here.seal(leaf)
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, ABORT, 2)
@@ -362,8 +364,8 @@ def test_a_leg_is_paid_into_a_margin_account(chains: tuple[ContractEnv, Contract
     base = make_swap(chains).legs[0]
     leg = replace(base, receiver=account, vault=here.at["Vault"])
     terms = FlowTerms(EPOCH, 0, 0, here.now + LOCK_S)
-    made = Flow.of(NETWORK, terms, [leg])
-    flow = here.call("Escrow", "prepare", *made.entry(0), sender="alice").value
+    margin_flow = Flow.of(NETWORK, terms, [leg])
+    flow = here.call("Escrow", "prepare", *margin_flow.entry(0), sender="alice").value
     leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), flow=flow, outcome=COMMIT, late=0)
     sealed = here.seal(leaf)
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow, COMMIT, 0)
@@ -407,7 +409,7 @@ def test_ids_match_the_python_implementation(chains: tuple[ContractEnv, Contract
     assert here.call("Escrow", "leg_hash", leg.struct).value == leg.hash
     for count in range(1, 17):
         flow = Flow.of(NETWORK, swap.terms, [replace(leg, amount=at + 1) for at in range(count)])
-        structs = [one.struct for one in flow.legs]
+        structs = [flow_leg.struct for flow_leg in flow.legs]
         assert here.call("Escrow", "flow_id", flow.terms.struct, structs).value == flow.id
 
 

@@ -32,7 +32,7 @@ def twins(built: tuple[ContractEnv, ContractEnv]) -> Iterator[tuple[ContractEnv,
         yield built
 
 
-def opened(envs: tuple[ContractEnv, ...], number: int = 0) -> Flow:
+def prepared_flow(envs: tuple[ContractEnv, ...], number: int = 0) -> Flow:
     """Alice pays bob 10 on each chain; every leg is locked."""
     legs = [
         FlowLeg(
@@ -58,7 +58,7 @@ def leaf_of(env: ContractEnv, flow: Flow, outcome: int = COMMIT, epoch: int = EP
 
 def test_an_outcome_for_the_other_chain_is_rejected(twins: tuple[ContractEnv, ContractEnv]) -> None:
     here, there = twins
-    flow = opened(twins)
+    flow = prepared_flow(twins)
     leaf = leaf_of(there, flow)
     sealed = here.seal(leaf)
     with here.reverts("escrow: not in the root"):
@@ -78,7 +78,7 @@ def hand_over(env: ContractEnv) -> None:
 def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[ContractEnv, ContractEnv]) -> None:
     """A seal of one epoch cannot carry a leaf of the other, in either direction."""
     here = twins[0]
-    flow = opened((here,))
+    flow = prepared_flow((here,))
     hand_over(here)
     old, new = leaf_of(here, flow), leaf_of(here, flow, ABORT, EPOCH + 1)
     for leaf, sealed in (
@@ -98,7 +98,7 @@ def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[ContractEnv, Contrac
 
 def test_a_seal_of_an_expired_epoch_settles_nothing(twins: tuple[ContractEnv, ContractEnv]) -> None:
     here = twins[0]
-    flows = [opened((here,), number) for number in range(2)]
+    flows = [prepared_flow((here,), number) for number in range(2)]
     hand_over(here)
     proofs = [(leaf, here.seal(leaf)) for leaf in (leaf_of(here, flow) for flow in flows)]
     calls = [

@@ -13,7 +13,7 @@ def faults(text: str) -> list[str]:
     """Return the errors in the page's table."""
     lines = text[text.index(BEGIN) + len(BEGIN) : text.index(END)].splitlines()[2:]
     rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
-    found = [
+    errors = [
         f"nothing about {name}" for name in sorted({*NAMES} - {"Repay"} - {r[0] for r in rows})
     ]
     for _, _, test in rows:
@@ -25,8 +25,8 @@ def faults(text: str) -> list[str]:
             for node in tree.body
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         }:
-            found.append(f"no test {test}")
-    return found
+            errors.append(f"no test {test}")
+    return errors
 
 
 def test_every_guarantee_names_an_existing_test() -> None:

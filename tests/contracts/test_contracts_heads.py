@@ -22,13 +22,13 @@ def past(env: ContractEnv) -> ContractEnv:
     return env
 
 
-def signed(
+def signed_observation(
     env: ContractEnv, block_hash: bytes, who: str = "operator 1", config: bytes = b"config"
 ) -> SignedObservation:
     """Return an observation of three heads, the second of which is of this chain."""
     signer = EcdsaSigner(ContractEnv.key(who))
-    seats = tuple(Member(address, address) for address in {*members(), signer.address})
-    committee = Committee(NETWORK, EPOCH, seats, keccak(b"parameters"))
+    committee_members = tuple(Member(address, address) for address in {*members(), signer.address})
+    committee = Committee(NETWORK, EPOCH, committee_members, keccak(b"parameters"))
     object.__setattr__(committee, "config", keccak(config))  # the one on the chain, or another
     heads = tuple(
         SeenHead(ChainId(chain), number, hashed, bytes(32), 1_700_000_000)
@@ -42,40 +42,43 @@ def signed(
     return sign_observation(committee, signer, 9, body.roots(), encode(body))
 
 
-def found(env: ContractEnv, observation: SignedObservation) -> FalseHead:
+def false_head_evidence(env: ContractEnv, observation: SignedObservation) -> FalseHead:
     """Return the evidence that a keeper following only this chain would find."""
-    (one,) = find_false_heads(
+    (evidence,) = find_false_heads(
         [observation], lambda chain, number: keccak(b"own") if chain == env.chain else None
     )
-    return one
+    return evidence
 
 
-def accuse(env: ContractEnv, one: FalseHead) -> list[dict[str, Any]]:
-    receipt = env.call("Committee", "accuse_head", *one.arguments())
+def accuse(env: ContractEnv, evidence: FalseHead) -> list[dict[str, Any]]:
+    receipt = env.call("Committee", "accuse_head", *evidence.arguments())
     return env.events(receipt, "Committee", "FalseHead")
 
 
 def test_a_false_head_is_found_and_confirmed_by_the_chain(past: ContractEnv) -> None:
-    (event,) = accuse(past, found(past, signed(past, FALSE)))
+    (event,) = accuse(past, false_head_evidence(past, signed_observation(past, FALSE)))
     assert bytes.fromhex(event["member"][2:]) == past.actor("operator 1")
     assert (event["head"], event["number"]) == (FALSE, past.block - 3)
 
 
 def test_a_correct_head_cannot_be_accused(past: ContractEnv) -> None:
-    right = signed(past, TRUE)
+    right = signed_observation(past, TRUE)
     assert list(find_false_heads([right], lambda chain, number: None)) == []
     assert list(find_false_heads([right], lambda c, n: TRUE if c == past.chain else None)) == []
     with past.reverts("heads: the head is right"):  # the accuser's own endpoint was wrong
-        accuse(past, found(past, right))
+        accuse(past, false_head_evidence(past, right))
 
 
 def test_only_a_member_is_accused_by_what_it_signed(past: ContractEnv) -> None:
     with past.reverts("committee: not a member"):
-        accuse(past, found(past, signed(past, FALSE, who="outsider")))
+        accuse(past, false_head_evidence(past, signed_observation(past, FALSE, who="outsider")))
     with past.reverts("committee: not a member"):
-        accuse(past, found(past, signed(past, FALSE, config=b"another network")))
-    one = found(past, signed(past, FALSE))
-    observation, signature, *rest = one.arguments()
+        accuse(
+            past,
+            false_head_evidence(past, signed_observation(past, FALSE, config=b"another network")),
+        )
+    evidence = false_head_evidence(past, signed_observation(past, FALSE))
+    observation, signature, *rest = evidence.arguments()
     assert isinstance(observation, tuple)
     later = (*observation[:2], 10, *observation[3:])
     with pytest.raises(Exception, match=r"not a member|bad signature"):

@@ -29,7 +29,7 @@ def at_risk(env: ContractEnv) -> int:
     return int(env.call("Perps", "at_risk").value)
 
 
-def lost(env: ContractEnv) -> int:
+def pool_loss(env: ContractEnv) -> int:
     """Return the pool's loss since the venue was deployed."""
     return -int(env.call("Perps", "realised", account_id(env.actor("house"))).value)
 
@@ -64,37 +64,37 @@ def test_without_keepers_positions_only_shrink(env: ContractEnv) -> None:
 
 def _trade_and_jump(env: ContractEnv, seed: int, limit: int) -> tuple[int, int]:
     """Trade at random, then move prices by the gap. Return the pool's loss and its bound."""
-    random, held = Random(seed), dict[tuple[str, bytes], int]()
+    random, positions = Random(seed), dict[tuple[str, bytes], int]()
     back_house(env, limit, 2)
     traders = [f"trader {at}" for at in range(4)]
-    for who in traders:
-        give_credit(env, who, 10**6 * USD)
+    for trader in traders:
+        give_credit(env, trader, 10**6 * USD)
     for _ in range(24):
-        who, market = random.choice(traders), random.choice([ETH_USD, BTC_USD])
-        size = held.get((who, market), 0)
+        trader, market = random.choice(traders), random.choice([ETH_USD, BTC_USD])
+        size = positions.get((trader, market), 0)
         if size and random.random() < 0.4:
             part = random.randint(1, abs(size))
-            close(env, who, part, market)
-            held[who, market] = size - (part if size > 0 else -part)
+            close(env, trader, part, market)
+            positions[trader, market] = size - (part if size > 0 else -part)
             continue
         side = random.choice([1, 1, 1, -1]) if not size else (1 if size > 0 else -1)
         more = side * random.randint(1, 40_000 * E8 // PRICES[market])
         with suppress(Reverted):  # the pool is at its limit
-            trade(env, who, more, market)
-            held[who, market] = size + more
+            trade(env, trader, more, market)
+            positions[trader, market] = size + more
     bound = 0
     for market, price in PRICES.items():
-        sizes = [size for (_, one), size in held.items() if one == market]
+        sizes = [size for (_, held_market), size in positions.items() if held_market == market]
         larger = max(sum(s for s in sizes if s > 0), -sum(s for s in sizes if s < 0))
         bound += larger * price * USD * GAP // 10**6 // E8
     assert abs(at_risk(env) - bound) <= 4
-    before = lost(env)
+    before = pool_loss(env)
     for feed, price in (("ETH", 2_000), ("BTC", 60_000)):
         set_price(env, feed, price * 3 // 2)
-    for (who, market), size in held.items():
+    for (trader, market), size in positions.items():
         if size > 0:  # winners close; losers cannot pay
-            close(env, who, size, market)
-    return lost(env) - before, bound
+            close(env, trader, size, market)
+    return pool_loss(env) - before, bound
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -120,8 +120,8 @@ def test_a_request_cannot_be_overwritten_for_a_day(env: ContractEnv) -> None:
     account, places = account_id(env.actor("lender"), 3), set()
     for number in range(5):
         function, value = ("lend", 7 * USD) if number % 2 else ("leave", 10**6)
-        done = env.call("House", function, 3, value, sender="lender")
-        (event,) = env.events(done, "House", "Wished")
+        receipt = env.call("House", function, 3, value, sender="lender")
+        (event,) = env.events(receipt, "House", "Wished")
         assert (event["account"], event["at"]) == (account, env.now)
         assert (event["lend"], event["part"]) == ((value, 0) if number % 2 else (0, value))
         places.add(event["place"])

@@ -68,7 +68,7 @@ def order(chains: Chains, **changes: Any) -> tuple[int, bytes, bytes]:
     return (origin.now + 60, type_hash(ORDER), encode(types, list(fields.values())))
 
 
-def opened(chains: Chains, **changes: Any) -> tuple[bytes, bytes]:
+def open_order(chains: Chains, **changes: Any) -> tuple[bytes, bytes]:
     """Open an order; return (order id, origin data)."""
     origin = chains[0]
     receipt = origin.call("Intents", "open", order(chains, **changes), sender="user")
@@ -103,18 +103,21 @@ def claim(chains: Chains, order_id: bytes, data: bytes, payee: bytes, **place: A
     chains[0].call("Intents", "claim", *proof, order_id, payee, gas=GAS)
 
 
-def held(chain: ContractEnv, who: str) -> int:
+def token_balance(chain: ContractEnv, who: str) -> int:
     return int(chain.call("DevToken", "balanceOf", chain.actor(who)).value)
 
 
 def test_an_order_is_filled_and_its_filler_paid(chains: Chains) -> None:
     origin, destination = chains
-    order_id, data = opened(chains)
-    assert held(origin, "user") == 900
+    order_id, data = open_order(chains)
+    assert token_balance(origin, "user") == 900
     fill(chains, order_id, data)
-    assert (held(destination, "recipient"), held(destination, "filler")) == (90, 910)
+    assert (token_balance(destination, "recipient"), token_balance(destination, "filler")) == (
+        90,
+        910,
+    )
     claim(chains, order_id, data, origin.actor("filler"))
-    assert held(origin, "filler") == 100
+    assert token_balance(origin, "filler") == 100
     with origin.reverts("intents: order is not open"):
         claim(chains, order_id, data, origin.actor("filler"))
     with destination.reverts("intents: filled already"):
@@ -123,15 +126,15 @@ def test_an_order_is_filled_and_its_filler_paid(chains: Chains) -> None:
 
 def test_resolve_matches_the_event_of_open(chains: Chains) -> None:
     origin, destination = chains
-    asked = order(chains)
-    resolved = origin.call("Intents", "resolve", asked, sender="user").value
-    receipt = origin.call("Intents", "open", asked, sender="user")
+    onchain_order = order(chains)
+    resolved = origin.call("Intents", "resolve", onchain_order, sender="user").value
+    receipt = origin.call("Intents", "open", onchain_order, sender="user")
     assert origin.events(receipt, "Intents", "Open")[0]["resolvedOrder"] == resolved
     user, chain, _, deadline, _, spent, received, instructions = resolved
     assert (bytes.fromhex(user[2:]), chain, deadline) == (
         origin.actor("user"),
         origin.chain,
-        asked[0],
+        onchain_order[0],
     )
     recipient = word(destination.actor("recipient"))
     token = word(destination.at["DevToken"])
@@ -139,13 +142,13 @@ def test_resolve_matches_the_event_of_open(chains: Chains) -> None:
     assert received == ((word(origin.at["DevToken"]), 100, bytes(32), origin.chain),)
     assert instructions[0][:2] == (destination.chain, word(destination.at["Intents"]))
     # A second identical order has a different ID.
-    again = origin.call("Intents", "resolve", asked, sender="user").value
+    again = origin.call("Intents", "resolve", onchain_order, sender="user").value
     assert again[4] != resolved[4]
 
 
 def test_a_fill_with_other_data_neither_blocks_nor_earns(chains: Chains) -> None:
     origin, destination = chains
-    order_id, data = opened(chains)
+    order_id, data = open_order(chains)
     thief = word(origin.actor("thief"))
     cheap = encode(
         ("bytes32", "uint256", "bytes32", "bytes32", "uint32"),
@@ -160,7 +163,7 @@ def test_a_fill_with_other_data_neither_blocks_nor_earns(chains: Chains) -> None
 
 def test_a_claim_pays_only_the_payee_that_the_filler_named(chains: Chains) -> None:
     origin = chains[0]
-    order_id, data = opened(chains)
+    order_id, data = open_order(chains)
     filler, thief = origin.actor("filler"), origin.actor("thief")
     proof = attest(chains, "Filled", order_id, keccak(data), word(filler))
     with origin.reverts("intents: not in the root"):
@@ -173,7 +176,7 @@ def test_a_claim_pays_only_the_payee_that_the_filler_named(chains: Chains) -> No
 
 def test_late_fills_are_refused_and_the_user_refunded(chains: Chains) -> None:
     origin, destination = chains
-    order_id, data = opened(chains)
+    order_id, data = open_order(chains)
     destination.mine(61)
     with destination.reverts("intents: too late to fill"):
         fill(chains, order_id, data)
@@ -182,27 +185,27 @@ def test_late_fills_are_refused_and_the_user_refunded(chains: Chains) -> None:
         origin.call("Intents", "refund", *proof, order_id)
     proof = attest(chains, "Unfilled", order_id, keccak(data))
     origin.call("Intents", "refund", *proof, order_id)
-    assert held(origin, "user") == 1_000
+    assert token_balance(origin, "user") == 1_000
     with origin.reverts("intents: order is not open"):
         origin.call("Intents", "refund", *proof, order_id)
 
 
 def test_the_escape_is_days_after_the_deadline(chains: Chains) -> None:
     origin = chains[0]
-    order_id, _ = opened(chains)
+    order_id, _ = open_order(chains)
     origin.mine(1, 60 + ESCAPE - 1)
     with origin.reverts("intents: still waiting"):
         origin.call("Intents", "escape", order_id)
     origin.mine(1, 1)
     origin.call("Intents", "escape", order_id)
-    assert held(origin, "user") == 1_000
+    assert token_balance(origin, "user") == 1_000
 
 
 def test_an_order_can_deliver_into_a_margin_account(chains: Chains) -> None:
     destination = chains[1]
     account = account_id(destination.actor("trader"))
     changes = {"recipient": account, "vault": word(destination.at["Vault"])}
-    order_id, data = opened(chains, **changes)
+    order_id, data = open_order(chains, **changes)
     fill(chains, order_id, data)
     token = destination.at["DevToken"]
     assert destination.call("Vault", "balance_of", account, token).value == 90
@@ -217,7 +220,7 @@ def test_an_order_can_deliver_into_a_margin_account(chains: Chains) -> None:
 )
 def test_bad_orders_are_refused(chains: Chains, change: dict[str, Any], reason: str) -> None:
     with chains[0].reverts(reason):
-        opened(chains, **change)
+        open_order(chains, **change)
 
 
 def test_orders_of_another_type_or_past_their_deadline_are_refused(chains: Chains) -> None:
@@ -229,7 +232,7 @@ def test_orders_of_another_type_or_past_their_deadline_are_refused(chains: Chain
         origin.call("Intents", "open", (origin.now, kind, data), sender="user")
 
 
-def signed(chains: Chains, signer: str = "user", **changes: Any) -> tuple[Any, bytes]:
+def signed_order(chains: Chains, signer: str = "user", **changes: Any) -> tuple[Any, bytes]:
     """Return a GaslessCrossChainOrder and its EIP-712 signature by a wallet's own encoder."""
     origin = chains[0]
     deadline, kind, data = order(chains)
@@ -253,19 +256,19 @@ def signed(chains: Chains, signer: str = "user", **changes: Any) -> tuple[Any, b
         "verifyingContract": hexed(origin.at["Intents"]),
     }
     text = encode_typed_data(domain, {"GaslessCrossChainOrder": typed}, message)
-    made = Account.sign_message(text, ContractEnv.key(signer))
-    return tuple(message.values()), bytes(made.signature)
+    signed_message = Account.sign_message(text, ContractEnv.key(signer))
+    return tuple(message.values()), bytes(signed_message.signature)
 
 
 def test_anyone_can_open_an_order_that_the_user_signed(chains: Chains) -> None:
     origin = chains[0]
-    wanted, signature = signed(chains)
-    resolved = origin.call("Intents", "resolveFor", wanted, b"").value
-    receipt = origin.call("Intents", "openFor", wanted, signature, b"", sender="filler")
+    gasless_order, signature = signed_order(chains)
+    resolved = origin.call("Intents", "resolveFor", gasless_order, b"").value
+    receipt = origin.call("Intents", "openFor", gasless_order, signature, b"", sender="filler")
     assert origin.events(receipt, "Intents", "Open")[0]["resolvedOrder"] == resolved
-    assert held(origin, "user") == 900
+    assert token_balance(origin, "user") == 900
     with origin.reverts("intents: nonce used"):
-        origin.call("Intents", "openFor", wanted, signature, b"", sender="filler")
+        origin.call("Intents", "openFor", gasless_order, signature, b"", sender="filler")
 
 
 @pytest.mark.parametrize(
@@ -280,14 +283,14 @@ def test_anyone_can_open_an_order_that_the_user_signed(chains: Chains) -> None:
 def test_orders_a_user_did_not_sign_here_are_refused(
     chains: Chains, signer: str, change: dict[str, Any], reason: str
 ) -> None:
-    wanted, signature = signed(chains, signer, **change)
+    gasless_order, signature = signed_order(chains, signer, **change)
     with chains[0].reverts(reason):
-        chains[0].call("Intents", "openFor", wanted, signature, b"", sender="filler")
+        chains[0].call("Intents", "openFor", gasless_order, signature, b"", sender="filler")
 
 
 def test_a_signed_order_cannot_be_changed(chains: Chains) -> None:
-    wanted, signature = signed(chains)
-    longer = (*wanted[:5], wanted[5] + 1, *wanted[6:])
+    gasless_order, signature = signed_order(chains)
+    longer = (*gasless_order[:5], gasless_order[5] + 1, *gasless_order[6:])
     with chains[0].reverts("intents: not the user's signature"):
         chains[0].call("Intents", "openFor", longer, signature, b"", sender="filler")
 
@@ -301,7 +304,7 @@ def test_a_token_that_rejects_its_receiver_does_not_block_settlement(
     origin.call("PickyToken", "mint", origin.actor("user"), 200)
     origin.call("PickyToken", "approve", origin.at["Intents"], 200, sender="user")
     filler = origin.actor("filler")
-    ids = [opened(chains, inputToken=picky) for _ in range(2)]
+    ids = [open_order(chains, inputToken=picky) for _ in range(2)]
     origin.call("PickyToken", "refuse", filler, how)
     for order_id, data in ids:
         fill(chains, order_id, data)
@@ -316,4 +319,4 @@ def test_a_token_that_rejects_its_receiver_does_not_block_settlement(
     assert origin.call("PickyToken", "balanceOf", filler).value == 200
     with origin.reverts("intents: nothing owed"):
         origin.call("Intents", "collect", filler, picky)
-    assert held(destination, "recipient") == 180
+    assert token_balance(destination, "recipient") == 180

@@ -31,17 +31,17 @@ FEE = 100_000
 PPM = 10**6
 
 
-def realised(env: ContractEnv, who: str) -> int:
-    return int(env.call("Perps", "realised", account_id(env.actor(who))).value)
+def realised(env: ContractEnv, actor: str) -> int:
+    return int(env.call("Perps", "realised", account_id(env.actor(actor))).value)
 
 
-def order(env: ContractEnv, who: str, size: int, *, closes: bool = False, limit: int = 0) -> None:
-    env.call("Perps", "order", 0, ETH_USD, size, closes, limit, sender=who)
+def order(env: ContractEnv, actor: str, size: int, *, closes: bool = False, limit: int = 0) -> None:
+    env.call("Perps", "order", 0, ETH_USD, size, closes, limit, sender=actor)
 
 
-def price_of(env: ContractEnv, who: str) -> int:
+def price_of(env: ContractEnv, actor: str) -> int:
     """Fill an actor's order, and return its price."""
-    (filled,) = env.events(fill(env, who), "Perps", "Filled")
+    (filled,) = env.events(fill(env, actor), "Perps", "Filled")
     return int(filled["price"])
 
 
@@ -64,12 +64,12 @@ def test_front_running_the_oracle_is_not_profitable(env: ContractEnv) -> None:
 
 def test_a_round_observed_before_the_order_is_not_its_price(env: ContractEnv) -> None:
     give_credit(env, "trader", 10_500 * USD)
-    seen = env.now
+    observed_at = env.now
     env.mine()
     order(env, "trader", E8)
     env.mine(1, 10)
     env.call(
-        "ETH feed", "report", 2_100 * E8, seen, sender="deployer"
+        "ETH feed", "report", 2_100 * E8, observed_at, sender="deployer"
     )  # the trader could have foreseen it
     with env.reverts("perps: the price is yet to come"):
         fill(env, "trader")
@@ -172,9 +172,9 @@ class Market:
         env.mine(1, 2 * GRACE)
         self.tell(self.true, env.now)
 
-    def tell(self, price: int, seen: int) -> None:
-        self.env.call("ETH feed", "report", price, seen, sender="deployer")
-        self.rounds.append((price, seen, self.env.now))
+    def tell(self, price: int, observed_at: int) -> None:
+        self.env.call("ETH feed", "report", price, observed_at, sender="deployer")
+        self.rounds.append((price, observed_at, self.env.now))
 
     def second(self, seconds: int = 1) -> None:
         self.env.mine(1, seconds)
@@ -185,9 +185,9 @@ class Market:
             self.known = self.true
             self.coming = now + self.random.randint(3, 30), self.true, now
         if self.coming is not None and self.coming[0] <= now:
-            _, price, seen = self.coming
+            _, price, observed_at = self.coming
             self.coming = None
-            self.tell(price, seen)
+            self.tell(price, observed_at)
 
     def outage(self) -> None:
         """Halt the chain while the market keeps moving."""
@@ -199,15 +199,22 @@ class Market:
     def price(self, size: int, at: int) -> int | None:
         """Return an order's expected price from all rounds so far, or None if there is none yet."""
         until, now = at + WAIT, self.env.now
-        after = next(((price, came) for price, seen, came in self.rounds if seen > at), None)
+        after = next(
+            (
+                (price, arrived_at)
+                for price, observed_at, arrived_at in self.rounds
+                if observed_at > at
+            ),
+            None,
+        )
         if after is not None and after[1] <= until:
             return after[0]
         if now <= until:
             return None
-        stood, _, came = [one for one in self.rounds if one[2] <= until][-1]
-        if came + MAX_AGE >= until and self.up + GRACE <= at:
-            worse = -(-stood * THRESHOLD // PPM)
-            return stood + worse if size > 0 else stood - worse
+        last_price, _, arrived_at = [entry for entry in self.rounds if entry[2] <= until][-1]
+        if arrived_at + MAX_AGE >= until and self.up + GRACE <= at:
+            worse = -(-last_price * THRESHOLD // PPM)
+            return last_price + worse if size > 0 else last_price - worse
         return None if after is None else after[0]
 
 
@@ -216,25 +223,25 @@ def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> No
     env = build_env()
     market, random = Market(env, Random(seed)), Random(100 + seed)
     give_credit(env, "trader", 10**9 * USD)
-    waits: tuple[int, int] | None = None
-    held = traded = 0
+    pending: tuple[int, int] | None = None
+    position = traded = 0
     for _ in range(300):
         market.second(random.choice([1, 1, 7, 15]))
         if random.random() < 0.01:
             market.outage()
-        if waits is None and random.random() < 0.3:
-            size = -held if held else random.choice([E8, -E8])
-            order(env, "trader", abs(size) if held else size, closes=bool(held))
-            waits = size, env.now
-        if waits is None:
+        if pending is None and random.random() < 0.3:
+            size = -position if position else random.choice([E8, -E8])
+            order(env, "trader", abs(size) if position else size, closes=bool(position))
+            pending = size, env.now
+        if pending is None:
             continue
-        expected = market.price(*waits)
+        expected = market.price(*pending)
         if expected is None:
             with env.reverts("perps: the price is yet to come"):
                 fill(env, "trader")
             continue
         assert price_of(env, "trader") == expected
-        held, waits, traded = held + waits[0], None, traded + 1
+        position, pending, traded = position + pending[0], None, traded + 1
     assert traded > 4
 
 
@@ -243,13 +250,13 @@ def test_a_fill_with_too_little_gas_does_not_cancel_the_order() -> None:
     give_credit(env, "trader", 10_500 * USD)
     order(env, "trader", E8)
     republish_prices(env)
-    account, done, refused = account_id(env.actor("trader")), None, 0
+    account, receipt, refused = account_id(env.actor("trader")), None, 0
     for gas in range(20_000, 400_000, 5_000):
         try:
-            done = env.call("Perps", "fill", account, account, gas=gas)
+            receipt = env.call("Perps", "fill", account, account, gas=gas)
             break
         except Reverted:
             refused += 1
-    assert done is not None
-    assert env.events(done, "Perps", "Filled")[0]["size"] == E8
+    assert receipt is not None
+    assert env.events(receipt, "Perps", "Filled")[0]["size"] == E8
     assert refused > 5

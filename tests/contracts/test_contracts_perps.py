@@ -37,25 +37,25 @@ FUNDING_A_DAY, SKEW_SCALE = 10_000, 1_000 * E8
 DAY = 86_400
 
 
-def realised(env: ContractEnv, who: str) -> int:
-    return int(env.call("Perps", "realised", account_id(env.actor(who))).value)
+def realised(env: ContractEnv, actor: str) -> int:
+    return int(env.call("Perps", "realised", account_id(env.actor(actor))).value)
 
 
-def position(env: ContractEnv, who: str, market: bytes = ETH_USD) -> tuple[int, int, int]:
-    held = env.call("Perps", "position", account_id(env.actor(who)), market).value
-    return (held[0], held[1], held[2])
+def position(env: ContractEnv, actor: str, market: bytes = ETH_USD) -> tuple[int, int, int]:
+    values = env.call("Perps", "position", account_id(env.actor(actor)), market).value
+    return (values[0], values[1], values[2])
 
 
 def increase(
-    env: ContractEnv, who: str, size: int, limit: int = 0, market: bytes = ETH_USD
+    env: ContractEnv, actor: str, size: int, limit: int = 0, market: bytes = ETH_USD
 ) -> Receipt:
-    return trade(env, who, size, market, limit=limit)
+    return trade(env, actor, size, market, limit=limit)
 
 
 def reduce(
-    env: ContractEnv, who: str, size: int, limit: int = 0, market: bytes = ETH_USD
+    env: ContractEnv, actor: str, size: int, limit: int = 0, market: bytes = ETH_USD
 ) -> Receipt:
-    return close(env, who, size, market, limit=limit)
+    return close(env, actor, size, market, limit=limit)
 
 
 def apply_credit(env: ContractEnv, **fields: Any) -> Receipt:
@@ -227,13 +227,13 @@ def test_the_liquidity_pool_is_the_counterparty_of_profit_and_loss(env: Contract
     funding = ceil_div(10 * E8 * index, 10**12)
     part = ceil_div((20_000 * USD + funding) * 4, 10)
     assert realised(env, "trader") == 4 * 2_100 * USD - part - 10 * USD - 4_200_000
-    assert sum(realised(env, who) for who in ("trader", "house", "share 1")) == 0
+    assert sum(realised(env, actor) for actor in ("trader", "house", "share 1")) == 0
     assert realised(env, "share 1") == (10 * USD + 4_200_000) * MEMBER_FEE_PERCENT // 100
     assert position(env, "trader") == (6 * E8, part - 20_000 * USD - funding, index)
     set_price(env, "ETH", 1_900)
     reduce(env, "trader", 6 * E8)
     assert position(env, "trader") == (0, 0, 0)
-    assert sum(realised(env, who) for who in ("trader", "house", "share 1")) == 0
+    assert sum(realised(env, actor) for actor in ("trader", "house", "share 1")) == 0
     assert not env.call("Perps", "credit", account_id(env.actor("trader"))).value[3]
 
 
@@ -260,8 +260,8 @@ def test_a_bad_price_stops_trading(
 
 
 def test_only_awards_liquidates_by_certificate(env: ContractEnv) -> None:
-    purse = account_id(env.actor("thief"))
-    call = ("Perps", "liquidate", keccak(b"t"), keccak(b"a"), ETH_USD, 1, purse, 0, 1)
+    receiver = account_id(env.actor("thief"))
+    call = ("Perps", "liquidate", keccak(b"t"), keccak(b"a"), ETH_USD, 1, receiver, 0, 1)
     for sender in ("thief", "deployer"):
         with env.reverts("perps: only awards"):
             env.call(*call, sender=sender)
@@ -279,28 +279,30 @@ def make_liquidatable(env: ContractEnv) -> bytes:
     return account_id(env.actor("trader"))
 
 
-def public(env: ContractEnv, account: bytes, size: int = 10 * E8) -> Receipt:
-    purse = account_id(env.actor("passer-by"))
-    return env.call("Perps", "liquidate_public", account, ETH_USD, size, purse, sender="passer-by")
+def liquidate_public(env: ContractEnv, account: bytes, size: int = 10 * E8) -> Receipt:
+    receiver = account_id(env.actor("passer-by"))
+    return env.call(
+        "Perps", "liquidate_public", account, ETH_USD, size, receiver, sender="passer-by"
+    )
 
 
 def test_anyone_liquidates_after_public_after_with_no_certificate(env: ContractEnv) -> None:
     account = make_liquidatable(env)
     with env.reverts("perps: not flagged"):
-        public(env, account)
+        liquidate_public(env, account)
     env.call("Perps", "flag", account)
     env.mine(19)
     with env.reverts("perps: not public yet"):
-        public(env, account)
+        liquidate_public(env, account)
     env.mine(1)
-    assert public(env, account).value == 450 * USD
+    assert liquidate_public(env, account).value == 450 * USD
     assert realised(env, "passer-by") == 450 * USD
     funding = 438  # of 21 seconds
     assert realised(env, "trader") == -(2_000 + 450 + 10) * USD - funding
-    total = sum(realised(env, who) for who in ("trader", "house", "passer-by", "share 1"))
+    total = sum(realised(env, actor) for actor in ("trader", "house", "passer-by", "share 1"))
     assert total == 0
     with env.reverts("perps: within its credit"):
-        public(env, account)
+        liquidate_public(env, account)
 
 
 def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(env: ContractEnv) -> None:
@@ -317,15 +319,15 @@ def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(env: Contrac
     env.mine(20)
     set_price(env, "ETH", 1_950)
     with env.reverts("perps: within its credit"):
-        public(env, account)
+        liquidate_public(env, account)
     env.call("Perps", "unflag", account)
     # The account is liquidatable again, so the delay restarts.
     set_price(env, "ETH", 1_800)
     with env.reverts("perps: not flagged"):
-        public(env, account)
+        liquidate_public(env, account)
     env.call("Perps", "flag", account)
     with env.reverts("perps: not public yet"):
-        public(env, account)
+        liquidate_public(env, account)
 
 
 def test_an_old_flag_goes_stale(env: ContractEnv) -> None:
@@ -333,10 +335,10 @@ def test_an_old_flag_goes_stale(env: ContractEnv) -> None:
     env.call("Perps", "flag", account)
     env.mine(1_021)
     with env.reverts("perps: flag is stale"):
-        public(env, account)
+        liquidate_public(env, account)
     env.call("Perps", "flag", account)
     env.mine(20)
-    public(env, account)
+    liquidate_public(env, account)
 
 
 def test_the_owner_may_reduce_while_flagged(env: ContractEnv) -> None:
@@ -344,7 +346,7 @@ def test_the_owner_may_reduce_while_flagged(env: ContractEnv) -> None:
     env.call("Perps", "flag", account)
     reduce(env, "trader", E8)
     env.mine(20)
-    public(env, account, E8)
+    liquidate_public(env, account, E8)
     assert position(env, "trader")[0] == 8 * E8
 
 
@@ -410,14 +412,14 @@ def test_random_trading_matches_python_exactly_and_sums_to_zero(
 ) -> None:
     rng = random.Random(seed)
     traders = ["alice", "bob", "carol"]
-    books = {who: Reference() for who in traders}
+    books = {actor: Reference() for actor in traders}
     totals = dict.fromkeys([*traders, "house", "share 1"], 0)
     index = skew = 0
     price, last = 2_000 * E8, env.now
-    for who in traders:
-        give_credit(env, who, 2**100)
+    for actor in traders:
+        give_credit(env, actor, 2**100)
     for _ in range(40):
-        who, book = (name := rng.choice(traders)), books[name]
+        actor, book = (name := rng.choice(traders)), books[name]
         env.mine(rng.randrange(1, 100), rng.choice([1, 7, 3_000]))
         price = max(1, price + rng.randrange(-200 * E8, 200 * E8) // rng.choice([1, 7, 10**6]))
         env.call("ETH feed", "set_answer", price, sender="deployer")
@@ -425,19 +427,19 @@ def test_random_trading_matches_python_exactly_and_sums_to_zero(
         if book.size and rng.random() < 0.45:
             size = rng.choice([abs(book.size), rng.randrange(1, abs(book.size) + 1)])
             skew -= size if book.size > 0 else -size
-            got = book.reduce(size, price, index)
-            reduce(env, who, size)
+            pnl = book.reduce(size, price, index)
+            reduce(env, actor, size)
         else:
             size = rng.randrange(1, 10 ** rng.randrange(1, 12))
             size = -size if book.size < 0 or (not book.size and rng.random() < 0.5) else size
             skew += size
-            got = book.increase(size, price, index)
-            increase(env, who, size)
-        totals[who] += got
+            pnl = book.increase(size, price, index)
+            increase(env, actor, size)
+        totals[actor] += pnl
         fee = ceil_div(ceil_div(abs(size) * price, UNIT) * FEE, 10**6)
         totals["share 1"] += fee * MEMBER_FEE_PERCENT // 100
-        totals["house"] -= got + fee * MEMBER_FEE_PERCENT // 100
-        assert position(env, who) == (book.size, book.quote, book.at)
+        totals["house"] -= pnl + fee * MEMBER_FEE_PERCENT // 100
+        assert position(env, actor) == (book.size, book.quote, book.at)
         for name, total in totals.items():
             assert realised(env, name) == total
     assert sum(totals.values()) == 0

@@ -34,17 +34,17 @@ ONCE = {"Committee": "genesis"} | dict.fromkeys(
 """The deployer's only calls; each works once."""
 
 
-def written() -> dict[str, dict[str, str]]:
+def documented_powers() -> dict[str, dict[str, str]]:
     """Return contract → function → permitted callers, as documented."""
     text = PAGE.read_text()
     lines = text[text.index(BEGIN) + len(BEGIN) : text.index(END)].splitlines()[2:]
-    found: dict[str, dict[str, str]] = {}
+    powers: dict[str, dict[str, str]] = {}
     for line in lines:
-        contract, functions, who = (cell.strip() for cell in line.strip("|").split("|"))
+        contract, functions, callers = (cell.strip() for cell in line.strip("|").split("|"))
         for function in functions.split(", "):
-            assert function not in found.setdefault(contract, {}), f"{contract}.{function} twice"
-            found[contract][function] = who
-    return found
+            assert function not in powers.setdefault(contract, {}), f"{contract}.{function} twice"
+            powers[contract][function] = callers
+    return powers
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -54,15 +54,15 @@ def test_every_state_changing_function_is_documented(name: str) -> None:
         for entry in artifact(name).abi
         if entry["type"] == "function" and entry["stateMutability"] not in ("view", "pure")
     }
-    assert set(written()[name]) == changing
+    assert set(documented_powers()[name]) == changing
 
 
 def test_the_deployer_keeps_no_right() -> None:
     rights = {
         contract: function
-        for contract, functions in written().items()
-        for function, who in functions.items()
-        if "deployer" in who
+        for contract, functions in documented_powers().items()
+        for function, callers in functions.items()
+        if "deployer" in callers
     }
     assert rights == ONCE
     for name in ONCE:

@@ -29,42 +29,42 @@ def bank(env: ContractEnv) -> ContractEnv:
     return env
 
 
-def lend(bank: ContractEnv, token: str, debt: int, who: str = "debtor") -> None:
-    bank.call("Lender", "lend", bank.at[token], bank.actor(who), debt)
+def lend(bank: ContractEnv, token: str, debt: int, actor: str = "debtor") -> None:
+    bank.call("Lender", "lend", bank.at[token], bank.actor(actor), debt)
 
 
 def behave(bank: ContractEnv, how: int, target: bytes = ZERO, data: bytes = b"") -> None:
     bank.call("Lender", "behave", how, target, data)
 
 
-def give(bank: ContractEnv, token: str, amount: int) -> None:
+def mint_and_approve(bank: ContractEnv, token: str, amount: int) -> None:
     bank.call(token, "mint", bank.actor("payer"), amount)
     bank.call(token, "approve", bank.at["Repay"], amount, sender="payer")
 
 
 def deliver(
-    bank: ContractEnv, token: str, amount: int, who: str = "debtor", gas: int | None = None
+    bank: ContractEnv, token: str, amount: int, actor: str = "debtor", gas: int | None = None
 ) -> Receipt:
-    args = (word(bank.actor(who)), bank.at[token], amount)
+    args = (word(bank.actor(actor)), bank.at[token], amount)
     return bank.call("Repay", "deposit_for", *args, sender="payer", gas=gas)
 
 
-def repay(bank: ContractEnv, token: str, amount: int, who: str = "debtor") -> Receipt:
-    give(bank, token, amount)
-    return deliver(bank, token, amount, who)
+def repay(bank: ContractEnv, token: str, amount: int, actor: str = "debtor") -> Receipt:
+    mint_and_approve(bank, token, amount)
+    return deliver(bank, token, amount, actor)
 
 
-def held(bank: ContractEnv, token: str, who: str = "debtor") -> int:
-    address = bank.at[who] if who in bank.at else bank.actor(who)
+def token_balance(bank: ContractEnv, token: str, actor: str = "debtor") -> int:
+    address = bank.at[actor] if actor in bank.at else bank.actor(actor)
     return int(bank.call(token, "balanceOf", address).value)
 
 
-def debt(bank: ContractEnv, token: str, who: str = "debtor") -> int:
-    return int(bank.call("Lender", "debts", bank.at[token], bank.actor(who)).value)
+def debt(bank: ContractEnv, token: str, actor: str = "debtor") -> int:
+    return int(bank.call("Lender", "debts", bank.at[token], bank.actor(actor)).value)
 
 
-def owed(bank: ContractEnv, token: str, who: str = "debtor") -> int:
-    return int(bank.call("Repay", "owed", bank.actor(who), bank.at[token]).value)
+def owed(bank: ContractEnv, token: str, actor: str = "debtor") -> int:
+    return int(bank.call("Repay", "owed", bank.actor(actor), bank.at[token]).value)
 
 
 def repaid_and_surplus(bank: ContractEnv, receipt: Receipt) -> tuple[int, int]:
@@ -76,25 +76,33 @@ def allowance(bank: ContractEnv, token: str) -> int:
     return int(bank.call(token, "allowance", bank.at["Repay"], bank.at["Lender"]).value)
 
 
-def clean(bank: ContractEnv, token: str) -> bool:
+def is_clean(bank: ContractEnv, token: str) -> bool:
     """Return whether Repay holds no tokens and the pool has no allowance left."""
-    return (held(bank, token, "Repay"), allowance(bank, token)) == (0, 0)
+    return (token_balance(bank, token, "Repay"), allowance(bank, token)) == (0, 0)
 
 
 @pytest.mark.parametrize("token", TOKENS)
 def test_debt_is_repaid_and_the_surplus_goes_to_the_debtor(bank: ContractEnv, token: str) -> None:
     lend(bank, token, 100)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
-    assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (30, 0, 70)
+    assert (
+        debt(bank, token),
+        token_balance(bank, token),
+        token_balance(bank, token, "Lender"),
+    ) == (30, 0, 70)
     assert repaid_and_surplus(bank, repay(bank, token, 50)) == (30, 20)
-    assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (0, 20, 100)
-    assert clean(bank, token)
+    assert (
+        debt(bank, token),
+        token_balance(bank, token),
+        token_balance(bank, token, "Lender"),
+    ) == (0, 20, 100)
+    assert is_clean(bank, token)
 
 
 def test_only_the_debt_of_the_named_address_is_repaid(bank: ContractEnv) -> None:
     lend(bank, "DevToken", 100, "other")
     assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (0, 70)
-    assert (debt(bank, "DevToken", "other"), held(bank, "DevToken")) == (100, 70)
+    assert (debt(bank, "DevToken", "other"), token_balance(bank, "DevToken")) == (100, 70)
 
 
 @pytest.mark.parametrize("token", TOKENS)
@@ -105,8 +113,12 @@ def test_the_debtor_gets_the_funds_if_the_pool_rejects_them(
     lend(bank, token, 100)
     behave(bank, how)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (0, 70)
-    assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (100, 70, 0)
-    assert clean(bank, token)
+    assert (
+        debt(bank, token),
+        token_balance(bank, token),
+        token_balance(bank, token, "Lender"),
+    ) == (100, 70, 0)
+    assert is_clean(bank, token)
     behave(bank, HONEST)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (70, 0)
 
@@ -118,8 +130,12 @@ def test_the_repaid_amount_is_measured_and_not_taken_from_the_pools_answer(
     lend(bank, token, 100)
     behave(bank, HALF)
     assert repaid_and_surplus(bank, repay(bank, token, 70)) == (35, 35)
-    assert (debt(bank, token), held(bank, token), held(bank, token, "Lender")) == (65, 35, 35)
-    assert clean(bank, token)
+    assert (
+        debt(bank, token),
+        token_balance(bank, token),
+        token_balance(bank, token, "Lender"),
+    ) == (65, 35, 35)
+    assert is_clean(bank, token)
 
 
 def test_a_pool_that_sends_tokens_back_does_not_block_the_leg(bank: ContractEnv) -> None:
@@ -127,7 +143,7 @@ def test_a_pool_that_sends_tokens_back_does_not_block_the_leg(bank: ContractEnv)
     bank.call("DevToken", "mint", bank.at["Lender"], 1)
     behave(bank, GIVES)
     assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (0, 70)
-    assert held(bank, "DevToken", "Repay") == 1, "nobody's"
+    assert token_balance(bank, "DevToken", "Repay") == 1, "nobody's"
 
 
 def test_a_pool_cannot_reenter(bank: ContractEnv) -> None:
@@ -150,13 +166,13 @@ def test_a_token_cannot_reenter(bank: ContractEnv) -> None:
     bank.call("ReentrantToken", "mint", token, 2)
     bank.call("ReentrantToken", "approve_own", bank.at["Repay"], 2)
     again = encode_call("Repay", "deposit_for", word(bank.actor("thief")), token, 1)
-    give(bank, "ReentrantToken", 130)
+    mint_and_approve(bank, "ReentrantToken", 130)
     bank.call("ReentrantToken", "arm", bank.at["Repay"], again)
     assert repaid_and_surplus(bank, deliver(bank, "ReentrantToken", 130)) == (100, 30)
     assert bank.call("ReentrantToken", "tries").value == 3
     assert bank.call("ReentrantToken", "successes").value == 0
-    assert held(bank, "ReentrantToken", "thief") == 0
-    assert clean(bank, "ReentrantToken")
+    assert token_balance(bank, "ReentrantToken", "thief") == 0
+    assert is_clean(bank, "ReentrantToken")
     bank.call("ReentrantToken", "poke")
     assert bank.call("ReentrantToken", "successes").value == 1, "by itself it goes through"
 
@@ -171,18 +187,18 @@ def test_a_receiver_that_a_token_refuses_is_owed(bank: ContractEnv, how: int) ->
     (event,) = bank.events(receipt, "Repay", "Owed")
     assert (event["who"], event["amount"]) == ("0x" + debtor.hex(), 30)
     repay(bank, "PickyToken", 12)  # no debt: all of it
-    assert (owed(bank, "PickyToken"), held(bank, "PickyToken", "Repay")) == (42, 42)
+    assert (owed(bank, "PickyToken"), token_balance(bank, "PickyToken", "Repay")) == (42, 42)
     # One receiver's claim does not affect another's.
     assert repaid_and_surplus(bank, repay(bank, "PickyToken", 5, "other")) == (0, 5)
-    assert held(bank, "PickyToken", "other") == 5
+    assert token_balance(bank, "PickyToken", "other") == 5
     with bank.reverts("repay: token refused"):
         bank.call("Repay", "collect", debtor, bank.at["PickyToken"])
     with bank.reverts("repay: nothing owed"):
         bank.call("Repay", "collect", bank.actor("other"), bank.at["PickyToken"])
     bank.call("PickyToken", "refuse", ZERO, 0)
     bank.call("Repay", "collect", debtor, bank.at["PickyToken"])
-    assert (held(bank, "PickyToken"), owed(bank, "PickyToken")) == (42, 0)
-    assert clean(bank, "PickyToken")
+    assert (token_balance(bank, "PickyToken"), owed(bank, "PickyToken")) == (42, 0)
+    assert is_clean(bank, "PickyToken")
     with bank.reverts("repay: nothing owed"):
         bank.call("Repay", "collect", debtor, bank.at["PickyToken"])
 
@@ -190,12 +206,12 @@ def test_a_receiver_that_a_token_refuses_is_owed(bank: ContractEnv, how: int) ->
 def test_a_transfer_that_fails_silently_is_recorded_as_owed(bank: ContractEnv) -> None:
     bank.call("OddToken", "behave", 3, ZERO)
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 30)) == (0, 30)
-    assert (owed(bank, "OddToken"), held(bank, "OddToken")) == (30, 0)
+    assert (owed(bank, "OddToken"), token_balance(bank, "OddToken")) == (30, 0)
     with bank.reverts("repay: token refused"):
         bank.call("Repay", "collect", bank.actor("debtor"), bank.at["OddToken"])
     bank.call("OddToken", "behave", 0, ZERO)
     bank.call("Repay", "collect", bank.actor("debtor"), bank.at["OddToken"])
-    assert (owed(bank, "OddToken"), held(bank, "OddToken")) == (0, 30)
+    assert (owed(bank, "OddToken"), token_balance(bank, "OddToken")) == (0, 30)
 
 
 def test_a_token_that_may_not_be_approved_goes_to_the_debtor(bank: ContractEnv) -> None:
@@ -252,18 +268,18 @@ def test_no_gas_limit_makes_a_leg_skip_the_repayment(
 ) -> None:
     lend(bank, "OddToken", 10_000)
     behave(bank, how)
-    give(bank, "OddToken", 10_000)
+    mint_and_approve(bank, "OddToken", 10_000)
     for gas in range(20_000, 200_000, step):
         with suppress(Reverted):
             deliver(bank, "OddToken", 10, gas=gas)
-    assert held(bank, "OddToken") == 0
+    assert token_balance(bank, "OddToken") == 0
     assert (debt(bank, "OddToken") < 10_000) == (how == HONEST)
 
 
 def test_a_pool_that_reverts_without_a_reason_is_bypassed(bank: ContractEnv) -> None:
     bank.deploy("Repay", bank.at["DevToken"])  # this "pool" has no `repay`
     assert repaid_and_surplus(bank, repay(bank, "OddToken", 10)) == (0, 10)
-    assert held(bank, "OddToken") == 10
+    assert token_balance(bank, "OddToken") == 10
 
 
 def in_escrow(bank: ContractEnv, token: str, amount: int, deposit: int) -> Callable[[], Receipt]:
@@ -304,10 +320,10 @@ def test_a_committed_leg_completes_despite_a_hostile_pool_or_token(
     pay()
     repaid = {HONEST: 100, HALF: 50, CALLS: 100}.get(how, 0)
     assert debt(bank, "PickyToken") == 100 - repaid
-    assert held(bank, "PickyToken", "Lender") == repaid
+    assert token_balance(bank, "PickyToken", "Lender") == repaid
     rest = 130 - repaid
-    assert (held(bank, "PickyToken"), owed(bank, "PickyToken")) == (
+    assert (token_balance(bank, "PickyToken"), owed(bank, "PickyToken")) == (
         (0, rest) if refused else (rest, 0)
     )
     pay()  # and the deposit is back
-    assert held(bank, "PickyToken", "payer") == 7
+    assert token_balance(bank, "PickyToken", "payer") == 7

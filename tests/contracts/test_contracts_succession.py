@@ -31,7 +31,7 @@ def deposit(env: ContractEnv, who: str, amount: int, vault: str = "Vault") -> No
     env.call(vault, "deposit", 0, env.at["DevToken"], amount, sender=who)
 
 
-def held(env: ContractEnv, vault: str) -> dict[str, int]:
+def vault_balances(env: ContractEnv, vault: str) -> dict[str, int]:
     token = env.at["DevToken"]
     return {
         who: int(env.call(vault, "balance_of", account_id(env.actor(who)), token).value)
@@ -61,7 +61,10 @@ def test_only_a_quorum_of_members_can_name_the_successor(env: ContractEnv) -> No
         env.call(*move)
     env.mine()
     env.call(*move)
-    assert (held(env, "Vault")["alice"], held(env, "Next")["alice"]) == (0, 1_000)
+    assert (vault_balances(env, "Vault")["alice"], vault_balances(env, "Next")["alice"]) == (
+        0,
+        1_000,
+    )
     with env.reverts("vault: nothing to move"):
         env.call(*move)
     with env.reverts("succession: it is final"):
@@ -109,7 +112,7 @@ class History:
     def step(self) -> None:
         who, other = self.random.sample(OWNERS, 2)
         amount = self.random.choice([1, 7, 1_000 * USD, BIG + 1, 2 * BIG])
-        owned = held(self.env, "Vault")[who]
+        owned = vault_balances(self.env, "Vault")[who]
         if self.random.random() < 0.5 or owned == 0:
             deposit(self.env, who, amount)
         elif self.random.random() < 0.5:
@@ -131,13 +134,13 @@ class History:
 
     def release(self, who: str, amount: int) -> None:
         token, payee = self.env.at["DevToken"], self.env.actor("payee")
-        asked = self.env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
+        request = self.env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
         fields = {
             "account": account_id(self.env.actor(who)),
             "token": token,
             "amount": amount,
             "to": payee,
-            "nonce": self.env.events(asked, "Vault", "WithdrawRequested")[0]["nonce"],
+            "nonce": self.env.events(request, "Vault", "WithdrawRequested")[0]["nonce"],
             "expiry": 2**40,
         }
         self.bring("release", leaves.RELEASE_LEAF, fields, who, None)
@@ -152,8 +155,8 @@ class History:
     ) -> None:
         leaf = kind.leaf(*self.env.place("Vault"), **fields)
         sealed = self.env.seal(leaf)
-        done = self.env.call("Vault", call, sealed.seal, sealed.proof(leaf), *fields.values())
-        if self.env.events(done, "Vault", "Queued"):
+        receipt = self.env.call("Vault", call, sealed.seal, sealed.proof(leaf), *fields.values())
+        if self.env.events(receipt, "Vault", "Queued"):
             amount = fields["amount"]
             assert isinstance(amount, int)
             self.waiting.append((leaf, who, to, amount))
@@ -179,27 +182,27 @@ def test_migration_preserves_all_balances_after_any_history(env: ContractEnv, se
         history.step()
     env.mine(50, HAND_OVER)
     paid = int(env.call("DevToken", "balanceOf", env.actor("payee")).value)
-    before = held(env, "Vault")
+    before = vault_balances(env, "Vault")
     after = dict(before)  # the expected balances once the queue is empty
-    everything = sum(before.values()) + sum(amount for *_, amount in history.waiting)
+    total = sum(before.values()) + sum(amount for *_, amount in history.waiting)
     moved = 0
-    while history.waiting or any(held(env, "Vault").values()):
+    while history.waiting or any(vault_balances(env, "Vault").values()):
         if history.waiting and history.random.random() < 0.4:
-            now = held(env, "Vault")
+            now = vault_balances(env, "Vault")
             history.end_one()
-            then = held(env, "Vault")
-            after = {one: after[one] + then[one] - now[one] for one in OWNERS}
+            then = vault_balances(env, "Vault")
+            after = {owner: after[owner] + then[owner] - now[owner] for owner in OWNERS}
             continue
         who = history.random.choice(OWNERS)
-        account, owned = account_id(env.actor(who)), held(env, "Vault")[who]
+        account, owned = account_id(env.actor(who)), vault_balances(env, "Vault")[who]
         if owned:
             env.call("Vault", "move", account, token)
             moved += 1
         with env.reverts("vault: nothing to move"):
             env.call("Vault", "move", account, token)
-    assert held(env, "Next") == after
+    assert vault_balances(env, "Next") == after
     assert moved >= 2
     out = int(env.call("DevToken", "balanceOf", env.actor("payee")).value) - paid
-    assert sum(after.values()) + out == everything
+    assert sum(after.values()) + out == total
     assert env.call("DevToken", "balanceOf", successor).value == sum(after.values())
     assert env.call("DevToken", "balanceOf", env.at["Vault"]).value == 0

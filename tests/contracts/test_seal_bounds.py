@@ -10,7 +10,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.order import filled_event, unfilled_event
-from tests.contracts.test_contracts_intents import ESCAPE, opened, word
+from tests.contracts.test_contracts_intents import ESCAPE, open_order, word
 from tests.support.contracts import (
     BREAKER_STEPS,
     E8,
@@ -150,7 +150,7 @@ def limited(env, name):
 
 
 def intent(env, amount, token, function):
-    order, data = opened((env, env), inputAmount=amount, inputToken=env.at[token])
+    order, data = open_order((env, env), inputAmount=amount, inputToken=env.at[token])
     payee = env.actor("filler")
     event, args = unfilled_event(order, keccak(data)), (order,)
     if function == "claim":

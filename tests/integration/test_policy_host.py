@@ -50,14 +50,14 @@ async def test_a_violation_is_reported_and_the_node_is_unharmed(
     with fail_after(20):
         async with running(name, **{"budget_ms": 1500, **options}) as host:
             outcome = await host.outcome(view)
-            if outcome.source == name:  # the first call may pass before the sin shows
+            if outcome.source == name:  # the first call may succeed before the violation shows
                 outcome = await host.outcome(view)
             assert outcome.source == "fallback"
             assert all(isinstance(decision, Skip) for decision in outcome.decisions)
             assert len(outcome.decisions) == len(view.tasks)
             assert host.faults[cause] == 1, host.faults
             assert host.last_fault.startswith(cause)
-            # whatever it did to itself, the next child decides as if nothing had been
+            # The next child process is unaffected by what this one did.
             host.spec = replace(host.spec, target=plugin("Honest"), budget_ms=5_000, mem_mb=0)
             await trio.sleep_until(host.backoff_until)
             assert (await host.outcome(view)).fault == ""

@@ -40,7 +40,7 @@ __all__ = ["anvil_binary"]
 
 @dataclass
 class FakeNetwork:
-    """What a keeper says to the others, and what it writes down."""
+    """Records the frames that a keeper publishes and the entries that it records."""
 
     frames: list[bytes] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)
@@ -83,7 +83,7 @@ def parts_of(
 
 
 async def until(condition: Callable[[], Any]) -> None:
-    """Return once it holds."""
+    """Wait until the condition holds."""
     with fail_after(20):
         while True:
             if condition():
@@ -92,7 +92,7 @@ async def until(condition: Callable[[], Any]) -> None:
 
 
 async def make_liquidatable(committee: SoloCommittee) -> AwardState:
-    """Let the price fall until somebody has to be liquidated."""
+    """Lower the price until an account is liquidatable."""
     price = PRICE
     while True:
         price = price * 97 // 100

@@ -124,7 +124,7 @@ def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
 
 @dataclass
 class Bench:
-    """A desk in this process, on one chain, for one keeper."""
+    """An in-process venue runner on one chain, for one keeper."""
 
     harness: EvmHarness
     chain: EvmChain
@@ -136,7 +136,7 @@ class Bench:
     async def runner(
         self, section: dict[str, Any], mode: Mode, store: Store, **config: Any
     ) -> AsyncIterator[VenueRunner]:
-        """Run a desk on the venue of a section."""
+        """Run a venue runner for the venue of a config section."""
         (spec,) = venues_of({"one": section}, "keeper.toml")
         raw = bytes.fromhex(self.keeper[2:])
         keys = {(CHAIN, SenderRole.URGENT): lambda: self.key}
@@ -163,7 +163,7 @@ class Bench:
         return int(count, 16)
 
     async def blocks_until(self, condition: Callable[[], bool]) -> None:
-        """Mine blocks until it holds."""
+        """Mine blocks until the condition holds."""
         with fail_after(60):
             while not condition():
                 await self.harness.anvil.mine()
@@ -201,7 +201,7 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
 
 
 async def crash_between_liquidation_and_sale(bench: Bench, deployment: Lending, user: str) -> None:
-    """End the desk once it holds the collateral; the next one sells it, and liquidates nothing."""
+    """Kill the runner while it holds the collateral; the next one only sells it."""
     for token, spender in (
         (deployment.usdc, deployment.aave.pool),
         (deployment.weth, deployment.dex.router),

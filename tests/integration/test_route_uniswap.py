@@ -156,7 +156,7 @@ async def test_a_swap_pays_what_was_computed_and_leaves_the_state_computed(
             await dex.agree(book, [1, 10**18, 10**23])
 
 
-async def test_a_small_window_promises_less_and_a_wrong_state_other_amounts(
+async def test_a_small_window_quotes_less_and_a_wrong_state_quotes_other_amounts(
     anvil_binary: Path,
 ) -> None:
     async with dex_of(anvil_binary) as dex:

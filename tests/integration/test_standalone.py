@@ -47,7 +47,7 @@ async def until(node: StandaloneNode, *, ready: bool) -> None:
 
 
 async def headed(node: StandaloneNode) -> None:
-    """Return once every chain has told its newest block."""
+    """Wait until every chain has a head."""
     with fail_after(60):
         while True:
             if all(one.head is not None for one in node.chain_health.values()):

@@ -35,7 +35,7 @@ NEW = 1_890
 async def venue_runner_at(
     keeper: Keeper, node: MevShare, home: Path, mode: str, store: Store
 ) -> AsyncIterator[VenueRunner]:
-    """Run a node's desks, one venue with an auction, from its keeper.toml."""
+    """Run a node's venue runners from a keeper.toml with one venue that has an auction."""
     text = template.render(
         mode=mode, password_file="", p2p_port=1, bootstrap=(), http_port=2,
         endpoints={CHAIN: (keeper.made.harness.anvil.url,)},
@@ -63,7 +63,7 @@ async def venue_runner_at(
 
 
 async def borrower(keeper: Keeper) -> str:
-    """Return somebody who falls ill at the new price; the pools trade at it already."""
+    """Return a borrower that is liquidatable at the new price, at which the pools trade."""
     market = keeper.made
     await keeper.helper()
     user = str(market.harness.accounts[2])
@@ -83,7 +83,7 @@ async def test_bids_are_reported_in_shadow_mode_and_won_or_lost_live(
 
 
 async def check_false_price(keeper: Keeper, user: str) -> None:
-    """A false price of the debt makes somebody look ill, and no tip larger than what is earned."""
+    """A false debt price makes a borrower look liquidatable; no tip exceeds the profit."""
     venue = await keeper.venue()
     assert isinstance(venue, AaveVenue)
     await venue.view([bytes.fromhex(user[2:])], await keeper.chain.head())
@@ -113,7 +113,7 @@ async def shadow(keeper: Keeper, node: MevShare, home: Path) -> None:
 
 
 async def live(keeper: Keeper, node: MevShare, home: Path, user: str) -> None:
-    """A lost bid leaves its nonce, a won one pays, and the desk outlives the stream."""
+    """A lost bid frees its nonce, a winning bid pays, and the runner outlives the stream."""
     market, anvil, store = keeper.made, keeper.made.harness.anvil, Store(":memory:")
     (home / "bidder.key").write_text(anvil.key(BIDDER).hex())
     me, maker = market.harness.accounts[BIDDER], "0x" + "00" * 20

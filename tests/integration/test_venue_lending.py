@@ -43,7 +43,7 @@ def within(realised: int, predicted: int, ppm: int = 10_000) -> bool:
 async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
     anvil_binary: Path,
 ) -> None:
-    """Small debts, and all that are deep under water, must be closed whole: no dust may stay."""
+    """Small and deeply underwater debts must be closed in full, leaving no dust."""
     async with keeper_at(anvil_binary, extra=ANYBODY) as keeper:
         market = keeper.made
         await keeper.helper()
@@ -74,7 +74,7 @@ async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
 
 
 async def test_a_loop_in_an_emode_earns_what_was_predicted_at_60_gwei(anvil_binary: Path) -> None:
-    """Its category's bonus counts, the pool keeps a tenth, and no own funds are needed."""
+    """The eMode's bonus applies, the pool keeps a tenth, and no own funds are needed."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
         staked, feed = await harness.token("wstETH", 18), await harness.feed(2_400 * E8)
@@ -149,10 +149,10 @@ async def test_collateral_that_is_lent_out_is_refused_for_that_reason(anvil_bina
         assert "cannot hand out any WETH now" in decided[user].why
 
 
-async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
+async def test_atokens_of_an_illiquid_reserve_are_optionally_seized_and_sold_later(
     anvil_binary: Path,
 ) -> None:
-    """Own funds repay, the pool gives its aTokens, and they are sold once it has the money."""
+    """Own funds repay the debt, and the seized aTokens are sold once the pool is liquid."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
         await keeper.helper()
@@ -182,7 +182,7 @@ async def test_a_claim_on_what_is_lent_out_is_taken_if_wanted_and_sold_later(
 
 
 async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path) -> None:
-    """Nobody is ill any more then, and still what was seized is sold."""
+    """No account is liquidatable any more, but the seized collateral is still sold."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         user, me = harness.accounts[2], harness.accounts[6]
@@ -210,7 +210,7 @@ async def test_the_sale_route_is_found_again_after_a_restart(anvil_binary: Path)
         assert await market.weth.call("balanceOf", me) == 0
 
 
-async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binary: Path) -> None:
+async def test_a_crash_during_an_atomic_liquidation_costs_nothing(anvil_binary: Path) -> None:
     async with keeper_at(anvil_binary) as keeper:
         market, harness, store = keeper.made, keeper.made.harness, Store(":memory:")
         await keeper.helper()
@@ -242,7 +242,7 @@ async def test_a_crash_while_the_one_call_is_under_way_costs_nothing(anvil_binar
 async def test_shadow_mode_simulates_with_an_undeployed_helper(
     anvil_binary: Path,
 ) -> None:
-    """A newcomer without funds sees what he would earn; endpoints that cannot tell are named."""
+    """A keeper without funds sees its profit; endpoints that cannot simulate are named."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness, simulate = keeper.made, keeper.made.harness, keeper.chain.simulate
         await market.aave.borrow(
@@ -284,7 +284,7 @@ async def test_shadow_mode_simulates_with_an_undeployed_helper(
 async def test_without_the_helper_a_failed_sale_stays_open_until_it_is_sold(
     anvil_binary: Path,
 ) -> None:
-    """Somebody sells first: what was seized is sold for less later, and never booked before."""
+    """A rival sells first: the collateral sells for less later, and is booked only then."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
         user, me = harness.accounts[2], harness.accounts[6]
@@ -368,8 +368,8 @@ def transferFrom(owner: address, to: address, amount: uint256) -> bool:
 """
 
 
-async def test_an_allowance_is_asked_for_once(anvil_binary: Path) -> None:
-    """A token that cannot promise without end is not asked again at every look."""
+async def test_an_allowance_is_approved_once(anvil_binary: Path) -> None:
+    """A token without unlimited allowances is not approved again on every poll."""
     async with keeper_at(anvil_binary) as keeper:
         market, harness = keeper.made, keeper.made.harness
         code = compile_code(SHORT, output_formats=("abi", "bytecode"))

@@ -13,7 +13,7 @@ ALL = 10**6
 
 
 async def live(net: TwoChains, views: int = 8) -> None:
-    """Let time pass on both chains, and bring whatever keepers decide."""
+    """Advance time on both chains, and submit the keepers' decisions."""
     for _ in range(views):
         await net.elapse(2)
         for decision in (await net.view()).decisions:

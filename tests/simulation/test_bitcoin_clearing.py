@@ -135,8 +135,8 @@ class CoinEnv(ClearingEnv):
                     )
         return self.sealed[before:]
 
-    def bring_all(self, made: list[Decision]) -> None:
-        for decision in made:
+    def bring_all(self, decisions: list[Decision]) -> None:
+        for decision in decisions:
             if decision.chain != CHAIN:
                 self.bring(decision)
 
@@ -156,9 +156,9 @@ def opened(deposit: int = 200 * UNITS_PER_COIN) -> CoinEnv:
     env.views(3)
     assert env.balance_of(ALICE) > 0
     env.request_credit(ALICE, 4_000 * USD)
-    made = env.views(2)
-    assert [one.kind for one in made if one.kind == "Credit"] == ["Credit"]
-    env.bring_all(made)
+    decisions = env.views(2)
+    assert [one.kind for one in decisions if one.kind == "Credit"] == ["Credit"]
+    env.bring_all(decisions)
     env.increase(ALICE, 30 * UNIT)  # a 60,000 dollar position on 16,000 dollars of collateral
     env.views(1)
     return env
@@ -169,8 +169,8 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     env.prices[ETH] = 1_800 * E8
     lost = -env.close(ALICE)
     assert lost == 6_000 * USD
-    made = env.views(12)
-    moved = [one for one in made if one.kind == "Transfer"]
+    decisions = env.views(12)
+    moved = [one for one in decisions if one.kind == "Transfer"]
     assert {one.chain for one in moved} == {CHAIN}
     env.views(4)
     # 6,000 dollars at a price of 80, less the 10 % haircut on the collateral that pays the loss
@@ -190,8 +190,8 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     env.views(2 * left + 4)
     rest = env.balance_of(ALICE)
     env.coins.asked = [WithdrawalRequest(ALICE, rest, PAYEE, 3)]
-    made = env.views(8)
-    assert [fields(one)[2] for one in made if one.kind == "Release"] == [rest]
+    decisions = env.views(8)
+    assert [fields(one)[2] for one in decisions if one.kind == "Release"] == [rest]
     env.views(20)
     assert env.coins.paid == rest  # paid once, however many views pass
     assert not [one for one in env.snapshot.state.outstanding if one.chain == CHAIN]

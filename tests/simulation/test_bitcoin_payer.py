@@ -235,7 +235,7 @@ async def test_continuing_members_sign_for_the_old_key_and_all_for_the_new(
         assert (len(release.outputs), len(sweep.outputs)) == (3, 1)
         env.block(release, sweep)
         members.daemon.waiting.clear()
-        assert {c.committee for who in (0, 1) for c in env.coins(who)} == {members.key(2)}
+        assert {c.committee for member in (0, 1) for c in env.coins(member)} == {members.key(2)}
         env.decide(b"\x02" * 32, "Release", 1, COIN // 2, PAYEE)
         members.final()
         await trio.sleep(30)

@@ -49,7 +49,7 @@ def test_honest_keepers_agree_make_progress_and_are_never_framed(
     unsafe, framed, stuck, proven = [], [], [], 0
     for seed in range(SEEDS):
         cluster, agreed = run(behaviour, size, seed)
-        named = {one.culprit for keeper in cluster.honest for one in keeper.evidence}
+        named = {member.culprit for keeper in cluster.honest for member in keeper.evidence}
         named |= cluster.auditor.guilty
         proven += bool(named)
         if not cluster.is_safe():

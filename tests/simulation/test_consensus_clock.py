@@ -52,21 +52,21 @@ class Misset(Keeper):
 @pytest.mark.parametrize("step", [-3600.0, -1.0, 1.0, 3600.0])
 def test_a_clock_jump_affects_only_its_keeper(step: float) -> None:
     def keeper(cluster: Cluster, index: int) -> Keeper:
-        one = (Misset if index == 2 else Keeper)(cluster, index)
-        if isinstance(one, Misset):
-            one.step = step
-            cluster.at(0.02, one.look)
-        return one
+        member = (Misset if index == 2 else Keeper)(cluster, index)
+        if isinstance(member, Misset):
+            member.step = step
+            cluster.at(0.02, member.look)
+        return member
 
     cluster = Cluster(4, 5, faults=NetworkFaults(calm_at=0.0), keeper=keeper)
     cluster.run(SET_AT)
-    before = [len(one.finals) for one in cluster.keepers]
+    before = [len(member.finals) for member in cluster.keepers]
     cluster.run(15.0)
-    during = [len(one.finals) for one in cluster.keepers]
+    during = [len(member.finals) for member in cluster.keepers]
     assert min(during) - max(before) >= 20, "ten seconds of ticks of 0.2 s"
     cluster.run(25.0)
-    after = [len(one.finals) for one in cluster.keepers]
+    after = [len(member.finals) for member in cluster.keepers]
     assert min(after) - max(during) >= 40, "the clock is right again"
     assert cluster.is_safe()
     assert cluster.auditor.guilty == set()
-    assert all(not one.refused for one in cluster.keepers if one.index != 2)
+    assert all(not member.refused for member in cluster.keepers if member.index != 2)

@@ -90,8 +90,8 @@ def test_replay_detects_a_changed_consensus_core(
 
 def test_a_truncated_tail_is_ignored_and_corruption_is_an_error(flown: Cluster) -> None:
     raw = records(flown)[0]
-    whole = len(list(entries(io.BytesIO(raw))))
-    assert len(list(entries(io.BytesIO(raw[:-3])))) == whole - 1
+    intact = len(list(entries(io.BytesIO(raw))))
+    assert len(list(entries(io.BytesIO(raw[:-3])))) == intact - 1
     middle = bytearray(raw)
     middle[20] ^= 1
     with pytest.raises(StoreError, match="damaged"):

@@ -51,9 +51,9 @@ def test_a_keeper_that_was_down_catches_up_by_sync() -> None:
 def test_the_log_replays_finalized_blocks_to_the_application() -> None:
     cluster = agreed()
     keeper = cluster.keepers[1]
-    told = list(finalized_since(keeper.log, 1, 0))
-    assert [(f.view, f.digest) for f in told] == cluster.chain(keeper)
-    assert told == [keeper.finals[f.view] for f in told]
+    replayed = list(finalized_since(keeper.log, 1, 0))
+    assert [(f.view, f.digest) for f in replayed] == cluster.chain(keeper)
+    assert replayed == [keeper.finals[f.view] for f in replayed]
 
 
 @pytest.mark.parametrize("at", [0.3, 0.75, 1.02, 1.07, 1.13])

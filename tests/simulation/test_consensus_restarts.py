@@ -48,10 +48,10 @@ def test_timeouts_adapt_to_a_slow_network_and_stay_adapted() -> None:
     weather = NetworkFaults(calm_at=0.0, delay=(0.5, 1.0))
     cluster = Cluster(4, 1, faults=weather, timing=TIMING, keeper=Counting)
     cluster.run(20.0)
-    learned = [one.missed for one in cluster.keepers]
+    learned = [member.missed for member in cluster.keepers]
     assert min(learned) > 0, "the first deadline is half a second"
     cluster.run(80.0)
     assert all(
-        one.missed <= before + 4 for one, before in zip(cluster.keepers, learned, strict=True)
+        member.missed <= before + 4 for member, before in zip(cluster.keepers, learned, strict=True)
     )
-    assert min(len(one.finals) for one in cluster.keepers) >= 40
+    assert min(len(member.finals) for member in cluster.keepers) >= 40

@@ -58,7 +58,7 @@ def committee(epoch: int, members: range) -> Committee:
 FIRST, SECOND = committee(1, OLD), committee(2, NEW)
 
 
-class Hall:
+class EpochCluster:
     """Five keepers that can connect to each other. Each runs one epoch at a time."""
 
     def __init__(self, nursery: trio.Nursery, env: SimulatedWire) -> None:
@@ -85,11 +85,11 @@ class Hall:
         core = self.cores[index] = Consensus(
             epoch, index, signer, ToyApplication(epoch.config), log, TIMING, begins
         )
-        told = self.finals.setdefault((index, epoch.epoch), {})
+        finalized = self.finals.setdefault((index, epoch.epoch), {})
 
         def tell(effect: Effect) -> None:
             if isinstance(effect, Finalized):
-                told[effect.view] = effect
+                finalized[effect.view] = effect
 
         service = self.services[index] = ConsensusService(
             core,
@@ -122,12 +122,12 @@ class Hall:
         return {reason for row in self.networks[index].peers() for reason, _ in row.drops}
 
 
-def run(play: Callable[[Hall], Awaitable[None]], seed: int = 1) -> None:
+def run(play: Callable[[EpochCluster], Awaitable[None]], seed: int = 1) -> None:
     async def main() -> None:
         env = SimulatedWire(seed)
         async with trio.open_nursery() as nursery:
             await nursery.start(env.run)
-            hall = Hall(nursery, env)
+            hall = EpochCluster(nursery, env)
             await hall.open()
             await play(hall)
             nursery.cancel_scope.cancel()
@@ -135,13 +135,13 @@ def run(play: Callable[[Hall], Awaitable[None]], seed: int = 1) -> None:
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
 
-def start_after(hall: Hall, index: int = 0) -> Start:
+def start_after(hall: EpochCluster, index: int = 0) -> Start:
     last = max(hall.finals[index, 1].values(), key=lambda one: one.view)
     return Start(last.view, last.tick)
 
 
 def test_the_next_epoch_continues_view_numbers_with_its_config_as_parent() -> None:
-    async def play(hall: Hall) -> None:
+    async def play(hall: EpochCluster) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(5)
@@ -161,7 +161,7 @@ def test_the_next_epoch_continues_view_numbers_with_its_config_as_parent() -> No
 
 
 def test_a_peer_in_another_epoch_is_not_penalised() -> None:
-    async def play(hall: Hall) -> None:
+    async def play(hall: EpochCluster) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(3)
@@ -179,7 +179,7 @@ def test_a_peer_in_another_epoch_is_not_penalised() -> None:
 
 
 def test_a_non_member_cannot_vote_in_an_epoch() -> None:
-    async def play(hall: Hall) -> None:
+    async def play(hall: EpochCluster) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await hall.work(4, committee(1, NEW))  # it wrongly assumes it is already a member
@@ -191,7 +191,7 @@ def test_a_non_member_cannot_vote_in_an_epoch() -> None:
 
 @pytest.mark.parametrize("gap", [2.0, 20.0])
 def test_a_member_that_does_not_know_the_start_learns_it(gap: float) -> None:
-    async def play(hall: Hall) -> None:
+    async def play(hall: EpochCluster) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(gap)
@@ -207,7 +207,7 @@ def test_a_member_that_does_not_know_the_start_learns_it(gap: float) -> None:
     run(play)
 
 
-def chase(hall: Hall, index: int, newest: Committee) -> EpochCatchUp:
+def catch_up(hall: EpochCluster, index: int, newest: Committee) -> EpochCatchUp:
     async def follow(history: History) -> None:
         core = hall.cores[index]
         await hall.services[index].call(lambda: core.jump(history, trio.current_time()))
@@ -217,7 +217,7 @@ def chase(hall: Hall, index: int, newest: Committee) -> EpochCatchUp:
 
 
 def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
-    async def play(hall: Hall) -> None:
+    async def play(hall: EpochCluster) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(2)
@@ -230,14 +230,14 @@ def test_a_late_member_finishes_its_epoch_from_peers_in_the_next() -> None:
         await trio.sleep(1)
         hall.env.partition()
         with trio.move_on_after(10):
-            await chase(hall, 0, SECOND).run()
+            await catch_up(hall, 0, SECOND).run()
         assert max(hall.finals[0, 1]) >= begins.view
 
     run(play)
 
 
 def test_catch_up_returns_when_the_next_epoch_runs_and_history_is_pruned() -> None:
-    async def play(hall: Hall) -> None:
+    async def play(hall: EpochCluster) -> None:
         for index in OLD:
             await hall.work(index, FIRST)
         await trio.sleep(2)
@@ -245,12 +245,12 @@ def test_catch_up_returns_when_the_next_epoch_runs_and_history_is_pruned() -> No
         for index in (1, 2, 3, 4):
             hall.logs[index] = MemoryLog()  # they have pruned the first epoch
         with trio.move_on_after(8) as waiting:
-            await chase(hall, 0, SECOND).run()
+            await catch_up(hall, 0, SECOND).run()
         assert waiting.cancelled_caught, "it waits until the second epoch runs"
         for index in (1, 2, 3, 4):
             await hall.work(index, SECOND, begins)
         with trio.fail_after(20):
-            await chase(hall, 0, SECOND).run()
+            await catch_up(hall, 0, SECOND).run()
 
     run(play)
 
@@ -270,7 +270,7 @@ async def pump(network: SimulatedNetwork, ceremony: KeyCeremony) -> None:
             network.report(item.peer, ceremony.on_frame(item.peer, frame))
 
 
-async def make(hall: Hall, chosen: Committee) -> list[GeneratedKey]:
+async def generate_keys(hall: EpochCluster, chosen: Committee) -> list[GeneratedKey]:
     """Run key generation and return each member's result."""
     ceremonies = [KeyCeremony(chosen, keys_of(i), hall.networks[i]) for i in range(chosen.size)]
     async with trio.open_nursery() as nursery:
@@ -280,28 +280,28 @@ async def make(hall: Hall, chosen: Committee) -> list[GeneratedKey]:
         for ceremony in ceremonies:
             await ceremony.done.wait()
         nursery.cancel_scope.cancel()
-    made = [ceremony.result for ceremony in ceremonies if ceremony.result is not None]
-    assert len(made) == chosen.size
-    return made
+    generated = [ceremony.result for ceremony in ceremonies if ceremony.result is not None]
+    assert len(generated) == chosen.size
+    return generated
 
 
 def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
     tmp_path: Path,
 ) -> None:
-    async def play(hall: Hall) -> None:
-        made = await make(hall, SECOND)
+    async def play(hall: EpochCluster) -> None:
+        generated = await generate_keys(hall, SECOND)
         assert await recover_share(SECOND, keys_of(4), hall.networks[4]) is None, "nobody serves it"
         for index in (0, 1, 2, 3):  # keeper 4 crashes before it saves its share
             folder = tmp_path / str(index)
             folder.mkdir()
-            save_share(folder, 2, made[index], "secret", TEST_KDF_COST)
-            assert load_share(folder, SECOND, "secret") == made[index][0]
+            save_share(folder, 2, generated[index], "secret", TEST_KDF_COST)
+            assert load_share(folder, SECOND, "secret") == generated[index][0]
         hall.networks[0].serve(
             StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path / "0", q)
         )
-        found = await recover_share(SECOND, keys_of(4), hall.networks[4])
-        assert found is not None
-        assert found[0].signing_share == made[4][0].signing_share
+        recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
+        assert recovered is not None
+        assert recovered[0].signing_share == generated[4][0].signing_share
         other = committee(2, range(1, 5))
         assert await recover_share(other, keys_of(4), hall.networks[4]) is None, (
             "of another committee"
@@ -311,9 +311,9 @@ def test_a_member_that_crashed_before_saving_recovers_its_share_from_the_record(
 
 
 def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path) -> None:
-    async def play(hall: Hall) -> None:
-        made = (await make(hall, SECOND))[0]
-        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
+    async def play(hall: EpochCluster) -> None:
+        generated = (await generate_keys(hall, SECOND))[0]
+        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
         hall.networks[0].serve(
             StreamProtocol.RECOVERY, lambda _, q: read_recovery_record(tmp_path, q)
         )
@@ -323,61 +323,61 @@ def test_a_new_node_learns_the_committee_from_the_recovery_record(tmp_path: Path
         seated = tuple(member.address for member in SECOND.members)
         for config, known in ((SECOND.config, SECOND), (bytes(32), None)):
             epoch = Epoch(2, 1, config, seated)
-            asked = [id_of(index) for index in (2, 1, 0)]
-            assert await fetch_committee(spec, epoch, asked, hall.networks[4]) == known
+            peers = [id_of(index) for index in (2, 1, 0)]
+            assert await fetch_committee(spec, epoch, peers, hall.networks[4]) == known
 
     run(play)
 
 
 def test_the_share_of_a_committee_that_never_took_office_is_retired(tmp_path: Path) -> None:
-    async def play(hall: Hall) -> None:
-        made = []
+    async def play(hall: EpochCluster) -> None:
+        generated = []
         for chosen in (SECOND, committee(2, OLD)):
-            made.append((await make(hall, chosen))[0])
-            save_share(tmp_path, 2, made[-1], "secret", TEST_KDF_COST)
+            generated.append((await generate_keys(hall, chosen))[0])
+            save_share(tmp_path, 2, generated[-1], "secret", TEST_KDF_COST)
         assert load_share(tmp_path, SECOND, "secret") is None
-        assert load_share(tmp_path, committee(2, OLD), "secret") == made[1][0]
+        assert load_share(tmp_path, committee(2, OLD), "secret") == generated[1][0]
         assert (tmp_path / "share-2.retired-1.key").exists(), "nothing is lost"
 
     run(play)
 
 
 def test_a_lost_share_can_be_saved_again_next_to_its_record(tmp_path: Path) -> None:
-    async def play(hall: Hall) -> None:
-        made = (await make(hall, SECOND))[0]
-        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
+    async def play(hall: EpochCluster) -> None:
+        generated = (await generate_keys(hall, SECOND))[0]
+        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
         (tmp_path / "share-2.key").unlink()
         assert load_share(tmp_path, SECOND, "secret") is None
-        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
-        assert load_share(tmp_path, SECOND, "secret") == made[0]
+        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+        assert load_share(tmp_path, SECOND, "secret") == generated[0]
 
     run(play)
 
 
 def test_an_interrupted_share_replacement_can_be_repeated(tmp_path: Path) -> None:
-    async def play(hall: Hall) -> None:
-        made = (await make(hall, SECOND))[0]
-        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
+    async def play(hall: EpochCluster) -> None:
+        generated = (await generate_keys(hall, SECOND))[0]
+        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
         fresh = tmp_path / "fresh"
         fresh.mkdir()
-        save_share(fresh, 2, made, "secret", TEST_KDF_COST)  # and then the power failed
+        save_share(fresh, 2, generated, "secret", TEST_KDF_COST)  # and then the power failed
         (fresh / ".share-2.key.1").touch()
-        save_share(tmp_path, 2, made, "secret", TEST_KDF_COST)
-        assert load_share(tmp_path, SECOND, "secret") == made[0]
+        save_share(tmp_path, 2, generated, "secret", TEST_KDF_COST)
+        assert load_share(tmp_path, SECOND, "secret") == generated[0]
         assert (tmp_path / "share-2.retired-2.key").exists(), "nothing is lost"
 
     run(play)
 
 
 def test_a_share_from_a_reshare_can_be_recovered() -> None:
-    async def play(hall: Hall) -> None:
-        made = await make(hall, SECOND)
-        terms = replace(terms_of(SECOND), old=made[0][0].group, dealers=(0, 1, 2, 3))
+    async def play(hall: EpochCluster) -> None:
+        generated = await generate_keys(hall, SECOND)
+        terms = replace(terms_of(SECOND), old=generated[0][0].group, dealers=(0, 1, 2, 3))
         again: dict[int, Completed] = {}
 
         async def deal(index: int) -> None:
             host = Secret(seed_of(index))
-            share = made[index][0] if index in terms.dealers else None
+            share = generated[index][0] if index in terms.dealers else None
             ceremony = Ceremony(terms, host, random_bytes=os.urandom, share=share)
             outcome = await run_ceremony(ceremony, hall.networks[index], lambda _: None)
             assert isinstance(outcome, Completed)
@@ -388,9 +388,9 @@ def test_a_share_from_a_reshare_can_be_recovered() -> None:
                 nursery.start_soon(deal, index)
         record = again[0].recovery.encode()
         hall.networks[0].serve(StreamProtocol.RECOVERY, lambda _, __: record)
-        found = await recover_share(SECOND, keys_of(4), hall.networks[4])
-        assert found is not None
-        assert found[0].signing_share == again[4].share.signing_share
-        assert found[0].signing_share != made[4][0].signing_share
+        recovered = await recover_share(SECOND, keys_of(4), hall.networks[4])
+        assert recovered is not None
+        assert recovered[0].signing_share == again[4].share.signing_share
+        assert recovered[0].signing_share != generated[4][0].signing_share
 
     run(play)

@@ -15,9 +15,9 @@ async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypa
 
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.base_fee = Wei(10**12)
-        wanted = intent(1, fee_cap=Wei(10**15))
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.PLANNED:
+        request = intent(1, fee_cap=Wei(10**15))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.PLANNED:
             await at.settle()
         await at.block()
         with monkeypatch.context() as patch:
@@ -26,16 +26,16 @@ async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypa
             await at.block()
         (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].metrics.faults.collect()
         faults = {one.labels["reason"] for one in counter.samples if one.value}
-        assert (at.state(wanted), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
+        assert (at.state(request), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
         await at.block(4)
-        assert (await at.executor.wait(wanted.key)).succeeded
+        assert (await at.executor.wait(request.key)).succeeded
 
 
 async def test_a_task_is_counted_as_closed_once():
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(2)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.FINAL:
+        request = intent(2)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.FINAL:
             await at.block()
         (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].metrics.closed.collect()
         totals = [one for one in counter.samples if one.name.endswith("_total")]

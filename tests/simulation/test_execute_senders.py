@@ -160,9 +160,9 @@ async def test_the_receipts_of_one_block_are_stored_in_one_commit(monkeypatch):
 async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         stuck = [intent(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
-        for each in stuck:
-            nursery.start_soon(at.executor.submit, each)
-        while sum(at.state(each) is TaskState.SENT for each in stuck) < MAX_IN_FLIGHT:
+        for task in stuck:
+            nursery.start_soon(at.executor.submit, task)
+        while sum(at.state(task) is TaskState.SENT for task in stuck) < MAX_IN_FLIGHT:
             await at.settle()
         at.chain.base_fee = Wei(50 * 10**9)
         await at.block(3)
@@ -181,13 +181,13 @@ async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> N
 
 async def test_a_reverted_receipt_is_reported_as_a_failure() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(2, to=FUSED)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(2, to=FUSED)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         at.chain.contracts[FUSED] = lambda frame: fused_now()
         await at.block(4)
-        outcome = await at.executor.wait(wanted.key)
+        outcome = await at.executor.wait(request.key)
         assert (outcome.status, outcome.reason) == (Status.REVERTED, Reason.REVERTED)
         assert not outcome.succeeded
         assert outcome.fee > 0
@@ -201,11 +201,11 @@ async def test_a_fee_cap_in_dollars_follows_the_gas_token_price() -> None:
     """A fixed cap of 0.05 tokens would pay for nothing if the token is worth 20 cents."""
     async with rig() as at, trio.open_nursery() as nursery:
         at.executor._native_price = lambda _: 20_000_000
-        wanted = intent(17, fee_cap=Wei(1), cap_usd=3)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(17, fee_cap=Wei(1), cap_usd=3)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
-        task = at.ledger.task(wanted.key)
+        task = at.ledger.task(request.key)
         assert task is not None
         assert task.intent.fee_cap == 15 * ETH
         nursery.cancel_scope.cancel()
@@ -225,14 +225,14 @@ async def test_a_call_that_would_revert_never_takes_a_nonce() -> None:
 async def test_a_call_is_simulated_again_right_before_signing() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.base_fee = Wei(10**12)
-        wanted = intent(4, to=FUSED, fee_cap=Wei(10**15))
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.PLANNED:
+        request = intent(4, to=FUSED, fee_cap=Wei(10**15))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.PLANNED:
             await at.settle()
         at.chain.contracts[FUSED] = lambda frame: fused_now()
         at.chain.base_fee = Wei(10**9)
         await at.block()
-        outcome = await at.executor.wait(wanted.key)
+        outcome = await at.executor.wait(request.key)
         assert (outcome.status, outcome.reason) == (Status.DROPPED, Reason.REVERTED)
         assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
@@ -246,11 +246,11 @@ async def test_the_gas_limit_is_capped_below_the_block_gas_limit(
             return Simulation(True, b"", 10**15)
 
         monkeypatch.setattr(at.chain, "simulate", endless)
-        wanted = intent(16)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(16)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
-        task = at.ledger.task(wanted.key)
+        task = at.ledger.task(request.key)
         assert task is not None
         assert task.attempts[0].gas == 2**24 < (await at.chain.head()).gas_limit
         nursery.cancel_scope.cancel()
@@ -271,57 +271,57 @@ async def test_an_estimate_above_the_transaction_gas_cap_counts_only_under_amste
 
         monkeypatch.setattr(at.chain, "simulate", expensive)
         monkeypatch.setattr(at.chain, "fees", current_fees)
-        wanted = intent(16)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(16)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
-        assert (at.ledger.task(wanted.key).attempts[0].gas >= 20_000_000) is amsterdam
+        assert (at.ledger.task(request.key).attempts[0].gas >= 20_000_000) is amsterdam
         nursery.cancel_scope.cancel()
 
 
 async def test_after_a_reorg_the_same_transaction_is_broadcast_again() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(5, SenderRole.SETTLEMENT)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(5, SenderRole.SETTLEMENT)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         await at.block()
-        assert at.state(wanted) is TaskState.MINED
+        assert at.state(request) is TaskState.MINED
         at.chain.reorg(1)
         at.chain.forget()
         await at.settle()
-        assert at.state(wanted) is TaskState.SENT
+        assert at.state(request) is TaskState.SENT
         await at.block(4)
-        outcome = await at.executor.wait(wanted.key)
-        task = at.ledger.task(wanted.key)
+        outcome = await at.executor.wait(request.key)
+        task = at.ledger.task(request.key)
         assert outcome.succeeded
         assert task is not None
         assert len(task.attempts) == 1
         assert await at.chain.nonce(SIGNERS[SenderRole.SETTLEMENT].address) == 1
-        states = [event.state for event in at.ledger.history(wanted.key)]
+        states = [event.state for event in at.ledger.history(request.key)]
         assert states == ["planned", "signed", "sent", "mined", "sent", "mined", "final"]
 
 
 async def test_a_stuck_transaction_is_replaced_within_its_fee_cap() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(6)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(6)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         at.chain.base_fee = Wei(100 * 10**9)
         await at.block(2)
-        assert (await at.executor.wait(wanted.key, settled=False)).succeeded
-        assert at.state(wanted) is TaskState.MINED
+        assert (await at.executor.wait(request.key, settled=False)).succeeded
+        assert at.state(request) is TaskState.MINED
         await at.block(2)
-        outcome = await at.executor.wait(wanted.key)
-        task = at.ledger.task(wanted.key)
+        outcome = await at.executor.wait(request.key)
+        task = at.ledger.task(request.key)
         assert outcome.succeeded
         assert task is not None
         assert len(task.attempts) >= 2
         for old, new in zip(task.attempts, task.attempts[1:], strict=False):
             assert new.offer.tip * 100 >= old.offer.tip * 113
             assert new.offer.max_fee * 100 >= old.offer.max_fee * 113
-        assert all(a.gas * a.offer.max_fee <= wanted.fee_cap for a in task.attempts)
+        assert all(a.gas * a.offer.max_fee <= request.fee_cap for a in task.attempts)
         assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 1
 
 
@@ -334,31 +334,31 @@ async def test_a_stuck_transaction_is_replaced_when_no_endpoint_shows_its_mempoo
             return (False,) * len(transactions)
 
         monkeypatch.setattr(at.chain, "known", known)
-        wanted = intent(21)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(21)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         at.chain.mine(3, empty=True)  # others pay more
         await at.settle()
-        task = at.ledger.task(wanted.key)
+        task = at.ledger.task(request.key)
         assert task is not None
         assert len(task.attempts) == 2
         await at.block(3)
-        assert (await at.executor.wait(wanted.key)).succeeded
+        assert (await at.executor.wait(request.key)).succeeded
 
 
 async def test_a_transaction_past_its_deadline_is_cancelled() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         head = (await at.chain.head()).ref.number
-        wanted = intent(7, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(7, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         at.chain.base_fee = Wei(50 * 10**9)
         await at.block(3)
         at.chain.base_fee = Wei(10**9)
         await at.block(4)
-        outcome = await at.executor.wait(wanted.key)
+        outcome = await at.executor.wait(request.key)
         assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
         assert (await at.chain.proof(ECHO, [0], await at.chain.head())).slots == ((0, 0),)
         following = intent(8)
@@ -373,28 +373,28 @@ async def test_a_caller_that_waits_for_inclusion_learns_of_a_cancellation_before
     """Finality takes 15 minutes on many chains, and the caller is blocked meanwhile."""
     async with rig() as at, trio.open_nursery() as nursery:
         head = (await at.chain.head()).ref.number
-        wanted = intent(18, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
+        request = intent(18, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
         told = []
 
         async def send() -> None:
-            told.append(await at.executor.submit(wanted, settled=False))
+            told.append(await at.executor.submit(request, settled=False))
 
         nursery.start_soon(send)
-        while at.state(wanted) is not TaskState.SENT:
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         at.chain.base_fee = Wei(50 * 10**9)
         await at.block(3)
         at.chain.base_fee = Wei(10**9)
         while not told:
             await at.block()
-        assert at.state(wanted) is TaskState.MINED, "its block may still change"
+        assert at.state(request) is TaskState.MINED, "its block may still change"
         assert (told[0].status, told[0].reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
         at.chain.reorg(1)
         at.chain.forget()
         await at.settle()
-        assert at.state(wanted) is TaskState.SENT
+        assert at.state(request) is TaskState.SENT
         await at.block(4)
-        outcome = await at.executor.wait(wanted.key)
+        outcome = await at.executor.wait(request.key)
         assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
 
 
@@ -420,14 +420,14 @@ async def outsider_takes_the_nonce(at: Rig) -> None:
 
 async def test_a_foreign_transaction_with_our_nonce_is_detected() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(11)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(11)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         await outsider_takes_the_nonce(at)
-        while at.state(wanted) is TaskState.SENT:
+        while at.state(request) is TaskState.SENT:
             await at.block()
-        outcome = await at.executor.wait(wanted.key)
+        outcome = await at.executor.wait(request.key)
         assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.NONCE_TAKEN)
 
 
@@ -443,15 +443,15 @@ async def test_a_foreign_transaction_is_detected_when_old_state_is_pruned(
             return await told(account, ref)
 
         monkeypatch.setattr(at.chain, "nonce", nonce)
-        wanted, following = intent(18), intent(19)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request, following = intent(18), intent(19)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         await outsider_takes_the_nonce(at)
         nursery.start_soon(at.executor.submit, following)
-        while at.state(wanted) is TaskState.SENT or at.state(following) is not TaskState.FINAL:
+        while at.state(request) is TaskState.SENT or at.state(following) is not TaskState.FINAL:
             await at.block()
-        assert (await at.executor.wait(wanted.key)).reason is Reason.NONCE_TAKEN
+        assert (await at.executor.wait(request.key)).reason is Reason.NONCE_TAKEN
 
 
 async def test_a_late_receipt_is_not_mistaken_for_a_foreign_transaction(
@@ -465,40 +465,40 @@ async def test_a_late_receipt_is_not_mistaken_for_a_foreign_transaction(
             return (None,) * len(hashes) if lags else await told(hashes)
 
         monkeypatch.setattr(at.chain, "receipts", receipts)
-        wanted = intent(20)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(20)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         lags = True
         await at.block(3)  # the transaction's block is final by now
-        assert at.state(wanted) is TaskState.SENT
+        assert at.state(request) is TaskState.SENT
         lags = False
         await at.block(1)
-        assert (await at.executor.wait(wanted.key)).succeeded
+        assert (await at.executor.wait(request.key)).succeeded
 
 
 async def test_a_task_whose_effect_is_already_on_chain_is_not_sent() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
         at.chain.base_fee = Wei(10**12)
-        wanted = intent(12, fee_cap=Wei(10**15), effect=Effect(ECHO, b"done", b"done"))
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SUPERSEDED:
+        request = intent(12, fee_cap=Wei(10**15), effect=Effect(ECHO, b"done", b"done"))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SUPERSEDED:
             await at.settle()
         assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
 async def test_an_endpoint_outage_loses_no_task() -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(13)
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.SENT:
+        request = intent(13)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
             await at.settle()
         at.chain.broken = RemoteFault("endpoints", Reason.NO_QUORUM)
         await at.block(2)
-        assert at.state(wanted) is TaskState.SENT
+        assert at.state(request) is TaskState.SENT
         at.chain.broken = None
         await at.block(3)
-        assert (await at.executor.wait(wanted.key)).succeeded
+        assert (await at.executor.wait(request.key)).succeeded
 
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
@@ -520,26 +520,26 @@ async def test_no_signer_is_created_outside_live_mode(
             assert (await at.executor.submit(intent(15, data=b""))).reason is Reason.REVERTED
 
 
-async def sent(at: Rig, wanted: Intent):
-    while at.state(wanted) is not TaskState.SENT:
+async def sent(at: Rig, request: Intent):
+    while at.state(request) is not TaskState.SENT:
         await at.settle()
-    return at.ledger.task(wanted.key)
+    return at.ledger.task(request.key)
 
 
 async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeypatch) -> None:
     """The first attempt, a replacement and a cancellation, which sends nothing to the target."""
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted, submit, broadcast = intent(30, value=ETH, deadline=6), at.chain.submit, []
+        request, submit, broadcast = intent(30, value=ETH, deadline=6), at.chain.submit, []
 
         async def checked(raw: bytes) -> bytes:
-            assert raw in [each.raw for each in at.ledger.task(wanted.key).attempts]
+            assert raw in [task.raw for task in at.ledger.task(request.key).attempts]
             broadcast.append(raw)
             return await submit(raw)
 
         monkeypatch.setattr(at.chain, "submit", checked)
-        nursery.start_soon(at.executor.submit, wanted)
-        await sent(at, wanted)
-        while not at.ledger.task(wanted.key).attempts[-1].cancels:
+        nursery.start_soon(at.executor.submit, request)
+        await sent(at, request)
+        while not at.ledger.task(request.key).attempts[-1].cancels:
             at.chain.mine(empty=True)
             await at.settle()
         await at.block(4)
@@ -604,7 +604,7 @@ async def test_a_dependent_call_is_not_sent_without_its_predecessor() -> None:
         while at.state(pair[1]) is None:
             await at.settle()
         await at.block(3)
-        assert [at.state(each) for each in pair] == [TaskState.DROPPED] * 2
+        assert [at.state(task) for task in pair] == [TaskState.DROPPED] * 2
         assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
 
 
@@ -623,9 +623,9 @@ def behind_a_relay(chain: SimulatedChain) -> list[bytes]:
 
 
 async def lose_a_race(at: Rig, nursery: trio.Nursery, lost: Intent, *behind: Intent) -> None:
-    for each in (lost, *behind):
-        nursery.start_soon(at.executor.submit, each)
-        await sent(at, each)
+    for task in (lost, *behind):
+        nursery.start_soon(at.executor.submit, task)
+        await sent(at, task)
     at.chain.contracts[FUSED] = lambda frame: fused_now()
     await at.block()
     outcome = await at.executor.wait(lost.key, settled=False)
@@ -671,11 +671,11 @@ async def test_a_task_whose_simulation_keeps_failing_is_logged_and_dropped_with_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with rig() as at, trio.open_nursery() as nursery:
-        wanted = intent(17, deadline=BlockNumber((await at.chain.head()).ref.number + 4))
+        request = intent(17, deadline=BlockNumber((await at.chain.head()).ref.number + 4))
         at.chain.base_fee = Wei(10**15)  # above the fee cap, so the task stays planned
         await at.block()
-        nursery.start_soon(at.executor.submit, wanted)
-        while at.state(wanted) is not TaskState.PLANNED:
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.PLANNED:
             await at.settle()
 
         async def failing(call: Call, ref: BlockRef | None = None) -> Simulation:
@@ -685,7 +685,7 @@ async def test_a_task_whose_simulation_keeps_failing_is_logged_and_dropped_with_
         with capture_logs() as logs:
             for _ in range(5):
                 await at.block()
-            outcome = await at.executor.wait(wanted.key)
+            outcome = await at.executor.wait(request.key)
         assert outcome.reason is Reason.PAST_DEADLINE
         assert "no estimate" in outcome.detail
         assert [entry["event"] for entry in logs].count("lane_waits") == 1

@@ -81,12 +81,12 @@ class Machine:
             self.archive.add(digest(view), self.application.states[digest(view)], 0)
 
 
-def lonely() -> Machine:
+def isolated_machine() -> Machine:
     return Machine(SimulatedNetwork(SimulatedWire(1), SEEDS[0]), tuple)
 
 
 def test_a_block_can_extend_an_unfinalized_parent_after_a_restart() -> None:
-    machine, later = lonely(), blocks(1, 2, 3)
+    machine, later = isolated_machine(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
     later.blocks.pop(1)  # the chain advanced, so no index has the old block any more
     machine.boot(later)
@@ -96,7 +96,7 @@ def test_a_block_can_extend_an_unfinalized_parent_after_a_restart() -> None:
 
 
 def test_control_without_persisted_states_no_member_can_propose() -> None:
-    machine, later = lonely(), blocks(1, 2, 3)
+    machine, later = isolated_machine(), blocks(1, 2, 3)
     machine.agree(views=4, final=2)
     for kept, _ in machine.archive.pending_states():
         machine.archive.delete_state(kept)
@@ -105,7 +105,7 @@ def test_control_without_persisted_states_no_member_can_propose() -> None:
 
 
 def test_persisted_states_are_bounded_and_a_parent_outlives_its_failed_children() -> None:
-    machine = lonely()
+    machine = isolated_machine()
     machine.agree(views=1, final=0)
     tables, application = machine.tables, machine.application
     for view in range(2, 2 + 2 * STATES_KEPT):
@@ -118,7 +118,7 @@ def test_persisted_states_are_bounded_and_a_parent_outlives_its_failed_children(
 
 
 def test_finalized_blocks_without_a_state_are_bounded() -> None:
-    machine = lonely()
+    machine = isolated_machine()
     for view in range(2, 2 + 2 * MAX_PENDING):
         place = (1, view, digest(view), digest(view - 1), view)
         machine.state.on_finalized(Finalized(*place, bytes(32), b"", (), cast(Any, None)))
@@ -144,12 +144,12 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
         giver, byzantine = Machine(networks[0], tuple), Machine(networks[2], tuple)
         taker = Machine(networks[1], lambda: [peers[2], peers[0]])
         giver.agree(views=1, final=0)
-        wanted = crowded(giver.application.states[digest(1)], accounts)
-        other_block = crowded(wanted, 1)  # of the same view, from a leader that equivocated
+        expected = crowded(giver.application.states[digest(1)], accounts)
+        other_block = crowded(expected, 1)  # of the same view, from a leader that equivocated
         giver.application.states.clear()
-        giver.application.states.update({keccak(b"other"): other_block, digest(1): wanted})
-        byzantine.application.states[digest(1)] = crowded(wanted, accounts + 1)
-        taker.application.missing[digest(1)] = MissingState(wanted.header, wanted.decisions)
+        giver.application.states.update({keccak(b"other"): other_block, digest(1): expected})
+        byzantine.application.states[digest(1)] = crowded(expected, accounts + 1)
+        taker.application.missing[digest(1)] = MissingState(expected.header, expected.decisions)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(env.run)
             for network in networks:
@@ -157,7 +157,7 @@ def test_state_transfer_works_for_any_number_of_accounts(accounts: int) -> None:
             nursery.start_soon(taker.state.run)
             await trio.sleep(10)
             nursery.cancel_scope.cancel()
-        assert taker.application.states[digest(1)].state == wanted.state
+        assert taker.application.states[digest(1)].state == expected.state
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
 
@@ -202,7 +202,7 @@ async def test_an_overloaded_peer_gets_one_request_at_a_time_with_growing_timeou
         finally:
             requests.append((began, trio.current_time()))
 
-    giver, network = lonely(), SimulatedNetwork(SimulatedWire(1), SEEDS[1])
+    giver, network = isolated_machine(), SimulatedNetwork(SimulatedWire(1), SEEDS[1])
     network.request = request
     taker = Machine(network, lambda: [peer_id_of(SEEDS[0])])
     candidate = proposed(giver.application, after(CONFIG, 1, giver.tables, 1))

@@ -10,10 +10,10 @@ from tests.support.guard_paths import draw, play, shares
 
 def test_no_position_is_lost_that_available_funds_and_routes_could_save() -> None:
     rng = random.Random(7)
-    found = shares([draw(rng) for _ in range(8)], GUARD_SETTINGS)
-    assert found["savable"] >= 6
-    assert found["lost_though_savable"] == found["lost_after_late_transfer"]
-    assert found["unguarded_lost"] >= 6, "the control: without a guard most of them are lost"
+    counts = shares([draw(rng) for _ in range(8)], GUARD_SETTINGS)
+    assert counts["savable"] >= 6
+    assert counts["lost_though_savable"] == counts["lost_after_late_transfer"]
+    assert counts["unguarded_lost"] >= 6, "the control: without a guard most of them are lost"
 
 
 def test_the_guard_stays_within_its_spending_limit() -> None:

@@ -73,11 +73,11 @@ async def repeat(rpc, level, calls, every_s, for_s):
 
 async def lags(provider, watcher, seconds):
     """Return the number of final blocks that the index lacks, once a second."""
-    found = []
+    lag_samples = []
     for _ in range(seconds):
         await trio.sleep(1)
-        found.append(provider.chain.height - 2 - watcher.index.newest.number)
-    return found
+        lag_samples.append(provider.chain.height - 2 - watcher.index.newest.number)
+    return lag_samples
 
 
 @pytest.mark.parametrize("limit", [{"units_per_s": 10}, {"calls_per_s": 10}])
@@ -87,10 +87,10 @@ async def test_bursts_of_transactions_do_not_stall_the_index(limit, autojump_clo
         nursery.start_soon(repeat, rpc, Priority.LIQUIDATION, 1, 1, 100)
         nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 1, 1, 100)
         nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 9, 4, 60)
-        found = await lags(provider, watcher, 100)
+        lag_samples = await lags(provider, watcher, 100)
     assert provider.refused["limited"] > 0
-    assert max(found) <= 8
-    assert max(found[-25:]) <= 2
+    assert max(lag_samples) <= 8
+    assert max(lag_samples[-25:]) <= 2
 
 
 @pytest.mark.parametrize("limit", [{"units_per_s": 10}, {"calls_per_s": 10}])
@@ -101,16 +101,16 @@ async def test_transactions_that_are_refused_again_and_again_do_not_stall_it(lim
             nursery.start_soon(repeat, rpc, Priority.LIQUIDATION, 1, 1.3 + task, 60)
             nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 1, 0.9 + task / 17, 60)
         nursery.start_soon(repeat, rpc, Priority.EXECUTOR, 9, 5, 60)
-        found = await lags(provider, watcher, 60)
-    assert sum(found) / len(found) <= 8
+        lag_samples = await lags(provider, watcher, 60)
+    assert sum(lag_samples) / len(lag_samples) <= 8
 
 
 async def test_the_index_recovers_after_another_client_used_up_the_limit(autojump_clock):
     async with member(units_per_s=10) as (provider, watcher, nursery):
         nursery.start_soon(repeat, watcher.chain.endpoints, Priority.EXECUTOR, 2, 1, 100)
         await repeat(InProcess(provider), Priority.HISTORY, 1, 0.05, 15)
-        found = await lags(provider, watcher, 50)
-    assert max(found[12:]) <= 2
+        lag_samples = await lags(provider, watcher, 50)
+    assert max(lag_samples[12:]) <= 2
 
 
 async def follow_cuts(provider, watcher, seconds):

@@ -43,7 +43,7 @@ from tests.support.clearing_model import (
 ALICE, BOB, CAROL = trader(1), trader(2), trader(3)
 
 
-def patient() -> Parameters:
+def never_stale_parameters() -> Parameters:
     """Return parameters under which the model's chain state never counts as stale."""
     base = Parameters.devnet([A, B])
     limits = replace(base.breakers, state_soft_age_s=10**9, state_hard_age_s=10**9)
@@ -103,12 +103,12 @@ def paused(
 
 
 def env() -> BreakerEnv:
-    made = BreakerEnv(rules=(BreakerRule(),), parameters=patient())
-    assert made.view().decisions == ()
-    return made
+    built = BreakerEnv(rules=(BreakerRule(),), parameters=never_stale_parameters())
+    assert built.view().decisions == ()
+    return built
 
 
-def told(decisions: tuple[Decision, ...]) -> set[tuple[int, bytes, int, int]]:
+def change_rows(decisions: tuple[Decision, ...]) -> set[tuple[int, bytes, int, int]]:
     return {(d.chain, *fields(d)[:3]) for d in decisions}
 
 
@@ -117,16 +117,18 @@ def test_a_price_far_from_its_mean_trips_the_breaker_until_it_returns() -> None:
     for _ in range(5):
         net.view(skip=20)
     net.prices[ETH] = net.prices[ETH] * 80 // 100
-    made = net.view(skip=20).decisions
+    decisions = net.view(skip=20).decisions
     assert net.rules_of() == {TripRule.ORACLE}
     stop = {
         (c, ETH, int(a), 2)
         for c in (A, B)
         for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.WITHDRAW)
     }
-    assert told(made) == stop | {(c, ETH, int(RestrictedAction.LIQUIDATE), 1) for c in (A, B)}
+    assert change_rows(decisions) == stop | {
+        (c, ETH, int(RestrictedAction.LIQUIDATE), 1) for c in (A, B)
+    }
     assert net.view().decisions == ()  # all changes are already pending
-    for decision in made:
+    for decision in decisions:
         net.tell(decision)
     assert net.view().decisions == ()
     net.prices[ETH] = net.prices[ETH] * 100 // 80
@@ -153,9 +155,11 @@ def test_debt_above_the_insurance_fund_stops_withdrawals_for_the_hold_period() -
     assert net.view().decisions == ()
     assert net.rules_of() == set()  # insurance covers this debt alone
     net.chains[B].set_position(BOB, ETH, 0, -2_000 * USD)
-    made = net.view().decisions
+    decisions = net.view().decisions
     assert TripRule.NEGATIVE in net.rules_of()
-    assert {(c, GLOBAL_SCOPE, int(RestrictedAction.WITHDRAW), 2) for c in (A, B)} <= told(made)
+    assert {(c, GLOBAL_SCOPE, int(RestrictedAction.WITHDRAW), 2) for c in (A, B)} <= change_rows(
+        decisions
+    )
     for account in (ALICE, BOB):
         net.chains[B].set_position(account, ETH, 0, 0)
     end = net.chains[A].now + 50
@@ -201,7 +205,7 @@ def test_a_missing_price_trips_the_breaker_only_after_a_while() -> None:
 
 def test_a_small_debt_or_a_brief_pool_deficit_trips_nothing() -> None:
     rules = (BreakerRule(), TransferRule(), ReleaseRule(), CreditRule(), AwardRule())
-    net = BreakerEnv(rules=rules, parameters=patient())
+    net = BreakerEnv(rules=rules, parameters=never_stale_parameters())
     net.deposit(CAROL, A, 1_000 * USD)
     net.deposit(HOUSE, A, 100 * USD)
     net.chains[B].set_position(ALICE, ETH, 0, 0)
@@ -219,8 +223,8 @@ def stopped_env() -> tuple[BreakerEnv, tuple[Decision, ...]]:
     """Return a model whose withdrawals were just stopped, and the breaker changes for that."""
     net = env()
     net.chains[B].set_position(ALICE, ETH, 0, -9_000 * USD)
-    made = net.view().decisions
-    return net, tuple(one for one in made if fields(one)[1] == RestrictedAction.WITHDRAW)
+    decisions = net.view().decisions
+    return net, tuple(one for one in decisions if fields(one)[1] == RestrictedAction.WITHDRAW)
 
 
 def later(net: BreakerEnv) -> tuple[Decision, ...]:
@@ -234,10 +238,10 @@ def test_an_undelivered_stop_is_superseded_once_the_breaker_resets() -> None:
     net, stops = stopped_env()
     assert {fields(one)[2:4] for one in stops} == {(2, 1)}
     net.chains[B].set_position(ALICE, ETH, 0, 0)
-    made: list[Decision] = []
+    decisions: list[Decision] = []
     for _ in range(80):
-        made += later(net)
-    newest = {one.chain: one for one in made if fields(one)[1] == RestrictedAction.WITHDRAW}
+        decisions += later(net)
+    newest = {one.chain: one for one in decisions if fields(one)[1] == RestrictedAction.WITHDRAW}
     assert {fields(one)[2] for one in newest.values()} == {BreakerLevel.CLOSED}
     for one in newest.values():
         net.tell(one)  # the contract accepts only increasing nonces, so the old stop is void
@@ -267,12 +271,14 @@ def test_a_finality_violation_halts_a_chain_until_governance_lifts_it() -> None:
     net.forgers = 1  # f = 1: one member alone proves nothing
     assert net.view().decisions == ()
     net.forgers = 2
-    made = net.view().decisions
+    decisions = net.view().decisions
     assert net.rules_of() == {TripRule.CURSE}
-    assert told(made) == {(B, GLOBAL_SCOPE, int(action), 3) for action in RestrictedAction}
-    assert all(decision.expiry == 0 for decision in made)
+    assert change_rows(decisions) == {
+        (B, GLOBAL_SCOPE, int(action), 3) for action in RestrictedAction
+    }
+    assert all(decision.expiry == 0 for decision in decisions)
     net.forged, net.forgers = (), 0
-    for decision in made:
+    for decision in decisions:
         net.tell(decision)
     for _ in range(3):
         assert net.view().decisions == ()
@@ -288,9 +294,9 @@ def test_stale_state_trips_the_breaker_of_that_chain_only() -> None:
     net.view()
     for _ in range(70):
         net.chains[A].mine()
-    made = net.view(mine=True, skip=140).decisions
+    decisions = net.view(mine=True, skip=140).decisions
     assert net.rules_of() == {TripRule.STATE_AGE}
-    assert {chain for chain, *_ in told(made)} == {B}
+    assert {chain for chain, *_ in change_rows(decisions)} == {B}
 
 
 # --- pauses ---------------------------------------------------------------------------------------
@@ -301,28 +307,28 @@ PAUSE = {int(action) for action, _ in LEVELS_BY_RULE[TripRule.PAUSE]}
 def test_a_hub_pause_and_its_grace_period_are_relayed_to_every_other_chain() -> None:
     net = env()
     paused(net.chains[A])
-    made = net.view().decisions
+    decisions = net.view().decisions
     assert net.rules_of() == {TripRule.PAUSE}
-    assert told(made) == {(B, GLOBAL_SCOPE, action, 2) for action in PAUSE}
-    for decision in made:
+    assert change_rows(decisions) == {(B, GLOBAL_SCOPE, action, 2) for action in PAUSE}
+    for decision in decisions:
         net.tell(decision)
     for _ in range(3):
         assert net.view().decisions == ()
     paused(net.chains[A], now=False, liquidate_at=10**10)
-    made = net.view().decisions
-    assert told(made) == {
+    decisions = net.view().decisions
+    assert change_rows(decisions) == {
         (B, GLOBAL_SCOPE, a, 0) for a in PAUSE - {int(RestrictedAction.LIQUIDATE)}
     }
     board = decode(net.snapshot.state.rules["breakers"]).board
     level, whys = allowed(board, RestrictedAction.LIQUIDATE, [])
     assert level == BreakerLevel.STOP
     assert "repaired" in whys[0]
-    for decision in made:
+    for decision in decisions:
         net.tell(decision)
     grace = net.parameters.breakers.grace_s
     assert net.view(skip=2 * (grace - 5)).decisions == ()
-    made = net.view(skip=20).decisions
-    assert told(made) == {(B, GLOBAL_SCOPE, int(RestrictedAction.LIQUIDATE), 0)}
+    decisions = net.view(skip=20).decisions
+    assert change_rows(decisions) == {(B, GLOBAL_SCOPE, int(RestrictedAction.LIQUIDATE), 0)}
     assert net.rules_of() == set()
 
 
@@ -334,12 +340,12 @@ def test_a_pause_of_a_non_hub_chain_stays_local() -> None:
     board = decode(net.snapshot.state.rules["breakers"]).board
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.PAUSE, chain_scope(B))]
     paused(net.chains[A], ETH)
-    assert told(net.view().decisions) == {(B, ETH, action, 2) for action in PAUSE}
+    assert change_rows(net.view().decisions) == {(B, ETH, action, 2) for action in PAUSE}
 
 
-def everything(**limits: Any) -> ClearingEnv:
+def full_env(**limits: Any) -> ClearingEnv:
     """Return a model with the breaker rule and the rules that it restricts."""
-    base = patient()
+    base = never_stale_parameters()
     parameters = replace(base, breakers=replace(base.breakers, **limits))
     rules = (BreakerRule(), ReleaseRule(), CreditRule(), AwardRule())
     net = ClearingEnv(rules=rules, parameters=parameters)
@@ -354,7 +360,7 @@ def kinds(net: ClearingEnv) -> set[str]:
 
 
 def test_nothing_is_granted_on_a_chain_that_paused_itself() -> None:
-    net = everything()
+    net = full_env()
     paused(net.chains[A])
     net.request_withdraw(ALICE, A, USD)
     net.request_credit(ALICE, 100 * USD)
@@ -372,7 +378,7 @@ def test_nothing_is_granted_on_a_chain_that_paused_itself() -> None:
 def test_no_liquidation_task_is_created_during_a_grace_period() -> None:
     until = GENESIS_MS // 1000 + 40
     for liquidate_at, tasks in ((until, False), (1, True)):
-        net = everything()
+        net = full_env()
         net.chains[B].set_position(ALICE, ETH, 10 * UNIT, -29_900 * USD)
         paused(net.chains[B], now=False, liquidate_at=liquidate_at)
         net.view()
@@ -407,7 +413,7 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
         int(a)
         for a in (RestrictedAction.OPEN, RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE)
     }
-    deep, shallow = everything(), thin(everything(), 100_000 * USD)
+    deep, shallow = full_env(), thin(full_env(), 100_000 * USD)
     for net in (deep, shallow):
         crowd(net)
         net.view()
@@ -417,7 +423,7 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
     assert [trip.rule for trip in board] == [TripRule.CASCADE]
     assert "multiplier" in board[0].why
     changes = [d for d in shallow.snapshot.decisions if d.kind == "BreakerChange"]
-    assert told(tuple(changes)) == {(c, GLOBAL_SCOPE, a, 1) for c in (A, B) for a in slow}
+    assert change_rows(tuple(changes)) == {(c, GLOBAL_SCOPE, a, 1) for c in (A, B) for a in slow}
     for i in range(20):
         shallow.chains[B].set_position(trader(100 + i), ETH, 0, 0)
     shallow.view(skip=2 * shallow.parameters.breakers.hold_s)
@@ -427,7 +433,7 @@ def test_a_liquidation_cascade_slows_new_positions_and_liquidations() -> None:
 
 def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() -> None:
     for fund, begin, tripped in ((10_000, 0, False), (10, 0, True), (10, 10**12, False)):
-        net = everything(bad_debt_begin=begin)
+        net = full_env(bad_debt_begin=begin)
         net.chains[A].set_balance(INSURANCE, net.token(A), fund * USD)
         net.chains[B].set_position(ALICE, ETH, 100 * UNIT, -209_000 * USD)  # 1,000 left
         net.view()
@@ -439,7 +445,7 @@ def test_bad_debt_under_a_stress_scenario_is_compared_with_the_insurance_fund() 
 def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
     largest = {}
     for slowed in (False, True):
-        net = everything(cascade_ppm=10**12, insurance_ppm=10**12)
+        net = full_env(cascade_ppm=10**12, insurance_ppm=10**12)
         if slowed:
             for action in (RestrictedAction.INCREASE, RestrictedAction.LIQUIDATE):
                 graded(net.chains[B], GLOBAL_SCOPE, int(action), int(BreakerLevel.SLOW), 1, 0)
@@ -460,7 +466,7 @@ def test_the_slow_level_reduces_credit_and_the_liquidation_window() -> None:
 
 
 def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:
-    net = everything()
+    net = full_env()
     net.deposit(trader(2), A, 500 * USD)
     net.chains[B].set_position(ALICE, ETH, UNIT, -2_000 * USD)
     for _ in range(5):
@@ -468,9 +474,9 @@ def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:
     net.prices[ETH] = net.prices[ETH] * 120 // 100  # what a manipulator would withdraw against
     net.request_withdraw(ALICE, A, 4_000 * USD)  # 6,000 left, three times the position is 7,200
     net.request_withdraw(trader(2), A, 100 * USD)
-    made = [net.view(skip=20)]
-    made += [net.view() for _ in range(3)]
-    released = {fields(d)[0] for one in made for d in one.decisions if d.kind == "Release"}
+    decisions = [net.view(skip=20)]
+    decisions += [net.view() for _ in range(3)]
+    released = {fields(d)[0] for one in decisions for d in one.decisions if d.kind == "Release"}
     assert released == {trader(2)}  # it has no position, so the price does not matter
     net.request_credit(ALICE, 10 * USD)
     net.view()
@@ -488,7 +494,7 @@ def test_a_price_far_from_its_mean_blocks_accounts_exposed_to_it() -> None:
 
 def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
     for cursed in (False, True):
-        net = everything()
+        net = full_env()
         net.deposit(trader(3), B, 10_000 * USD)  # this deposit may have been reorged away
         net.deposit(trader(3), A, 50 * USD)
         net.chains[A].set_position(trader(3), ETH, UNIT // 100, -20 * USD)
@@ -512,7 +518,7 @@ def test_collateral_on_a_halted_chain_does_not_count_elsewhere() -> None:
 
 def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
     for cursed in (False, True):
-        net = everything(cascade_ppm=10**12)
+        net = full_env(cascade_ppm=10**12)
         net.deposit(trader(3), A, 1_000 * USD)
         net.chains[B].set_position(trader(3), ETH, UNIT, -1_000 * USD)  # a gain of 1,000 there
         net.view()
@@ -536,7 +542,7 @@ def test_a_gain_on_a_halted_chain_does_not_count_elsewhere() -> None:
 
 def test_collateral_on_a_chain_past_the_hard_age_limit_does_not_count_elsewhere() -> None:
     for hard, given in ((10**9, True), (60, False)):
-        net = everything(state_hard_age_s=hard)
+        net = full_env(state_hard_age_s=hard)
         net.deposit(trader(3), A, 10_000 * USD)
         net.view()
         for _ in range(70):
@@ -548,7 +554,7 @@ def test_collateral_on_a_chain_past_the_hard_age_limit_does_not_count_elsewhere(
 
 
 def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
-    net = ClearingEnv(rules=(BreakerRule(), TransferRule()), parameters=patient())
+    net = ClearingEnv(rules=(BreakerRule(), TransferRule()), parameters=never_stale_parameters())
     net.deposit(ALICE, A, 100 * USD)
     net.chains[B].add_realised(ALICE, -50 * USD)
     net.chains[B].add_realised(HOUSE, 50 * USD)
@@ -564,9 +570,9 @@ def test_no_pnl_is_settled_while_a_chain_is_halted() -> None:
 # --- outflow limits ----------------------------------------------------------------------------
 
 
-def banked(left_ppm: int, **limits: Any) -> ClearingEnv:
+def drained_env(left_ppm: int, **limits: Any) -> ClearingEnv:
     """Return a model in which only `left_ppm` of a large vault's balance remains."""
-    net = everything(**limits)
+    net = full_env(**limits)
     token = net.token(A)
     for i in range(10):
         net.deposit(trader(50 + i), A, 100_000 * USD)
@@ -580,13 +586,13 @@ def banked(left_ppm: int, **limits: Any) -> ClearingEnv:
 
 
 def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends() -> None:
-    net = banked(600_000)
+    net = drained_env(600_000)
     scope = net.token(A).rjust(32, b"\0")
     board = decode(net.snapshot.state.rules["breakers"]).board
     assert [(trip.rule, trip.scope) for trip in board] == [(TripRule.OUTFLOW, scope)]
     assert "are left" in board[0].why
     changes = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
-    assert told(changes) == {
+    assert change_rows(changes) == {
         (A, scope, int(RestrictedAction.WITHDRAW), 2)
     }  # no other chain has the token
     assert "Release" not in kinds(net)
@@ -600,19 +606,19 @@ def test_excessive_outflow_stops_withdrawals_of_the_token_until_the_window_ends(
     net.view(skip=2 * net.parameters.breakers.outflow_window_s)
     assert decode(net.snapshot.state.rules["breakers"]).board == ()
     released = tuple(d for d in net.snapshot.decisions if d.kind == "BreakerChange")
-    assert told(released) == {(A, scope, int(RestrictedAction.WITHDRAW), 0)}
+    assert change_rows(released) == {(A, scope, int(RestrictedAction.WITHDRAW), 0)}
 
 
 @pytest.mark.parametrize(
     ("left_ppm", "limits"), [(710_000, {}), (0, {"outflow_begin": 2_000_000 * USD})]
 )
 def test_outflow_within_the_limit_trips_nothing(left_ppm: int, limits: dict[str, int]) -> None:
-    net = banked(left_ppm, **limits)
+    net = drained_env(left_ppm, **limits)
     assert decode(net.snapshot.state.rules["breakers"]).board == ()
 
 
 def test_withdrawing_and_redepositing_does_not_use_up_the_outflow_limit() -> None:
-    net = everything()
+    net = full_env()
     token = net.token(A)
     net.deposit(trader(50), A, 1_000_000 * USD)
     net.view()

@@ -53,15 +53,15 @@ async def checked(net: ClearingEnv, **broken: object) -> tuple[tuple[str, ...], 
     tokens = Tokens(net, **broken)  # type: ignore[arg-type]  # the fields of Tokens
     work = ConservationMonitor(net.setting.network, {A: tokens, B: tokens}, metrics)
     tables = {chain: model.table for chain, model in net.chains.items()}
-    found = await work.check(net.snapshot, tables)
-    return found, metrics.exposition().decode()
+    faults = await work.check(net.snapshot, tables)
+    return faults, metrics.exposition().decode()
 
 
 async def test_the_check_passes_and_is_exported_as_metrics() -> None:
     net = env()
     for _ in range(6):  # the loss is transferred out of the loser's balance
-        found, shown = await checked(net)
-        assert found == ()
+        faults, shown = await checked(net)
+        assert faults == ()
         assert "keeper_clearing_faults 0.0" in shown
         assert f"keeper_clearing_checked_view {net.snapshot.header.view}.0" in shown
         for decision in net.view().decisions:
@@ -86,28 +86,28 @@ async def test_an_unbacked_unit_is_detected(
     net = env()
     broken(net)
     net.view()
-    found, shown = await checked(net)
-    assert any(word in text for text in found)
-    assert f"keeper_clearing_faults {len(found)}.0" in shown
+    faults, shown = await checked(net)
+    assert any(word in text for text in faults)
+    assert f"keeper_clearing_faults {len(faults)}.0" in shown
 
 
 async def test_missing_tokens_are_a_fault_and_donations_are_not() -> None:
     net = env()
-    found, _ = await checked(net, stolen=1)
-    assert ["the vault holds" in text for text in found] == [True]
-    found, _ = await checked(net, stolen=-1)
-    assert found == ()
+    faults, _ = await checked(net, stolen=1)
+    assert ["the vault holds" in text for text in faults] == [True]
+    faults, _ = await checked(net, stolen=-1)
+    assert faults == ()
 
 
 async def test_an_unreachable_chain_is_counted_and_the_other_sums_are_checked() -> None:
     net = env()
-    found, shown = await checked(net, down=True)
-    assert found == ()
+    faults, shown = await checked(net, down=True)
+    assert faults == ()
     assert 'keeper_clearing_unread_total{chain="31501"} 2.0' in shown
     net.chains[B].add_realised(ALICE, 1)
     net.view()
-    found, _ = await checked(net, down=True)
-    assert found
+    faults, _ = await checked(net, down=True)
+    assert faults
 
 
 async def test_balances_are_read_again_only_at_a_new_cut():

@@ -42,10 +42,10 @@ def crowd(seed: int, fund: int) -> tuple[ClearingEnv, dict[bytes, int]]:
         size = int(UNIT * 10 ** draw.uniform(-2, 1.5))
         notional = size * PRICE * USD // UNIT
         long, short = trader(2 * i), trader(2 * i + 1)
-        for who, side, least in ((long, 1, 2), (short, -1, 1)):
-            deposits[who] = notional * 10 // draw.randrange(10 * least, 200)
-            net.deposit(who, draw.choice([A, B]), deposits[who])
-            net.chains[B].set_position(who, ETH, side * size, -side * notional)
+        for account, side, least in ((long, 1, 2), (short, -1, 1)):
+            deposits[account] = notional * 10 // draw.randrange(10 * least, 200)
+            net.deposit(account, draw.choice([A, B]), deposits[account])
+            net.chains[B].set_position(account, ETH, side * size, -side * notional)
     net.deposit(INSURANCE, A, fund)
     deposits[INSURANCE] = fund
     net.view()
@@ -54,14 +54,14 @@ def crowd(seed: int, fund: int) -> tuple[ClearingEnv, dict[bytes, int]]:
 
 def checked_view(net: ClearingEnv) -> int:
     """Finalize a view, apply its decisions, check conservation, and return the decision count."""
-    made = net.view().decisions
-    for decision in made:
+    decisions = net.view().decisions
+    for decision in decisions:
         net.bring(decision)
     tables = {chain: net.at(ref) for chain, ref in net.snapshot.cut.items()}
     seen = {chain: table for chain, table in tables.items() if table is not None}
-    held = {(c, t): net.moved.get((c, t), 0) for c in (A, B) for t in tokens(net, c)}
-    assert imbalances(NETWORK, seen, net.snapshot.state.rules, held) == ()
-    return len(made)
+    balances = {(c, t): net.moved.get((c, t), 0) for c in (A, B) for t in tokens(net, c)}
+    assert imbalances(NETWORK, seen, net.snapshot.state.rules, balances) == ()
+    return len(decisions)
 
 
 def tokens(net: ClearingEnv, chain: int) -> list[bytes]:
@@ -76,7 +76,7 @@ def has(net: ClearingEnv, account: bytes) -> int:
 def test_funds_are_conserved_in_a_crash(seed: int, fund: int) -> None:
     net, deposits = crowd(seed, fund)
     net.prices[ETH] = PRICE * E8 * 70 // 100
-    profits = {who: net.close(who) for who in deposits if who != INSURANCE}
+    profits = {account: net.close(account) for account in deposits if account != INSURANCE}
     assert sum(profits.values()) == 0
     quiet = 0
     for _ in range(60):
@@ -84,20 +84,20 @@ def test_funds_are_conserved_in_a_crash(seed: int, fund: int) -> None:
         if quiet == 3:
             break
     assert quiet == 3
-    bad_debt = sum(max(0, -deposits[who] - gain) for who, gain in profits.items())
+    bad_debt = sum(max(0, -deposits[account] - gain) for account, gain in profits.items())
     insured = fund - has(net, INSURANCE)
-    won = {who: gain for who, gain in profits.items() if gain > 0}
-    shared = sum(gain - (has(net, who) - deposits[who]) for who, gain in won.items())
+    won = {account: gain for account, gain in profits.items() if gain > 0}
+    shared = sum(gain - (has(net, account) - deposits[account]) for account, gain in won.items())
     assert bad_debt > 100_000 * USD
     assert insured == min(fund, bad_debt)
     assert shared == bad_debt - insured  # the winners bear exactly what the fund could not cover
     assert (shared > 0) == (seed == 1)
-    for who, gain in profits.items():
+    for account, gain in profits.items():
         if gain < 0:
-            assert has(net, who) == max(0, deposits[who] + gain)
-        assert has(net, who) >= 0
+            assert has(net, account) == max(0, deposits[account] + gain)
+        assert has(net, account) >= 0
     assert has(net, HOUSE) == 0
-    assert sum(has(net, who) for who in deposits) == sum(deposits.values())
+    assert sum(has(net, account) for account in deposits) == sum(deposits.values())
 
 
 def test_the_margin_engine_and_clearing_agree_on_the_bad_debt() -> None:
@@ -106,10 +106,10 @@ def test_the_margin_engine_and_clearing_agree_on_the_bad_debt() -> None:
     prices = dict(net.prices) | {ETH: crashed}
     engine = Engine(Marks(prices, {}, PARAMETERS.margin, {A: 1, B: 1}))
     hole = 0
-    for who in deposits:
-        legs = net.snapshot.legs.get(who, ())
+    for account in deposits:
+        legs = net.snapshot.legs.get(account, ())
         rows = [(rate._replace(weight=10**6), *rest) for rate, *rest in engine.rows(legs)]
         hole += max(0, -engine.margin(rows).equity)  # before haircuts, like cash
     net.prices[ETH] = crashed
-    profits = {who: net.close(who) for who in deposits if who != INSURANCE}
-    assert hole == sum(max(0, -deposits[who] - gain) for who, gain in profits.items())
+    profits = {account: net.close(account) for account in deposits if account != INSURANCE}
+    assert hole == sum(max(0, -deposits[account] - gain) for account, gain in profits.items())

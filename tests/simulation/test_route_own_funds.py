@@ -50,7 +50,7 @@ ME = Signer(SECRET).address
 USD = 10**6
 FLOOR = 300 * USD
 WIDE = RoutingLimits(transfer_usd=10_000, window_usd=50_000)
-PATIENT = {lane: Schedule(replace_after=10_000) for lane in SenderRole}
+NO_REPLACEMENT = {lane: Schedule(replace_after=10_000) for lane in SenderRole}
 VIEW = api.MarketView(
     view=1, now_ms=1_000, seed=1, prices=(api.Price(USDC, 10**8, 6, 0),),
     gas=(api.Gas(HOME, 10**9, 2_000 * 10**8), api.Gas(AWAY, 10**9, 2_000 * 10**8)),
@@ -182,7 +182,7 @@ class Clock:
 
 
 @asynccontextmanager
-async def life(
+async def node_process(
     env: WarpEnv,
     path: Path,
     clock: Clock,
@@ -197,7 +197,7 @@ async def life(
     ledger.fuse = book.fuse = fuse or Fuse()
     ports: dict[Any, Chain] = dict(env.chains) if chains is None else chains
     keys = {(chain, SenderRole.SETTLEMENT): lambda: SECRET for chain in env.chains}
-    executor = Executor(ledger, ports, mode, keys, schedules=PATIENT, poll_s=60)
+    executor = Executor(ledger, ports, mode, keys, schedules=NO_REPLACEMENT, poll_s=60)
     router = RoutingRunner(
         env.network, executor, ports, [env.route], policy, lambda _: VIEW, ME, limits, book,
         dict, LaneTraffic(), metrics, clock=lambda: clock.now,
@@ -232,7 +232,7 @@ async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
 
 async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
     env, clock = short(), Clock()
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         await node.round(clock)
         (one,) = node.shipments
         assert (one.state, one.amount) == (ShipmentState.WANTED, FLOOR)
@@ -255,8 +255,8 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         await ended(node, clock)
         (one,) = node.shipments
         assert (one.state, one.latency_measured) == (ShipmentState.ARRIVED, True)
-        told = [row for view in node.policy.views for row in view.inventory if row.own]
-        assert [(row.chain, row.own) for row in told] == [(HOME, -FLOOR), (AWAY, FLOOR)]
+        own_rows = [row for view in node.policy.views for row in view.inventory if row.own]
+        assert [(row.chain, row.own) for row in own_rows] == [(HOME, -FLOOR), (AWAY, FLOOR)]
         assert node.policy.views[0].inventory[0].own is None, "the first view knows nothing before"
         assert one.ended_ms - one.left_ms >= 30_000
         assert env.held(HOME, ME) + env.held(AWAY, ME) == 1_000 * USD
@@ -267,10 +267,10 @@ async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
         ) == 1  # fmt: skip
 
 
-async def lives(env: WarpEnv, path: Path, clock: Clock, fuse: Fuse) -> bool:
+async def run_until_killed(env: WarpEnv, path: Path, clock: Clock, fuse: Fuse) -> bool:
     """Run until the transfer completes or the process is killed. Return whether it completed."""
     try:
-        async with life(env, path, clock, fuse) as node:
+        async with node_process(env, path, clock, fuse) as node:
             await ended(node, clock)
     except BaseException as error:
         if not _killed(error):
@@ -291,12 +291,12 @@ async def test_a_kill_at_every_step_sends_nothing_twice(tmp_path: Path) -> None:
         env, clock, path = short(), Clock(), tmp_path / str(step)
         path.mkdir()
         fuse = Fuse(step)
-        done = await lives(env, path, clock, fuse)
+        done = await run_until_killed(env, path, clock, fuse)
         if done:
             break
         names.append(fuse.names[-1])
         clock.now += 20
-        assert await lives(env, path, clock, Fuse())
+        assert await run_until_killed(env, path, clock, Fuse())
         sent = await env.dispatched(HOME)
         assert len(sent) == 1, names[-1]
         assert (env.held(HOME, ME), env.held(AWAY, ME)) == (700 * USD, FLOOR)
@@ -318,11 +318,11 @@ async def test_control_without_its_shipment_store_a_node_sends_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env, clock = short(), Clock()
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         while not await env.dispatched(HOME):
             await node.round(clock)
     monkeypatch.setattr(f"{__name__}.FusedBook", Forgetful)
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         for _ in range(4):
             await node.round(clock)
     assert len(await env.dispatched(HOME)) == 2
@@ -330,7 +330,7 @@ async def test_control_without_its_shipment_store_a_node_sends_twice(
 
 async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_path: Path) -> None:
     env, clock = short(), Clock()
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         home = env.chains[HOME]
         while not await env.dispatched(HOME):
             await node.round(clock)
@@ -344,8 +344,11 @@ async def test_a_transfer_undone_by_a_source_chain_reorg_is_not_in_flight(tmp_pa
                 break
         assert node.shipments[0].state is ShipmentState.DROPPED
         assert (node.stock(HOME).available, node.stock(AWAY).in_flight) == (1_000 * USD, 0)
-        told = [row for view in node.policy.views for row in view.inventory if row.own]
-        assert [(row.chain, int(row.own or 0)) for row in told] == [(HOME, -FLOOR), (HOME, FLOOR)]
+        own_rows = [row for view in node.policy.views for row in view.inventory if row.own]
+        assert [(row.chain, int(row.own or 0)) for row in own_rows] == [
+            (HOME, -FLOOR),
+            (HOME, FLOOR),
+        ]
         home.contracts[ENDS[HOME].router] = env._router(ENDS[HOME])
         clock.now += 60
         await ended(node, clock)
@@ -372,7 +375,7 @@ def _closed(router: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
 
 async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -> None:
     env, clock = short(), Clock()
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         for _ in range(6):
             await node.round(clock)
         assert node.router.status()["shipments"][0]["trouble"] == ""
@@ -384,7 +387,7 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
             await node.round(clock)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (1, FLOOR)
         assert node.policy.views[-1].bridges == ()
-    async with life(env, tmp_path, clock) as node:  # and after a restart
+    async with node_process(env, tmp_path, clock) as node:  # and after a restart
         await node.round(clock)
         assert (node.policy.acts, int(node.stock(AWAY).in_flight)) == (0, FLOOR)
         await ended(node, clock)
@@ -395,7 +398,7 @@ async def test_a_late_shipment_is_reported_and_stays_in_flight(tmp_path: Path) -
 async def test_a_bridge_with_an_unexpected_configuration_is_never_used(tmp_path: Path) -> None:
     env, clock = short(), Clock()
     env.fault = True
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         for _ in range(3):
             await node.round(clock)
         assert node.policy.views[-1].bridges == ()
@@ -404,8 +407,8 @@ async def test_a_bridge_with_an_unexpected_configuration_is_never_used(tmp_path:
         assert node.shipments, "the control: as it should be, it is used"
 
 
-def command(home: Path, *words: str) -> Any:
-    found = CliRunner().invoke(app, [*words, "--home", str(home), "--json"])
+def command(home: Path, *arguments: str) -> Any:
+    found = CliRunner().invoke(app, [*arguments, "--home", str(home), "--json"])
     assert found.exit_code == 0, found.exception
     return json.loads(found.stdout)
 
@@ -417,13 +420,13 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
         endpoints={HOME: ("http://x",)},
     )  # fmt: skip
     (tmp_path / "keeper.toml").write_text(text)
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         for _ in range(4):
             await node.round(clock)
         name = node.shipments[0].id.hex()
     refused = CliRunner().invoke(app, ["forget", name, "--home", str(tmp_path)])
     assert "and not late" in str(refused.exception)
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         await node.round(clock, seconds=300)
     (row,) = command(tmp_path, "shipments", "--open")
     assert (row["state"], row["late"], row["shipment"]) == ("sent", True, name)
@@ -433,7 +436,7 @@ async def test_an_operator_can_write_off_a_lost_shipment(tmp_path: Path) -> None
     assert "0 shipments" in str(CliRunner().invoke(
         app, ["forget", "ffff", "--home", str(tmp_path)]
     ).exception)  # fmt: skip
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         await node.round(clock)
         assert node.stock(AWAY).own == 0, "what will not come is no demand"
         assert (node.policy.acts, len(node.policy.views[-1].bridges)) == (1, 2)
@@ -444,7 +447,7 @@ async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, 
     env, clock = short(), Clock()
     env.divert = b"\x66" * 20 if fault == "divert" else b""
     env.unpaid = fault == "unpaid"
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         for _ in range(12):
             await node.round(clock, deliver=True)
         (row,) = node.router.status()["shipments"]
@@ -453,7 +456,7 @@ async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, 
         assert len(await env.dispatched(HOME)) == 1, "it is given nothing more"
         assert node.policy.views[-1].bridges == ()
     env.divert, env.unpaid = b"", False
-    async with life(env, tmp_path, clock) as node:
+    async with node_process(env, tmp_path, clock) as node:
         await node.round(clock)
         assert node.policy.views[-1].bridges == (), "nor after a restart"
 
@@ -461,7 +464,7 @@ async def test_funds_that_a_bridge_did_not_pay_out_are_reported(tmp_path: Path, 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
 async def test_other_modes_send_nothing(tmp_path: Path, mode: Mode) -> None:
     env, clock = short(), Clock()
-    async with life(env, tmp_path, clock, mode=mode) as node:
+    async with node_process(env, tmp_path, clock, mode=mode) as node:
         for _ in range(3):
             await node.round(clock)
         assert node.shipments == ()
@@ -487,7 +490,7 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
 ) -> None:
     env, clock = short(), Clock()
     ports: dict[Any, Any] = {HOME: env.chains[HOME], AWAY: env.chains[AWAY]}
-    async with life(env, tmp_path, clock, chains=ports) as node:
+    async with node_process(env, tmp_path, clock, chains=ports) as node:
         for _ in range(6):
             await node.round(clock)
         ports[AWAY] = UnreachableChain()
@@ -503,7 +506,7 @@ async def test_an_unreachable_chain_stops_transfers_and_keeps_shipments_open(
 async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> None:
     env, clock = short(), Clock()
     tight = RoutingLimits(200, 250, window_s=600, cost_ppm=20_000)
-    async with life(env, tmp_path, clock, limits=tight) as node:
+    async with node_process(env, tmp_path, clock, limits=tight) as node:
         node.policy.config = RoutingConfig(
             floor=FLOOR, max_cost_ppm=20_000
         )  # gas is a larger share of small transfers
@@ -519,7 +522,7 @@ async def test_an_amount_above_the_limit_is_sent_in_parts(tmp_path: Path) -> Non
 
 async def test_limits_are_enforced_whatever_the_policy_decides(tmp_path: Path) -> None:
     env, clock = short(), Clock()
-    async with life(env, tmp_path, clock, limits=RoutingLimits(transfer_usd=299)) as node:
+    async with node_process(env, tmp_path, clock, limits=RoutingLimits(transfer_usd=299)) as node:
         node.policy.greedy = True
         for _ in range(3):
             await node.round(clock)

@@ -13,15 +13,15 @@ from tests.support import campaign, clearing_model
 
 def both_ways(setting: Any, tables: Any, parent: Any, *more: Any) -> Any:
     """Derive with the parent's caches and without them, as after state transfer, and compare."""
-    made = derive(setting, tables, parent, *more)
+    cached = derive(setting, tables, parent, *more)
     bare = replace(parent, legs={}, margins={}, tree=Tree(), cache=None)
     anew = derive(setting, tables, bare, *more)
-    assert not isinstance(made, MissingInputs)
+    assert not isinstance(cached, MissingInputs)
     assert not isinstance(anew, MissingInputs)
-    assert made[0].legs == anew[0].legs
-    assert list(made[0].margins.items()) == list(anew[0].margins.items())
-    assert made[0] == anew[0]
-    return made
+    assert cached[0].legs == anew[0].legs
+    assert list(cached[0].margins.items()) == list(anew[0].margins.items())
+    assert cached[0] == anew[0]
+    return cached
 
 
 @pytest.fixture(autouse=True)

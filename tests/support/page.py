@@ -205,7 +205,7 @@ class DashboardFixture:
         )
 
     def poll(self, seconds: float = 3.0) -> None:
-        """Let time pass, and the owner's node look."""
+        """Advance time and poll the dashboard."""
         self.now += seconds
         self.work.state.final_at = self.work.state.sealed_at = self.now
         self.overview.poll(self.now)
@@ -214,11 +214,11 @@ class DashboardFixture:
         """Make the risk report of the newest view."""
         tables = {chain: model.table for chain, model in self.env.chains.items()}
         tick = tick_of(self.parts, self.env.snapshot, tables)
-        found = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
-        self.work.risk = SimpleNamespace(tick=tick, report=found, imbalances=())
+        risk_report = report.report(tick.book, tick.marks, tick.parameters.breakers, engine="numpy")
+        self.work.risk = SimpleNamespace(tick=tick, report=risk_report, imbalances=())
 
     def liquidate(self) -> None:
-        """Let the price fall until one account is ill, and this keeper close its position."""
+        """Drop the price until one account is liquidatable, and let this keeper close it."""
         env = self.env
         env.prices[ETH] = 1_820 * 10**8
         self.view()

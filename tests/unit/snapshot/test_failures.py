@@ -15,7 +15,7 @@ from keeper.snapshot.decisions import MAX_NONCE, DecisionRule
 from keeper.snapshot.derive import MAX_DECISIONS, derive
 from keeper.snapshot.holdings import MAX_LEG
 from keeper.snapshot.settlement import attest, flow
-from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded, patient
+from tests.simulation.test_margin_breaker_rule import BreakerEnv, graded, never_stale_parameters
 from tests.support import clearing_model
 from tests.support.clearing_model import HOUSE, NETWORK, USD, A, B, ClearingEnv, fields, trader
 
@@ -36,7 +36,7 @@ def log_given(env, contract, leaf, account=bytes(32), epoch=1):
 @pytest.mark.parametrize("rule_set", [1, 2])
 @pytest.mark.parametrize(("nonce", "answers"), [(7, 2), (MAX_NONCE, 0)])
 def test_a_forged_nonce_is_answered_or_skipped(rule_set, nonce, answers):
-    env = BreakerEnv(rules=rules(), parameters=patient(), rule_set=rule_set)
+    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters(), rule_set=rule_set)
     graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, nonce, 0)
     set_credit(env, HOUSE, 10**9 * USD, nonce, MAX_NONCE)
     assert len([decision for _ in range(5) for decision in env.view().decisions]) == answers
@@ -115,7 +115,7 @@ def test_a_forged_credit_is_replaced_by_zero(rule_set, logged, life, taken_back)
 
 @pytest.mark.parametrize("honest", [True, False])
 def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
-    env = BreakerEnv(rules=rules(), parameters=patient())
+    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters())
     env.chains[B].table = FOLDING
     graded(env.chains[B], GLOBAL_SCOPE, RestrictedAction.WITHDRAW, BreakerLevel.STOP, 1, 0)
     (change,) = env.view().decisions

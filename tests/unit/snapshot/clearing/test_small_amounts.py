@@ -8,7 +8,7 @@ from keeper.contracts.records.pool import Lender, PoolShares
 from keeper.margin.breaker import TripRule
 from keeper.node.epoch.member import rules
 from keeper.settings.parameters import Parameters
-from tests.simulation.test_margin_breaker_rule import BreakerEnv, patient
+from tests.simulation.test_margin_breaker_rule import BreakerEnv, never_stale_parameters
 from tests.support.clearing_model import (
     BTC,
     E8,
@@ -44,7 +44,7 @@ def run(env, views, seconds=0):
 
 def bankrupt(rule_set, other_position=0):
     """Return an environment in which Alice has just lost 7,000 dollars on 5,000 of collateral."""
-    env = BreakerEnv(rules=rules(), parameters=patient(), rule_set=rule_set)
+    env = BreakerEnv(rules=rules(), parameters=never_stale_parameters(), rule_set=rule_set)
     for account, dollars in ((HOUSE, 1_000_000), (BOB, 500_000), (ALICE, 5_000)):
         env.deposit(account, A, dollars * USD)
     env.request_credit(ALICE, 2_200 * USD)
@@ -126,8 +126,8 @@ def test_a_large_lender_does_not_delay_a_small_one():
 
 @pytest.mark.parametrize(("deficit", "stops"), [(10 * USD - 1, False), (10 * USD, True)])
 def test_a_deficit_below_ten_dollars_stops_no_withdrawal(deficit, stops):
-    limits = replace(patient().breakers, bad_debt_begin=1)
-    env = BreakerEnv(rules=rules(), parameters=replace(patient(), breakers=limits))
+    limits = replace(never_stale_parameters().breakers, bad_debt_begin=1)
+    env = BreakerEnv(rules=rules(), parameters=replace(never_stale_parameters(), breakers=limits))
     env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
     env.chains[B].add_realised(ALICE, -deficit)
     run(env, 3)
