@@ -1,4 +1,4 @@
-"""A follower looks when the next block is due: seldom in vain, and soon after it came."""
+"""A follower polls when the next block is due, so few polls are wasted or late."""
 
 from dataclasses import replace
 
@@ -16,13 +16,13 @@ CHAIN, GENESIS, BEFORE = ChainId(7), 1_700_000_000, 100
 
 
 class Blocks:
-    """A chain that grows with the clock, an answer's way from us."""
+    """A simulated chain that grows with the clock and answers with a small latency."""
 
     def __init__(self, block_s: float) -> None:
         self.block_s, self.looks = block_s, 0
 
     def at(self, number: int) -> Header:
-        """Return a block; some clients give all of a second the same time."""
+        """Return a block; some clients give all blocks within a second the same timestamp."""
         name = [keccak(height.to_bytes(8, "big")) for height in (number, max(0, number - 1))]
         time = Timestamp(GENESIS + int(number * self.block_s))
         ref = BlockRef(CHAIN, BlockNumber(number), name[0])
@@ -45,7 +45,7 @@ class Blocks:
 
 
 @pytest.mark.parametrize(("block_s", "most"), [(0.25, 0.5), (1.0, 1.1), (2.0, 1.3), (12.0, 1.5)])
-async def test_looks_follow_the_time_between_blocks(
+async def test_polling_follows_the_block_interval(
     autojump_clock: trio.testing.MockClock, block_s: float, most: float
 ) -> None:
     blocks, late = Blocks(block_s), list[float]()
@@ -65,8 +65,8 @@ async def test_looks_follow_the_time_between_blocks(
     assert max(late) <= max(0.5, block_s / 8) + 0.05
 
 
-class Stood(Blocks):
-    """A chain that stood still for days before its newest blocks; two blocks make one final."""
+class HaltedChain(Blocks):
+    """A chain that was halted for days before its newest blocks; finality takes two blocks."""
 
     def at(self, number: int) -> Header:
         header = super().at(number)
@@ -77,10 +77,10 @@ class Stood(Blocks):
         return self.at(newest.ref.number - 2) if level is Level.FINAL else newest
 
 
-async def test_blocks_are_soon_final_after_a_chain_that_stood_still(
+async def test_finality_resumes_soon_after_a_chain_halt(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    follower = ChainFollower(CHAIN, Stood(1.0), Tag())
+    follower = ChainFollower(CHAIN, HaltedChain(1.0), Tag())
 
     async def emit(event: ChainEvent) -> None: ...
 

@@ -66,7 +66,7 @@ async def test_a_late_answer_is_hedged(autojump_clock: trio.testing.MockClock) -
     assert stuck.asked == 1
 
 
-async def test_a_dead_one_is_asked_last_until_it_recovers(
+async def test_a_dead_endpoint_is_asked_last_until_it_recovers(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     dead, alive = Fake("dead", endpoint_down("dead", "refused"), delay=0), Fake("alive")
@@ -110,7 +110,7 @@ async def test_a_revert_is_an_answer(autojump_clock: trio.testing.MockClock) -> 
         assert caught.value.reason is Reason.REVERTED
 
 
-async def test_votes(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_majority_answer_wins_a_vote(autojump_clock: trio.testing.MockClock) -> None:
     honest = [Fake("a", 7), Fake("b", 7, delay=0.05)]
     byzantine = Fake("byzantine", 8, delay=0)
     endpoints = Endpoints([*honest, byzantine])
@@ -140,7 +140,7 @@ async def test_a_quorum_does_not_wait_for_the_last(
 async def test_a_rate_limited_endpoint_gets_a_cooldown_and_no_vote(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Two free plans at their limit do not outvote the paid one, and are left alone as they ask."""
+    """Two rate-limited endpoints do not outvote a working one, and their Retry-After holds."""
     limit = RpcError("free", -32005, "too many requests", status=429, retry_after_s=30)
     free, paid = [Fake("a", limit), Fake("b", limit)], Fake("paid", 7)
     endpoints = Endpoints([*free, paid])
@@ -190,10 +190,10 @@ async def test_batches_fit_the_endpoint() -> None:
     assert endpoints.health[0].rpc.calls["eth_x"] >= 140
 
 
-async def test_a_fault_that_passes_makes_no_small_batches_for_ever(
+async def test_a_transient_fault_does_not_shrink_batches_permanently(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Else a keeper asks for one header at a time after some months of hiccups."""
+    """Otherwise occasional faults would reduce a keeper to one header per request."""
 
     class Shaky(Fake):
         fails = 0

@@ -1,4 +1,4 @@
-"""Headers are kept for an hour: what a keeper holds does not grow with the time it runs."""
+"""Headers are kept for an hour, so a keeper's memory does not grow with its uptime."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -44,7 +44,7 @@ async def test_a_header_is_held_for_an_hour() -> None:
 
 
 async def test_a_block_is_missing_only_where_no_endpoint_has_it() -> None:
-    """After a reorganisation a node that stands still must not speak for the others."""
+    """After a reorganisation, a stalled node's answer must not override the others."""
 
     class Still(Provider):
         async def call(self, method: str, params: Sequence[Any] = ()) -> Any:
@@ -58,7 +58,7 @@ async def test_a_block_is_missing_only_where_no_endpoint_has_it() -> None:
 
 
 async def test_a_node_that_lags_is_not_broken() -> None:
-    """Behind one address stand several nodes: one has no block yet that another has told of."""
+    """Behind a load balancer, one node may lack a block that another has announced."""
 
     class Lagging(Provider):
         async def batch(self, requests: Sequence[Request]) -> list[Any]:

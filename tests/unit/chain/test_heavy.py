@@ -1,4 +1,4 @@
-"""Answers of megabytes: they may take their time, and are asked for in smaller parts."""
+"""Very large responses get more time and are requested in smaller parts."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -35,7 +35,7 @@ def full_block(number: int, parent: bytes) -> tuple[dict[str, Any], list[dict[st
 
 
 class Slow:
-    """An endpoint that takes three seconds for much, and answers no more than it has room for."""
+    """An endpoint that takes three seconds for large requests and limits its response size."""
 
     name = "slow"
 
@@ -71,7 +71,7 @@ class Slow:
 async def test_receipts_and_headers_of_many_blocks_are_read(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A keeper on a slow link, or behind full blocks, would never catch up otherwise."""
+    """Otherwise a keeper on a slow link, or on a chain with full blocks, never catches up."""
     endpoint = Slow()
     chain = EvmChain(CHAIN, [endpoint], prove_logs=True)
     last = codec.header(CHAIN, endpoint.blocks[-1][0])

@@ -1,4 +1,4 @@
-"""A long history is read once: refusals and a restart cost what they refused, and no more."""
+"""A long history is read once: refusals and restarts repeat only the affected requests."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -25,7 +25,7 @@ LAST = execution_block(BLOCKS, bytes(32), 1_700_000_000)
 
 
 class Provider:
-    """It takes 1,000 blocks at once, and refuses one request in 300."""
+    """A provider that serves up to 1,000 blocks per request and refuses one request in 300."""
 
     name, span = "provider", SPAN
 
@@ -68,7 +68,7 @@ class Provider:
         ]
 
 
-async def test_half_a_million_blocks_over_a_restart(
+async def test_a_long_history_is_read_once_across_a_restart(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     store, provider = Store(tmp_path / "keeper.db"), Provider()
@@ -99,7 +99,7 @@ async def test_half_a_million_blocks_over_a_restart(
     assert int.from_bytes(last or b"", "big") == BLOCKS
 
 
-async def test_a_refusal_in_unknown_words_is_answered_by_asking_for_less(
+async def test_an_unrecognised_refusal_narrows_the_block_range(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     chain = EvmChain(CHAIN, [Provider("please upgrade")], attempt_s=5)
@@ -107,7 +107,7 @@ async def test_a_refusal_in_unknown_words_is_answered_by_asking_for_less(
     assert len(logs) == 21
 
 
-async def test_a_refused_key_keeps_no_query_too_wide(
+async def test_an_endpoint_with_a_refused_key_does_not_prevent_narrowing(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     class Keyless(Provider):
@@ -195,7 +195,7 @@ async def test_a_refused_key_keeps_no_query_too_wide(
         ),
     ],
 )
-def test_providers_words_are_understood(
+def test_provider_errors_are_classified(
     text: str, code: int, status: int, refusal: EndpointRefusal | None
 ) -> None:
     assert refusal_of(code, text, status) is refusal

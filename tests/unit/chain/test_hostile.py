@@ -1,4 +1,4 @@
-"""What an endpoint may send to harm us, and what becomes of it: its fault, never our end."""
+"""Malicious endpoint responses count as endpoint faults and never crash the keeper."""
 
 import subprocess
 import sys
@@ -32,7 +32,7 @@ ENDLESS = "0x" + "f" * 70_000
 
 
 class Scripted:
-    """An endpoint whose answers a test writes; silence is an answer that never comes."""
+    """An endpoint with scripted answers, which can also leave a request unanswered."""
 
     def __init__(self, name: str, answers: dict[str, Any]) -> None:
         self.name, self.answers, self.delay = name, answers, 0.0
@@ -88,7 +88,7 @@ for deep in (b"[" * 200_000, b'{"result":' * 100_000):
 
 
 def test_json_that_is_nested_too_deeply_does_not_end_the_node() -> None:
-    """In a process of its own: with the limit that py_ecc sets, it would not come back."""
+    """Runs in a subprocess: with py_ecc's recursion limit, a failure would kill the process."""
     done = subprocess.run([sys.executable, "-c", DEEP], capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["malformed"] * 2
 
@@ -108,7 +108,7 @@ def test_a_quantity_has_256_bits(value: Any) -> None:
 
 
 @pytest.mark.parametrize("field", ["number", "timestamp", "gasLimit", "gasUsed"])
-def test_a_header_that_hashes_well_may_still_be_impossible(field: str) -> None:
+def test_a_header_with_a_valid_hash_but_an_out_of_range_field_is_rejected(field: str) -> None:
     block = {**BLOCK, field: hex(2**63)}
     block["hash"] = codec.to_hex(keccak(codec.header_rlp(block)))
     with pytest.raises(ValueError, match="too large"):
@@ -144,7 +144,7 @@ RECEIPT = {
 
 
 @pytest.mark.parametrize("field", ["blockNumber", "gasUsed", "effectiveGasPrice", "status"])
-def test_a_receipt_that_no_database_can_hold_is_the_endpoints_fault(field: str) -> None:
+def test_a_receipt_with_an_out_of_range_field_is_an_endpoint_fault(field: str) -> None:
     assert codec.receipt(CHAIN, RECEIPT).fee == 21_000 * 7
     with pytest.raises(ValueError, match=r"."):
         codec.receipt(CHAIN, {**RECEIPT, field: ENDLESS})
@@ -153,7 +153,7 @@ def test_a_receipt_that_no_database_can_hold_is_the_endpoints_fault(field: str) 
 # links -----------------------------------------------------------------------------------------
 
 
-def test_a_block_counts_on_from_its_parent() -> None:
+def test_a_block_number_must_follow_its_parents() -> None:
     genesis = codec.header(CHAIN, numbered(5, bytes(32)))
     tracker = Tracker()
     tracker.offer(genesis)
@@ -191,7 +191,7 @@ async def test_a_chain_is_congested_unless_all_recent_blocks_had_room(
 
 
 @pytest.mark.parametrize("lie", [(10**30, 10**30), (0, 0)])
-async def test_one_endpoint_does_not_make_the_price(
+async def test_one_endpoint_cannot_set_the_fees(
     lie: tuple[int, int], autojump_clock: trio.testing.MockClock
 ) -> None:
     honest = [Scripted(name, told(30, 2)) for name in ("a", "b")]
@@ -209,7 +209,7 @@ def _base(market: Fees) -> int:
 async def test_of_two_estimates_the_higher_counts(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """What is not used is not paid; what is missing makes the transaction fail, and is paid."""
+    """Unused gas costs nothing, but too little gas fails the transaction and is still paid."""
 
     def estimate(gas: int) -> dict[str, Any]:
         block = numbered(5, bytes(32))
@@ -222,7 +222,7 @@ async def test_of_two_estimates_the_higher_counts(
 
 
 class Mining(Scripted):
-    """Reverts without a word a few times, as a node does while it puts a new state in place."""
+    """Reverts a few times without a reason, as a node does while it switches state."""
 
     reverts = 0
 
@@ -273,7 +273,7 @@ async def test_a_silent_endpoint_costs_no_time(autojump_clock: trio.testing.Mock
 async def test_a_broadcast_reaches_endpoints_with_an_open_circuit(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """One that takes transactions and keeps them to itself must not be the only one to have it."""
+    """An endpoint that accepts a transaction but withholds it must not be its only recipient."""
     good = {"eth_sendRawTransaction": "0x", "eth_getBlockByNumber": numbered(5, bytes(32))}
     censor, slow = Scripted("censor", good), Scripted("slow", good)
     slow.delay = 0.04
@@ -300,7 +300,7 @@ async def test_only_the_private_relay_receives_a_transaction(
 
 
 async def test_too_few_answers_are_waited_for(autojump_clock: trio.testing.MockClock) -> None:
-    """The negative of the above: without a quorum nothing is decided early."""
+    """Counterpart of the previous test: without a quorum nothing is decided early."""
     good = {"eth_getBlockByNumber": numbered(5, bytes(32))}
     silent = [Scripted(name, dict.fromkeys(good, "silence")) for name in ("b", "c")]
     chain = chain_of(Scripted("a", good), *silent, attempt_s=2.0)
@@ -311,7 +311,7 @@ async def test_too_few_answers_are_waited_for(autojump_clock: trio.testing.MockC
     assert trio.current_time() - started == pytest.approx(2.0)
 
 
-async def test_a_refusal_and_a_silence_are_no_refusal(
+async def test_one_refusal_and_one_timeout_do_not_count_as_a_refused_transaction(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     refusing = {"eth_sendRawTransaction": RpcError("a", -32000, "nonce too low")}
@@ -326,7 +326,7 @@ async def test_a_refusal_and_a_silence_are_no_refusal(
         assert caught.value.reason is reason
 
 
-async def test_an_endpoint_that_cries_wolf_is_not_obeyed(
+async def test_a_flood_of_head_notifications_is_rate_limited(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     endpoint = Scripted("a", {"eth_getBlockByNumber": numbered(5, bytes(32))})

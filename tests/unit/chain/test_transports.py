@@ -1,4 +1,4 @@
-"""HTTP, websocket and IPC against servers that fragment, hang up, babble and flood."""
+"""HTTP, websocket and IPC against servers that fragment, disconnect, send junk or flood."""
 
 import datetime
 import json
@@ -123,7 +123,7 @@ def test_the_host_is_named_as_in_the_address(url: str, host: str) -> None:
 
 
 async def test_a_key_is_sent_to_its_provider_and_never_shown() -> None:
-    """Keys stand in the path, the query, or a header after #; providers repeat them in errors."""
+    """API keys can be in the path, the query or a header after #; errors may echo them."""
     heads: list[bytes] = []
 
     async def telling(stream: trio.abc.Stream) -> None:
@@ -316,7 +316,7 @@ async def test_https_checks_the_certificate(tmp_path: Path) -> None:
             assert caught.value.reason is Reason.ENDPOINT_DOWN
 
 
-async def test_wss(tmp_path: Path) -> None:
+async def test_websocket_over_tls(tmp_path: Path) -> None:
     server, trusted = self_signed(tmp_path)
 
     async def talk(request: trio_websocket.WebSocketRequest) -> None:
@@ -352,7 +352,7 @@ async def test_wss(tmp_path: Path) -> None:
 async def test_a_websocket_that_is_refused_is_tried_again(
     refusal: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A provider at its limit refuses the handshake, or hangs up: that ends no node."""
+    """A rate-limited provider refuses the handshake or disconnects; the node keeps running."""
     monkeypatch.setattr(socket_rpc, "_OPEN_S", 0.5)
     visits = 0
 
@@ -405,7 +405,7 @@ async def test_heads_are_subscribed_to_after_a_failed_first_connection(autojump_
 async def test_a_silent_connection_is_closed_and_reopened(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A router that forgets a connection tells neither side."""
+    """A router that drops a connection's state notifies neither side."""
     opened = list[float]()
 
     class Dead:
@@ -500,7 +500,7 @@ async def test_ipc_frames_split_anywhere_and_come_in_any_order(tmp_path: Path) -
 
 
 async def test_a_batch_that_is_refused_as_a_whole_is_not_waited_for(tmp_path: Path) -> None:
-    """Such an error has no number, so it is every batch's under way; calls go on waiting."""
+    """Such an error has no id, so it fails all pending batches; single calls keep waiting."""
 
     async def server(stream: trio.abc.Stream) -> None:
         while True:
@@ -539,7 +539,7 @@ async def test_ipc_reconnects_and_fails_pending_calls(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [[], {}, None, "1", 1.5])
-async def test_an_answer_with_an_impossible_number_is_nobodys(tmp_path: Path, number: Any) -> None:
+async def test_an_answer_with_an_invalid_id_is_ignored(tmp_path: Path, number: Any) -> None:
     async def server(stream: trio.abc.Stream) -> None:
         while True:
             for request in await receive_lines(stream, 1):

@@ -30,14 +30,16 @@ SPEC = NetworkSpec(bytes(32), 0, 500, HUB.id, (HUB, ledger_spec()))
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[tuple[object, ...]]:
     """Return what would be sent on the hub; a home is a folder with a descriptor."""
-    found: list[tuple[object, ...]] = []
+    requests: list[tuple[object, ...]] = []
     file = tmp_path / "network.json"
     file.write_text(json.dumps(SPEC.to_json()))
     settings = type("Settings", (), {"network_file": file})
     monkeypatch.setattr(coins.config, "load", lambda home: settings)
-    monkeypatch.setattr(coins, "_request_on_hub", lambda *asked: found.append(asked[3:6]))
+    monkeypatch.setattr(
+        coins, "_request_on_hub", lambda *arguments: requests.append(arguments[3:6])
+    )
     monkeypatch.setattr(coins, "_account_state", lambda *_: None)
-    return found
+    return requests
 
 
 @pytest.mark.parametrize(
@@ -95,18 +97,18 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
         with pytest.raises(ConfigError, match="has no key"):
             deposit_address(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
     state = SimpleNamespace(tables={CHAIN_OF_ENV: env.table})
-    found = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
-    assert locking_script(env.network, found.address) == env.home(0).locking
-    assert parse_descriptor(found.recovery_descriptor).locking == env.home(0).locking
+    deposit = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]
+    assert locking_script(env.network, deposit.address) == env.home(0).locking
+    assert parse_descriptor(deposit.recovery_descriptor).locking == env.home(0).locking
     env.key(KEYS[1])
     later = deposit_address(SimpleNamespace(tables={CHAIN_OF_ENV: env.table}), spec, ACCOUNTS[0])  # type: ignore[arg-type]
-    assert later.address != found.address  # the old one is never shown again
+    assert later.address != deposit.address  # the old one is never shown again
 
 
 def test_a_public_key_is_printed_in_hex_and_can_be_shown_again(tmp_path) -> None:
     command = ["key", str(tmp_path / "key")]
     shown = [CliRunner().invoke(coins.app, command + flags) for flags in ([], ["--show"])]
-    first, again = (re.findall("0x[0-9a-f]{64}", each.stdout) for each in shown)
+    first, again = (re.findall("0x[0-9a-f]{64}", output.stdout) for output in shown)
     assert first == again != []
     assert CliRunner().invoke(coins.app, command).exit_code != 0
 

@@ -53,7 +53,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def refused(*arguments: object) -> str:
-    result = CliRunner().invoke(main.app, [str(word) for word in arguments])
+    result = CliRunner().invoke(main.app, [str(argument) for argument in arguments])
     assert isinstance(result.exception, LocalError), result.output or repr(result.exception)
     return str(result.exception)
 
@@ -108,9 +108,9 @@ def test_an_interrupted_join_can_be_repeated(
     file.write_text(json.dumps(NETWORK.to_json()))
     first, *others = (f"{chain.id}={URL}" for chain in NETWORK.chains)
     monkeypatch.setenv("KEEPER_PASSWORD", "word")
-    made = ["init", str(alone), "--alone", "--rpc", first, "--quick-keys"]
-    assert CliRunner().invoke(main.app, made).exit_code == 0
-    rpc = [word for endpoint in others for word in ("--rpc", endpoint)]
+    init = ["init", str(alone), "--alone", "--rpc", first, "--quick-keys"]
+    assert CliRunner().invoke(main.app, init).exit_code == 0
+    rpc = [argument for endpoint in others for argument in ("--rpc", endpoint)]
     arguments = ["join", str(file), "--home", str(alone), *rpc]
 
     def stop(*_: object) -> None:
@@ -141,10 +141,10 @@ def test_committee_setup_validates_its_input_and_uses_the_home(
     assert "not a TCP multiaddr" in refused(
         "committee", "join", "--home", ".", "--address", "203.0.113.7:4001"
     )
-    mine = "/ip4/203.0.113.7/tcp/4001"
-    card = ["committee", "join", "--home", ".", "--address", f" {mine}/p2p/12D3KooW"]
+    address = "/ip4/203.0.113.7/tcp/4001"
+    card = ["committee", "join", "--home", ".", "--address", f" {address}/p2p/12D3KooW"]
     assert CliRunner().invoke(main.app, card).exit_code == 0
-    assert json.loads(Path("card.json").read_text())["listen"] == mine
+    assert json.loads(Path("card.json").read_text())["listen"] == address
     assert "has rules 1, 2, not 99" in refused(
         "committee", "create", "card.json", "--home", ".", "--rules", 99
     )
@@ -192,10 +192,10 @@ def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Pat
 
 
 def test_the_address_of_a_member_has_a_port(tmp_path: Path) -> None:
-    found = ["network", "found", tmp_path / "plan.toml", "--key", "key", "--http"]
-    assert "'localhost' is not HOST:PORT" in refused(*found, "localhost")
+    command = ["network", "found", tmp_path / "plan.toml", "--key", "key", "--http"]
+    assert "'localhost' is not HOST:PORT" in refused(*command, "localhost")
     (tmp_path / "plan.toml").write_text("")  # read next: the address was one
-    assert "the network's plan" in refused(*found, "http://127.0.0.1:9640/")
+    assert "the network's plan" in refused(*command, "http://127.0.0.1:9640/")
 
 
 def test_a_unit_may_be_named_as_systemd_does(home: Path, tmp_path: Path) -> None:
@@ -209,7 +209,7 @@ def test_a_unit_may_be_named_as_systemd_does(home: Path, tmp_path: Path) -> None
         "--units",
         tmp_path,
     ]
-    CliRunner().invoke(main.app, [str(word) for word in arguments])
+    CliRunner().invoke(main.app, [str(argument) for argument in arguments])
     assert (tmp_path / "mine.service").exists()
 
 
@@ -221,14 +221,14 @@ def test_an_unknown_level_is_named() -> None:
 def test_a_restarted_keeper_starts_a_new_record(tmp_path: Path) -> None:
     for names in (["record"], ["record.7"], ["record.7.2"]):
         with ExitStack() as stack:
-            made = FlightRecordFiles(tmp_path / "record", stack).open(7)
-            assert [Path(made.name).name] == names
+            record = FlightRecordFiles(tmp_path / "record", stack).open(7)
+            assert [Path(record.name).name] == names
     with ExitStack() as stack, pytest.raises(ConfigError, match="no such folder"):
         FlightRecordFiles(tmp_path / "none" / "record", stack)
 
 
 class Page(BaseHTTPRequestHandler):
-    """Something that is no keeper, or one that has few pages."""
+    """A server that answers every request with 404 and a list of its routes."""
 
     def do_GET(self) -> None:
         self.send_response(404)

@@ -1,4 +1,4 @@
-"""The hedging policy, by example: which side it moves, where, within which limits, and why not."""
+"""Examples of the hedging policy: which side it trades, where, its limits and its refusals."""
 
 from typing import Any
 
@@ -66,7 +66,7 @@ def view(*legs: Leg, venues: tuple[Venue, ...] = (), **changes: Any) -> MarketVi
 
 
 def trades(seen: MarketView, config: HedgingConfig = EXACT) -> list[tuple[int, str, int]]:
-    """Return (chain, step, size in whole coins) of what is done about ETH."""
+    """Return (chain, step, size in whole coins) of the actions decided for ETH."""
     (decision,) = Hedging(config).decide(seen, b"")[0]
     if isinstance(decision, Skip):
         return []
@@ -79,7 +79,7 @@ def why(seen: MarketView, config: HedgingConfig = EXACT) -> str:
     return Hedging(config).decide(seen, b"")[0][0].why
 
 
-def test_all_that_follows_a_coin_counts_on_every_chain() -> None:
+def test_exposure_sums_all_holdings_of_a_coin_across_chains() -> None:
     legs = (
         perp(1, 5),
         perp(2, -3),
@@ -101,7 +101,7 @@ def test_it_acts_beyond_the_start_and_comes_back_to_the_target() -> None:
     assert trades(view(perp(1, 5)), config) == [(1, "reduce", 4)]
 
 
-def test_of_a_basis_the_smaller_side_grows() -> None:
+def test_the_smaller_side_of_a_basis_position_is_increased() -> None:
     assert trades(view(perp(1, 10), perp(2, -8))) == [(2, "open", -2)]
     assert trades(view(perp(1, 8), perp(2, -10))) == [(1, "open", 2)]
     # unless the larger one costs more to hold than to close
@@ -167,7 +167,7 @@ def test_a_skipped_hedge_has_a_reason(changes: dict[str, Any], reason: str) -> N
     assert reason in why(seen)
 
 
-def test_it_never_meets_itself() -> None:
+def test_it_never_trades_against_its_own_accounts() -> None:
     both = (place(1), place(1, account=OTHER))
     other = Account(OTHER, 0, 0, 0, 0, 0, pack_legs([perp(1, 2)]))
     seen = view(perp(2, 5), venues=both)

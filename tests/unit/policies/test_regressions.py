@@ -1,4 +1,4 @@
-"""Defects that other people's bots had, each kept as a test here or where its code lives."""
+"""Regression tests for defects seen in other bots, here or next to the affected code."""
 
 from pathlib import Path
 
@@ -55,7 +55,7 @@ ELSEWHERE: list[tuple[str, str, str]] = [
 
 
 @pytest.mark.parametrize(("defect", "file", "name"), ELSEWHERE, ids=[x[0] for x in ELSEWHERE])
-def test_it_is_held_where_its_code_lives(defect: str, file: str, name: str) -> None:
+def test_the_referenced_regression_test_exists(defect: str, file: str, name: str) -> None:
     assert f"def {name}(" in (ROOT / file).read_text(), defect
 
 
@@ -131,7 +131,7 @@ async def test_a_parameter_change_invalidates_what_was_planned() -> None:
 
 
 def test_unreadable_pending_state_blocks_spending() -> None:
-    """Funds that cannot be read are no funds; funds on their way are not there yet."""
+    """Neither unreadable funds nor funds in transit count as available."""
     view = market_view(1, accounts=1)
     lending = Task(
         b"t" * 32, view.accounts[0].account, CHAIN, view.tasks[0].venue, ETH, Wide(10**20),
@@ -150,7 +150,7 @@ def test_unreadable_pending_state_blocks_spending() -> None:
 
 
 def test_a_rebalance_waits_while_pending_state_is_unreadable() -> None:
-    """A place that cannot be read is left out of a view: nothing moves to it, nor from it."""
+    """An unreadable place is left out of the view, so nothing moves to or from it."""
     config = RoutingConfig(floor=1_000_000 * 10**6)
     short = crash_views(30)[-1]
 

@@ -1,4 +1,4 @@
-"""The Ethereum light client against a simulated beacon: what it takes, and each refusal."""
+"""The Ethereum light client against a simulated beacon: accepted and refused updates."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -119,7 +119,7 @@ def test_low_participation_makes_nothing_final(env: BeaconEnv) -> None:
     assert client.process(env.update(), env.now).finalized
 
 
-def test_nobody_signed(env: BeaconEnv) -> None:
+def test_an_update_without_signers_is_refused(env: BeaconEnv) -> None:
     client = env.client()
     env.grow(8)
     update = env.update()
@@ -211,7 +211,7 @@ def test_a_skipped_period_and_the_future_are_refused(env: BeaconEnv) -> None:
     assert client.process(env.update(), env.now).reason is Reason.TOO_FAR_AHEAD
 
 
-def test_headers_and_committees_without_their_branches(env: BeaconEnv) -> None:
+def test_headers_and_committees_with_invalid_branches_are_refused(env: BeaconEnv) -> None:
     client = env.client()
     env.grow(8)
     update = env.update()
@@ -238,7 +238,7 @@ def test_force_takes_the_best_only_after_a_whole_period(env: BeaconEnv) -> None:
     assert not client.force(slot + 1_000)
 
 
-def test_keys_that_are_no_keys() -> None:
+def test_invalid_bls_keys_are_refused() -> None:
     infinity = b"\xc0" + bytes(47)
     for key in (infinity, bytes(48), b"\xff" * 48):
         with pytest.raises(BadKey):

@@ -62,14 +62,14 @@ def test_a_rendered_section_is_read_back(tmp_path: Path) -> None:
         ("genesis_time = 1700000000\n", "", "genesis_time"),
     ],
 )
-def test_what_cannot_be_is_refused(tmp_path: Path, old: str, new: str, says: str) -> None:
+def test_an_invalid_section_is_refused(tmp_path: Path, old: str, new: str, says: str) -> None:
     text = SECTION
     assert old in text
     with pytest.raises(ConfigError, match=says):
         config.load(_home(tmp_path, text.replace(old, new)))
 
 
-def test_an_address_that_is_none(tmp_path: Path) -> None:
+def test_a_non_http_url_is_refused(tmp_path: Path) -> None:
     wrong = LightClientConfig(
         "ftp://x", Root(b"\1" * 32), 0, Root(b"\2" * 32), {0: Version(b"\5\0\0\0")}
     )

@@ -151,8 +151,8 @@ async def test_a_dead_node_is_reported_until_it_answers_again(env: BeaconEnv) ->
     assert service.last_error == ""
 
 
-async def test_a_restart_goes_on_where_it_was(env: BeaconEnv) -> None:
-    """Nobody gives a bootstrap of the old root any more, and a period has passed."""
+async def test_a_restart_resumes_from_the_stored_state(env: BeaconEnv) -> None:
+    """The old root's bootstrap is no longer served, and a period has passed."""
     store, root = Store(":memory:"), env.final().root
     service = _service(env, root, store=store)
     await service.step(env.header)
@@ -179,7 +179,7 @@ async def test_another_trusted_root_starts_anew(env: BeaconEnv) -> None:
     assert other.anchor() is None
 
 
-async def test_kept_trust_expires_too(env: BeaconEnv) -> None:
+async def test_stored_trust_expires_too(env: BeaconEnv) -> None:
     store, root = Store(":memory:"), env.final().root
     await _service(env, root, store=store).step(env.header)
     env.beacon.faults.stalled = True
@@ -190,7 +190,7 @@ async def test_kept_trust_expires_too(env: BeaconEnv) -> None:
     assert again.anchor() is None
 
 
-async def test_an_equivocation_outlives_the_process(env: BeaconEnv) -> None:
+async def test_an_equivocation_is_remembered_across_a_restart(env: BeaconEnv) -> None:
     store, root = Store(":memory:"), env.final().root
     service = _service(env, root, store=store)
     env.beacon.faults.equivocating = True

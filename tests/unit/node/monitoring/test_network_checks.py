@@ -14,12 +14,12 @@ from tests.support.page import DashboardFixture
 
 
 def kinds(page: DashboardFixture, seconds: float) -> set[str]:
-    """Return what is wrong after some seconds in which no view became final."""
+    """Return the kinds of active alerts after some seconds without a final view."""
     page.now += seconds
     return {alert.kind for alert in page.dashboard.active_alerts(page.now)} - {"member"}
 
 
-def test_keepers_that_come_back_catch_up_before_anything_else_is_wrong(tmp_path: Path) -> None:
+def test_reconnected_keepers_get_time_to_catch_up_before_an_alert(tmp_path: Path) -> None:
     page = DashboardFixture(tmp_path)
     assert kinds(page, 0) == set()
     here = page.peers
@@ -71,9 +71,9 @@ def test_missed_bids_a_bar_and_a_changed_address_raise_alerts(tmp_path: Path) ->
     page.work.auction.recent = [False, True] * 5
     page.epochs.waits = lambda: [Wait("barred", "this keeper is barred", 86_400)]
     page.status.reachability = lambda: Reachability(Reach.MOVED, "it has moved")
-    found = {alert.kind: alert.cause for alert in page.dashboard.active_alerts(page.now)}
-    assert found.keys() == {"uncertified", "barred", "address"}
-    assert found["barred"].endswith("until 1970-01-02 00:00:00 UTC")
+    causes = {alert.kind: alert.cause for alert in page.dashboard.active_alerts(page.now)}
+    assert causes.keys() == {"uncertified", "barred", "address"}
+    assert causes["barred"].endswith("until 1970-01-02 00:00:00 UTC")
 
 
 async def test_a_lag_behind_the_cut_is_shown_everywhere(tmp_path: Path) -> None:

@@ -86,7 +86,7 @@ def test_every_spelling_reads_like_the_clean_file(tmp_path: Path, text: str | by
     assert held_in(tmp_path / "it") == HELD
 
 
-def test_thousands_of_a_short_are_thousands(tmp_path: Path) -> None:
+def test_a_negative_amount_may_have_a_thousands_separator(tmp_path: Path) -> None:
     text = 'account,asset,kind,amount,entry price\nalice,ETH,perp,"-1,234",1950.25\n'
     (tmp_path / "it").write_text(text)
     assert held_in(tmp_path / "it") == [("alice", ETH, PERP, -1_234 * COIN, 2_406_608_500_000)]

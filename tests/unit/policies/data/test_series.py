@@ -135,7 +135,7 @@ def test_exchanges_forms_are_known(tmp_path: Path, text: str) -> None:
     assert rows_of(tmp_path, text) == ROWS[:2]
 
 
-def test_one_price_a_row_goes_from_the_one_before(tmp_path: Path) -> None:
+def test_a_row_with_a_single_price_opens_at_the_previous_close(tmp_path: Path) -> None:
     text = "timestamp,indexPrice\n31.12.2023 23:00,7\n01.01.2024 00:00,9\n01.01.2024 00:00,8\n"
     dollars = [[price // PRICE_UNIT for price in row[1:]] for row in rows_of(tmp_path, text)]
     assert dollars == [[7, 7, 7, 7], [7, 7, 9, 8]]
@@ -265,7 +265,7 @@ def test_a_gap_is_cut_out_and_reported(tmp_path: Path) -> None:
     assert "1 gaps cut out, the longest from 2023-11-14 22:15" in notes_of(merged)[0]
 
 
-def test_a_gap_of_one_market_is_one_of_all(tmp_path: Path) -> None:
+def test_a_gap_in_one_market_is_removed_from_all_markets(tmp_path: Path) -> None:
     def priced(name: str, minutes: list[int]) -> Path:
         rows = "\n".join(f"{1_700_000_000 + 60 * at},{1_000 + at}" for at in minutes)
         (tmp_path / name).write_text(f"time,price\n{rows}\n")
@@ -342,7 +342,7 @@ def test_a_title_names_the_market(tmp_path: Path, title: str) -> None:
         rows_of(tmp_path, f"BTC-EUR\n{CLEAN}")
 
 
-def test_prices_that_only_fall_come_back_nowhere(tmp_path: Path) -> None:
+def test_falling_prices_give_a_monotone_path(tmp_path: Path) -> None:
     falling = "time,price\n" + "".join(f"{1_700_000_000 + n * 60},{3000 - n}\n" for n in range(9))
     (tmp_path / "it").write_text(falling)
     prices = [price for _, price in path_of(only(tmp_path / "it"), 10_000)]

@@ -1,4 +1,4 @@
-"""What a policy's source tells without being run, and what a trial refuses as a node does."""
+"""Static analysis of a policy's source, and trial runs that refuse what a node refuses."""
 
 from pathlib import Path
 
@@ -27,11 +27,11 @@ from tests.support.policy_views import market_view
         ("\ufeffimport random\nrandom.gauss(0, 1)", "random.gauss in line 2"),
     ],
 )
-def test_a_clock_is_found_by_whichever_name_it_has(text: str, name: str) -> None:
+def test_nondeterministic_calls_are_found_under_any_alias(text: str, name: str) -> None:
     assert nondeterministic_calls(text.encode()) == [name]
 
 
-def test_pure_calls_are_no_clocks() -> None:
+def test_deterministic_calls_are_not_flagged() -> None:
     text = "import random\nchance = random.Random(view.seed)\nchance.choice([1])\nview.now()\n"
     assert nondeterministic_calls(text) == []
 
@@ -75,8 +75,8 @@ def test_an_answer_too_large_for_a_node_ends_a_trial(kind: type[Honest]) -> None
     )
 
 
-def test_a_child_names_no_cause_that_the_node_does_not_know() -> None:
-    """It is a label of metrics, and a policy can write frames of its own."""
+def test_an_unknown_fault_cause_from_the_child_is_replaced() -> None:
+    """The cause is used as a metric label, and a policy can forge frames."""
     assert _cause_and_detail(Fault("memory", "all of it"), "protocol") == ("memory", "all of it")
     cause, detail = _cause_and_detail(Fault("x" * 1_000_000, "y" * 1_000_000), "protocol")
     assert (cause, len(detail)) == ("protocol", MAX_DETAIL)

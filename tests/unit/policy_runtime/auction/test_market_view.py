@@ -1,4 +1,4 @@
-"""What a keeper asks a venue of the first release, whose answers are shorter than today's."""
+"""Reading a first-release venue, whose responses are shorter than the current ones."""
 
 from types import SimpleNamespace
 from typing import Any

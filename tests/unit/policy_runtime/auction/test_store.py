@@ -1,4 +1,4 @@
-"""A keeper that dies after its commitment opens it in its next life."""
+"""A keeper that crashes after committing reveals its commitment after a restart."""
 
 from pathlib import Path
 
