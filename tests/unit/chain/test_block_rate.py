@@ -35,7 +35,9 @@ class Blocks:
         return self.at(newest)
 
     async def block(self, block_hash: bytes) -> Header | None:
-        return next((one for n in range(999) if (one := self.at(n)).ref.hash == block_hash), None)
+        return next(
+            (header for n in range(999) if (header := self.at(n)).ref.hash == block_hash), None
+        )
 
     async def by_number(self, numbers):
         return [self.at(number) for number in numbers]

@@ -50,7 +50,7 @@ async def test_the_quickest_is_asked_first(autojump_clock: trio.testing.MockCloc
     endpoints = Endpoints([slow, quick])
     for _ in range(5):
         await endpoints.poll(value)
-    assert [each.rpc.name for each in endpoints.ranked()] == ["quick", "slow"]
+    assert [health.rpc.name for health in endpoints.ranked()] == ["quick", "slow"]
     before = slow.asked
     assert await endpoints.call("eth_x") == 1
     assert await endpoints.batch([("eth_x", [])]) == [1]
@@ -99,7 +99,7 @@ async def test_an_outage_of_all_endpoints_is_reported(
         await endpoints.all_answers(value)
     assert caught.value.reason is Reason.ENDPOINT_DOWN
     answers = await endpoints.broadcast("eth_sendRawTransaction", ["0x"])
-    assert all(isinstance(each, RemoteFault) for each in answers)
+    assert all(isinstance(answer, RemoteFault) for answer in answers)
 
 
 async def test_a_revert_is_an_answer(autojump_clock: trio.testing.MockClock) -> None:
@@ -116,7 +116,7 @@ async def test_the_majority_answer_wins_a_vote(autojump_clock: trio.testing.Mock
     endpoints = Endpoints([*honest, byzantine])
     assert endpoints.quorum == 2
     assert await endpoints.agree(value) == 7
-    assert [each.lies for each in endpoints.health] == [0, 0, 1]
+    assert [health.lies for health in endpoints.health] == [0, 0, 1]
     assert endpoints.ranked()[-1].rpc.name == "byzantine"
     honest[1].value = 9
     with pytest.raises(RemoteFault) as caught:
@@ -149,13 +149,13 @@ async def test_a_rate_limited_endpoint_gets_a_cooldown_and_no_vote(
             await endpoints.agree(value)
         assert caught.value.refusals <= {EndpointRefusal.RATE}
         assert "in cooldown for" in str(caught.value) or "too many requests" in str(caught.value)
-    assert [each.lies for each in endpoints.health] == [0, 0, 0]
+    assert [health.lies for health in endpoints.health] == [0, 0, 0]
     assert [endpoint.asked for endpoint in free] == [1, 1]
     assert await endpoints.first_answer(value) == 7
     await trio.sleep(31)
     free[0].value = 7
     assert await endpoints.agree(value) == 7
-    assert [each.lies for each in endpoints.health] == [0, 0, 0]
+    assert [health.lies for health in endpoints.health] == [0, 0, 0]
 
 
 async def test_the_cooldown_grows_without_a_retry_after(

@@ -38,8 +38,8 @@ async def test_a_header_is_held_for_an_hour() -> None:
     for block in provider.blocks:
         headers.read(provider, block)
     for number in (HOUR, HOUR - 1):
-        wanted = codec.header(CHAIN, provider.blocks[number])
-        assert await headers.block(wanted.ref.hash) == wanted
+        expected = codec.header(CHAIN, provider.blocks[number])
+        assert await headers.block(expected.ref.hash) == expected
     assert provider.asked == [provider.blocks[HOUR - 1]["hash"]]
 
 
@@ -51,9 +51,9 @@ async def test_a_block_is_missing_only_where_no_endpoint_has_it() -> None:
             return None
 
     provider = Provider()
-    wanted = codec.header(CHAIN, provider.blocks[1])
+    expected = codec.header(CHAIN, provider.blocks[1])
     headers = HeaderCache(CHAIN, Endpoints([Still(), provider], quorum=1))
-    assert await headers.block(wanted.ref.hash) == wanted
+    assert await headers.block(expected.ref.hash) == expected
     assert await HeaderCache(CHAIN, Endpoints([Still(), Still()])).block(bytes(32)) is None
 
 

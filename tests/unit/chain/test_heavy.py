@@ -57,15 +57,15 @@ class Slow:
     async def batch(self, requests: Sequence[Request]) -> list[Any]:
         await trio.sleep(3.0)
         by_hash = {block["hash"]: entries for block, entries in self.blocks}
-        found: list[Any] = []
+        replies: list[Any] = []
         for method, params in requests:
             if method == "eth_getBlockByNumber":
-                found.append(self.blocks[int(params[0], 16)][0])
-            elif len(found) < 3:
-                found.append(by_hash[params[0]])
+                replies.append(self.blocks[int(params[0], 16)][0])
+            elif len(replies) < 3:
+                replies.append(by_hash[params[0]])
             else:
-                found.append(RpcError(self.name, -32003, "response too large"))
-        return found
+                replies.append(RpcError(self.name, -32003, "response too large"))
+        return replies
 
 
 async def test_receipts_and_headers_of_many_blocks_are_read(

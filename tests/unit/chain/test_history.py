@@ -29,8 +29,8 @@ class Provider:
 
     name, span = "provider", SPAN
 
-    def __init__(self, words: str = "range exceeds limit") -> None:
-        self.asked, self.words = 0, words
+    def __init__(self, refusal_text: str = "range exceeds limit") -> None:
+        self.asked, self.words = 0, refusal_text
 
     async def run(self) -> None: ...
 

@@ -343,9 +343,9 @@ async def test_a_flood_of_head_notifications_is_rate_limited(
         nursery.start_soon(chain.run, emit)
         nursery.start_soon(cry)
         await trio.sleep(1.0)
-        asked = len(endpoint.asked)
+        before = len(endpoint.asked)
         await trio.sleep(2.0)
-        assert 15 < len(endpoint.asked) - asked < 25, "ten looks a second"
+        assert 15 < len(endpoint.asked) - before < 25, "ten looks a second"
         nursery.cancel_scope.cancel()
 
 

@@ -71,7 +71,7 @@ def test_deposits_to_a_replaced_key_count_once_they_are_swept() -> None:
     assert {move.account for move in moves} == {ACCOUNTS[0], ACCOUNTS[1]}
     env.block(*[env.spends(move)[0].transaction for move in moves])
     assert env.balance(1) == env.balance(0) > 0
-    assert {coin.committee for who in range(3) for coin in env.coins(who)} == {KEYS[1]}
+    assert {coin.committee for index in range(3) for coin in env.coins(index)} == {KEYS[1]}
     env.block(asked=[NewKey(3, KEYS[2])])
     env.block(env.pay((3, COIN)))  # the first key is no longer watched
     assert env.coins(3) == ()

@@ -111,19 +111,23 @@ def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
     draw = random.Random(seed)
     env = CoinEnv(draw.choice(["bitcoin", "litecoin"]), height=2_900_000)
     spent, known, epoch = set(), dict[bytes, Transaction](), 1
-    asked, total = dict[bytes, int](), 0
+    amounts, total = dict[bytes, int](), 0
     for step in range(120):
         if draw.random() < 0.3:
             value = draw.randrange(1, 20) * COIN
             total += value
             env.block(env.pay((draw.randrange(4), value), committee=epoch - 1))
         if draw.random() < 0.3:
-            who, leaf = draw.randrange(4), step.to_bytes(32, "big")
-            free = sum(coin.value for coin in env.coins(who))
-            free -= sum(asked[one.leaf] for one in env.decisions if one.fields[0] == ACCOUNTS[who])
+            account_index, leaf = draw.randrange(4), step.to_bytes(32, "big")
+            free = sum(coin.value for coin in env.coins(account_index))
+            free -= sum(
+                amounts[one.leaf]
+                for one in env.decisions
+                if one.fields[0] == ACCOUNTS[account_index]
+            )
             if free > 2 * COIN:
-                asked[leaf] = draw.randrange(COIN // 100, free - COIN)
-                env.decide(leaf, "Release", who, asked[leaf], PAYEE)
+                amounts[leaf] = draw.randrange(COIN // 100, free - COIN)
+                env.decide(leaf, "Release", account_index, amounts[leaf], PAYEE)
         if step in (40, 80):
             epoch += 1
             env.block(asked=[NewKey(epoch, KEYS[epoch - 1])])
@@ -140,9 +144,9 @@ def test_no_decision_is_paid_twice_whatever_is_mined(seed: int) -> None:
         served = [one for one in mined if paid(one)]
         for one in served:
             leaf = next(d.leaf for d in env.decisions if d.leaf in one.encode())
-            assert paid(one) == asked[leaf]  # a second payout would find no decision here
+            assert paid(one) == amounts[leaf]  # a second payout would find no decision here
             env.decisions = [d for d in env.decisions if d.leaf != leaf]
-    assert len(asked) > len(env.decisions)
+    assert len(amounts) > len(env.decisions)
 
 
 # ---- the lock

@@ -49,10 +49,10 @@ def test_addresses_are_unique_per_network_key_account_and_owner() -> None:
     other, _ = deal(2, 3, seed=1)
     account = bytes(31) + b"\x01"
     homes = {
-        vault_address(network, key.x_only, who, owner).locking
+        vault_address(network, key.x_only, account_id, owner).locking
         for network in NETWORKS.values()
         for key in (group, other)
-        for who in (account, bytes(32))
+        for account_id in (account, bytes(32))
         for owner in (OWNER_KEY, NO_EXIT_KEY)
     }
     assert len(homes) == len(NETWORKS) * 8
@@ -93,8 +93,8 @@ def test_signatures_verify_only_for_their_own_address_at_every_parity() -> None:
         nonces = [generate_nonces(share, draw) for share in signers]
         package = SigningPackage(message, sorted_commitments([n.commitments for n in nonces]))
         session = SigningSession(outer, package)
-        made = [sign(session, *pair) for pair in zip(signers, nonces, strict=True)]
-        signature = aggregate(session, {share.identifier: share for share in made})
+        partial_signatures = [sign(session, *pair) for pair in zip(signers, nonces, strict=True)]
+        signature = aggregate(session, {share.identifier: share for share in partial_signatures})
         assert isinstance(signature, Signature)
         assert PublicKeyXOnly(derived.output[1:]).verify(signature.bip340(), message)
         other = vault_address(BITCOIN, group.x_only, draw(32), OWNER_KEY)

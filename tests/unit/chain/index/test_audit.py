@@ -85,10 +85,10 @@ async def test_a_fabricated_event_is_detected() -> None:
 async def test_the_audit_cycles_through_the_whole_index() -> None:
     accounts = [n.to_bytes(32, "big") for n in range(MAX_SLOTS + 20)]
     logs = [
-        IndexedLog(VAULT, (BALANCE_TOPIC, each, word(TOKEN)), encode(["uint256"], [7]))
-        for each in accounts
+        IndexedLog(VAULT, (BALANCE_TOPIC, account, word(TOKEN)), encode(["uint256"], [7]))
+        for account in accounts
     ]
-    state = {(VAULT, vyper_slot(audit.VAULT_BALANCES, each, TOKEN)): 7 for each in accounts}
+    state = {(VAULT, vyper_slot(audit.VAULT_BALANCES, account, TOKEN)): 7 for account in accounts}
     state[VAULT, vyper_slot(audit.VAULT_BALANCES, accounts[-1], TOKEN)] = 6
     chain, table = chain_with(state), EMPTY_TABLE.apply(logs)
     auditor, head = Auditor(SPEC, chain), await chain.head()

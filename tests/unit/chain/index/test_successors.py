@@ -25,7 +25,9 @@ SPEC = ChainSpec(CHAIN, (("Vault", OLD),), folds=True)
 USED = type_hash("LeafUsed(bytes32)")
 
 
-def held(block: int, position: int, vault: bytes, account: bytes, amount: int) -> tuple[int, Log]:
+def balance_log(
+    block: int, position: int, vault: bytes, account: bytes, amount: int
+) -> tuple[int, Log]:
     topics = (BALANCE_TOPIC, account, TOKEN.rjust(32, b"\0"))
     at = BlockRef(CHAIN, BlockNumber(block), bytes(32))
     return block, Log(at, position, bytes(32), vault, topics, amount.to_bytes(32, "big"))
@@ -37,19 +39,19 @@ def logged(block: int, position: int, vault: bytes, topic: bytes, word: bytes) -
 
 
 HISTORY = [
-    held(2, 0, OLD, ALICE, 50),
-    held(3, 0, NEXT, BOB, 7),  # before the handover
+    balance_log(2, 0, OLD, ALICE, 50),
+    balance_log(3, 0, NEXT, BOB, 7),  # before the handover
     logged(3, 1, NEXT, USED, b"\x05"),
-    held(4, 0, OLD, BOB, 30),
+    balance_log(4, 0, OLD, BOB, 30),
     logged(6, 0, OLD, SUCCEEDED_TOPIC, NEXT),
-    held(6, 1, OLD, ALICE, 0),
-    held(6, 2, NEXT, ALICE, 50),
+    balance_log(6, 1, OLD, ALICE, 0),
+    balance_log(6, 2, NEXT, ALICE, 50),
     logged(7, 0, NEXT, USED, b"\x06"),
-    held(8, 0, OLD, BOB, 0),
-    held(8, 1, NEXT, BOB, 37),
+    balance_log(8, 0, OLD, BOB, 0),
+    balance_log(8, 1, NEXT, BOB, 37),
     logged(9, 0, NEXT, SUCCEEDED_TOPIC, LAST),
-    held(9, 1, NEXT, BOB, 0),
-    held(9, 2, LAST, BOB, 37),
+    balance_log(9, 1, NEXT, BOB, 0),
+    balance_log(9, 2, LAST, BOB, 37),
 ]
 
 

@@ -327,17 +327,17 @@ async def test_a_sampled_chain_gives_the_same_index_with_few_headers(
 
 
 async def test_an_endpoint_without_old_state_is_audited_once_a_minute(autojump_clock, monkeypatch):
-    asked = []
+    audit_times = []
 
     async def check(*_):
-        asked.append(trio.current_time())
-        raise RemoteFault("endpoint", Reason.RPC_ERROR, f"pruned at attempt {len(asked)}")
+        audit_times.append(trio.current_time())
+        raise RemoteFault("endpoint", Reason.RPC_ERROR, f"pruned at attempt {len(audit_times)}")
 
     monkeypatch.setattr("keeper.chain.index.audit.Auditor.check", check)
     watcher = Watcher(SPEC, Chain())
     with capture_logs() as logged, trio.move_on_after(200):
         await watcher.run()
-    assert asked == [10, 70, 130, 190]
+    assert audit_times == [10, 70, 130, 190]
     assert "attempt 4" in watcher.unproven
     assert [line["event"] for line in logged].count("index_unproven") == 1
 

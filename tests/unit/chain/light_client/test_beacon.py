@@ -220,7 +220,7 @@ def test_headers_and_committees_with_invalid_branches_are_refused(env: BeaconEnv
         replace(update, finality_branch=(bytes(32),) * 7),
         replace(update, finalized=EMPTY_HEADER),
     ]
-    assert {client.process(each, env.now).reason for each in wrong} == {Reason.BAD_PROOF}
+    assert {client.process(altered, env.now).reason for altered in wrong} == {Reason.BAD_PROOF}
     late = replace(update, signature_slot=update.attested.beacon.slot)
     assert client.process(late, env.now).reason is Reason.MALFORMED
 

@@ -22,12 +22,12 @@ class Venue:
 
     async def calls(self, calls: Any, at: Any) -> tuple[Simulation, ...]:
         terms = b"".join(n.to_bytes(32, "big") for n in FIRST_TERMS)
-        found = {ETH: terms, BTC: b"\1" * 31}
-        return tuple([Simulation(True, found[call.data[-32:]], 0, "") for call in calls])
+        replies = {ETH: terms, BTC: b"\1" * 31}
+        return tuple([Simulation(True, replies[call.data[-32:]], 0, "") for call in calls])
 
 
 async def test_the_bonus_of_a_venue_of_the_first_release_is_read() -> None:
     chain: Any = Venue()
-    found = await read_bonuses(FIRST_NETWORK, chain, [ETH, BTC])
-    assert found == {(B, address(B, "Perps"), ETH): BONUS_PPM}
+    bonuses = await read_bonuses(FIRST_NETWORK, chain, [ETH, BTC])
+    assert bonuses == {(B, address(B, "Perps"), ETH): BONUS_PPM}
     assert await read_bonuses(NETWORK, chain, [ETH]) == {}, "the award names it there"
