@@ -29,15 +29,15 @@ def balance(env: ContractEnv, who: str, token: str = "DevToken") -> int:
     return int(env.call("Vault", "balance_of", account, env.at[token]).value)
 
 
-def held(env: ContractEnv, who: bytes, token: str = "DevToken") -> int:
+def token_balance(env: ContractEnv, who: bytes, token: str = "DevToken") -> int:
     return int(env.call(token, "balanceOf", who).value)
 
 
 def request(env: ContractEnv, who: str, amount: int, to: str = "payee") -> dict[str, Any]:
     """Request a withdrawal; return the Release fields that would serve it."""
     token, payee = env.at["DevToken"], env.actor(to)
-    asked = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
-    (event,) = env.events(asked, "Vault", "WithdrawRequested")
+    receipt = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
+    (event,) = env.events(receipt, "Vault", "WithdrawRequested")
     account = account_id(env.actor(who))
     return {
         "account": account,
@@ -97,7 +97,7 @@ def test_a_release_pays_what_was_requested_once(env: ContractEnv) -> None:
     fields = request(env, "alice", 200)
     served = release(env, fields)
     assert balance(env, "alice") == 300
-    assert held(env, env.actor("payee")) == 200
+    assert token_balance(env, env.actor("payee")) == 200
     assert env.events(served, "Vault", "WithdrawRequested")[0]["amount"] == 0
     with env.reverts("vault: no such request"):
         release(env, fields)
@@ -190,7 +190,7 @@ def test_a_big_release_waits_and_can_be_stopped(env: ContractEnv) -> None:
     (event,) = env.events(queued, "Vault", "Queued")
     leaf = event["leaf"]
     assert balance(env, "alice") == BIG - 1
-    assert held(env, env.actor("payee")) == 0
+    assert token_balance(env, env.actor("payee")) == 0
     with env.reverts("vault: still waiting"):
         env.call("Vault", "finish", leaf)
     wrong = env.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
@@ -212,7 +212,7 @@ def test_a_big_release_is_paid_after_its_delay(env: ContractEnv) -> None:
     leaf = env.events(queued, "Vault", "Queued")[0]["leaf"]
     env.ripen(leaf)
     env.call("Vault", "finish", leaf)
-    assert held(env, env.actor("payee")) == BIG + 1
+    assert token_balance(env, env.actor("payee")) == BIG + 1
     with env.reverts("vault: nothing queued"):
         env.call("Vault", "finish", leaf)
 
@@ -260,7 +260,7 @@ def test_an_idle_account_leaves_without_any_keeper(env: ContractEnv) -> None:
         exit_(env, "alice")
     env.mine(1)
     exit_(env, "alice")
-    assert held(env, env.actor("payee")) == 500
+    assert token_balance(env, env.actor("payee")) == 500
     with env.reverts("vault: nothing to take"):
         exit_(env, "alice")
 
@@ -404,6 +404,6 @@ def test_a_reentrant_token_cannot_reenter(env: ContractEnv, function: str) -> No
 
 
 def test_an_account_can_be_registered_without_a_deposit(env: ContractEnv) -> None:
-    made = env.call("Vault", "register", 2, sender="alice")
-    (event,) = env.events(made, "Vault", "AccountOwner")
+    receipt = env.call("Vault", "register", 2, sender="alice")
+    (event,) = env.events(receipt, "Vault", "AccountOwner")
     assert event["account"] == account_id(env.actor("alice"), 2)

@@ -61,15 +61,15 @@ def limit_lane(env: ContractEnv, capacity: int = CAPACITY) -> None:
 
 
 def limit_outflow(env: ContractEnv, begin: int = BEGIN) -> None:
-    held = env.call("DevToken", "balanceOf", env.at["Vault"]).value
-    govern(env, "set_outflow", scope(env), WINDOW, RETAINED, begin, held)
+    vault_balance = env.call("DevToken", "balanceOf", env.at["Vault"]).value
+    govern(env, "set_outflow", scope(env), WINDOW, RETAINED, begin, vault_balance)
 
 
 def available(env: ContractEnv) -> int:
     return int(env.call("Breaker", "available", scope(env), False).value)
 
 
-def counted(env: ContractEnv) -> int:
+def recorded_balance(env: ContractEnv) -> int:
     """Return the balance that the breaker has recorded."""
     (state,) = env.call("Breaker", "outflows", scope(env)).values
     return int(state[5])
@@ -83,8 +83,8 @@ def balance(env: ContractEnv, who: str) -> int:
 def request(env: ContractEnv, who: str, amount: int) -> dict[str, Any]:
     """Request a withdrawal; return the Release fields that would serve it."""
     token, payee = env.at["DevToken"], env.actor("payee")
-    asked = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
-    (event,) = env.events(asked, "Vault", "WithdrawRequested")
+    receipt = env.call("Vault", "request_withdraw", 0, token, amount, payee, sender=who)
+    (event,) = env.events(receipt, "Vault", "WithdrawRequested")
     return {
         "account": account_id(env.actor(who)),
         "token": token,
@@ -101,11 +101,11 @@ def release(env: ContractEnv, fields: dict[str, Any]) -> Receipt:
     return env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
-def take_out(env: ContractEnv, amount: int, who: str = "trader") -> None:
+def withdraw(env: ContractEnv, amount: int, who: str = "trader") -> None:
     release(env, request(env, who, amount))
 
 
-def leave(env: ContractEnv, who: str) -> None:
+def exit_vault(env: ContractEnv, who: str) -> None:
     env.call("Vault", "start_exit", 0, sender=who)
     env.mine(200)
     env.call("Vault", "exit", 0, env.at["DevToken"], env.actor("payee"), sender=who)
@@ -115,15 +115,15 @@ def test_without_limits_everything_passes_in_one_call(guarded: ContractEnv) -> N
     served = release(guarded, request(guarded, "trader", 90_000 * USD))
     calls = [to for to, _ in served.inner]
     assert calls.count(guarded.at["Breaker"]) == 1
-    assert counted(guarded) == 0
+    assert recorded_balance(guarded) == 0
     fund(guarded, "trader", 5)
-    assert counted(guarded) == 0
-    leave(guarded, "trader")
+    assert recorded_balance(guarded) == 0
+    exit_vault(guarded, "trader")
 
 
 def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: ContractEnv) -> None:
     limit_lane(guarded)
-    take_out(guarded, CAPACITY)
+    withdraw(guarded, CAPACITY)
     before = available(guarded)
     fields = request(guarded, "trader", 1_000 * USD)
     assert before == 0
@@ -138,7 +138,7 @@ def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: Contract
     assert available(guarded) == 0
     fund(guarded, "trader", CAPACITY)
     with guarded.reverts("breaker: above the lane's capacity"):
-        take_out(guarded, CAPACITY + 1)
+        withdraw(guarded, CAPACITY + 1)
 
 
 def test_a_guard_and_only_a_guard_is_limited(guarded: ContractEnv) -> None:
@@ -150,37 +150,37 @@ def test_a_guard_and_only_a_guard_is_limited(guarded: ContractEnv) -> None:
     loosen(guarded, "guard_change", guarded.at["Vault"], False)
     govern(guarded, "set_guard", guarded.at["Vault"], False)
     release(guarded, fields)
-    assert counted(guarded) == 100_000 * USD
+    assert recorded_balance(guarded) == 100_000 * USD
 
 
 def test_another_tokens_limits_do_not_matter(guarded: ContractEnv) -> None:
     other = guarded.actor("another token").rjust(32, b"\0")
     govern(guarded, "set_lane", other, False, 11 * USD, RATE)
     govern(guarded, "set_outflow", other, WINDOW, 10**6, 0, USD)
-    take_out(guarded, 90_000 * USD)
+    withdraw(guarded, 90_000 * USD)
 
 
 def test_the_net_outflow_limit_rejects_a_release_that_leaves_too_little(
     guarded: ContractEnv,
 ) -> None:
     limit_outflow(guarded)
-    take_out(guarded, 20_000 * USD)
+    withdraw(guarded, 20_000 * USD)
     fields = request(guarded, "trader", 10_000 * USD + 1)
     with guarded.reverts("breaker: too much outflow"):
         release(guarded, fields)
-    take_out(guarded, 10_000 * USD)
-    assert counted(guarded) == 70_000 * USD
+    withdraw(guarded, 10_000 * USD)
+    assert recorded_balance(guarded) == 70_000 * USD
     with guarded.reverts("breaker: too much outflow"):
-        take_out(guarded, 1)
+        withdraw(guarded, 1)
     fund(guarded, "another", 6)
-    take_out(guarded, 6)
+    withdraw(guarded, 6)
     guarded.mine(1, WINDOW)
-    take_out(guarded, 21_000 * USD)
+    withdraw(guarded, 21_000 * USD)
 
 
 def test_a_window_that_starts_below_the_threshold_has_no_limit(guarded: ContractEnv) -> None:
     limit_outflow(guarded, begin=100_000 * USD + 1)
-    take_out(guarded, 90_000 * USD)
+    withdraw(guarded, 90_000 * USD)
 
 
 def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(
@@ -195,7 +195,7 @@ def test_a_trip_by_another_guard_blocks_all_releases_until_the_window_ends(
     with guarded.reverts("breaker: outflow tripped"):
         release(guarded, fields)
     fund(guarded, "another", 5)
-    leave(guarded, "another")
+    exit_vault(guarded, "another")
     guarded.mine(1, WINDOW)
     release(guarded, fields)
 
@@ -207,27 +207,27 @@ def test_neither_a_deposit_nor_an_exit_is_refused_and_both_are_counted(
     limit_outflow(guarded)
     govern(guarded, "pause", bytes(32))
     fund(guarded, "idle", 60_000 * USD)
-    assert counted(guarded) == 160_000 * USD
-    leave(guarded, "idle")
-    leave(guarded, "trader")
-    assert counted(guarded) == 0
+    assert recorded_balance(guarded) == 160_000 * USD
+    exit_vault(guarded, "idle")
+    exit_vault(guarded, "trader")
+    assert recorded_balance(guarded) == 0
     assert available(guarded) == 11 * USD
     fund(guarded, "trader", 7)
-    assert counted(guarded) == 7
+    assert recorded_balance(guarded) == 7
 
 
 def test_an_account_larger_than_the_recorded_balance_can_still_exit(guarded: ContractEnv) -> None:
     govern(guarded, "set_outflow", scope(guarded), WINDOW, RETAINED, 0, 5)
     with guarded.reverts("breaker: too much outflow"):
-        take_out(guarded, 6)
-    leave(guarded, "trader")
-    assert counted(guarded) == 0
+        withdraw(guarded, 6)
+    exit_vault(guarded, "trader")
+    assert recorded_balance(guarded) == 0
 
 
 def test_a_deposit_that_overflows_the_counter_is_still_credited(guarded: ContractEnv) -> None:
     limit_outflow(guarded)
     fund(guarded, "trader", 2**200)
-    assert counted(guarded) == 2**128 - 1
+    assert recorded_balance(guarded) == 2**128 - 1
     assert balance(guarded, "trader") == 2**200 + 100_000 * USD
 
 
@@ -238,9 +238,9 @@ def test_a_big_release_is_limited_when_it_is_finished(guarded: ContractEnv) -> N
     amount = BIG + 1
     served = release(guarded, request(guarded, "trader", amount))
     (leaf,) = (row["leaf"] for row in guarded.events(served, "Vault", "Queued"))
-    assert (available(guarded), counted(guarded)) == (2 * BIG, 500_000 * USD)
+    assert (available(guarded), recorded_balance(guarded)) == (2 * BIG, 500_000 * USD)
     guarded.ripen(leaf)
-    take_out(guarded, BIG)
+    withdraw(guarded, BIG)
     with guarded.reverts("breaker: lane is empty"):
         guarded.call("Vault", "finish", leaf)
     guarded.mine(1, 1)
@@ -248,7 +248,7 @@ def test_a_big_release_is_limited_when_it_is_finished(guarded: ContractEnv) -> N
         guarded.call("Vault", "finish", leaf)
     fund(guarded, "another", 60_000 * USD)
     guarded.call("Vault", "finish", leaf)
-    assert counted(guarded) == 560_000 * USD - BIG - amount
+    assert recorded_balance(guarded) == 560_000 * USD - BIG - amount
 
 
 def test_a_big_release_that_could_never_be_finished_is_not_queued(guarded: ContractEnv) -> None:
@@ -267,7 +267,7 @@ def test_a_vault_without_a_breaker_has_no_limits(env: ContractEnv) -> None:
     govern(env, "set_guard", env.at["Vault"], True)
     limit_lane(env, 11 * USD)
     fund(env, "trader", 100 * USD)
-    take_out(env, 100 * USD)
+    withdraw(env, 100 * USD)
 
 
 def test_a_deposit_that_the_breaker_fails_to_count_reverts(env: ContractEnv) -> None:
@@ -283,7 +283,7 @@ def test_only_the_guards_calls_count(guarded: ContractEnv) -> None:
     for sender in ("thief", "governor"):
         guarded.call("Breaker", "count", scope(guarded), True, 5, sender=sender)
         guarded.call("Breaker", "let_out", scope(guarded), 5, sender=sender)
-    assert (available(guarded), counted(guarded)) == (CAPACITY, 100_000 * USD)
+    assert (available(guarded), recorded_balance(guarded)) == (CAPACITY, 100_000 * USD)
 
 
 def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
@@ -295,14 +295,14 @@ def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
     )
     limit_lane(guarded)
     limit_outflow(guarded)
-    holding, draw = 100_000 * USD, random.Random(11)
+    holding, rng = 100_000 * USD, random.Random(11)
     bucket = TokenBucket(CAPACITY, RATE, CAPACITY, guarded.now)
     flow = NetOutflow(scope(guarded), guarded.now, holding, holding)
-    seen: dict[str, int] = {}
+    outcome_counts: dict[str, int] = {}
     for _ in range(60):
-        guarded.mine(1, draw.randrange(90))
-        amount = draw.randrange(1, 25_000) * USD
-        if draw.random() < 0.3:
+        guarded.mine(1, rng.randrange(90))
+        amount = rng.randrange(1, 25_000) * USD
+        if rng.random() < 0.3:
             fund(guarded, "trader", amount)
             flow = flow.flow(amount, guarded.now, limits)
             continue
@@ -310,7 +310,7 @@ def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
             continue
         taken, after = bucket.take(amount, guarded.now), flow.flow(-amount, guarded.now, limits)
         outcome = _try(guarded, amount)
-        seen[outcome] = seen.get(outcome, 0) + 1
+        outcome_counts[outcome] = outcome_counts.get(outcome, 0) + 1
         if isinstance(taken, NotTaken):
             assert outcome == "breaker: lane is empty"
         elif _trips(after, limits):
@@ -318,12 +318,12 @@ def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
         else:
             assert outcome == "paid"
             bucket, flow = taken, after
-            assert (available(guarded), counted(guarded)) == (
+            assert (available(guarded), recorded_balance(guarded)) == (
                 bucket.tokens,
                 flow.reading(limits).now,
             )
-    assert len(seen) == 3
-    assert min(seen.values()) > 2
+    assert len(outcome_counts) == 3
+    assert min(outcome_counts.values()) > 2
 
 
 def _trips(flow: NetOutflow, limits: Any) -> bool:
@@ -333,7 +333,7 @@ def _trips(flow: NetOutflow, limits: Any) -> bool:
 
 def _try(env: ContractEnv, amount: int) -> str:
     try:
-        take_out(env, amount)
+        withdraw(env, amount)
     except Reverted as refused:
         return str(refused)
     return "paid"
@@ -352,6 +352,6 @@ def test_moving_to_a_successor_does_not_change_the_outflow_count(
     for seat in range(3):
         guarded.call("Vault", "hand_over", successor, sender=f"operator {seat}")
     guarded.mine(1, HAND_OVER)
-    before = counted(guarded)
+    before = recorded_balance(guarded)
     guarded.call("Vault", "move", account_id(guarded.actor("trader")), guarded.at["DevToken"])
-    assert counted(guarded) == before == 100_000 * USD
+    assert recorded_balance(guarded) == before == 100_000 * USD

@@ -9,9 +9,9 @@ from tests.contracts.test_contracts_vault import (
     BIG,
     balance,
     exit_,
-    held,
     release,
     request,
+    token_balance,
     transfer,
     transfer_fields,
 )
@@ -20,21 +20,21 @@ from tests.support.contracts import ContractEnv, fund
 HOUR = 3_600
 
 
-def taken(env: ContractEnv, amount: int, who: str = "alice") -> bool:
+def paid_immediately(env: ContractEnv, amount: int, who: str = "alice") -> bool:
     """Release an amount with the group key, and return whether it was paid immediately."""
-    before = held(env, env.actor("payee"))
+    before = token_balance(env, env.actor("payee"))
     release(env, request(env, who, amount))
-    return held(env, env.actor("payee")) > before
+    return token_balance(env, env.actor("payee")) > before
 
 
 def test_small_releases_add_up_toward_the_hourly_limit(env: ContractEnv) -> None:
     fund(env, "alice", 10 * BIG)
-    assert [taken(env, BIG // 4) for _ in range(5)] == [True] * 4 + [False]
+    assert [paid_immediately(env, BIG // 4) for _ in range(5)] == [True] * 4 + [False]
     env.mine(1, HOUR // 2)
-    assert taken(env, BIG // 2)
-    assert not taken(env, 1)
+    assert paid_immediately(env, BIG // 2)
+    assert not paid_immediately(env, 1)
     env.mine(1, HOUR)
-    assert taken(env, BIG)
+    assert paid_immediately(env, BIG)
 
 
 def test_small_transfers_add_up_toward_the_hourly_limit(env: ContractEnv) -> None:
@@ -42,16 +42,16 @@ def test_small_transfers_add_up_toward_the_hourly_limit(env: ContractEnv) -> Non
     for nonce in range(1, 6):
         transfer(env, transfer_fields(env, "alice", "thief", BIG // 4, nonce))
     assert balance(env, "thief") == BIG
-    assert taken(env, BIG)  # releases have a separate limit
+    assert paid_immediately(env, BIG)  # releases have a separate limit
 
 
 def test_deposits_restore_the_release_limit(env: ContractEnv) -> None:
     fund(env, "alice", BIG)
     for _ in range(5):  # in and out again, at the price of gas
-        assert taken(env, BIG)
+        assert paid_immediately(env, BIG)
         fund(env, "alice", BIG)
     fund(env, "bob", BIG)
-    assert taken(env, BIG, who="bob")
+    assert paid_immediately(env, BIG, who="bob")
 
 
 def test_an_exit_takes_only_funds_that_were_there_when_it_started(env: ContractEnv) -> None:
@@ -62,7 +62,7 @@ def test_an_exit_takes_only_funds_that_were_there_when_it_started(env: ContractE
     transfer(env, transfer_fields(env, "alice", "thief", BIG, 1))
     fund(env, "thief", 7)
     exit_(env, "thief")
-    assert held(env, env.actor("payee")) == 5
+    assert token_balance(env, env.actor("payee")) == 5
     with env.reverts("vault: nothing to take"):
         exit_(env, "thief")
     assert balance(env, "thief") == BIG + 7
@@ -71,29 +71,29 @@ def test_an_exit_takes_only_funds_that_were_there_when_it_started(env: ContractE
         exit_(env, "thief")
     env.mine(200)
     exit_(env, "thief")
-    assert held(env, env.actor("payee")) == BIG + 12
+    assert token_balance(env, env.actor("payee")) == BIG + 12
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_outflow_in_any_period_is_bounded_by_the_limit_and_its_refill(
     env: ContractEnv, seed: int
 ) -> None:
-    draw = Random(seed)
+    rng = Random(seed)
     fund(env, "alice", 1_000 * BIG)
     env.mine(1, HOUR)
     moves: list[tuple[int, int]] = []  # (time, net outflow)
     for _ in range(60):
-        amount = draw.randint(1, BIG // draw.choice([1, 2, 10]))
-        if draw.random() < 0.2:
+        amount = rng.randint(1, BIG // rng.choice([1, 2, 10]))
+        if rng.random() < 0.2:
             fund(env, "bob", amount)
             moves.append((env.now, -amount))
-        elif taken(env, amount):
+        elif paid_immediately(env, amount):
             moves.append((env.now, amount))
-        env.mine(1, draw.choice([0, 1, 60, 600, HOUR]))
+        env.mine(1, rng.choice([0, 1, 60, 600, HOUR]))
     assert sum(amount > 0 for _, amount in moves) > 10
     for first, (since, _) in enumerate(moves):
         span = moves[first:]
-        came = accumulate(max(0, -amount) for _, amount in span)
-        went = accumulate(max(0, amount) for _, amount in span)
-        for (at, _), into, out in zip(span, came, went, strict=True):
+        inflows = accumulate(max(0, -amount) for _, amount in span)
+        outflows = accumulate(max(0, amount) for _, amount in span)
+        for (at, _), into, out in zip(span, inflows, outflows, strict=True):
             assert out <= BIG + BIG * (at - since) // HOUR + into + len(span)

@@ -27,23 +27,23 @@ HOSTILE = Path(__file__).parent / "hostile"
 DAY = 86_400
 
 
-def queued(env: ContractEnv, receiver: str) -> bytes:
+def queue_release(env: ContractEnv, receiver: str) -> bytes:
     """Let alice ask for a big withdrawal, and keepers grant it; return the leaf that waits."""
     token = env.at["PickyToken"]
     ask = ("Vault", "request_withdraw", 0, token, 1_000, env.actor(receiver))
-    asked = env.call(*ask, sender="alice")
+    request = env.call(*ask, sender="alice")
     fields: dict[str, Any] = {
         "account": account_id(env.actor("alice")),
         "token": token,
         "amount": 1_000,
         "to": env.actor(receiver),
-        "nonce": env.events(asked, "Vault", "WithdrawRequested")[0]["nonce"],
+        "nonce": env.events(request, "Vault", "WithdrawRequested")[0]["nonce"],
         "expiry": env.now + 10,
     }
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), **fields)
     sealed = env.seal(leaf)
-    done = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
-    return bytes(env.events(done, "Vault", "Queued")[0]["leaf"])
+    receipt = env.call("Vault", "release", sealed.seal, sealed.proof(leaf), *fields.values())
+    return bytes(env.events(receipt, "Vault", "Queued")[0]["leaf"])
 
 
 def test_an_owner_takes_back_a_big_release_that_its_token_refuses(env: ContractEnv) -> None:
@@ -53,7 +53,7 @@ def test_an_owner_takes_back_a_big_release_that_its_token_refuses(env: ContractE
     env.call("PickyToken", "mint", env.actor("alice"), 1_000)
     env.call("PickyToken", "approve", env.at["Vault"], 1_000, sender="alice")
     env.call("Vault", "deposit", 0, token, 1_000, sender="alice")
-    leaf = queued(env, "payee")
+    leaf = queue_release(env, "payee")
     env.call("PickyToken", "refuse", env.actor("payee"), 0)  # blacklisted within the delay
     env.ripen(leaf)
     with env.reverts("empty revert"):
@@ -63,7 +63,7 @@ def test_an_owner_takes_back_a_big_release_that_its_token_refuses(env: ContractE
     env.call("Vault", "take_back", 0, leaf, sender="alice")
     with env.reverts("vault: nothing queued"):
         env.call("Vault", "take_back", 0, leaf, sender="alice")
-    leaf = queued(env, "another address")
+    leaf = queue_release(env, "another address")
     env.ripen(leaf)
     env.call("Vault", "finish", leaf)
     assert env.call("PickyToken", "balanceOf", env.actor("another address")).value == 1_000

@@ -147,10 +147,10 @@ class Flow:
 
     def result(self) -> set[str]:
         """Return what became of the legs: {"paid"}, {"back"}, or a split."""
-        held = self.held()
-        found = {"paid"} if held == self.due(COMMIT) else set[str]()
-        found |= {"back"} if held == self.due(ABORT) else set()
-        return found or {f"split: {held}"}
+        balances = self.held()
+        results = {"paid"} if balances == self.due(COMMIT) else set[str]()
+        results |= {"back"} if balances == self.due(ABORT) else set()
+        return results or {f"split: {balances}"}
 
 
 def steps(flow: Flow) -> list[Callable[[], None]]:
@@ -251,8 +251,8 @@ def test_an_unlocked_leg_aborts_the_others(net: Net) -> None:
     assert net.decided == []
     net.mine(LOCK_S)
     net.mine(LAG + 1)
-    made = net.view()
-    assert [(d.chain - FIRST, d.fields[1]) for d in made] == [(0, ABORT), (1, ABORT)]
+    decisions = net.view()
+    assert [(d.chain - FIRST, d.fields[1]) for d in decisions] == [(0, ABORT), (1, ABORT)]
     with pytest.raises(Reverted, match="too late to lock"):
         flow.prepare(2)
     flow.finish()
@@ -269,7 +269,7 @@ def test_the_last_second_to_lock_commits(net: Net) -> None:
     assert flow.result() == {"paid"}
 
 
-def stand_still(net: Net, at: int, seconds: int) -> None:
+def halt_chain(net: Net, at: int, seconds: int) -> None:
     """Let time pass everywhere but on one chain, whose clock stands still."""
     patch = net.envs[at].boa_env.evm.patch
     before = patch.timestamp
@@ -284,14 +284,14 @@ def test_a_halted_chain_is_waited_for_and_no_payer_is_blamed(net: Net) -> None:
     for index in range(2):
         flow.pledge(index)
     flow.prepare(0)
-    stand_still(net, 1, LOCK_S + 100)
+    halt_chain(net, 1, LOCK_S + 100)
     assert net.view() == ()  # leg 1 may still be locked in time
     with net.fork(1):
         flow.prepare(1)
-    stand_still(net, 1, STALL_S)
-    made = net.view()
-    assert {decision.fields[1:] for decision in made} == {(ABORT, 0)}
-    assert [decision.chain - FIRST for decision in made] == [0, 1]
+    halt_chain(net, 1, STALL_S)
+    decisions = net.view()
+    assert {decision.fields[1:] for decision in decisions} == {(ABORT, 0)}
+    assert [decision.chain - FIRST for decision in decisions] == [0, 1]
     flow.prepare(1)  # in time by its own clock, but it is aborted too
     net.settle_down(6)
     assert {d.fields[1] for d in net.decided} == {ABORT}
@@ -302,7 +302,7 @@ def test_a_halted_chain_is_waited_for_and_no_payer_is_blamed(net: Net) -> None:
 def test_only_one_outcome_is_ever_sealed(net: Net) -> None:
     flow = Flow(net, TWO)
     flow.prepare(0)
-    stand_still(net, 1, LOCK_S + STALL_S + 100)
+    halt_chain(net, 1, LOCK_S + STALL_S + 100)
     assert [d.fields[1] for d in net.view()] == [ABORT]
     flow.prepare(1)  # complete now, but too late
     net.settle_down(6)
@@ -336,10 +336,10 @@ def committed(net: Net) -> tuple[Flow, list[Decision]]:
 
 
 def test_a_certificate_is_for_one_flow_one_outcome_and_one_chain(net: Net) -> None:
-    flow, made = committed(net)
+    flow, decisions = committed(net)
     rival = Flow(net, TWO, 1)
     rival.prepare(0)
-    here, there = made
+    here, there = decisions
     for wrong in (
         forged(net, here, ABORT),
         replace(here, fields=(flow.id, COMMIT, 1)),
@@ -458,8 +458,8 @@ def test_a_leg_that_escaped_can_only_abort(net: Net) -> None:
 
 def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> None:
     junk = [Flow(net, TWO, number) for number in range(1, 9)]
-    for one in junk:
-        one.prepare(0)
+    for spam_flow in junk:
+        spam_flow.prepare(0)
     flow = Flow(net, TWO)
     flow.prepare(0)
     flow.prepare(1)
@@ -469,15 +469,15 @@ def test_spam_flows_cannot_block_the_outcome_of_a_complete_flow(net: Net) -> Non
     net.mine(LOCK_S)
     net.settle_down()
     rows = FlowState.decode(net.snapshot.state.rules["flow"]).rows
-    assert sorted(row.flow for row in rows) == sorted(one.id for one in junk)
+    assert sorted(row.flow for row in rows) == sorted(spam_flow.id for spam_flow in junk)
     assert {row.outcome for row in rows} == {ABORT}
 
 
 def test_aborts_never_crowd_out_a_commit(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("keeper.snapshot.settlement.flow.MAX_FLOWS", 4)
     junk = [Flow(net, TWO, number) for number in range(1, 7)]
-    for one in junk:
-        one.prepare(0)
+    for spam_flow in junk:
+        spam_flow.prepare(0)
     net.mine(LOCK_S + 5)
     net.settle_down()
     rows = FlowState.decode(net.snapshot.state.rules["flow"]).rows
@@ -486,14 +486,14 @@ def test_aborts_never_crowd_out_a_commit(net: Net, monkeypatch: pytest.MonkeyPat
     flow.prepare(0)
     flow.prepare(1)
     net.settle_down()
-    made = {d.fields[0]: d.fields[1] for d in net.decided}
-    assert made[flow.id] == COMMIT
+    decisions = {d.fields[0]: d.fields[1] for d in net.decided}
+    assert decisions[flow.id] == COMMIT
     for _ in range(4):  # each submitted outcome frees capacity
         for decision in net.outstanding():
             net.bring(decision)
         net.settle_down()
-    made = {d.fields[0]: d.fields[1] for d in net.decided}
-    assert made == {flow.id: COMMIT} | {one.id: ABORT for one in junk}
+    decisions = {d.fields[0]: d.fields[1] for d in net.decided}
+    assert decisions == {flow.id: COMMIT} | {spam_flow.id: ABORT for spam_flow in junk}
 
 
 def test_a_late_lock_cannot_be_made_by_pledging_late(net: Net) -> None:

@@ -47,13 +47,13 @@ class PlanFiles:
 
     def plan(self, *makers: str, **rates: int) -> None:
         """Write plan.json, and flow.json with another two legs in it."""
-        self.write("offers", [self.offer(one, **rates) for one in makers or ("bob", "carol")])
-        words = ["flow", "plan", str(self.file("offers")), "--out", str(self.file("route"))]
-        words += ["--from", f"{FIRST}:USDC", "--to", f"{FIRST + 1}:USDC", "--account", ACCOUNT]
-        words += ["--payer", self.who("alice"), "--amount", str(WANTED)]
-        self.home.run(*words, "--plan", str(self.file("plan")))
+        self.write("offers", [self.offer(maker, **rates) for maker in makers or ("bob", "carol")])
+        arguments = ["flow", "plan", str(self.file("offers")), "--out", str(self.file("route"))]
+        arguments += ["--from", f"{FIRST}:USDC", "--to", f"{FIRST + 1}:USDC", "--account", ACCOUNT]
+        arguments += ["--payer", self.who("alice"), "--amount", str(WANTED)]
+        self.home.run(*arguments, "--plan", str(self.file("plan")))
         self.home.run("flow", "draft", *map(str, map(self.file, ("route", "legs"))), *self.out())
-        self.write("offers", [self.offer(one) for one in ("bob", "carol")])
+        self.write("offers", [self.offer(maker) for maker in ("bob", "carol")])
 
     def out(self) -> tuple[str, str]:
         return "--out", str(self.file("flow"))
@@ -70,17 +70,17 @@ class PlanFiles:
     def check(self, *more: str) -> tuple[int, Any]:
         """Return the exit status and the JSON output."""
         names = [str(self.file(name)) for name in ("flow", "plan", "offers")]
-        words = ["flow", "check", names[0], "--plan", names[1], "--offers", names[2], *more]
-        words += ["--home", str(self.home.folder)]
-        made = CliRunner().invoke(app, [*words, "--json"])
-        plain = CliRunner().invoke(app, words)
-        assert made.exit_code == plain.exit_code
-        if not isinstance(made.exception, SystemExit | None):
-            raise made.exception
-        value = json.loads(made.stdout)
-        assert value["sound"] is (made.exit_code == 0)
+        arguments = ["flow", "check", names[0], "--plan", names[1], "--offers", names[2], *more]
+        arguments += ["--home", str(self.home.folder)]
+        result = CliRunner().invoke(app, [*arguments, "--json"])
+        plain = CliRunner().invoke(app, arguments)
+        assert result.exit_code == plain.exit_code
+        if not isinstance(result.exception, SystemExit | None):
+            raise result.exception
+        value = json.loads(result.stdout)
+        assert value["sound"] is (result.exit_code == 0)
         assert ("wrong" in plain.stdout) is bool(value["faults"])
-        return made.exit_code, value
+        return result.exit_code, value
 
     def fault(self, *more: str) -> str:
         try:
@@ -93,7 +93,7 @@ class PlanFiles:
 
 @pytest.fixture
 def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
-    made = PlanFiles(home)
+    plan_files = PlanFiles(home)
     here, there = home.net.envs
     here.call("DevToken", "mint", here.actor("alice"), 2 * WANTED)
     there.call("DevToken", "mint", there.actor("bob"), FUNDS - START_BALANCE)
@@ -102,27 +102,30 @@ def files(home: Home, monkeypatch: pytest.MonkeyPatch) -> PlanFiles:
 
     def state(folder: Path) -> Any:
         """Return the certified state, with agreed prices and a vault on every chain."""
-        found = certified_state.load_state(folder)
+        certified = certified_state.load_state(folder)
         more = (("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))
         chains = tuple(
             replace(chain, contracts=tuple(sorted((*chain.contracts, *more))))
-            for chain in found.spec.chains
+            for chain in certified.spec.chains
         )
         prices = {symbol("USDC"): AgreedPrice(symbol("USDC"), 10**8, False)}
-        spec, agreed = replace(found.spec, chains=chains), replace(found.agreed, prices=prices)
-        return replace(found, spec=spec, agreed=agreed)
+        spec, agreed = (
+            replace(certified.spec, chains=chains),
+            replace(certified.agreed, prices=prices),
+        )
+        return replace(certified, spec=spec, agreed=agreed)
 
     def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
         if name == "Breaker":
-            stopped = made.stopped and args[0] == here.actor("bob").ljust(32, b"\0")
+            stopped = plan_files.stopped and args[0] == here.actor("bob").ljust(32, b"\0")
             return (2 if stopped else 0,)
         return home.net.envs[chain - FIRST].call(name, function, *args).values
 
     for module in (cli_plan, flow_check):
         monkeypatch.setattr(module, "load_state", state)
     monkeypatch.setattr(cli_plan, "call_view", ask)
-    made.plan()
-    return made
+    plan_files.plan()
+    return plan_files
 
 
 def test_a_valid_plan_passes_and_extra_legs_are_listed(files: PlanFiles) -> None:

@@ -92,17 +92,17 @@ class Home:
         """Write flow.json from legs.json, with a deposit in every leg; return its path."""
         legs, out = self.folder / "legs.json", str(self.folder / "flow.json")
         legs.write_text(json.dumps([row | {"deposit": deposit} for row in rows(self.net)]))
-        made = self.run("flow", "draft", str(legs), "--out", out)
-        assert made["flow"] == hexed(self.flow.id)
+        drafted = self.run("flow", "draft", str(legs), "--out", out)
+        assert drafted["flow"] == hexed(self.flow.id)
         return out
 
     def play(self, payer: str) -> None:
         """Execute the recorded transactions as an actor."""
         for chain, secret, sends in self.sent:
             assert secret == ContractEnv.key(payer)
-            for one in sends:
-                assert one.to is not None
-                self.net.do(Call(ChainId(chain), one.to, one.data), payer)
+            for call in sends:
+                assert call.to is not None
+                self.net.do(Call(ChainId(chain), call.to, call.data), payer)
         self.sent.clear()
 
     def view(self) -> None:
@@ -124,22 +124,22 @@ def home(
     deployed: list[ContractEnv], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Home]:
     with rolled_back(deployed):
-        made = Home(tmp_path, Net(deployed))
+        test_home = Home(tmp_path, Net(deployed))
 
         async def tables(*_: object) -> dict[int, object]:
-            blocks = zip(made.net.spec.chains, made.net.blocks, strict=True)
-            return {chain.id: held[-1 - LAG].table for chain, held in blocks}
+            blocks = zip(test_home.net.spec.chains, test_home.net.blocks, strict=True)
+            return {chain.id: history[-1 - LAG].table for chain, history in blocks}
 
         def send(_: object, chain: int, secret: bytes, sends: list[BatchCall]) -> list[str]:
-            made.sent.append((chain, secret, sends))
+            test_home.sent.append((chain, secret, sends))
             return ["0x01"] * len(sends)
 
         def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
-            assert to == made.net.envs[chain - FIRST].at[name]
-            return made.net.envs[chain - FIRST].call(name, function, *args).values
+            assert to == test_home.net.envs[chain - FIRST].at[name]
+            return test_home.net.envs[chain - FIRST].call(name, function, *args).values
 
         def client_call(client, chain, to, data):
-            boa_env = made.net.envs[chain - FIRST].boa_env
+            boa_env = test_home.net.envs[chain - FIRST].boa_env
             with boa_env.anchor():
                 ran = boa_env.execute_code(
                     to_address=hexed(to), sender=hexed(client.owner), data=data
@@ -148,24 +148,24 @@ def home(
             return ran.output
 
         def client_send(client, chain, calls, _):
-            assert client.owner == made.net.envs[0].actor("alice")
+            assert client.owner == test_home.net.envs[0].actor("alice")
             return MinedTransaction(send(None, chain, ContractEnv.key("alice"), calls)[-1], 0, ())
 
         monkeypatch.setattr(Connection, "call", client_call)
         monkeypatch.setattr(Connection, "send", client_send)
         monkeypatch.setattr(certified_state, "_rebuild_tables", tables)
-        monkeypatch.setattr("keeper.settings.config.load", lambda _: made)
+        monkeypatch.setattr("keeper.settings.config.load", lambda _: test_home)
         for module in (cli_flow, cli_intent, cli_signed, cli_bring, cli_house):
             monkeypatch.setattr(module, "send", send)
         for module in (cli_flow, cli_intent, cli_signed):
             monkeypatch.setattr(module, "call_view", ask)
-            monkeypatch.setattr(module, "head_time", lambda *_: made.net.envs[0].now)
+            monkeypatch.setattr(module, "head_time", lambda *_: test_home.net.envs[0].now)
         for module in (cli_plan, cli_reduce):
             monkeypatch.setattr(module, "call_view", ask)
         monkeypatch.setattr(
             cli_plan, "recent_deliveries", lambda *_: {}
         )  # test_flow_seen.py reads logs
-        yield made
+        yield test_home
 
 
 def prepare(home: Home) -> None:
@@ -236,17 +236,17 @@ def test_open_rejects_a_key_that_is_no_payer_and_bad_files(home: Home) -> None:
     outsider = home.folder / "outsider.key"
     outsider.write_text("11" * 32)
     bad = home.folder / "bad.json"
-    made = json.loads(Path(flow).read_text())
+    drafted = json.loads(Path(flow).read_text())
     first = rows(home.net)[0]
     for arguments, text in (
         (("flow", "open", flow, "--key", str(outsider)), ""),
         (("flow", "open", flow, "--key", str(bad)), ""),
         (("flow", "open", str(bad)), "{"),
         (("flow", "open", str(bad)), "[]"),
-        (("flow", "open", str(bad)), json.dumps(made | {"number": -1})),
-        (("flow", "open", str(bad)), json.dumps(made | {"epoch": 1 << 32})),
-        (("flow", "open", str(bad)), json.dumps(made | {"lock_by": "soon"})),
-        (("flow", "open", str(bad)), json.dumps(made | {"arm_by": made["lock_by"] - 60})),
+        (("flow", "open", str(bad)), json.dumps(drafted | {"number": -1})),
+        (("flow", "open", str(bad)), json.dumps(drafted | {"epoch": 1 << 32})),
+        (("flow", "open", str(bad)), json.dumps(drafted | {"lock_by": "soon"})),
+        (("flow", "open", str(bad)), json.dumps(drafted | {"arm_by": drafted["lock_by"] - 60})),
         (("flow", "draft", str(bad), "--out", out), "[]"),
         (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"amount": 1.5}])),
         (("flow", "draft", str(bad), "--out", out), json.dumps([first | {"deposit": -1}])),
@@ -308,7 +308,8 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
         {"fee_ppm": 9_000, "p50_ms": 1, "p95_ms": 2},
     )
     rows = [
-        {"maker": hexed(one), **ends, **rate} for one, rate in zip((near, far), rates, strict=True)
+        {"maker": hexed(maker), **ends, **rate}
+        for maker, rate in zip((near, far), rates, strict=True)
     ]
     offers, out = home.folder / "offers.json", home.folder / "planned.json"
     offers.write_text(json.dumps(rows))
@@ -327,18 +328,20 @@ def test_a_plan_uses_the_best_available_lane(home: Home, monkeypatch: pytest.Mon
 
     def state(folder: Path) -> Any:
         """Return the certified state, with agreed prices and a vault on every chain."""
-        made = certified_state.load_state(folder)
+        certified = certified_state.load_state(folder)
         prices = {symbol("USDC"): AgreedPrice(symbol("USDC"), 10**8, False)}
         contracts = [
             tuple(sorted((*chain.contracts, ("Vault", b"\x0b" * 20), ("Breaker", b"\x0c" * 20))))
-            for chain in made.spec.chains
+            for chain in certified.spec.chains
         ]
         chains = tuple(
-            replace(chain, contracts=some)
-            for chain, some in zip(made.spec.chains, contracts, strict=True)
+            replace(chain, contracts=chain_contracts)
+            for chain, chain_contracts in zip(certified.spec.chains, contracts, strict=True)
         )
         return replace(
-            made, spec=replace(made.spec, chains=chains), agreed=replace(made.agreed, prices=prices)
+            certified,
+            spec=replace(certified.spec, chains=chains),
+            agreed=replace(certified.agreed, prices=prices),
         )
 
     def ask(_: object, chain: int, to: bytes, name: str, function: str, *args: object) -> Any:
@@ -416,9 +419,15 @@ def test_a_liquidity_provider_lends_leaves_and_sees_its_shares(home: Home) -> No
         del home.sent[1:]
         home.play("alice")
     home.view()
-    found = sorted(pool_requests(net.spec.chains[0], net.tables[0]), key=lambda one: one.place)
-    assert [(one.lend, one.part) for one in found] == [(1_250_500_000, 0), (0, 125_000), (0, 10**6)]
-    assert {one.account for one in found} == {account_id(net.envs[0].actor("alice"))}
+    requests = sorted(
+        pool_requests(net.spec.chains[0], net.tables[0]), key=lambda request: request.place
+    )
+    assert [(request.lend, request.part) for request in requests] == [
+        (1_250_500_000, 0),
+        (0, 125_000),
+        (0, 10**6),
+    ]
+    assert {request.account for request in requests} == {account_id(net.envs[0].actor("alice"))}
     shown = home.run("house", "show", hexed(net.envs[0].actor("alice")))
     assert [(row["chain"], row["lenders"], row["yours_uusd"]) for row in shown] == [
         (FIRST, 0, 0),
@@ -470,11 +479,11 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
     home.view()
     assert "not an address" in refused("--owner", "0x11")
     assert "has 0 positions" in refused("--market", "BTC-USD")
-    made = home.run(*arguments, "--health", "3000000")
-    assert made["health_ppm_before"] < 3_000_000 <= made["health_ppm_after"]
-    assert [row["chain"] for row in made["legs"]] == [FIRST, FIRST + 1]
-    assert [row["market"] for row in made["legs"]] == ["ETH-USD", "ETH-USD"]
-    closes = [row["amount"] for row in made["legs"]]
+    reduction = home.run(*arguments, "--health", "3000000")
+    assert reduction["health_ppm_before"] < 3_000_000 <= reduction["health_ppm_after"]
+    assert [row["chain"] for row in reduction["legs"]] == [FIRST, FIRST + 1]
+    assert [row["market"] for row in reduction["legs"]] == ["ETH-USD", "ETH-USD"]
+    closes = [row["amount"] for row in reduction["legs"]]
     assert abs(closes[0] * 4 - closes[1] * 10) < 10  # the same share of what is open
     both = home.run("flow", "draft", str(legs), str(home.folder / "legs.json"), "--out", out)
     assert [leg["amount"] for leg in both["legs"]] == [*closes, 100, 70]  # and payments with it
@@ -516,7 +525,7 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
     }
     path, key = home.folder / "order.json", str(home.folder / "alice.key")
     path.write_text(json.dumps(row))
-    made = home.run("intent", "open", str(path), "--key", key, "--dry")
+    dry_run = home.run("intent", "open", str(path), "--key", key, "--dry")
     assert home.sent == []
     home.run("intent", "open", str(path), "--key", key)
     (_, _, (_, call)) = home.sent[0]
@@ -524,20 +533,20 @@ def test_an_intent_is_opened_and_followed(home: Home) -> None:
         to_address=hexed(call.to or b""), sender=hexed(here.actor("alice")), data=call.data
     )
     assert not receipt.is_error
-    wanted = OrderTerms(
+    terms = OrderTerms(
         here.at["DevToken"],
         *(100, word(there.at["DevToken"]), 90, word(there.actor("carol")), bytes(32)),
         *(there.chain, word(there.at["Intents"])),
     )
-    assert made["origin_data"] == hexed(wanted.origin_data(made["fill_deadline"]))
+    assert dry_run["origin_data"] == hexed(terms.origin_data(dry_run["fill_deadline"]))
     # opened again through the net, so that it sees the logs
-    asked = OnchainOrder(here.now + 60, wanted.encode())
-    struct = (asked.fill_deadline, asked.order_data_type, asked.order_data)
+    onchain_order = OnchainOrder(here.now + 60, terms.encode())
+    struct = (onchain_order.fill_deadline, onchain_order.order_data_type, onchain_order.order_data)
     home.net.send(0, "Intents", "open", struct, sender="alice")
     home.view()
     (shown,) = home.run("intent", "status")
     assert shown["state"] == "open"
-    data = wanted.origin_data(asked.fill_deadline)
+    data = terms.origin_data(onchain_order.fill_deadline)
     payee = word(here.actor("bob"))
     order_id = bytes.fromhex(shown["order"][2:])
     home.net.send(1, "Intents", "fill", order_id, data, payee, sender="bob")

@@ -32,9 +32,9 @@ from tests.support.flow_net import ESCAPE, FIRST, LAG, START_BALANCE
 __all__ = ["deployed", "home"]
 
 
-def refused(home: Home, *words: str) -> str:
-    result = CliRunner().invoke(app, [*words, "--home", str(home.folder)])
-    assert isinstance(result.exception, ConfigError), words
+def refused(home: Home, *arguments: str) -> str:
+    result = CliRunner().invoke(app, [*arguments, "--home", str(home.folder)])
+    assert isinstance(result.exception, ConfigError), arguments
     return str(result.exception)
 
 
@@ -76,8 +76,8 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
     home.net.mine(LAG)
     home.view()
     log, decision = StoreLog(Store(home.store_file)), home.net.outstanding()[0]
-    words = ("snapshot", "bring", decision.leaf.hex(), "--key", str(home.folder / "alice.key"))
-    assert "no seal or votes" in refused(home, *words, "--votes")
+    arguments = ("snapshot", "bring", decision.leaf.hex(), "--key", str(home.folder / "alice.key"))
+    assert "no seal or votes" in refused(home, *arguments, "--votes")
 
     _, view, root, *_ = home.net.sealed[decision.leaf][0]
     block = Proposal(EPOCH, view, view - 1, keccak(b"parent"), 7, b"", root, (), (), 0, bytes(64))
@@ -88,8 +88,8 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
     log.write(
         [block, Certificate(EPOCH, Kind.FINALIZE, view, digest_of(block), 2**signers - 1, votes)]
     )
-    assert "no seal or votes" in refused(home, *words)
-    home.run(*words, "--votes")
+    assert "no seal or votes" in refused(home, *arguments)
+    home.run(*arguments, "--votes")
     del home.sent[2:]  # `run` repeats the command without --json
     if signers < 3:
         with pytest.raises(Reverted):
@@ -119,8 +119,8 @@ def test_an_unpayable_leg_does_not_block_the_others(
         return ["0x01"]
 
     monkeypatch.setattr(cli_flow, "send", send)
-    words = ["flow", "pay", hexed(home.flow.id), "--key", str(home.folder / "alice.key")]
-    result = CliRunner().invoke(app, [*words, "--home", str(home.folder), "--json"])
+    arguments = ["flow", "pay", hexed(home.flow.id), "--key", str(home.folder / "alice.key")]
+    result = CliRunner().invoke(app, [*arguments, "--home", str(home.folder), "--json"])
     assert result.exit_code == 1
     (row,) = json.loads(result.stdout)["refused"]
     assert (row["chain"], sent) == (FIRST, [FIRST + 1])
@@ -162,9 +162,9 @@ def order(home: Home, **changes: Any) -> Path:
 def test_anyone_can_open_a_signed_order(home: Home) -> None:
     signed, env = home.folder / "signed.json", home.net.envs[0]
     alice, bob = (str(home.folder / f"{who}.key") for who in ("alice", "bob"))
-    made = home.run("intent", "sign", str(order(home)), "--key", alice, "--out", str(signed))
+    signed_json = home.run("intent", "sign", str(order(home)), "--key", alice, "--out", str(signed))
     assert home.sent == []
-    made = json.loads(signed.read_text())
+    signed_json = json.loads(signed.read_text())
     shown = home.run("intent", "open-for", str(signed), "--key", bob)
     del home.sent[1:]
     home.play("bob")
@@ -176,8 +176,8 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
     with pytest.raises(Reverted, match="nonce used"):
         home.play("bob")
     for change in (
-        {"nonce": made["nonce"] ^ 1},
-        {"fill_deadline": made["fill_deadline"] + 1},
+        {"nonce": signed_json["nonce"] ^ 1},
+        {"fill_deadline": signed_json["fill_deadline"] + 1},
         {"user": hexed(env.actor("bob"))},
         {"signature": "0x" + "11" * 65},
         {"signature": "0x" + "00" * 64 + "1b"},
@@ -185,42 +185,44 @@ def test_anyone_can_open_a_signed_order(home: Home) -> None:
         {"nonce": -1},
         {"nonce": "7"},
     ):
-        signed.write_text(json.dumps(made | change))
+        signed.write_text(json.dumps(signed_json | change))
         assert "signed order" in refused(home, "intent", "open-for", str(signed), "--key", bob)
     for text in ("{", "[]"):
         signed.write_text(text)
         refused(home, "intent", "open-for", str(signed), "--key", bob)
     env.call("DevToken", "approve", env.at["Intents"], 99, sender="alice")
-    signed.write_text(json.dumps(made))
+    signed.write_text(json.dumps(signed_json))
     error = refused(home, "intent", "open-for", str(signed), "--key", bob)
     assert "allowance is 99, but the order's input is 100" in error
-    elsewhere, signature = gasless.parse_signed_order(made, "signed.json")
-    assert gasless.signed_order_to_json(elsewhere, signature) == made
+    elsewhere, signature = gasless.parse_signed_order(signed_json, "signed.json")
+    assert gasless.signed_order_to_json(elsewhere, signature) == signed_json
 
 
 def test_an_order_whose_opening_is_under_way_is_not_opened_a_second_time(
     home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cli_intent, "would_resume", lambda *_: True)
-    words = ["intent", "open", str(order(home)), "--key", str(home.folder / "alice.key")]
-    shown = home.run(*words)
+    arguments = ["intent", "open", str(order(home)), "--key", str(home.folder / "alice.key")]
+    shown = home.run(*arguments)
     _, secret, sends = home.sent[0]
     offer = FeeOffer(Wei(1), Wei(1))
     notes = pending_transactions_of(config.load(home.folder))
-    for one in sends:
-        call = UnsignedTransaction(ChainId(FIRST), 0, one.to or b"", one.data, 0, 1, offer)
-        notes.put(one.data.hex(), Signer(secret).sign(call)[1])
+    for batch_call in sends:
+        call = UnsignedTransaction(
+            ChainId(FIRST), 0, batch_call.to or b"", batch_call.data, 0, 1, offer
+        )
+        notes.put(batch_call.data.hex(), Signer(secret).sign(call)[1])
     del home.sent[1:]
     home.net.envs[0].mine(5)  # a new order would get a different deadline
-    assert home.run(*words)["order"] == shown["order"]
+    assert home.run(*arguments)["order"] == shown["order"]
     assert [sent[2] for sent in home.sent] == [sends] * 3
     del home.sent[1:]
     home.play("alice")
-    assert home.run(*words)["order"] == shown["order"], "open by now, and noted still"
+    assert home.run(*arguments)["order"] == shown["order"], "open by now, and noted still"
     monkeypatch.setattr(cli_intent, "would_resume", lambda *_: False)
-    assert home.run(*words)["order"] != shown["order"], "long open: this is another wish"
+    assert home.run(*arguments)["order"] != shown["order"], "long open: this is another wish"
     notes.drop(sends[1].data.hex())
-    assert home.run(*words)["order"] != shown["order"]
+    assert home.run(*arguments)["order"] != shown["order"]
 
 
 def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
@@ -240,12 +242,12 @@ def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     home.play("alice")
     assert home.net.held(0, "alice") == START_BALANCE
     refused(home, "intent", "escape", "ff", "--key", key)
-    words = ["intent", "collect", hexed(env.actor("alice")), "--chain", str(FIRST)]
-    assert home.run(*words, "--token", "USDC") == {"owed": 0}
-    assert "nothing is owed" in refused(home, *words, "--token", "USDC", "--key", key)
-    refused(home, *words, "--token", "EUR")
+    arguments = ["intent", "collect", hexed(env.actor("alice")), "--chain", str(FIRST)]
+    assert home.run(*arguments, "--token", "USDC") == {"owed": 0}
+    assert "nothing is owed" in refused(home, *arguments, "--token", "USDC", "--key", key)
+    refused(home, *arguments, "--token", "EUR")
     refused(home, "intent", "collect", "0x11", "--chain", str(FIRST), "--token", "USDC")
     monkeypatch.setattr(cli_intent, "call_view", lambda *_: (5,))
-    home.run(*words, "--token", "USDC", "--key", key)
+    home.run(*arguments, "--token", "USDC", "--key", key)
     token = env.at["DevToken"]
     assert home.sent[0][2][0].data == encode_call("Intents", "collect", env.actor("alice"), token)

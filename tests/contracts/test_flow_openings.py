@@ -12,7 +12,14 @@ from keeper.contracts.records.escrow import SIDE_BITS, Flow, FlowLeg
 from keeper.contracts.records.perps import reserved_credit
 from keeper.snapshot.clearing.outstanding import active_limits
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
-from tests.contracts.test_flow_reductions import Deal, payment, reduction, refresh, size_of, steps
+from tests.contracts.test_flow_reductions import (
+    Deal,
+    payment,
+    reduction,
+    refresh_prices,
+    size_of,
+    steps,
+)
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -37,17 +44,17 @@ def deployed() -> list[ContractEnv]:
 @pytest.fixture
 def net(deployed: list[ContractEnv]) -> Iterator[Net]:
     with rolled_back(deployed):
-        yield credited(deployed)
+        yield net_with_credit(deployed)
 
 
-def credited(deployed: Sequence[ContractEnv]) -> Net:
+def net_with_credit(deployed: Sequence[ContractEnv]) -> Net:
     """Return a net on which alice has credit at two venues, and no position."""
-    made = Net(deployed)
+    net = Net(deployed)
     for at in range(2):
-        env = made.envs[at]
+        env = net.envs[at]
         give_credit(env, "alice", CREDIT, expiry=env.now + LIFE_S)
-    made.settle_down()
-    return made
+    net.settle_down()
+    return net
 
 
 def opening(net: Net, at: int, size: int, who: str = "alice") -> FlowLeg:
@@ -68,22 +75,22 @@ def result(net: Net) -> str:
     return {done: "done", (0, 0, START_BALANCE): "none"}.get(state, f"split: {state}")
 
 
-def held_back(net: Net, at: int) -> int:
-    found = reserved_credit(net.spec.chains[at], net.tables[at])
-    return found.get(account_id(net.envs[at].actor("alice")), 0)
+def credit_reserved(net: Net, at: int) -> int:
+    reserved = reserved_credit(net.spec.chains[at], net.tables[at])
+    return reserved.get(account_id(net.envs[at].actor("alice")), 0)
 
 
 def test_both_sides_are_opened_together(net: Net) -> None:
     deal = basis(net)
     deal.lock()
-    assert held_back(net, 0) > 500 * USD
+    assert credit_reserved(net, 0) > 500 * USD
     deal.finish()
     assert (result(net), deal.outcomes()) == ("done", {COMMIT})
-    assert held_back(net, 0) == held_back(net, 1) == 0
+    assert credit_reserved(net, 0) == credit_reserved(net, 1) == 0
     assert net.conserved()
 
 
-def seen(net: Net) -> Any:
+def clearing_context(net: Net) -> Any:
     """Return the context that the clearing rules read: the network, its tables and clocks."""
     clocks = {ChainId(env.chain): env.now for env in net.envs}
     live = SimpleNamespace(cached=lambda name, given, make: make())
@@ -91,20 +98,20 @@ def seen(net: Net) -> Any:
     return SimpleNamespace(network=net.spec, tables=tables, clocks=clocks, cut={}, incremental=live)
 
 
-def spoil(net: Net) -> None:
+def double_price(net: Net) -> None:
     """Double the price. With the expired credit, that would cancel an ordinary order."""
     for at in range(2):
         net.send(at, "ETH feed", "set_answer", 4_000 * E8, sender="deployer")
 
 
-@pytest.mark.parametrize("after", [refresh, spoil], ids=["as it was", "dearer"])
+@pytest.mark.parametrize("after", [refresh_prices, double_price], ids=["as it was", "dearer"])
 def test_a_day_long_stall_at_any_step_opens_both_positions_or_none(
     deployed: list[ContractEnv], after: Callable[[Net], None]
 ) -> None:
     outcomes = []
     for stop in range(10):
         with rolled_back(deployed):
-            net = credited(deployed)
+            net = net_with_credit(deployed)
             deal = basis(net)
             for step in steps(deal)[:stop]:
                 step()
@@ -112,7 +119,7 @@ def test_a_day_long_stall_at_any_step_opens_both_positions_or_none(
             after(net)
             deal.finish()
             outcomes.append(result(net))
-            assert held_back(net, 0) == held_back(net, 1) == 0
+            assert credit_reserved(net, 0) == credit_reserved(net, 1) == 0
             assert net.conserved()
     assert outcomes == ["none"] * 3 + ["done"] * 7
 
@@ -121,7 +128,7 @@ def test_plain_orders_with_the_same_pause_between_them_do_split(net: Net) -> Non
     """The control: without reserved credit, the second venue can reject its order."""
     net.trade(0, "alice", OPENS[0])
     net.day()
-    refresh(net)
+    refresh_prices(net)
     with pytest.raises(Reverted, match=r"credit expired|the house is full"):
         net.trade(1, "alice", OPENS[1])
     assert result(net).startswith("split")
@@ -136,10 +143,10 @@ def test_a_reorg_of_one_lock_opens_nothing(net: Net) -> None:
         net.mine(LAG)
         assert net.view() == ()
     net.day()
-    refresh(net)
+    refresh_prices(net)
     deal.finish()
     assert (result(net), deal.outcomes()) == ("none", {ABORT})
-    assert held_back(net, 0) == 0
+    assert credit_reserved(net, 0) == 0
 
 
 def test_a_lock_needs_credit_that_lasts_and_is_free(net: Net) -> None:
@@ -174,20 +181,20 @@ def test_the_agreed_state_counts_reserved_credit_after_the_credit_expires(net: N
     deal = basis(net)
     deal.enter(0)
     net.day()
-    refresh(net)
+    refresh_prices(net)
     net.settle_down()
     place = (ChainId(FIRST), net.envs[0].at["Perps"])
     account = account_id(net.envs[0].actor("alice"))
-    assert active_limits(seen(net), ())[account][place] == held_back(net, 0) > 0
+    assert active_limits(clearing_context(net), ())[account][place] == credit_reserved(net, 0) > 0
     deal.finish()
-    assert account not in active_limits(seen(net), ())
+    assert account not in active_limits(clearing_context(net), ())
 
 
 def test_an_escaped_leg_gives_its_credit_back(net: Net) -> None:
     deal = Deal(net, [opening(net, 0, OPENS[0]), opening(net, 1, OPENS[1])])
     deal.enter(0)
     net.envs[0].mine(ESCAPE)
-    refresh(net)
+    refresh_prices(net)
     leg = deal.flow.legs[0]
     net.send(0, "Escrow", "escape", deal.flow.id, leg.struct, sender="alice")
-    assert (held_back(net, 0), size_of(net, 0)) == (0, 0)
+    assert (credit_reserved(net, 0), size_of(net, 0)) == (0, 0)

@@ -50,19 +50,19 @@ def net(deployed: list[ContractEnv]) -> Iterator[Net]:
 
 def opened(deployed: Sequence[ContractEnv], **settings: Any) -> Net:
     """Return a net on which alice holds her positions."""
-    made = Net(deployed, **settings)
+    net = Net(deployed, **settings)
     for at, size in enumerate(SIZES):
-        give_credit(made.envs[at], "alice", 100_000 * USD)
-        made.trade(at, "alice", size)
-    made.settle_down()
-    return made
+        give_credit(net.envs[at], "alice", 100_000 * USD)
+        net.trade(at, "alice", size)
+    net.settle_down()
+    return net
 
 
 def size_of(net: Net, at: int) -> int:
     """Return alice's position size at a chain's venue."""
     env = net.envs[at]
-    found = env.call("Perps", "position", account_id(env.actor("alice")), ETH_USD).value
-    return int(found[0])
+    position = env.call("Perps", "position", account_id(env.actor("alice")), ETH_USD).value
+    return int(position[0])
 
 
 def reduction(net: Net, at: int, size: int, who: str = "alice", **changes: Any) -> FlowLeg:
@@ -179,7 +179,7 @@ def steps(deal: Deal) -> list[Callable[[], None]]:
     ]
 
 
-def refresh(net: Net) -> None:
+def refresh_prices(net: Net) -> None:
     """Publish new prices, because a stale price cannot fill an order."""
     for at in range(3):
         net.send(at, "ETH feed", "set_answer", 2_000 * E8, sender="deployer")
@@ -215,7 +215,7 @@ def test_a_day_long_stall_at_any_step_reduces_both_positions_or_none(
             for step in steps(deal)[:stop]:
                 step()
             net.day()
-            refresh(net)
+            refresh_prices(net)
             deal.finish()
             outcomes.append(result(net))
             assert net.conserved()
@@ -231,7 +231,7 @@ def test_a_reorg_of_one_lock_reduces_nothing(net: Net) -> None:
         net.mine(LAG)
         assert net.view() == ()
     net.day()
-    refresh(net)
+    refresh_prices(net)
     deal.finish()
     assert (result(net), deal.outcomes()) == ("none", {ABORT})
 
@@ -277,7 +277,7 @@ def test_a_committed_reduction_waits_for_its_price_and_cannot_fail(net: Net) -> 
         deal.pay(index)
     with pytest.raises(Reverted, match="the price is yet to come"):
         fill(net.envs[0], "alice")
-    refresh(net)
+    refresh_prices(net)
     deal.finish()
     assert result(net) == "done"
 
@@ -297,7 +297,7 @@ def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
     deal = Deal(net, [reduction(net, 0, CLOSES[0]), reduction(net, 1, CLOSES[1])])
     deal.enter(0)
     net.day()
-    refresh(net)
+    refresh_prices(net)
     deal.finish()
     assert deal.outcomes() == {ABORT}
     again = Deal(net, deal.asked, 1)
@@ -313,9 +313,9 @@ def test_an_aborted_or_escaped_reduction_pays_nothing_out(net: Net) -> None:
 
 def with_window(net: Net, dollars: int, blocks: int = 100) -> None:
     """Set governance's limit per market and window."""
-    made: Parameters = net.parameters
-    limits = replace(made.liquidation, window_value=dollars * USD, window_blocks=blocks)
-    net.parameters = replace(made, liquidation=limits)
+    parameters: Parameters = net.parameters
+    limits = replace(parameters.liquidation, window_value=dollars * USD, window_blocks=blocks)
+    net.parameters = replace(parameters, liquidation=limits)
 
 
 def test_a_flow_above_the_limit_aborts_at_once(net: Net) -> None:

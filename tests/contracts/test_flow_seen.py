@@ -57,7 +57,7 @@ def lane(net: LoggedNet, maker: str = "bob", **more: Any) -> MakerOffer:
     return replace(MakerOffer(who, HERE, THERE, USDC, 1_000, 5_000, 9_000), **more)
 
 
-def seen(net: LoggedNet, *offers: MakerOffer, spec: NetworkSpec | None = None) -> Any:
+def deliveries_of(net: LoggedNet, *offers: MakerOffer, spec: NetworkSpec | None = None) -> Any:
     """Return the deliveries of each offer, in their order."""
     rows = flows_by_lane(spec or net.spec, net.records(), net.logs, offers)
     found = deliveries(rows, net.times)
@@ -93,10 +93,10 @@ def test_latency_counts_the_makers_and_the_committees_time_only(net: LoggedNet) 
     for decision in net.outstanding():
         net.bring(decision)
     net.day()  # unpaid for a day
-    assert seen(net, lane(net)) == [[]]  # and it has not arrived yet
+    assert deliveries_of(net, lane(net)) == [[]]  # and it has not arrived yet
     net.settle(flow)
     took = 2 + 3 + (before - last) + 1
-    assert seen(net, lane(net)) == [[ObservedDelivery(90_001, took * 1_000)]]
+    assert deliveries_of(net, lane(net)) == [[ObservedDelivery(90_001, took * 1_000)]]
 
 
 def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
@@ -105,9 +105,9 @@ def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
     net.day()
     net.settle(flow)
     assert net.envs[1].call("Escrow", "outcome", flow.id).value == 2
-    assert seen(net, lane(net)) == [[]]
+    assert deliveries_of(net, lane(net)) == [[]]
     commit(net, pair(net, number=2))  # the control: the same legs, paid
-    assert len(seen(net, lane(net))[0]) == 1
+    assert len(deliveries_of(net, lane(net))[0]) == 1
     # bob's own leg escapes on its chain, just before the commit would have come
     escaped = pair(net, number=1)
     for index in range(2):
@@ -120,7 +120,7 @@ def test_only_legs_paid_by_a_commit_count_as_deliveries(net: LoggedNet) -> None:
         net.bring(decision)
     net.settle(escaped)
     assert net.envs[1].call("Escrow", "outcome", escaped.id).value == 1
-    assert len(seen(net, lane(net))[0]) == 1
+    assert len(deliveries_of(net, lane(net))[0]) == 1
 
 
 def test_a_makers_legs_in_one_flow_are_one_delivery(net: LoggedNet) -> None:
@@ -133,13 +133,13 @@ def test_a_makers_legs_in_one_flow_are_one_delivery(net: LoggedNet) -> None:
     )
     commit(net, flow)
     offers = (lane(net), lane(net, fee_fixed=5), lane(net, "carol"), lane(net, asset=ETH_USD))
-    fees = [[one.fee_ppm for one in rows] for rows in seen(net, *offers)]
+    fees = [[delivery.fee_ppm for delivery in rows] for rows in deliveries_of(net, *offers)]
     assert fees == [[93_334], [60_001], [], []]  # 15 of 150; 10 after the fixed fee
     back = lane(net, origin=THERE, destination=HERE)
-    assert seen(net, back) == [[]]
+    assert deliveries_of(net, back) == [[]]
     # If a maker pays more than it receives, the fee is zero and not negative.
     commit(net, pair(net, 50, 60, number=1))
-    assert [one.fee_ppm for one in seen(net, lane(net))[0]] == [93_334, 0]
+    assert [delivery.fee_ppm for delivery in deliveries_of(net, lane(net))[0]] == [93_334, 0]
 
 
 @given(st.integers(1, 10**15), st.integers(0, PPM - 1), st.integers(0, 10))
@@ -152,8 +152,8 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
     spec = NetworkSpec(NETWORK, 0, 500, HERE, tuple(chains))
     maker = b"\x03" * 20
     offer = MakerOffer(maker, HERE, THERE, USDC, fee_ppm, 1, 1, fee_fixed=fixed)
-    one = build_lane(spec, offer, LaneState(10**20, 0, 10**20))
-    paid = output_for(edges_of(one)[0], sent)
+    built_lane = build_lane(spec, offer, LaneState(10**20, 0, 10**20))
+    paid = output_for(edges_of(built_lane)[0], sent)
     assume(paid)
     ends = ((HERE, b"\x04" * 20, maker, sent), (THERE, maker, b"\x04" * 20, paid))
     legs = [
@@ -166,9 +166,9 @@ def test_the_observed_fee_never_exceeds_the_fee_taken(sent: int, fee_ppm: int, f
         rows = as_logged(flow, leg)
         tables[leg.chain] = FOLDING.apply(rows)
         logs[leg.chain] = [Stamped(row.address, row.topics, row.data, 7) for row in rows]
-    ((found,),) = flows_by_lane(spec, tables, logs, [offer]).values()
-    assert found.fee_ppm <= fee_ppm
-    assert output_for(edges_of(replace(one, fee_ppm=found.fee_ppm))[0], sent) == paid
+    ((observed,),) = flows_by_lane(spec, tables, logs, [offer]).values()
+    assert observed.fee_ppm <= fee_ppm
+    assert output_for(edges_of(replace(built_lane, fee_ppm=observed.fee_ppm))[0], sent) == paid
 
 
 def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None:
@@ -178,9 +178,9 @@ def test_a_flow_that_reduces_positions_is_not_a_delivery(net: LoggedNet) -> None
     legs = pair(net).legs
     commit(net, net.flow(*legs, net.leg(0, "alice", "alice", E8, market=ETH_USD)))
     assert net.held(0, "bob") == START_BALANCE + 100
-    assert seen(net, lane(net)) == [[]]
+    assert deliveries_of(net, lane(net)) == [[]]
     commit(net, net.flow(*legs))
-    assert len(seen(net, lane(net))[0]) == 1
+    assert len(deliveries_of(net, lane(net))[0]) == 1
 
 
 def test_a_flow_counts_once_all_its_chains_have_the_outcome(net: LoggedNet) -> None:
@@ -195,9 +195,9 @@ def test_a_flow_counts_once_all_its_chains_have_the_outcome(net: LoggedNet) -> N
     for call in payments(net.spec, net.records(), flow.id):
         net.do(call)
     assert net.held(0, "bob") == START_BALANCE + 100
-    assert seen(net, lane(net)) == [[]]
+    assert deliveries_of(net, lane(net)) == [[]]
     net.bring(third)
-    assert [one.fee_ppm for one in seen(net, lane(net))[0]] == [90_001]
+    assert [delivery.fee_ppm for delivery in deliveries_of(net, lane(net))[0]] == [90_001]
 
 
 def as_logged(flow: Flow, leg: FlowLeg) -> list[IndexedLog]:
@@ -222,29 +222,29 @@ def as_logged(flow: Flow, leg: FlowLeg) -> list[IndexedLog]:
 def test_a_payment_into_a_vault_is_not_a_payment_to_a_maker(
     net: LoggedNet, vault: bytes, count: int
 ) -> None:
-    came = replace(net.leg(0, "alice", "bob", 100), vault=vault)
-    flow = net.flow(came, net.leg(1, "bob", "carol", 90))
+    incoming = replace(net.leg(0, "alice", "bob", 100), vault=vault)
+    flow = net.flow(incoming, net.leg(1, "bob", "carol", 90))
     tables = net.records()
     for leg in flow.legs:
         logs = as_logged(flow, leg)
         tables[leg.chain] = tables[leg.chain].apply(logs)
-        net.logs[leg.chain] = [Stamped(one.address, one.topics, one.data, 7) for one in logs]
+        net.logs[leg.chain] = [Stamped(log.address, log.topics, log.data, 7) for log in logs]
     assert len(flows_by_lane(net.spec, tables, net.logs, [lane(net)])[lane(net)]) == count
 
 
 def test_unlisted_tokens_and_other_escrows_are_ignored(net: LoggedNet) -> None:
     commit(net, pair(net))
     nameless = replace(net.spec, chains=tuple(replace(one, tokens=()) for one in net.spec.chains))
-    assert seen(net, lane(net), spec=nameless) == [[]]
-    assert len(seen(net, lane(net))[0]) == 1
+    assert deliveries_of(net, lane(net), spec=nameless) == [[]]
+    assert len(deliveries_of(net, lane(net))[0]) == 1
     for rows in net.logs.values():  # the same logs, from somewhere else
         rows[:] = [replace(one, address=bytes(20)) for one in rows]
-    assert seen(net, lane(net)) == [[]]
+    assert deliveries_of(net, lane(net)) == [[]]
 
 
 def test_flows_between_third_parties_do_not_affect_a_lane(net: LoggedNet) -> None:
     commit(net, pair(net))
-    before = seen(net, lane(net))
+    before = deliveries_of(net, lane(net))
     for number in range(1, 4):  # dave deals with himself at any price, and pays bob for nothing
         flow = net.flow(
             net.leg(0, "dave", "alice", 100),
@@ -253,32 +253,32 @@ def test_flows_between_third_parties_do_not_affect_a_lane(net: LoggedNet) -> Non
             number=number,
         )
         commit(net, flow)
-    assert seen(net, lane(net)) == before
-    assert seen(net, lane(net, "dave")) == [[]]
+    assert deliveries_of(net, lane(net)) == before
+    assert deliveries_of(net, lane(net, "dave")) == [[]]
 
 
 def test_a_faulty_endpoint_can_distort_only_the_times(net: LoggedNet) -> None:
     commit(net, pair(net))
-    (fair,) = seen(net, lane(net))
+    (fair,) = deliveries_of(net, lane(net))
     honest = {chain: list(rows) for chain, rows in net.logs.items()}
     expensive = pair(net, 1_000, 1)
     forged = [
-        replace(one, topics=(one.topics[0], expensive.id, *one.topics[2:]), data=one.data)
-        for one in honest[HERE]
+        replace(log, topics=(log.topics[0], expensive.id, *log.topics[2:]), data=log.data)
+        for log in honest[HERE]
     ]
     net.logs[HERE] = [*honest[HERE], *forged]  # a flow that no table knows
-    assert seen(net, lane(net)) == [fair]
-    cut = [replace(one, data=one.data[:-32]) for one in honest[HERE]]
+    assert deliveries_of(net, lane(net)) == [fair]
+    cut = [replace(log, data=log.data[:-32]) for log in honest[HERE]]
     net.logs[HERE] = [*cut, Stamped(honest[HERE][0].address, (), b"", 1)]
-    assert seen(net, lane(net)) == [[]]  # a step is missing
+    assert deliveries_of(net, lane(net)) == [[]]  # a step is missing
     net.logs[HERE] = honest[HERE]
-    held = flows_by_lane(net.spec, net.records(), net.logs, [lane(net)])
+    lane_flows = flows_by_lane(net.spec, net.records(), net.logs, [lane(net)])
     late = {block: time + 50 * (block[0] == THERE) for block, time in net.times.items()}
-    (slow,) = deliveries(held, late)[lane(net)]
+    (slow,) = deliveries(lane_flows, late)[lane(net)]
     assert slow.fee_ppm == fair[0].fee_ppm
     assert slow.latency_ms > fair[0].latency_ms
-    del late[next(iter(held[lane(net)][0].blocks))]
-    assert deliveries(held, late)[lane(net)] == ()  # a timestamp is missing
+    del late[next(iter(lane_flows[lane(net)][0].blocks))]
+    assert deliveries(lane_flows, late)[lane(net)] == ()  # a timestamp is missing
 
 
 def test_only_the_newest_count_and_every_lane_has_enough_of_them(
@@ -286,24 +286,29 @@ def test_only_the_newest_count_and_every_lane_has_enough_of_them(
 ) -> None:
     for number in range(MIN_DELIVERIES + 1):
         commit(net, pair(net, 10, 10 - number % 2, number=number))
-    whole = seen(net, lane(net))[0]
-    assert [one.fee_ppm for one in whole] == [0, 1] * 4 + [0]  # one unit of ten is within rounding
+    all_deliveries = deliveries_of(net, lane(net))[0]
+    assert [delivery.fee_ppm for delivery in all_deliveries] == [0, 1] * 4 + [
+        0
+    ]  # one unit of ten is within rounding
     monkeypatch.setattr("keeper.flows.lane_statistics.MAX_FLOWS", 4)
-    assert seen(net, lane(net)) == [whole[1:]]
+    assert deliveries_of(net, lane(net)) == [all_deliveries[1:]]
     assert MAX_FLOWS >= RETAINED_DELIVERIES
     # With enough deliveries the lane uses the observed figures, but never a fee below the offer.
-    now = LaneState(10**6, 0, 10**9, deliveries=tuple(whole))
+    now = LaneState(10**6, 0, 10**9, deliveries=tuple(all_deliveries))
     live = build_lane(net.spec, lane(net), now)
-    assert (live.fee_ppm, live.p50_ms) == (1_000, sorted(one.latency_ms for one in whole)[4])
-    slow = tuple(replace(one, fee_ppm=PPM // 10) for one in whole)
+    assert (live.fee_ppm, live.p50_ms) == (
+        1_000,
+        sorted(delivery.latency_ms for delivery in all_deliveries)[4],
+    )
+    slow = tuple(replace(delivery, fee_ppm=PPM // 10) for delivery in all_deliveries)
     assert build_lane(net.spec, lane(net), replace(now, deliveries=slow)).fee_ppm == PPM // 10
 
 
 def test_chains_whose_clocks_differ_make_no_negative_time() -> None:
     offer = MakerOffer(bytes([1]) * 20, HERE, THERE, USDC, 0, 1, 1)
-    one = LaneFlow(5, ((THERE, 1),), ((HERE, 1),), (THERE, 2))
+    lane_flow = LaneFlow(5, ((THERE, 1),), ((HERE, 1),), (THERE, 2))
     times = {(HERE, 1): 1_000, (THERE, 1): 400, (THERE, 2): 410}
-    assert deliveries({offer: (one,)}, times) == {offer: (ObservedDelivery(5, 1_000),)}
+    assert deliveries({offer: (lane_flow,)}, times) == {offer: (ObservedDelivery(5, 1_000),)}
 
 
 def hexed(raw: bytes) -> str:
@@ -370,10 +375,10 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
         endpoints={spec.id: (str(spec.id),) for spec in net.spec.chains}
     )
     offers = (lane(net), lane(net, "carol"))
-    found = flow_seen.recent_deliveries(settings, state, offers)
-    assert [list(found[offer]) for offer in offers] == seen(net, *offers)
-    assert len(found[offers[0]]) == 3
-    assert {int(one["toBlock"], 16) for one in Endpoint.asked} >= set(ends)
+    by_offer = flow_seen.recent_deliveries(settings, state, offers)
+    assert [list(by_offer[offer]) for offer in offers] == deliveries_of(net, *offers)
+    assert len(by_offer[offers[0]]) == 3
+    assert {int(query["toBlock"], 16) for query in Endpoint.asked} >= set(ends)
     monkeypatch.setattr(flow_seen, "LOOKBACK_BLOCKS", 0)  # what is older does not count
     assert flow_seen.recent_deliveries(settings, state, offers)[offers[0]] == ()
     monkeypatch.setattr(flow_seen, "LOOKBACK_BLOCKS", 50_000)
@@ -387,5 +392,5 @@ def test_the_tables_of_the_net_are_those_of_its_logs(net: LoggedNet) -> None:
     """Check the harness: the logs that an endpoint would serve match the keepers' tables."""
     commit(net, pair(net))
     for chain, rows in net.logs.items():
-        table = FOLDING.apply(IndexedLog(one.address, one.topics, one.data) for one in rows)
+        table = FOLDING.apply(IndexedLog(log.address, log.topics, log.data) for log in rows)
         assert table.root == net.records()[chain].root

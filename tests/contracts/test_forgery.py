@@ -41,12 +41,12 @@ def forge(net: Net, source: bytes, to: bytes, amount: int, nonce: int = 10**6) -
 @pytest.fixture
 def net() -> Net:
     """Return a chain with some funded accounts."""
-    made = Net()
+    funded = Net()
     for who in ("rich", "friend"):
-        fund(made, account_id(made.env.actor(who)), 1_000 * USD)
-    fund(made, pool_account(made.network, made.chain), 5_000 * USD)
-    made.view()
-    return made
+        fund(funded, account_id(funded.env.actor(who)), 1_000 * USD)
+    fund(funded, pool_account(funded.network, funded.chain), 5_000 * USD)
+    funded.view()
+    return funded
 
 
 def test_a_stolen_key_is_revoked_and_the_tokens_are_returned(net: Net) -> None:
@@ -89,9 +89,9 @@ def test_insurance_covers_stolen_withdrawals_after_a_delay(net: Net) -> None:
     rich, thief = (account_id(env.actor(who)) for who in ("rich", "thief"))
     fund(net, insurance, 1_000 * USD)
     forge(net, rich, thief, 400 * USD)
-    asked = (env.at["DevToken"], 400 * USD, env.actor("thief"))
-    net.call("Vault", "request_withdraw", 0, *asked, sender="thief")
-    out = (thief, *asked, 1, env.now + 99)
+    request = (env.at["DevToken"], 400 * USD, env.actor("thief"))
+    net.call("Vault", "request_withdraw", 0, *request, sender="thief")
+    out = (thief, *request, 1, env.now + 99)
     leaf = leaves.RELEASE_LEAF.leaf(*env.place("Vault"), *out)
     sealed = env.seal(leaf)
     net.call("Vault", "release", sealed.seal, sealed.proof(leaf), *out)
@@ -130,17 +130,17 @@ def test_agreed_decisions_are_never_treated_as_theft(net: Net) -> None:
     token, to = net.env.at["DevToken"], net.env.actor("rich")
     net.call("Vault", "request_withdraw", 0, token, 5 * USD, to, sender="rich")
     net.call("Perps", "request_credit", 0, 100 * USD, sender="friend")
-    made = net.view().decisions
+    decisions = net.view().decisions
     for _ in range(3):
         net.view()
-    for decision in made:
+    for decision in decisions:
         net.bring(decision)
     for _ in range(3):
         assert not [d for d in net.view().decisions if d.kind == "Revocation"]
     assert net.thefts == ()
 
 
-def liquidate_alice(net: Net, purse: bytes, *, forged: bool) -> int:
+def liquidate_alice(net: Net, receiver: bytes, *, forged: bool) -> int:
     """Close a healthy position under a sealed award, settle, and return the bonus."""
     env, alice = net.env, account_id(net.env.actor("alice"))
     fund(net, alice, 1_000 * USD)
@@ -157,10 +157,10 @@ def liquidate_alice(net: Net, purse: bytes, *, forged: bool) -> int:
         agreed = net.snapshot.state
         rules = {**agreed.rules, forgery.UNSPENT_KEY: forgery.with_unspent(b"", [leaf])}
         net.snapshot = replace(net.snapshot, state=replace(agreed, rules=rules))
-    award = (award_tuple(fields), fields["max_size"], purse)
+    award = (award_tuple(fields), fields["max_size"], receiver)
     net.call("Awards", "execute", sealed.seal, sealed.proof(leaf), *award, sender="thief")
     net.settle()
-    return int(env.call("Perps", "realised", purse).value)
+    return int(env.call("Perps", "realised", receiver).value)
 
 
 @pytest.mark.parametrize("forged", [True, False])

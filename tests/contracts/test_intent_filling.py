@@ -28,7 +28,7 @@ from policies import api
 from policies.api import MarketView
 from policies.filling import Filling, FillingConfig
 from policies.sandbox.host import Outcome as Decided
-from tests.contracts.test_intent_settlement import bring_all, fill, opened, wanted
+from tests.contracts.test_intent_settlement import fill, open_order, order_terms, submit_outstanding
 from tests.support.contracts import ContractEnv
 from tests.support.flow_net import FIRST, LAG, START_BALANCE, Net, rolled_back, small_env
 
@@ -47,18 +47,22 @@ def net(deployed: list[ContractEnv]) -> Iterator[Net]:
         yield Net(deployed)
 
 
-def seen(net: Net) -> list[Deliverable]:
+def deliverables(net: Net) -> list[Deliverable]:
     return list(deliverable_orders(net.spec, net.records()))
 
 
 def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:
-    resolved = opened(net, wanted(net))
-    (one,) = seen(net)
-    assert (one.open.id, one.input_asset, one.output_asset) == (resolved.order_id, USDC, USDC)
-    for call in one.calls(net.envs[0].actor("dave")):
+    resolved = open_order(net, order_terms(net))
+    (deliverable,) = deliverables(net)
+    assert (deliverable.open.id, deliverable.input_asset, deliverable.output_asset) == (
+        resolved.order_id,
+        USDC,
+        USDC,
+    )
+    for call in deliverable.calls(net.envs[0].actor("dave")):
         net.do(call, "bob")
-    assert seen(net) == []  # delivered, and not closed yet
-    assert bring_all(net) == ["Filled"]
+    assert deliverables(net) == []  # delivered, and not closed yet
+    assert submit_outstanding(net) == ["Filled"]
     assert net.held(0, "dave") == START_BALANCE + 100
     assert [net.held(1, who) for who in ("bob", "carol")] == [
         START_BALANCE - 90,
@@ -83,15 +87,15 @@ def test_an_order_filled_with_its_calls_is_paid(net: Net) -> None:
     ids=["chain", "settler", "token", "no address", "vault", "zero", "account", "nothing", "huge"],
 )
 def test_undeliverable_orders_are_not_listed(net: Net, changes: dict[str, Any]) -> None:
-    opened(net, wanted(net, **changes))
-    assert seen(net) == []
+    open_order(net, order_terms(net, **changes))
+    assert deliverables(net) == []
 
 
 def test_a_fill_with_wrong_data_does_not_hide_the_order(net: Net) -> None:
-    order = wanted(net)
-    resolved = opened(net, order)
+    order = order_terms(net)
+    resolved = open_order(net, order)
     fill(net, resolved, replace(order, output_amount=1).origin_data(resolved.fill_deadline))
-    assert [one.open.id for one in seen(net)] == [resolved.order_id]
+    assert [deliverable.open.id for deliverable in deliverables(net)] == [resolved.order_id]
 
 
 def test_the_orders_with_the_largest_inputs_are_kept(
@@ -99,20 +103,20 @@ def test_the_orders_with_the_largest_inputs_are_kept(
 ) -> None:
     monkeypatch.setattr("keeper.policy_runtime.filling.orders.MAX_ORDERS", 2)
     for nonce, amount in enumerate((5, 7, 6)):
-        opened(net, wanted(net, input_amount=amount * 10), nonce=nonce)
-    found = {one.open.id: one for one in seen(net)}
+        open_order(net, order_terms(net, input_amount=amount * 10), nonce=nonce)
+    by_id = {order.open.id: order for order in deliverables(net)}
     prices = {USDC: AgreedPrice(USDC, 10**8, False)}
     snapshot = replace(net.snapshot, state=replace(net.snapshot.state, prices=prices))
     parameters = Parameters.devnet([FIRST, FIRST + 1])
-    shown = orders_of(net.spec, parameters, snapshot, found, {}, {})
-    assert sorted(one.given_amount for one in shown) == [60, 70]
-    assert [one.order for one in shown] == sorted(one.order for one in shown)
+    shown = orders_of(net.spec, parameters, snapshot, by_id, {}, {})
+    assert sorted(order.given_amount for order in shown) == [60, 70]
+    assert [order.order for order in shown] == sorted(order.order for order in shown)
 
 
 # --- urgency of an order ---
 
 
-def needed(net: Net, dollars: int, delivered: int, **order: Any) -> int:
+def delivery_deadline_ms(net: Net, dollars: int, delivered: int, **order: Any) -> int:
     """Return the deadline for a delivery to an account that is long 1 ETH at 2,000."""
     chains = [ChainId(FIRST), ChainId(FIRST + 1)]
     parameters = Parameters.devnet(chains)
@@ -124,35 +128,35 @@ def needed(net: Net, dollars: int, delivered: int, **order: Any) -> int:
     prices = {USDC: 10**8, ETH: 2_000 * 10**8}
     engine = Engine(Marks(prices, {}, parameters.margin, dict.fromkeys(chains, 0)))
     margins = {account: engine.margin(engine.rows(legs))}
-    opened(net, wanted(net, output_amount=delivered * USD))
-    (one,) = seen(net)
+    open_order(net, order_terms(net, output_amount=delivered * USD))
+    (deliverable,) = deliverables(net)
     terms = {"recipient": account, "vault": word(vault), **order}
-    one = replace(one, order=replace(one.order, **terms))
+    deliverable = replace(deliverable, order=replace(deliverable.order, **terms))
     snapshot = replace(net.snapshot, margins=margins, legs={account: legs})
-    return needed_ms(parameters, snapshot, prices, one, 1_000_000)
+    return needed_ms(parameters, snapshot, prices, deliverable, 1_000_000)
 
 
 def test_an_order_that_rescues_an_account_has_a_deadline(net: Net) -> None:
-    assert needed(net, 120, 100) >= 1_000_000
+    assert delivery_deadline_ms(net, 120, 100) >= 1_000_000
 
 
 def test_an_order_for_a_healthy_account_is_not_urgent(net: Net) -> None:
-    assert needed(net, 1_000, 100) == 0
+    assert delivery_deadline_ms(net, 1_000, 100) == 0
 
 
 def test_an_order_too_small_to_rescue_is_not_urgent(net: Net) -> None:
-    assert needed(net, 50, 1) == 0
+    assert delivery_deadline_ms(net, 50, 1) == 0
 
 
 def test_an_order_for_another_account_is_not_urgent(net: Net) -> None:
-    assert needed(net, 120, 100, recipient=keccak(b"other")) == 0
+    assert delivery_deadline_ms(net, 120, 100, recipient=keccak(b"other")) == 0
 
 
 # --- the filler
 
 
 @dataclass
-class Bank:
+class FakeExecutor:
     """The parts of a node around a filler, on a net: every transaction is bob's."""
 
     net: Net
@@ -173,18 +177,18 @@ class Bank:
 
 
 @dataclass
-class Seen:
+class FakeWatcher:
     """One chain as a watcher shows it."""
 
     net: Net
     place: int
 
     @property
-    def index(self) -> "Seen":
+    def index(self) -> "FakeWatcher":
         return self
 
     @property
-    def chain(self) -> "Seen":
+    def chain(self) -> "FakeWatcher":
         return self
 
     @property
@@ -192,10 +196,12 @@ class Seen:
         return self.net.envs[self.place].now
 
     def at(self, number: int, block: bytes, root: bytes) -> Any:
-        found = [one for one in self.net.blocks[self.place] if one.hash == block]
-        return found[0].table if found else None
+        matches = [
+            candidate for candidate in self.net.blocks[self.place] if candidate.hash == block
+        ]
+        return matches[0].table if matches else None
 
-    async def head(self) -> "Seen":
+    async def head(self) -> "FakeWatcher":
         return self
 
     @property
@@ -228,9 +234,9 @@ FREE = FillingConfig(
 )
 
 
-def make_filler(net: Net, bank: Bank, host: Host, me: int = 0, size: int = 1) -> Filler:
+def make_filler(net: Net, bank: FakeExecutor, host: Host, me: int = 0, size: int = 1) -> Filler:
     chains: Sequence[ChainId] = [spec.id for spec in net.spec.chains]
-    watchers: Any = {chain: Seen(net, at) for at, chain in enumerate(chains)}
+    watchers: Any = {chain: FakeWatcher(net, at) for at, chain in enumerate(chains)}
     executor: Any = bank
     policy: Any = host
     bob = net.envs[0].actor("bob")
@@ -259,7 +265,7 @@ async def follow(net: Net, filler: Filler, views: int = 1) -> None:
         await trio.testing.wait_all_tasks_blocked()
 
 
-def rich(net: Net) -> None:
+def fund_traders(net: Net) -> None:
     """Give alice and bob enough for an order that pays its gas."""
     for env in net.envs:
         for who in ("alice", "bob"):
@@ -267,9 +273,9 @@ def rich(net: Net) -> None:
 
 
 async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
-    rich(net)
-    resolved = opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
-    bank, host = Bank(net), Host(FREE)
+    fund_traders(net)
+    resolved = open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(filler.run)
@@ -282,16 +288,16 @@ async def test_a_filler_delivers_once_and_is_paid(net: Net) -> None:
         assert len(bank.sent) == 2  # it is open until the delivery is final, and not done again
         nursery.cancel_scope.cancel()
     assert net.held(1, "carol") == START_BALANCE + 99 * USD
-    (made,) = net.outstanding()
-    assert (made.kind, made.fields[0]) == ("Filled", resolved.order_id)
-    net.bring(made)
+    (decision,) = net.outstanding()
+    assert (decision.kind, decision.fields[0]) == ("Filled", resolved.order_id)
+    net.bring(decision)
     assert net.held(0, "bob") == START_BALANCE + 1_100 * USD
 
 
 async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:
-    rich(net)
-    opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
-    bank, host = Bank(net), Host(FREE)
+    fund_traders(net)
+    open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    bank, host = FakeExecutor(net), Host(FREE)
     decide = host.policy.decide
     host.policy.decide = lambda view, state: (2 * decide(view, state)[0], b"")
     filler = make_filler(net, bank, host)
@@ -303,10 +309,10 @@ async def test_a_policy_that_repeats_itself_delivers_once(net: Net) -> None:
 
 
 async def test_members_take_turns(net: Net) -> None:
-    rich(net)
-    resolved = opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
+    fund_traders(net)
+    resolved = open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
     first = int.from_bytes(resolved.order_id[:4], "big") % 4
-    bank, host = Bank(net), Host(FREE)
+    bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host, (first + 1) % 4, 4)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(filler.run)
@@ -321,9 +327,9 @@ async def test_members_take_turns(net: Net) -> None:
 
 
 async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(net: Net) -> None:
-    rich(net)
-    opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
-    bank = Bank(net, fail=Status.REVERTED)
+    fund_traders(net)
+    open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    bank = FakeExecutor(net, fail=Status.REVERTED)
     filler = make_filler(net, bank, Host(FREE))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(filler.run)
@@ -333,9 +339,9 @@ async def test_an_order_whose_approval_fails_is_not_filled_or_retried_forever(ne
 
 
 async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> None:
-    rich(net)
-    opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD))
-    bank, host, place = Bank(net), Host(FREE), (net.envs[1].chain, USDC)
+    fund_traders(net)
+    open_order(net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD))
+    bank, host, place = FakeExecutor(net), Host(FREE), (net.envs[1].chain, USDC)
     leaving = {place: net.held(1, "bob") - 98 * USD}
     filler = make_filler(net, bank, host)
     filler.reserved_elsewhere = lambda: leaving
@@ -351,13 +357,15 @@ async def test_funds_reserved_by_other_components_are_not_spent(net: Net) -> Non
 
 
 async def test_fills_are_limited_by_the_on_chain_balance(net: Net) -> None:
-    rich(net)
+    fund_traders(net)
     for nonce in range(2):
-        opened(net, wanted(net, input_amount=100 * USD, output_amount=99 * USD), nonce=nonce)
+        open_order(
+            net, order_terms(net, input_amount=100 * USD, output_amount=99 * USD), nonce=nonce
+        )
     env = net.envs[1]
     spare = net.held(1, "bob") - 150 * USD  # enough for one of them
     env.call("DevToken", "transfer", env.actor("dave"), spare, sender="bob")
-    bank, host = Bank(net), Host(FREE)
+    bank, host = FakeExecutor(net), Host(FREE)
     filler = make_filler(net, bank, host)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(filler.run)

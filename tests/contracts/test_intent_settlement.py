@@ -31,7 +31,7 @@ def net(deployed: list[ContractEnv]) -> Iterator[Net]:
         yield Net(deployed)
 
 
-def wanted(net: Net, **changes: Any) -> OrderTerms:
+def order_terms(net: Net, **changes: Any) -> OrderTerms:
     """Alice gives 100 on the first chain for 90 to carol on the second."""
     here, there = net.envs[0], net.envs[1]
     order = OrderTerms(
@@ -47,17 +47,17 @@ def wanted(net: Net, **changes: Any) -> OrderTerms:
     return replace(order, **changes)
 
 
-def opened(net: Net, order: OrderTerms, nonce: int = 0) -> ResolvedOrder:
+def open_order(net: Net, order: OrderTerms, nonce: int = 0) -> ResolvedOrder:
     """Open an order as alice; the id is what Python computes, and the contract agrees."""
     here = net.envs[0]
-    asked = OnchainOrder(here.now + LIFE_S, order.encode())
+    onchain_order = OnchainOrder(here.now + LIFE_S, order.encode())
     resolved = resolve(
         *(NETWORK, here.chain, here.at["Intents"]),
         user=here.actor("alice"),
         nonce=nonce,
-        order=asked,
+        order=onchain_order,
     )
-    args = (asked.fill_deadline, asked.order_data_type, asked.order_data)
+    args = (onchain_order.fill_deadline, onchain_order.order_data_type, onchain_order.order_data)
     net.send(0, "Intents", "open", args, sender="alice")
     assert here.call("Intents", "orders", resolved.order_id).values[0][2] == order.input_amount
     return resolved
@@ -70,7 +70,7 @@ def fill(net: Net, resolved: ResolvedOrder, data: bytes | None = None, at: int =
     net.send(at, "Intents", "fill", resolved.order_id, origin_data, payee, sender="bob")
 
 
-def bring_all(net: Net) -> list[str]:
+def submit_outstanding(net: Net) -> list[str]:
     """Submit the outstanding decisions, and return their kinds."""
     net.settle_down()
     kinds = [decision.kind for decision in net.outstanding()]
@@ -82,12 +82,12 @@ def bring_all(net: Net) -> list[str]:
 
 
 def test_a_filled_order_pays_the_filler_once(net: Net) -> None:
-    resolved = opened(net, wanted(net))
+    resolved = open_order(net, order_terms(net))
     fill(net, resolved)
     assert net.view() == ()  # not final yet
     with pytest.raises(Reverted, match="filled already"):
         fill(net, resolved)
-    assert bring_all(net) == ["Filled"]
+    assert submit_outstanding(net) == ["Filled"]
     assert [net.held(0, who) for who in ("alice", "bob")] == [
         START_BALANCE - 100,
         START_BALANCE + 100,
@@ -103,16 +103,16 @@ def test_a_filled_order_pays_the_filler_once(net: Net) -> None:
 
 @pytest.mark.parametrize("at", [0, 1])
 def test_nothing_is_attested_while_a_chain_is_cursed(net: Net, at: int) -> None:
-    resolved = opened(net, wanted(net))
+    resolved = open_order(net, order_terms(net))
     fill(net, resolved)
     net.curse(at)
     assert net.view() == ()
     net.curse(at, BreakerLevel.CLOSED)
-    assert bring_all(net) == ["Filled"]
+    assert submit_outstanding(net) == ["Filled"]
 
 
 def test_a_signed_order_is_filled_and_paid_like_any_other(net: Net) -> None:
-    here, order = net.envs[0], wanted(net)
+    here, order = net.envs[0], order_terms(net)
     times = {"open_deadline": here.now + 60, "fill_deadline": here.now + LIFE_S}
     alice, settler = here.actor("alice"), here.at["Intents"]
     signed = GaslessOrder(settler, alice, 7, here.chain, *times.values(), order.encode())
@@ -129,10 +129,10 @@ def test_a_signed_order_is_filled_and_paid_like_any_other(net: Net) -> None:
         order=OnchainOrder(times["fill_deadline"], order.encode()),
         open_deadline=times["open_deadline"],
     )
-    (seen,) = orders(net.spec.chains[0], net.tables[0])
-    assert seen.id == resolved.order_id
+    (indexed,) = orders(net.spec.chains[0], net.tables[0])
+    assert indexed.id == resolved.order_id
     fill(net, resolved)
-    assert bring_all(net) == ["Filled"]
+    assert submit_outstanding(net) == ["Filled"]
     assert [net.held(0, who) for who in ("alice", "bob")] == [
         START_BALANCE - 100,
         START_BALANCE + 100,
@@ -140,26 +140,26 @@ def test_a_signed_order_is_filled_and_paid_like_any_other(net: Net) -> None:
 
 
 def test_an_unfilled_order_is_refunded_after_its_deadline(net: Net) -> None:
-    resolved = opened(net, wanted(net))
+    resolved = open_order(net, order_terms(net))
     net.settle_down()
     assert net.decided == []
     net.mine(LIFE_S + 5)
     net.mine(LAG)
     with pytest.raises(Reverted, match="too late to fill"):
         fill(net, resolved)
-    assert bring_all(net) == ["Unfilled"]
+    assert submit_outstanding(net) == ["Unfilled"]
     assert net.held(0, "alice") == START_BALANCE
     assert net.conserved()
 
 
 def test_a_fill_in_the_last_second_is_not_raced_by_a_refund(net: Net) -> None:
-    resolved = opened(net, wanted(net))
+    resolved = open_order(net, order_terms(net))
     net.settle_down()
     left = resolved.fill_deadline - net.envs[1].now
     net.mine(1, left)
     assert net.envs[1].now == resolved.fill_deadline
     fill(net, resolved)
-    assert bring_all(net) == ["Filled"]
+    assert submit_outstanding(net) == ["Filled"]
 
 
 @pytest.mark.parametrize(
@@ -173,8 +173,8 @@ def test_a_fill_in_the_last_second_is_not_raced_by_a_refund(net: Net) -> None:
     ids=["recipient", "amount", "token", "vault"],
 )
 def test_a_fill_with_different_terms_does_not_count(net: Net, changes: dict[str, Any]) -> None:
-    order = wanted(net)
-    resolved = opened(net, order)
+    order = order_terms(net)
+    resolved = open_order(net, order)
     if "recipient" in changes:
         changes = {"recipient": word(net.envs[1].actor("bob"))}
     elif "output_token" in changes:
@@ -192,32 +192,32 @@ def test_a_fill_with_different_terms_does_not_count(net: Net, changes: dict[str,
     net.settle_down()
     assert net.decided == []
     net.mine(LIFE_S + 5)
-    assert bring_all(net) == ["Unfilled"]
+    assert submit_outstanding(net) == ["Unfilled"]
     assert net.held(0, "alice") == START_BALANCE
     assert net.conserved()
 
 
 def test_a_fill_on_another_chain_does_not_count(net: Net) -> None:
-    order = wanted(net)
-    resolved = opened(net, order)
+    order = order_terms(net)
+    resolved = open_order(net, order)
     # The same terms, but with the third chain's token so that the fill succeeds there.
     third = word(net.envs[2].at["DevToken"])
     fill(net, resolved, replace(order, output_token=third).origin_data(resolved.fill_deadline), 2)
     net.mine(LIFE_S + 5)
-    assert bring_all(net) == ["Unfilled"]
+    assert submit_outstanding(net) == ["Unfilled"]
 
 
 def test_a_false_fill_neither_blocks_nor_delays_the_right_one(net: Net) -> None:
-    order = wanted(net)
-    resolved = opened(net, order)
+    order = order_terms(net)
+    resolved = open_order(net, order)
     fill(net, resolved, replace(order, output_amount=1).origin_data(resolved.fill_deadline))
     fill(net, resolved)
-    assert bring_all(net) == ["Filled"]
+    assert submit_outstanding(net) == ["Filled"]
 
 
 def test_an_order_for_an_unknown_destination_can_only_escape(net: Net) -> None:
-    opened(net, wanted(net, destination_chain=5))
-    opened(net, wanted(net, destination_settler=word(net.envs[1].at["Escrow"])), nonce=1)
+    open_order(net, order_terms(net, destination_chain=5))
+    open_order(net, order_terms(net, destination_settler=word(net.envs[1].at["Escrow"])), nonce=1)
     net.day()
     net.settle_down()
     assert net.decided == []
@@ -232,17 +232,17 @@ def test_an_order_with_an_unlisted_input_token_can_only_escape(net: Net) -> None
     token = here.deploy("DevToken", "Other", "OTH", 6, alias="Other")
     here.call("Other", "mint", here.actor("alice"), 100)
     here.call("Other", "approve", here.at["Intents"], 100, sender="alice")
-    resolved = opened(net, wanted(net, input_token=token))
+    resolved = open_order(net, order_terms(net, input_token=token))
     fill(net, resolved)
     net.settle_down()
     assert net.decided == []
-    opened(net, wanted(net), nonce=1)
+    open_order(net, order_terms(net), nonce=1)
     net.day()
-    assert bring_all(net) == ["Unfilled"]  # of the other one
+    assert submit_outstanding(net) == ["Unfilled"]  # of the other one
 
 
 def test_a_fill_with_an_invalid_payee_is_neither_paid_nor_refunded(net: Net) -> None:
-    resolved = opened(net, wanted(net))
+    resolved = open_order(net, order_terms(net))
     data = resolved.fill_instructions[0].origin_data
     net.send(1, "Intents", "fill", resolved.order_id, data, b"\xff" * 32, sender="bob")
     net.day()
@@ -251,29 +251,29 @@ def test_a_fill_with_an_invalid_payee_is_neither_paid_nor_refunded(net: Net) -> 
 
 
 def test_an_attestation_is_for_one_order_one_payee_and_one_side(net: Net) -> None:
-    first = opened(net, wanted(net))
-    second = opened(net, wanted(net), nonce=1)
+    first = open_order(net, order_terms(net))
+    second = open_order(net, order_terms(net), nonce=1)
     assert first.order_id != second.order_id
     fill(net, first)
     net.settle_down()
-    (made,) = net.outstanding()
+    (decision,) = net.outstanding()
     thief = net.envs[0].actor("dave")
     for wrong in (
-        replace(made, fields=(second.order_id, made.fields[1])),
-        replace(made, fields=(first.order_id, thief)),
-        replace(made, kind="Unfilled", fields=(first.order_id,)),
+        replace(decision, fields=(second.order_id, decision.fields[1])),
+        replace(decision, fields=(first.order_id, thief)),
+        replace(decision, kind="Unfilled", fields=(first.order_id,)),
     ):
         with pytest.raises(Reverted, match="not in the root"):
             net.bring(wrong)
-    net.bring(made)
+    net.bring(decision)
     with pytest.raises(Reverted, match="order is not open"):
-        net.bring(made)
+        net.bring(decision)
 
 
 def test_many_orders_are_attested_over_several_views(net: Net) -> None:
     count = MAX_PER_VIEW + 3
     for nonce in range(count):
-        opened(net, wanted(net, input_amount=1), nonce=nonce)
+        open_order(net, order_terms(net, input_amount=1), nonce=nonce)
     net.mine(LIFE_S + 5)
     net.mine(LAG + 1)
     sizes = [len(net.view()) for _ in range(3)]
@@ -286,7 +286,7 @@ def test_unsubmitted_attestations_do_not_starve_others(
 ) -> None:
     monkeypatch.setitem(cast(dict[str, int], MAX_IN_FLIGHT), "Unfilled", 1)
     for nonce in range(3):
-        opened(net, wanted(net), nonce=nonce)
+        open_order(net, order_terms(net), nonce=nonce)
     for _ in range(20):
         net.mine(LAG + 1, LIFE_S + 60)
         net.mine(LAG + 1)
@@ -295,13 +295,16 @@ def test_unsubmitted_attestations_do_not_starve_others(
 
 
 def test_orders_are_read_back_as_they_were_opened(net: Net) -> None:
-    order = wanted(net)
-    resolved = opened(net, order)
-    (seen,) = orders(net.spec.chains[0], net.tables[0])
-    assert seen.id == resolved.order_id
-    assert seen.data == resolved.fill_instructions[0].origin_data
-    assert seen.data_hash == keccak(order.origin_data(resolved.fill_deadline))
-    assert (seen.destination, seen.settler) == (order.destination_chain, order.destination_settler)
-    assert (seen.token, seen.amount) == (order.output_token, order.output_amount)
-    assert (seen.input_token, seen.input_amount) == (order.input_token, order.input_amount)
-    assert not seen.closed
+    order = order_terms(net)
+    resolved = open_order(net, order)
+    (indexed,) = orders(net.spec.chains[0], net.tables[0])
+    assert indexed.id == resolved.order_id
+    assert indexed.data == resolved.fill_instructions[0].origin_data
+    assert indexed.data_hash == keccak(order.origin_data(resolved.fill_deadline))
+    assert (indexed.destination, indexed.settler) == (
+        order.destination_chain,
+        order.destination_settler,
+    )
+    assert (indexed.token, indexed.amount) == (order.output_token, order.output_amount)
+    assert (indexed.input_token, indexed.input_amount) == (order.input_token, order.input_amount)
+    assert not indexed.closed

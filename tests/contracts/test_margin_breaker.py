@@ -164,9 +164,9 @@ def test_after_a_pause_liquidations_wait_for_the_grace(breaker: ContractEnv) -> 
     breaker.call("Breaker", "pause", HERE, sender="governor")
     stopped = [level(breaker, action) for action in RestrictedAction]
     assert stopped == [2, 2, 2, 0, 2, 0]
-    done = breaker.call("Breaker", "unpause", HERE, sender="governor")
+    receipt = breaker.call("Breaker", "unpause", HERE, sender="governor")
     at = breaker.now + GRACE
-    assert breaker.events(done, "Breaker", "PauseChanged") == [
+    assert breaker.events(receipt, "Breaker", "PauseChanged") == [
         {"scope": HERE, "paused": False, "liquidate_at": at}
     ]
     assert [level(breaker, action) for action in RestrictedAction] == [0, 0, 0, 0, 2, 0]
@@ -179,11 +179,11 @@ def test_after_a_pause_liquidations_wait_for_the_grace(breaker: ContractEnv) -> 
 def test_a_lane_is_the_token_bucket_of_the_model(breaker: ContractEnv) -> None:
     capacity, rate = 1_000_000, 700
     breaker.call("Breaker", "set_lane", LANE, False, capacity, rate, sender="governor")
-    bucket, draw = TokenBucket(capacity, rate, capacity, breaker.now), random.Random(5)
+    bucket, rng = TokenBucket(capacity, rate, capacity, breaker.now), random.Random(5)
     refusals = 0
     for _ in range(60):
-        breaker.mine(1, draw.randrange(400))
-        amount = draw.choice([0, 1, 999, 250_000, 600_000, capacity, capacity + 1])
+        breaker.mine(1, rng.randrange(400))
+        amount = rng.choice([0, 1, 999, 250_000, 600_000, capacity, capacity + 1])
         expected = bucket.take(amount, breaker.now)
         wait = breaker.call("Breaker", "wait", LANE, False, amount).value
         if isinstance(expected, NotTaken):
@@ -221,15 +221,15 @@ def test_the_outflow_limit_trips_as_in_the_model_and_stays_tripped_for_its_windo
     breaker: ContractEnv,
 ) -> None:
     limits = Parameters.devnet().breakers
-    start, draw = 10**12, random.Random(3)
+    start, rng = 10**12, random.Random(3)
     setting = (limits.outflow_window_s, limits.outflow_retained_ppm, limits.outflow_begin)
     breaker.call("Breaker", "set_outflow", USDC, *setting, start, sender="governor")
     model = NetOutflow(USDC, breaker.now, start, start)
     shut_until, refusals = 0, 0
     for _ in range(80):
-        breaker.mine(1, draw.randrange(500))
-        amount = draw.randrange(1, 150_000_000_000)
-        if draw.random() < 0.3:
+        breaker.mine(1, rng.randrange(500))
+        amount = rng.randrange(1, 150_000_000_000)
+        if rng.random() < 0.3:
             breaker.call("Breaker", "inflow", USDC, amount, sender="guard")
             model = model.flow(amount, breaker.now, limits)
             continue
@@ -382,8 +382,8 @@ def test_parameters_are_proposed_by_the_governor(breaker: ContractEnv) -> None:
     raw = Parameters.devnet().encode()
     with breaker.reverts("breaker: not the governor"):
         breaker.call("Breaker", "propose_parameters", raw, sender="thief")
-    done = govern(breaker, "propose_parameters", raw)
-    assert breaker.events(done, "Breaker", "ParametersProposed") == [
+    receipt = govern(breaker, "propose_parameters", raw)
+    assert breaker.events(receipt, "Breaker", "ParametersProposed") == [
         {"at": breaker.now, "parameters": raw}
     ]
 

@@ -120,11 +120,11 @@ class RotationNet(Net):
 
     def accepts_seal(self, at: int) -> bool:
         """Return whether a chain accepts the seal of the newest view."""
-        made = make_seal(self.envs[0].group, self.epoch, self.number, self.snapshot.root)
-        return bool(self.envs[at].call("Committee", "verify_seal", *made).value)
+        seal = make_seal(self.envs[0].group, self.epoch, self.number, self.snapshot.root)
+        return bool(self.envs[at].call("Committee", "verify_seal", *seal).value)
 
     def changes(self) -> list[Decision]:
-        return [one for one in self.outstanding() if one.kind == "CommitteeChange"]
+        return [decision for decision in self.outstanding() if decision.kind == "CommitteeChange"]
 
 
 @pytest.fixture(scope="module")
@@ -268,7 +268,7 @@ def test_the_next_epoch_continues_from_the_last_snapshot(network: RotationNet) -
     assert network.snapshot.header.view == before + 1
     assert not network.rotation.closed
     assert network.rotation == Rotation(EPOCH + 1, network.tick)
-    kept = {one.leaf: one.expiry for one in network.outstanding()}
+    kept = {decision.leaf: decision.expiry for decision in network.outstanding()}
     assert kept[flying.leaf] == kept[late.leaf] == ends[1], "a seal ends with its key"
     assert kept[soon.leaf] == soon.expiry
 
@@ -317,8 +317,8 @@ def test_a_voting_member_is_not_barred_for_a_link_to_a_newcomer(rule_set, absent
     sitting = (b"a", b"b", b"c", b"d")
     context = SimpleNamespace(rule_set=rule_set, members=sitting, observed=observed, faults=1)
     called = [SimpleNamespace(address=name) for name in (*sitting, b"e")]
-    found = _absent_keepers(context, SimpleNamespace(members=called, config=b"config"))
-    assert b"".join(found).decode() == barred
+    absent_keepers = _absent_keepers(context, SimpleNamespace(members=called, config=b"config"))
+    assert b"".join(absent_keepers).decode() == barred
 
 
 def test_an_announced_rule_set_starts_with_a_committee_that_supports_it(

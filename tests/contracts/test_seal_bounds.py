@@ -36,11 +36,11 @@ HOURLY = 100_000 * USD
 def submit(env, name, function, leaf, *args, votes=False):
     """Submit a decision, and require that its use is logged."""
     sealed = keep_root(env, env.seal(leaf)) if votes else env.seal(leaf)
-    done = env.call(name, function, sealed.seal, sealed.proof(leaf), *args)
-    assert [(one["leaf"], one["epoch"]) for one in env.events(done, name, "Given")] == [
+    receipt = env.call(name, function, sealed.seal, sealed.proof(leaf), *args)
+    assert [(event["leaf"], event["epoch"]) for event in env.events(receipt, name, "Given")] == [
         (leaf, EPOCH)
     ]
-    return done
+    return receipt
 
 
 @pytest.fixture

@@ -82,7 +82,7 @@ class Coins:
 
     def mine(self) -> None:
         self.number += 1
-        mined = [(one.txid, one) for one in self.waiting]
+        mined = [(transaction.txid, transaction) for transaction in self.waiting]
         records, _ = self.ledger.apply_block(
             self.number, self.timestamp, self.rate, self.asked, mined
         )
@@ -129,9 +129,9 @@ class CoinEnv(ClearingEnv):
                     self.coins.waiting.append(spend.transaction)
                     self.coins.fees += spend.fee
                     self.coins.paid += sum(
-                        one.value
-                        for one in spend.transaction.outputs
-                        if one.locking == pay_to_key_hash(PAYEE)
+                        output.value
+                        for output in spend.transaction.outputs
+                        if output.locking == pay_to_key_hash(PAYEE)
                     )
         return self.sealed[before:]
 
@@ -157,7 +157,7 @@ def opened(deposit: int = 200 * UNITS_PER_COIN) -> CoinEnv:
     assert env.balance_of(ALICE) > 0
     env.request_credit(ALICE, 4_000 * USD)
     decisions = env.views(2)
-    assert [one.kind for one in decisions if one.kind == "Credit"] == ["Credit"]
+    assert [decision.kind for decision in decisions if decision.kind == "Credit"] == ["Credit"]
     env.bring_all(decisions)
     env.increase(ALICE, 30 * UNIT)  # a 60,000 dollar position on 16,000 dollars of collateral
     env.views(1)
@@ -170,11 +170,11 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     lost = -env.close(ALICE)
     assert lost == 6_000 * USD
     decisions = env.views(12)
-    moved = [one for one in decisions if one.kind == "Transfer"]
-    assert {one.chain for one in moved} == {CHAIN}
+    moved = [decision for decision in decisions if decision.kind == "Transfer"]
+    assert {decision.chain for decision in moved} == {CHAIN}
     env.views(4)
     # 6,000 dollars at a price of 80, less the 10 % haircut on the collateral that pays the loss
-    paid = sum(fields(one)[3] for one in moved)
+    paid = sum(fields(decision)[3] for decision in moved)
     assert paid == -(-6_000 * UNITS_PER_COIN * 10 // (80 * 9))
     assert env.held(HOUSE) == paid
     ledger = decode_ledger(env.snapshot.state.rules[LEDGER_STATE])
@@ -191,10 +191,10 @@ def test_a_loss_on_another_chain_is_paid_in_coins_and_the_rest_is_withdrawn() ->
     rest = env.balance_of(ALICE)
     env.coins.asked = [WithdrawalRequest(ALICE, rest, PAYEE, 3)]
     decisions = env.views(8)
-    assert [fields(one)[2] for one in decisions if one.kind == "Release"] == [rest]
+    assert [fields(decision)[2] for decision in decisions if decision.kind == "Release"] == [rest]
     env.views(20)
     assert env.coins.paid == rest  # paid once, however many views pass
-    assert not [one for one in env.snapshot.state.outstanding if one.chain == CHAIN]
+    assert not [decision for decision in env.snapshot.state.outstanding if decision.chain == CHAIN]
     assert (
         env.held(ALICE) + env.held(HOUSE) + env.coins.paid + env.coins.fees == 200 * UNITS_PER_COIN
     )

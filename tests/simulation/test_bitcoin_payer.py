@@ -44,9 +44,11 @@ class Daemon:
     async def submit(self, raw: bytes) -> bytes:
         transaction, txid, _ = read_transaction(Reader(raw))
         held = self.env.ledger._utxos
-        spent = [held[one.outpoint].coin for one in transaction.inputs]
-        taken = {one.outpoint for other in self.waiting.values() for one in other.inputs}
-        if txid not in self.waiting and taken & {one.outpoint for one in transaction.inputs}:
+        spent = [held[tx_input.outpoint].coin for tx_input in transaction.inputs]
+        taken = {tx_input.outpoint for other in self.waiting.values() for tx_input in other.inputs}
+        if txid not in self.waiting and taken & {
+            tx_input.outpoint for tx_input in transaction.inputs
+        }:
             raise RemoteFault("daemon", Reason.TX_REFUSED, "txn-mempool-conflict")
         homes = [self.env.at(coin) for coin in spent]
         outputs = [type(transaction.outputs[0])(c.value, h.locking) for c, h in homes]

@@ -30,9 +30,9 @@ SPLIT = NetworkFaults(calm_at=1.5, loss=0.0, jitter_s=0.0, partition=True)
 def outcome(cluster: Cluster, until: float = 3.0) -> tuple[bool, set[int]]:
     """Return whether a run stayed safe, and the members that evidence implicates."""
     cluster.run(until)
-    for one in cluster.auditor.evidence:
-        assert verify_evidence(cluster.committee, CheapSigner(b""), one)
-        assert slash_arguments(one)[3] != slash_arguments(one)[4]
+    for evidence in cluster.auditor.evidence:
+        assert verify_evidence(cluster.committee, CheapSigner(b""), evidence)
+        assert slash_arguments(evidence)[3] != slash_arguments(evidence)[4]
     return cluster.is_safe(), cluster.auditor.guilty
 
 
@@ -156,9 +156,9 @@ def test_allowing_nullify_and_finalize_in_one_view_breaks_safety(
         if not safe:
             broken += 1
             signed_both = {
-                one.culprit
-                for one in cluster.auditor.evidence
-                if {one.first.kind, one.second.kind} == {Kind.NULLIFY, Kind.FINALIZE}
+                evidence.culprit
+                for evidence in cluster.auditor.evidence
+                if {evidence.first.kind, evidence.second.kind} == {Kind.NULLIFY, Kind.FINALIZE}
             }
             assert len(guilty) >= 2
             assert guilty - {byzantine} <= signed_both, "only for what they did sign"
@@ -201,12 +201,12 @@ def all_crash_at_the_first_certificate(keeper: type[Keeper], seed: int) -> Clust
     )  # fmt: skip
     byzantine = probe.leader(1)
     cluster = Cluster(4, seed, byzantine_members={byzantine: Vanishing}, faults=calm, keeper=keeper)
-    while not all(1 in one.core.chain.notarized for one in cluster.honest):
+    while not all(1 in member.core.chain.notarized for member in cluster.honest):
         cluster.step()
-    for one in cluster.honest:
-        one.crash()
-    for one in cluster.honest:
-        cluster.at(cluster.now + 0.3, one.restart)
+    for member in cluster.honest:
+        member.crash()
+    for member in cluster.honest:
+        cluster.at(cluster.now + 0.3, member.restart)
     cluster.run(cluster.now + 8.0)
     return cluster
 

@@ -25,7 +25,7 @@ async def test_a_waiting_task_survives_a_simulation_that_cannot_be_read(monkeypa
             at.chain.base_fee = Wei(10**9)
             await at.block()
         (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].metrics.faults.collect()
-        faults = {one.labels["reason"] for one in counter.samples if one.value}
+        faults = {sample.labels["reason"] for sample in counter.samples if sample.value}
         assert (at.state(request), faults) == (TaskState.PLANNED, {Reason.NO_QUORUM.value})
         await at.block(4)
         assert (await at.executor.wait(request.key)).succeeded
@@ -38,5 +38,5 @@ async def test_a_task_is_counted_as_closed_once():
         while at.state(request) is not TaskState.FINAL:
             await at.block()
         (counter,) = at.executor._workers[CHAIN, SenderRole.URGENT].metrics.closed.collect()
-        totals = [one for one in counter.samples if one.name.endswith("_total")]
-        assert {one.labels["status"]: one.value for one in totals} == {"succeeded": 1}
+        totals = [sample for sample in counter.samples if sample.name.endswith("_total")]
+        assert {sample.labels["status"]: sample.value for sample in totals} == {"succeeded": 1}

@@ -161,8 +161,8 @@ def test_a_bad_member_costs_one_attempt(fault: str) -> None:
 def test_a_nonce_is_used_for_only_one_share() -> None:
     members = Members(3, 4)
     job = members.job(1)
-    for one in members.all:
-        one.allow(job)
+    for member in members.all:
+        member.allow(job)
     assert members.play(0, members.all[0].coordinate(Instant(0.0), job.name), Instant(0.0))
     call = next(message for message in members.sent if isinstance(message, ShareRequest))
     for signer in (1, 2):

@@ -44,7 +44,7 @@ async def test_a_cross_account_is_topped_up_without_any_key_of_its_owner(autojum
     env.guard(SHORT)
     async with env.running() as guard:
         await env.drift(2_000, 2_250)
-        assert {one.state for one in guard.journal.rescues.values()} == {RescueState.DONE}
+        assert {rescue.state for rescue in guard.journal.rescues.values()} == {RescueState.DONE}
     assert env.size(SHORT) == -50
     assert len(env.sent("sendAsset")) == len(env.exchange.executed) > 1
 
@@ -62,7 +62,7 @@ async def test_shadow_mode_records_and_sends_nothing(autojump_clock, env):
     await env.open_pair(reserve=1_000)
     async with env.running(Mode.SHADOW) as guard:
         await env.drift(2_000, 2_140)
-    assert {one.state for one in guard.journal.rescues.values()} == {RescueState.RECORDED}
+    assert {rescue.state for rescue in guard.journal.rescues.values()} == {RescueState.RECORDED}
     assert not env.exchange.executed
 
 

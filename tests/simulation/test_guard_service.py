@@ -43,7 +43,7 @@ async def test_one_danger_is_paid_once(autojump_clock, here, there, helper):
         env.price = FALL
         await trio.sleep(60)
         assert dollars(env.repaid()) == NEED or (here and there and env.health() > 1_250_000)
-        assert {one.state for one in env.rescues()} == {RescueState.DONE}
+        assert {rescue.state for rescue in env.rescues()} == {RescueState.DONE}
         assert len(env.messages) == len(env.rescues(RescueMethod.REPAY))
         assert "was rescued: $" in env.messages[0][0]
         assert not kinds(env) & {"funds", "floor", "overdue"}
@@ -53,7 +53,7 @@ async def test_with_the_helper_a_second_repayment_is_one_transaction(autojump_cl
     async with GuardEnv(20_000, helper=True).run() as env:
         for env.price in (FALL, 1_300):
             await trio.sleep(20)
-        assert [len(one.sends) for one in env.rescues()] == [2, 1]
+        assert [len(rescue.sends) for rescue in env.rescues()] == [2, 1]
 
 
 async def test_a_conditional_repayment_yields_to_the_owners_own(autojump_clock):

@@ -73,10 +73,10 @@ def test_a_change_applies_to_every_computation_after_its_delay() -> None:
     propose(other, b"")
     wait(other, DELAY - 5)
     wait(other, 5)
-    for one in (net, other):
-        one.chains[B].set_position(trader(1), MARGIN.markets[0].symbol, 10**8, -2_000 * USD)
-        one.view()
-    mmr, before = (one.snapshot.margins[trader(1)].mmr for one in (net, other))
+    for network in (net, other):
+        network.chains[B].set_position(trader(1), MARGIN.markets[0].symbol, 10**8, -2_000 * USD)
+        network.view()
+    mmr, before = (network.snapshot.margins[trader(1)].mmr for network in (net, other))
     assert mmr - before == STEP.margin.leg_cost - MARGIN.leg_cost
     wait(net, 10**4)
     assert in_force(net) == STEP  # it stays in force, and the proposal is not evaluated again

@@ -66,16 +66,16 @@ class Env:
                 self.held[start] += amount
 
     def carry(self, minute: int) -> None:
-        for _, chain, amount in [one for one in self.flying if one[0] <= minute]:
+        for _, chain, amount in [transfer for transfer in self.flying if transfer[0] <= minute]:
             self.held[chain] += amount
-        self.flying = [one for one in self.flying if one[0] > minute]
+        self.flying = [transfer for transfer in self.flying if transfer[0] > minute]
 
     def move(self, policy: Routing, minute: int) -> None:
         decisions, self.state = policy.decide(self.view(minute), self.state)
-        for one in decisions:
-            if not isinstance(one, Act):
+        for decision in decisions:
+            if not isinstance(decision, Act):
                 continue
-            (step,) = one.steps
+            (step,) = decision.steps
             names = dict(step.numbers)
             amount, least = int(names["amount"]), int(names["least_out"])
             assert 0 < least <= amount - amount * FEE_PPM // 10**6 - 10**6

@@ -91,7 +91,7 @@ class FusedBook(ShipmentStore):
     fuse: Fuse
 
     def put(self, *shipments: Shipment) -> None:
-        name = ",".join(one.state.value for one in shipments)
+        name = ",".join(shipment.state.value for shipment in shipments)
         self.fuse.step(f"before {name}")
         super().put(*shipments)
         self.fuse.step(f"after {name}")
@@ -225,9 +225,12 @@ async def ended(node: Node, clock: Clock, rounds: int = 40) -> None:
     """Run rounds with a relayer until no shipment is open and the AWAY balance is restored."""
     for _ in range(rounds):
         await node.round(clock, deliver=True)
-        if not any(one.open for one in node.shipments) and node.stock(AWAY).available >= FLOOR:
+        if (
+            not any(shipment.open for shipment in node.shipments)
+            and node.stock(AWAY).available >= FLOOR
+        ):
             return
-    raise AssertionError([(one.state, one.why) for one in node.shipments])
+    raise AssertionError([(shipment.state, shipment.why) for shipment in node.shipments])
 
 
 async def test_a_low_balance_is_refilled_once(tmp_path: Path) -> None:
@@ -281,7 +284,7 @@ async def run_until_killed(env: WarpEnv, path: Path, clock: Clock, fuse: Fuse) -
 
 def _killed(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
-        return all(_killed(one) for one in error.exceptions)
+        return all(_killed(inner) for inner in error.exceptions)
     return isinstance(error, Died | trio.Cancelled)
 
 
