@@ -21,7 +21,6 @@ from keeper.bridges.port import Crossing, LaneTerms, LaneTiming
 from keeper.bridges.shipments import NO_OBSERVATION, Shipment, ShipmentState, inventories
 from keeper.bridges.statistics import current_lane, lane_history
 from keeper.common.plan import Step, StepKind
-from keeper.common.units import ChainId
 from keeper.settings.sections import RoutingLimits
 from tests.support.warp_chains import AWAY, ENDS, HOME, USDC
 
@@ -203,5 +202,5 @@ def test_valid_requests_are_permitted() -> None:
         ShipmentState.ARRIVED,
         ShipmentState.WANTED,
     ]
-    assert inventories(env.balances, env.known, {env.known[1].id: NO_OBSERVATION}, {})[PLACES[0]]
-    assert ChainId(1) == HOME
+    inventory = inventories(env.balances, env.known, {env.known[1].id: NO_OBSERVATION}, {})
+    assert inventory[PLACES[0]].available == env.balances[PLACES[0]] - env.known[1].amount

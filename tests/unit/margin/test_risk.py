@@ -87,7 +87,7 @@ def test_a_cascade_goes_further_in_a_thin_market() -> None:
     assert curve.multiplier_ppm(100_000, 10**11) > PPM > curve.multiplier_ppm(100_000, 10**15)
     multipliers = [curve.multiplier_ppm(300_000 * i // 60, 10**11) for i in range(60)]
     assert stress.worst_multiplier_ppm(curve, 10**11, 300_000) == max(multipliers)
-    assert curve.cascade_ppm(0, 10**18) == curve.cascade_ppm(0, 10**18) < 1_000
+    assert curve.cascade_ppm(0, 10**18) < 1_000
 
 
 def test_value_at_risk_is_the_tail() -> None:

@@ -11,7 +11,6 @@ from keeper.transactions.modes import capabilities_for
 from keeper.transactions.request import Mode, SenderRole, Status, TaskOutcome
 from policies.api import Act, Holding, MarketView, Skip, Task, Term, Wide
 from policies.authoring.sample_views import crash_views
-from policies.deleverage import task_of
 from policies.liquidation import Liquidation, LiquidationConfig
 from policies.routing import Routing, RoutingConfig
 from policies.sandbox.host import PolicyHost, PolicySpec
@@ -78,7 +77,6 @@ def test_duplicate_tasks_are_suppressed() -> None:
     twice, _ = Liquidation().decide(change(view, tasks=view.tasks + view.tasks), b"")
     assert list(once) == list(twice)
     assert len({decision.task for decision in twice}) == 3
-    assert task_of(b"a") == task_of(b"a"), "one reduction per account is open at a time"
 
 
 def test_a_reverted_outcome_never_counts_as_done() -> None:

@@ -529,7 +529,9 @@ def test_a_turn_lasts_three_blocks_however_slow_they_are() -> None:
     assert 36 <= exclusive == step < 48
 
 
-@pytest.mark.parametrize(("network", "selector"), [(FIRST_NETWORK, "70849b61"), (NETWORK, "")])
+@pytest.mark.parametrize(
+    ("network", "selector"), [(FIRST_NETWORK, "70849b61"), (NETWORK, "0e27ad73")]
+)
 def test_each_contract_generation_gets_its_own_award_format(
     network: NetworkSpec, selector: str
 ) -> None:
@@ -539,9 +541,9 @@ def test_each_contract_generation_gets_its_own_award_format(
     context: Any = SimpleNamespace(network=network, epoch=1)
     context.decide = partial(Context.decide, context)
     decision = award_decision(context, award)
-    assert decision.fields[13:] == (() if selector else (7_000,))
+    assert decision.fields[13:] == (() if network is FIRST_NETWORK else (7_000,))
     call = execute(decision, (1, 1, bytes(32), 0, 0, 0), (), 5, bytes(32))
-    assert call.data[:4].hex() == selector or not selector
+    assert call.data[:4].hex() == selector
 
 
 @pytest.mark.parametrize(("rule_set", "halt_s", "charged"), [(1, 20, 1), (2, 20, 0), (2, 0, 1)])
