@@ -49,6 +49,7 @@ class AdaptiveBatcher:
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
         self._since: float | None = None
+        self._calls_before = 0
         self._learned_at = 0.0
         """The time at which `max_batch` was last changed."""
 
@@ -56,7 +57,12 @@ class AdaptiveBatcher:
     def calls_a_day(self) -> int:
         """Return the calls per day at the average rate so far; 0 in the first minutes."""
         elapsed = 0.0 if self._since is None else trio.current_time() - self._since
-        return int(self.calls.total() * 86_400 / elapsed) if elapsed >= _WARM_UP_S else 0
+        calls = self.calls.total() - self._calls_before
+        return int(calls * 86_400 / elapsed) if elapsed >= _WARM_UP_S else 0
+
+    def restart_average(self) -> None:
+        """Leave the calls so far out of `calls_a_day`, because they will not recur."""
+        self._since, self._calls_before = None, self.calls.total()
 
     async def run(self) -> None:
         """Keep the connection alive."""

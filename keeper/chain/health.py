@@ -61,7 +61,7 @@ class ChainHealth:
         """Follow the chain until cancelled."""
         while True:
             await self.chain.run(self._on_event)
-            self.stall_error = "the chain went back beyond what it had made final"
+            self.stall_error = "the chain reorganized blocks that were final"
             log.error("deep_reorg", chain=self.chain.id)
             await trio.sleep(RETRY_S)
 

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from itertools import takewhile
 from typing import NoReturn
 
 import structlog
@@ -58,6 +59,8 @@ BALANCE_OF = keccak(b"balanceOf(address)")[:4]
 POLL_S = 1.0
 """The polling interval. Polling a self-hosted daemon is free."""
 RETRY_S = 2.0
+BLOCKS_AT_ONCE = 4
+"""Blocks requested concurrently. Each may have megabytes, and occupies a thread of the daemon."""
 
 
 def network_of(spec: ChainSpec) -> BitcoinNetwork:
@@ -132,7 +135,7 @@ class BitcoinChain:
         first = hub_spec.start_block if resume is None else resume
         self._hub_events = HubEvents(hub, hub_spec, self.token, first)
         self._reading = trio.Lock()
-        self._scanning_to: int | None = None
+        self._catching_up = self._waits_for_hub = False
         stall_s = 20.0 * self.network.spacing_s
         self._follower = ChainFollower(
             spec.id,
@@ -156,8 +159,10 @@ class BitcoinChain:
             return self._open_error
         if (top := self.daemons.catching_up_to) is not None:
             return f"catching up: validated header {self.daemons.branch.height:,} of {top:,}"
-        if self._scanning_to is not None:
-            return f"catching up: scanned block {self.scan.height:,} of {self._scanning_to:,}"
+        if self._is_scan_behind(self.daemons.branch) and not self._waits_for_hub:
+            scanned = max(self.scan.height, self.spec.start_block)
+            final = self.daemons.branch.height - self.spec.finality_depth
+            return f"catching up: scanned block {scanned:,} of {final:,}"
         return ""
 
     async def run(self, emit: Emit) -> None:
@@ -247,33 +252,41 @@ class BitcoinChain:
 
     # the vault's records ---------------------------------------------------------------------
 
-    async def _scan_to(self, last: int, goal: int = 0) -> None:
+    async def _scan_to(self, last: int) -> None:
         """Scan the blocks up to a final height, in order, because each builds on the previous.
-
-        Args:
-            last: that height.
-            goal: the height that `progress` names, if the caller continues beyond `last`.
 
         Raises:
             BlockNotDue: the hub has no final block yet that is later than one of the blocks.
         """
-        daemons, goal = await self._open(), max(goal, last)
+        daemons = await self._open()
         async with self._reading:
             if self.scan.height >= last:
                 return
             self._check_branch(daemons)
             hub_final = await self._hub_events.hub.head(Level.FINAL)
-            for height in range(max(self.spec.start_block, self.scan.height + 1), last + 1):
-                if daemons.branch.at(height).time >= hub_final.timestamp:
-                    self._scanning_to = None
-                    raise self._not_due(daemons.branch, height, hub_final)
-                self._scanning_to = goal if goal - height > CACHED_BLOCKS else None
-                block = await daemons.block(height)
-                hub_events = await self._hub_events.until(block.header.time, hub_final)
-                rate = _average_fee_rate(self.network, height, block)
-                self.scan.apply_block(height, block, rate, hub_events, self._hub_events.resume)
+            while (first := max(self.spec.start_block, self.scan.height + 1)) <= last:
+                heights = range(first, min(last + 1, first + BLOCKS_AT_ONCE))
+                due = [
+                    *takewhile(lambda at: daemons.branch.at(at).time < hub_final.timestamp, heights)
+                ]
+                self._waits_for_hub = not due
+                if not due:
+                    raise self._not_due(daemons.branch, first, hub_final)
+                for height, block in enumerate(await daemons.blocks(due), first):
+                    hub_events = await self._hub_events.until(block.header.time, hub_final)
+                    rate = _average_fee_rate(self.network, height, block)
+                    self.scan.apply_block(height, block, rate, hub_events, self._hub_events.resume)
+                self._catching_up = self._is_scan_behind(daemons.branch)
+                for endpoint in daemons.endpoints.health if self._catching_up else ():
+                    endpoint.rpc.restart_average()
             daemons.prune(last)
             self._headers.prune(last)
+
+    def _is_scan_behind(self, branch: Branch) -> bool:
+        """Return whether the scan is far below the final block, or has not reached it since."""
+        scanned = max(self.scan.height, self.spec.start_block - 1)
+        unscanned = branch.height - self.spec.finality_depth - scanned
+        return unscanned > (0 if self._catching_up else CACHED_BLOCKS)
 
     def _not_due(self, branch: Branch, height: int, hub_final: Header) -> BlockNotDue:
         """Describe the wait for a block whose hub events cannot all be known yet."""
@@ -335,7 +348,7 @@ class BitcoinChain:
         first = max(first, self.spec.start_block)
         until = min(last.number, max(self.scan.height, first + CACHED_BLOCKS - 1))
         await self.ancestors(last, last.number)  # raises if the block has left the branch
-        await self._scan_to(until, last.number)
+        await self._scan_to(until)
         (header,) = await self.by_number([until])
         end = last if until == last.number else header.ref
         return until, await self.history(addresses, BlockNumber(first), end, topics)

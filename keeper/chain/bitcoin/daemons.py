@@ -10,6 +10,7 @@ The pin is the trusted id of the block at which validation starts.
 import re
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from functools import partial
 from typing import Any, TypeVar
@@ -184,12 +185,18 @@ class Daemons:
         for header in self.branch.prune(height):
             self._heights.pop(header.id, None)
 
-    async def block(self, height: int) -> BitcoinBlock:
-        """Return the verified block at a height of the current branch.
+    async def blocks(self, heights: Sequence[int]) -> list[BitcoinBlock]:
+        """Return the verified blocks at these heights of the current branch, or the first ones.
 
         Raises:
-            RemoteFault: no daemon has it, or the returned block is invalid.
+            RemoteFault: no daemon has the first block, or the returned block is invalid.
         """
+        blocks, fault = await _read_prefix([partial(self._block, height) for height in heights])
+        if fault is not None and not blocks:
+            raise fault
+        return blocks
+
+    async def _block(self, height: int) -> BitcoinBlock:
         header = self.branch.at(height)
 
         async def fetch(rpc: Rpc) -> BitcoinBlock:
@@ -199,7 +206,7 @@ class Daemons:
             except ValueError as error:
                 raise RemoteFault(rpc.name, Reason.BAD_PROOF, str(error)) from error
 
-        return await self._first_answer(fetch)
+        return await self.endpoints.first_answer(fetch)
 
     async def is_in_mempool(self, txid: bytes) -> bool:
         """Return whether a transaction is in a daemon's mempool.
@@ -272,32 +279,35 @@ async def _batch_or_raise(rpc: Rpc, requests: Sequence[Request]) -> list[Any]:
     return results
 
 
-async def _read_batches(
-    rpc: Rpc, requests: Sequence[Request]
-) -> tuple[list[Any], RemoteFault | None]:
-    """Return the results up to the first batch that keeps failing, and that batch's fault.
+async def _read_prefix(
+    reads: Sequence[Callable[[], Awaitable[T]]],
+) -> tuple[list[T], RemoteFault | None]:
+    """Return the results up to the first read that keeps failing, and that read's fault.
 
-    All batches are sent at once. Failed ones are repeated one at a time, to relieve the daemon.
+    All reads start at once. Failed ones are repeated one at a time, to relieve the daemon.
     """
+    answers: dict[int, T] = {}
 
-    async def attempt(batch: Sequence[Request]) -> list[Any] | None:
-        try:
-            return await _batch_or_raise(rpc, batch)
-        except RemoteFault:
-            return None
+    async def attempt(at: int) -> None:
+        with suppress(RemoteFault):
+            answers[at] = await reads[at]()
 
-    batches = [requests[at : at + MAX_BATCH] for at in range(0, len(requests), MAX_BATCH)]
-    answers = await gather([partial(attempt, batch) for batch in batches])
-    results: list[Any] = []
-    for batch, answer in zip(batches, answers, strict=True):
-        if answer is not None:
-            results += answer
-            continue
+    await gather([partial(attempt, at) for at in range(len(reads))])
+    results: list[T] = []
+    for at, read in enumerate(reads):
         try:
-            results += await with_retries(partial(_batch_or_raise, rpc, batch))
+            results.append(answers[at] if at in answers else await with_retries(read))
         except RemoteFault as fault:
             return results, fault
     return results, None
+
+
+async def _read_batches(
+    rpc: Rpc, requests: Sequence[Request]
+) -> tuple[list[Any], RemoteFault | None]:
+    batches = [requests[at : at + MAX_BATCH] for at in range(0, len(requests), MAX_BATCH)]
+    answers, fault = await _read_prefix([partial(_batch_or_raise, rpc, batch) for batch in batches])
+    return [result for answer in answers for result in answer], fault
 
 
 async def _fetch_headers(

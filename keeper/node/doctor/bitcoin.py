@@ -10,6 +10,8 @@ from typing import Any
 from keeper.chain.bitcoin.client import network_of
 from keeper.chain.bitcoin.daemons import checked_pin
 from keeper.chain.bitcoin.retry import with_retries
+from keeper.chain.provider_limits import EndpointRefusal
+from keeper.chain.rpc import RpcError
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import RemoteFault
 from keeper.node.doctor.finding import Finding, RpcCall, failure, ok, warning
@@ -40,6 +42,12 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
                 start = await read("getblockhash", chain.start_block)
         except (RemoteFault, KeyError, TypeError) as error:
             remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
+            if isinstance(error, RpcError) and error.refusal is EndpointRefusal.KEY:
+                remedy = (
+                    f"correct them in [chains.{chain.id}] rpc, or check the daemon's rpcallowip"
+                )
+                findings.append(failure(check, f"{name} refuses the user name or password", remedy))
+                continue
             if "HTTP status 503" in str(error):
                 remedy = _OVERLOADED
             findings.append(failure(check, f"{name} does not answer as a daemon: {error}", remedy))

@@ -57,7 +57,7 @@ async def test_a_year_of_headers_is_fetched_once(monkeypatch, tmp_path, autojump
     head = await restarted.head()
     assert (head.ref.number, head.ref.hash) == (YEAR, daemon.blocks[-1][0].id[::-1])
     assert daemon.served == YEAR
-    assert restarted.progress == ""
+    assert restarted.progress == "catching up: scanned block 0 of 52,558"
     store.close()
 
 
@@ -162,7 +162,7 @@ async def test_a_dead_daemon_gets_one_request_per_poll(connect, autojump_clock):
 
 
 async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, autojump_clock):
-    daemon = FaultyDaemon(400, lambda number, call: call[0] == "getblock" and 20 < number < 60)
+    daemon = FaultyDaemon(400, lambda number, call: call[0] == "getblock" and 20 < number < 80)
     chain = connect(daemon)
     watcher = Watcher(chain.spec, chain)
     async with trio.open_nursery() as nursery:
@@ -178,6 +178,18 @@ async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, 
         await trio.sleep(5)
         assert (watcher.index.newest.number, watcher.last_error, chain.progress) == (398, "", "")
         nursery.cancel_scope.cancel()
+
+
+async def test_the_scan_shows_progress_to_its_end_and_is_no_daily_load(connect, autojump_clock):
+    chain = connect(FaultyDaemon(202))
+    await chain.head()
+    began = trio.current_time()
+    for height, progress in ((119, "119 of 200"), (199, "199 of 200"), (200, "")):
+        await chain.logs((), (await chain.by_number([height]))[0].ref)
+        assert chain.progress.removeprefix("catching up: scanned block ") == progress
+    assert trio.current_time() - began == pytest.approx(51 * 0.01), "four blocks per round trip"
+    await trio.sleep(86_399)
+    assert chain.calls_a_day == 1, "only the last block counts"
 
 
 class LaggingHub(Hub):

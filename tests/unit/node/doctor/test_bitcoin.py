@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from keeper.chain.rpc import ResponseContext, redacted_error
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.node.doctor.bitcoin import check_daemons
@@ -77,3 +78,13 @@ async def test_a_busy_daemon_is_asked_again(failures, grade, autojump_clock) -> 
     assert found.grade is grade
     assert "503" in found.message
     assert "rpcworkqueue" in found.remedy
+
+
+async def test_a_wrong_password_is_named() -> None:
+    async def ask(url, method, params):
+        context = ResponseContext(401, None, str)
+        raise redacted_error("daemon", 401, "HTTP status", None, context)
+
+    (found,) = await check_daemons(SPEC, ["http://user:secret@127.0.0.1:1"], ask)
+    assert found.grade is Grade.FAILURE
+    assert found.message == "http://127.0.0.1:1 refuses the user name or password"
