@@ -210,6 +210,9 @@ def only_chains(
     directory: Annotated[
         Path, typer.Option("--dir", help="A new directory for the plan and the keys.")
     ] = Path("net"),
+    coins: Annotated[
+        bool, typer.Option("--coins", help="Add a Litecoin chain to the plan; needs litecoind.")
+    ] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Run two chains with test tokens and price feeds, to rehearse founding a network.
@@ -218,16 +221,20 @@ def only_chains(
     It starts no keepers, and runs until Ctrl-C or `keeper devnet down`.
     """
     with _folder(directory) as folder, Progress(as_json=as_json) as progress:
-        trio.run(_run_chains, folder, progress)
+        trio.run(_run_chains, folder, progress, coins)
 
 
-async def _run_chains(folder: Path, progress: Progress) -> None:
+async def _run_chains(folder: Path, progress: Progress, coins: bool) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
         progress.announce("starting chains (the first time, anvil is fetched)")
-        async with rehearsal.run_chains(folder, CACHE) as chains:
+        async with (
+            rehearsal.run_chains(folder, CACHE, coins=coins) as chains,
+            mining(chains.litecoin_daemons),
+        ):
             chains.write_files(REHEARSAL_WAIT_S)
-            control.write_chains(folder, chains.urls, chains.contracts)
+            daemons = [daemon.url for daemon in chains.litecoin_daemons]
+            control.write_chains(folder, chains.urls, chains.contracts, daemons)
             progress.announce(f"in another terminal: cd {folder} && . ./{rehearsal.VARIABLES}")
             progress.announce(f"then: keeper network deploy {rehearsal.PLAN} --key deployer.key")
             progress.announce(f"running in {folder}; Ctrl-C ends it")

@@ -35,7 +35,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
 from keeper.devnet.chains import free_port, mnemonic_key
-from keeper.devnet.launch import KEEPER_FUNDS_WEI, PASSWORD, SENDER_FUNDS_WEI
+from keeper.devnet.launch import KEEPER_FUNDS_WEI, LIGHT_CLIENTS, PASSWORD, SENDER_FUNDS_WEI
 from keeper.devnet.litecoind import CHAIN
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
@@ -256,7 +256,7 @@ def _create_devnet_home(
             where="--rpc",
             remedy=f"its chains are {', '.join(map(str, defaults))}",
         )
-    bridges = running.folder / playground.BRIDGES
+    shared = [running.folder / name for name in (playground.BRIDGES, LIGHT_CLIENTS)]
     home_folder.create(
         home,
         running.folder / "network.json",
@@ -269,7 +269,7 @@ def _create_devnet_home(
         address=address,
         password_file=running.folder / "password",
         work=TEST_KDF_COST,
-        sections=bridges.read_text() if bridges.exists() else "",
+        sections="".join(path.read_text() for path in shared if path.exists()),
     )
 
 

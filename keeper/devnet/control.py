@@ -114,7 +114,12 @@ def write(cluster: Cluster) -> None:
     (cluster.folder / CONTROL).write_text(json.dumps(value, indent=2) + "\n")
 
 
-def write_chains(folder: Path, urls: Mapping[ChainId, str], assets: Sequence[ChainSpec]) -> None:
+def write_chains(
+    folder: Path,
+    urls: Mapping[ChainId, str],
+    assets: Sequence[ChainSpec],
+    coins: Sequence[str] = (),
+) -> None:
     """Write the control file of chains that run without a network."""
     rows = [
         {
@@ -124,7 +129,7 @@ def write_chains(folder: Path, urls: Mapping[ChainId, str], assets: Sequence[Cha
         }
         for chain in assets
     ]
-    value = {"pid": os.getpid(), "chains": urls, "keepers": [], "assets": rows}
+    value = {"pid": os.getpid(), "chains": urls, "keepers": [], "assets": rows, "coins": coins}
     (folder / CONTROL).write_text(json.dumps(value, indent=2) + "\n")
 
 

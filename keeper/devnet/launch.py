@@ -38,9 +38,9 @@ from keeper.devnet.deploy import (
 )
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
+from keeper.devnet.ledger_plan import LTC
 from keeper.devnet.litecoind import (
     FIRST_PRICE,
-    LTC,
     Litecoind,
     ledger_spec,
     run_litecoind,
@@ -63,6 +63,8 @@ FIRST_CHAIN = 31501
 TICK_MS = 500
 BOND_WEI = 100 * 10**18
 PASSWORD = "devnet"
+LIGHT_CLIENTS = "light-clients.toml"
+"""The settings with which every keeper of a devnet follows its simulated beacon chains."""
 KEEPER_FUNDS_WEI = 200 * 10**18
 SENDER_FUNDS_WEI = 50 * 10**18
 """Gas funds of each of a keeper's other sending accounts."""
@@ -146,6 +148,7 @@ async def run_cluster(
             for chain, anvil in anvils.items():
                 beacon = run_beacon(anvil.url, folder / f"beacon-{chain}.log", guard)
                 cluster.light_clients[chain] = await stack.enter_async_context(beacon)
+            await trio.Path(folder / LIGHT_CLIENTS).write_text(_light_client_sections(cluster))
         stack.push_async_callback(_stop_all, cluster)
         announce(f"creating {keepers} keepers and posting their bonds")
         await _make_keepers(cluster, keepers)
@@ -283,12 +286,16 @@ def make_home(cluster: Cluster, keeper: KeeperProcess, bootstrap: tuple[str, ...
         file.writelines(f'{kind} = "{name}"\n' for kind, name in cluster.policies.items())
         file.write(cluster.sections if keeper.index == 0 else "")
         file.write(cluster.bridges)
-        file.writelines(
-            "\n" + section_text(f"light_client.{chain}", client, comments=False)
-            for chain, client in cluster.light_clients.items()
-        )
+        file.write(_light_client_sections(cluster))
     keeper.keys, keeper.peer = new_keys, peer_id_text(new_keys.peer_id)
     return keeper
+
+
+def _light_client_sections(cluster: Cluster) -> str:
+    return "".join(
+        "\n" + section_text(f"light_client.{chain}", client, comments=False)
+        for chain, client in cluster.light_clients.items()
+    )
 
 
 async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:

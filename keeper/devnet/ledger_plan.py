@@ -13,10 +13,17 @@ from keeper.common.hex_input import read_address
 from keeper.common.units import ChainId, symbol
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.settings.parameters import ChainParameters, Parameters
-from keeper.settings.parameters.margin import BridgeClass
+from keeper.settings.parameters.margin import (
+    AssetParameters,
+    BridgeClass,
+    MarginParameters,
+    RiskGroup,
+    UnderlyingParameters,
+)
 
 _KEYS = {"ledger", "feed", "heartbeat_s", "start_block", "pin", "finality_depth"}
 FINALITY_DEPTH = 6
+LTC = symbol("LTC")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +57,7 @@ def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerP
         raise ValueError("start_block is a block's height, and finality_depth is from 1 to 100")
     if "pin" in row and not start:
         raise ValueError(f"the pin of [chains.{chain}] needs a start_block")
-    asset = symbol("LTC" if name.startswith("litecoin") else "BTC")
+    asset = LTC if name.startswith("litecoin") else symbol("BTC")
     vault, token = (keccak(f"{part} of chain {chain}".encode())[12:] for part in ("vault", "coin"))
     spec = ChainSpec(
         ChainId(int(chain)),
@@ -66,9 +73,28 @@ def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerP
     return LedgerPlan(spec, feed, NETWORKS[name].spacing_s)
 
 
+def with_litecoin_collateral(margin: MarginParameters) -> MarginParameters:
+    """Add LTC to margin parameters unless they have it. Its figures are assumed, not calibrated."""
+    if LTC in margin.asset_of:
+        return margin
+    jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)
+    underlyings = {
+        LTC: UnderlyingParameters(LTC, RiskGroup.ALT, jumps, 700, 1_500, 5_000, 10**13),
+        **{underlying.symbol: underlying for underlying in margin.underlyings},
+    }
+    assets = (*margin.assets, AssetParameters(LTC, LTC, 8, 100_000))
+    return replace(
+        margin,
+        underlyings=tuple(underlyings[name] for name in sorted(underlyings)),
+        assets=tuple(sorted(assets, key=lambda asset: asset.symbol)),
+    )
+
+
 def with_ledger(parameters: Parameters, ledger: LedgerPlan) -> Parameters:
-    """Add a ledger's delays to a set, and BTC with the haircut of WBTC, unless it has them."""
+    """Add a ledger's delays and its coin to a set that lacks them. BTC gets WBTC's haircut."""
     margin, asset = parameters.margin, ledger.feed.market
+    if asset == LTC:
+        margin = with_litecoin_collateral(margin)
     assets, chains = list(margin.assets), list(margin.chains)
     wrapped = margin.asset_of.get(symbol("WBTC"))
     if asset == symbol("BTC") and asset not in margin.asset_of and wrapped is not None:

@@ -27,23 +27,20 @@ from keeper.chain.bitcoin.daemons import amount_of
 from keeper.chain.http import HttpRpc
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.hashing import keccak
-from keeper.common.units import ChainId, symbol
+from keeper.common.units import ChainId
 from keeper.devnet.chains import free_port
+from keeper.devnet.ledger_plan import LTC, with_litecoin_collateral
 from keeper.devnet.reaper import RegisterChild, stop_process
 from keeper.settings.network import ChainSpec, Token
 from keeper.settings.parameters import Parameters
 from keeper.settings.parameters.margin import (
-    AssetParameters,
     BridgeClass,
     ChainParameters,
-    RiskGroup,
-    UnderlyingParameters,
 )
 
 UNITS_PER_COIN = 10**8
 LEDGER = "litecoin-regtest"
 CHAIN = ChainId(31_601)
-LTC = symbol("LTC")
 FIRST_PRICE = 80 * 10**8
 BLOCK_S = 2.0
 """The block interval while `mining`. On the real chain it is 150 s."""
@@ -62,24 +59,9 @@ def ledger_spec() -> ChainSpec:
 
 def with_litecoin(parameters: Parameters) -> Parameters:
     """Return a devnet's parameters with litecoin as collateral."""
-    margin = parameters.margin
-    jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)
-    underlying = UnderlyingParameters(LTC, RiskGroup.ALT, jumps, 700, 1_500, 5_000, 10**13)
+    margin = with_litecoin_collateral(parameters.margin)
     chain = ChainParameters(CHAIN, 6, 30, 10, BridgeClass.CANONICAL)
-    return replace(
-        parameters,
-        margin=replace(
-            margin,
-            underlyings=tuple(sorted((*margin.underlyings, underlying), key=lambda u: u.symbol)),
-            assets=tuple(
-                sorted(
-                    (*margin.assets, AssetParameters(LTC, LTC, 8, 100_000)),
-                    key=lambda asset: asset.symbol,
-                )
-            ),
-            chains=(*margin.chains, chain),
-        ),
-    )
+    return replace(parameters, margin=replace(margin, chains=(*margin.chains, chain)))
 
 
 @dataclass(slots=True)

@@ -22,6 +22,7 @@ from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.contract_calls import creation
 from keeper.devnet.feeds import FIRST_PRICES
 from keeper.devnet.launch import FIRST_CHAIN, PASSWORD
+from keeper.devnet.litecoind import CHAIN, LEDGER, Litecoind, run_litecoind
 from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, Feed, Token
@@ -30,7 +31,7 @@ from keeper.transactions.batch_sender import BatchSender
 PLAN, VARIABLES = "mine.toml", "env.sh"
 DEPLOYER, ADMIN = 2, 3
 """Mnemonic accounts; account 0 publishes the prices."""
-COLLATERAL, MARKET = "USDC", "ETH-USD"
+COLLATERAL, MARKET, COIN = "USDC", "ETH-USD", "LTC"
 
 
 @dataclass(slots=True)
@@ -41,6 +42,7 @@ class Rehearsal:
         contracts: each chain's test token and feeds.
         wallets: the owners of the feeds.
         host: the address at which the chains listen.
+        litecoin_daemons: the daemon of a Litecoin chain, if the network is to have one.
     """
 
     folder: Path
@@ -49,6 +51,7 @@ class Rehearsal:
     wallets: dict[ChainId, BatchSender]
     guard: RegisterChild
     host: str
+    litecoin_daemons: Sequence[Litecoind] = ()
     price_requested: bool = False
 
     @property
@@ -61,7 +64,10 @@ class Rehearsal:
         """The shell variables of the guides that are the same for all operators."""
         hub, venue = (f"{chain}={url}" for chain, url in self.urls.items())
         admin = to_checksum_address(address_of(self.anvils[0].key(ADMIN)))
-        return {"HUB": hub, "VENUE": venue, "ADMIN": admin}
+        coins = (
+            {"COINS": f"{CHAIN}={self.litecoin_daemons[0].url}"} if self.litecoin_daemons else {}
+        )
+        return {"HUB": hub, "VENUE": venue, "ADMIN": admin} | coins
 
     def write_keys(self, folder: Path) -> None:
         """Write the keys of the deployer and the admin. Both accounts have gas."""
@@ -92,6 +98,8 @@ class Rehearsal:
             for table, row in rows.items():
                 header = f"[chains.{chain.id}.{table}]\n"
                 text = text.replace(header, f"{header}{row}\n")
+            if COIN in feeds:
+                text += f'\n[chains.{CHAIN}]\nledger = "{LEDGER}"\nfeed = "{feeds[COIN]}"\n'
         return text
 
     def write_files(self, wait_s: int) -> None:
@@ -120,7 +128,7 @@ async def _deploy_assets(wallet: BatchSender, priced: Sequence[str]) -> ChainSpe
 
 @asynccontextmanager
 async def run_chains(
-    folder: Path, cache: Path, host: str = "127.0.0.1"
+    folder: Path, cache: Path, host: str = "127.0.0.1", *, coins: bool = False
 ) -> AsyncIterator[Rehearsal]:
     """Run the chains inside the context. The caller publishes the prices.
 
@@ -128,6 +136,7 @@ async def run_chains(
         folder: receives the files; it exists.
         cache: where the anvil binary is kept.
         host: another address at which the chains listen besides loopback.
+        coins: also run a Litecoin daemon, with a feed on the hub. The caller mines its blocks.
     """
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
@@ -138,6 +147,12 @@ async def run_chains(
         wallets = {
             anvil.chain: BatchSender(anvil.rpc, anvil.chain, anvil.key(0)) for anvil in anvils
         }
-        priced = zip(wallets.values(), ((COLLATERAL,), (MARKET, COLLATERAL)), strict=True)
+        daemons = []
+        if coins:
+            daemons.append(
+                await stack.enter_async_context(run_litecoind(folder / "litecoin-0", guard))
+            )
+        on_hub = (COIN, COLLATERAL) if coins else (COLLATERAL,)
+        priced = zip(wallets.values(), (on_hub, (MARKET, COLLATERAL)), strict=True)
         contracts = await gather([partial(_deploy_assets, *arguments) for arguments in priced])
-        yield Rehearsal(folder, anvils, contracts, wallets, guard, host)
+        yield Rehearsal(folder, anvils, contracts, wallets, guard, host, daemons)

@@ -19,6 +19,7 @@ from keeper.cli.main import app
 from keeper.contracts import encode_call
 from keeper.devnet import control, network_plan
 from keeper.devnet.chains import free_port
+from tests.support.coins import require_litecoind
 from tests.support.shared import ROOT
 
 pytestmark = pytest.mark.anvil
@@ -27,8 +28,11 @@ START, *STEPS = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
 
 
 @pytest.fixture
-def net(tmp_path, anvil_binary):
-    command = [sys.executable, "-m", *START.split()]
+def net(request, tmp_path, anvil_binary):
+    options = getattr(request, "param", ())
+    if "--coins" in options:
+        require_litecoind()
+    command = [sys.executable, "-m", *START.split(), *options]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert any("running in" in line for line in process.stdout)
@@ -76,6 +80,15 @@ def test_the_chains_come_with_a_plan_a_faucet_prices_and_a_clock(net):
         assert round(skipped.total_seconds() / 86_400) == 14
     for arguments in (("devnet", "status", net), ("join", net)):
         assert "runs only chains" in str(keeper(*arguments).exception)
+
+
+@pytest.mark.parametrize("net", [("--coins",)], indirect=True)
+def test_a_plan_with_litecoin_is_accepted_and_has_a_daemon(net):
+    (ledger,) = network_plan.read(net / "mine.toml").ledgers
+    assert (ledger.spec.id, ledger.spec.ledger) == (31601, "litecoin-regtest")
+    answer("network", "verify", net / "mine.toml")
+    daemon = answer("devnet", "coins", "wallet", "--dir", net)["daemon"]
+    assert f"export COINS=31601={daemon}\n" in (net / "env.sh").read_text()
 
 
 @pytest.mark.long

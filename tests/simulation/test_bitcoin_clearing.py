@@ -29,7 +29,8 @@ from keeper.common.hashing import keccak
 from keeper.contracts.records.ledger import decode as decode_ledger
 from keeper.contracts.records.positions import LEDGER_STATE
 from keeper.contracts.records.vault import balance
-from keeper.devnet.litecoind import CHAIN, LEDGER, LTC, UNITS_PER_COIN, ledger_spec, with_litecoin
+from keeper.devnet.ledger_plan import LTC
+from keeper.devnet.litecoind import CHAIN, LEDGER, UNITS_PER_COIN, ledger_spec, with_litecoin
 from keeper.node.epoch.member import rules
 from keeper.settings.network import Feed
 from keeper.settings.parameters import Parameters

@@ -26,7 +26,8 @@ from keeper.contracts.records.events import leaf_used, rows, unsigned
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.contracts.records.vault import queued_leaves
 from keeper.devnet.block_timing import BlockTiming
-from keeper.devnet.litecoind import LTC, with_litecoin
+from keeper.devnet.ledger_plan import LTC
+from keeper.devnet.litecoind import with_litecoin
 from keeper.devnet.plan_parameters import main_set
 from keeper.margin.breaker import BreakerLevel
 from keeper.node.epoch.member import rules

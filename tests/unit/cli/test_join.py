@@ -1,14 +1,17 @@
 """`keeper join` applies its connection options to a new devnet home, or refuses them."""
 
 import json
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
 
 from keeper.cli import join
+from keeper.devnet import launch
 from keeper.devnet.control import Control
 from keeper.devnet.litecoind import CHAIN
 from keeper.settings import config
+from keeper.settings.sections import LightClientConfig, Root, Version
 from tests.unit.cli.test_coins import SPEC
 
 HUB_URL, PROXY = "http://127.0.0.1:1", "http://127.0.0.1:4"
@@ -38,3 +41,14 @@ def test_rpc_replaces_the_devnets_endpoints_of_one_chain(run_join, tmp_path):
 def test_rpc_for_an_unknown_chain_creates_no_home(run_join, tmp_path):
     assert "no chain 77" in str(run_join("--rpc", f"77={PROXY}"))
     assert not (tmp_path / "joiner").exists()
+
+
+def test_a_joiner_uses_the_devnets_light_clients(run_join, tmp_path):
+    root = Root.parse("0x" + "11" * 32)
+    client = LightClientConfig(
+        "http://127.0.0.1:6", root, 1, root, {0: Version.parse("0x00000001")}
+    )
+    sections = launch._light_client_sections(SimpleNamespace(light_clients={1: client}))
+    (tmp_path / launch.LIGHT_CLIENTS).write_text(sections)
+    assert run_join() is None
+    assert config.load(tmp_path / "joiner").light_client == {1: client}

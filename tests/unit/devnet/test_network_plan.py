@@ -4,7 +4,7 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
-from keeper.devnet import network_plan, plan_parameters
+from keeper.devnet import ledger_plan, network_plan, plan_parameters
 from keeper.devnet.block_timing import BlockTiming
 from keeper.settings.parameters import Parameters
 
@@ -84,7 +84,14 @@ def test_a_bitcoin_chain_gets_its_collateral_and_its_delays(tmp_path):
     margin = Parameters.decode(numbers.encode()).margin
     assert (margin.chain_of[900].finality_s, plan.ledgers[0].spec.pin) == (6_300, "ab" * 32)
     assert margin.asset_of[symbol("BTC")].underlying == symbol("BTC")
-    assert "no collateral LTC" in with_ledger(tmp_path, "litecoin")[0]
+
+
+def test_a_litecoin_chain_needs_no_parameter_file(tmp_path):
+    assert with_ledger(tmp_path, "litecoin") == []
+    plan = network_plan.read(tmp_path / "plan")
+    numbers = plan_parameters.parameters(plan, {ETHEREUM: BlockTiming(2_000, 60)})
+    assert symbol("LTC") in Parameters.decode(numbers.encode()).margin.asset_of
+    assert ledger_plan.with_ledger(numbers, plan.ledgers[0]) == numbers, "a set's own LTC is kept"
 
 
 @pytest.mark.parametrize(
