@@ -166,7 +166,7 @@ def _token(name: str, row: Any) -> TokenPlan:
 
 def _bounded_integer(value: object, label: str) -> int:
     if type(value) is not int or not 0 <= value <= 100 * PPM:
-        raise ValueError(f"{label} {value!r} is no number from 0 to {100 * PPM}")
+        raise ValueError(f"{label} {value!r} is not a number from 0 to {100 * PPM}")
     return value
 
 

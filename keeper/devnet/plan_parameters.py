@@ -198,20 +198,20 @@ def faults(
         final = f"its blocks are final after {timing.final_s} s"
         if not timing.has_block_history:
             yield (
-                f"{where}: contracts there cannot tell its blocks (EIP-2935): no member could be"
-                " held to a false one"
+                f"{where}: contracts cannot read block hashes (EIP-2935), so a false block cannot"
+                " be challenged"
             )
         for name in ("credit", "release", "transfer"):
             lifetime = getattr(clearing, f"{name}_blocks")
             if lifetime < timing.final_s + _MARGIN_S:
-                yield f"{where}: a {name} lives {lifetime} s, and {final}"
+                yield f"{where}: a {name} expires after {lifetime} s, but {final}"
         if limits.state_soft_age_s < timing.final_s + _MARGIN_S:
-            yield f"{where}: state is old after {limits.state_soft_age_s} s, and {final}"
+            yield f"{where}: state is stale after {limits.state_soft_age_s} s, but {final}"
         declared = parameter_set.margin.chain_of.get(chain.id)
         if declared is None:
             yield f"{where}: the parameter set has no entry for it in margin.chains"
         elif declared.finality_s < timing.final_s:
-            yield f"{where}: margins assume finality after {declared.finality_s} s, and {final}"
+            yield f"{where}: margins assume finality after {declared.finality_s} s, but {final}"
         assets = parameter_set.margin.asset_of
         for token in chain.tokens:
             if symbol(token.symbol) not in assets:
@@ -232,8 +232,11 @@ def faults(
             reported = timing.descriptions.get(feed, ""), timing.prices_e8.get(feed, 0)
             if mismatch := wrong_feed(parameter_set.margin, name, *reported):
                 yield f"{where}: {mismatch}"
-            silent = timing.feed_age_s.get(feed, 0)
-            if silent is None:
-                yield f"{where}: 0x{feed.hex()} is no feed of {name}"
-            elif silent > heartbeat + limits.oracle_age_s:
-                yield f"{where}: the feed of {name} said nothing for {silent} s, not {heartbeat}"
+            age_s = timing.feed_age_s.get(feed, 0)
+            if age_s is None:
+                yield f"{where}: 0x{feed.hex()} is not a price feed for {name}"
+            elif age_s > heartbeat + limits.oracle_age_s:
+                yield (
+                    f"{where}: the feed of {name} was last updated {age_s} s ago, but its"
+                    f" heartbeat is {heartbeat} s"
+                )

@@ -228,8 +228,8 @@ async def test_a_network_is_deployed_from_one_file(
         file.write_text(text.replace('set = "main"', 'set = "devnet"'))
         await venue.rpc.call("anvil_mine", ["0x64", "0x258"])
         output = await invoke("verify", str(file), code=1)
-        assert "state is old after 60 s, and its blocks are final after" in output
-        assert "the feed of ETH-USD said nothing for" in output
+        assert "state is stale after 60 s, but its blocks are final after" in output
+        assert "the feed of ETH-USD was last updated" in output
         assert "the feed of USDC" not in output
         file.write_text(text.replace(f"[chains.{VENUE}", "[chains.1"))
         output = await invoke("verify", str(file), code=1)
