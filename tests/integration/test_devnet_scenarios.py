@@ -143,7 +143,8 @@ def test_two_of_four_keepers_down_seal_nothing_until_they_return(tmp_path: Path)
     assert report["sealed_without_quorum"] == 0
     assert report["ready_without_quorum"] == 0
     assert "no_sealed_view" in report["reasons"]
-    assert report["tasks_executed"] == 0
+    assert (report["liquidatable"], report["tasks_executed"]) == (1, 0)
+    assert report["tasks_executed_after"] > 0
 
 
 def test_collateral_moves_by_flows_over_three_chains(tmp_path: Path) -> None:

@@ -18,11 +18,13 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.contract_calls import transaction, view
 from keeper.devnet.feeds import Feeds, publishing_prices
+from keeper.devnet.results import executions, read_events
 from keeper.devnet.scenarios.liquidation import MARKET, all_sealed, until
 from keeper.devnet.traders import FIRST_ACCOUNT, USD, Trader, TraderActions
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchSender
 
+ROLES = ("keeper", "twin")
 COLLATERAL, CREDIT = 11_000 * USD, 3_000 * USD
 BASIS, STEP, STEPS = 8_000, 3_000, 12
 """Initial dollars of ether on each side, dollars added to the long per step, and step count."""
@@ -159,9 +161,16 @@ async def _report(
     status = await cluster.keepers[0].status() or {}
     trades = (status.get("hedging") or {}).get("trades", [])
     inside = sampler.inside * PPM // max(1, sampler.samples)
+    chains = [await read_events(cluster.chains[venue.id].rpc, venue) for venue in sampler.venues]
+    closed = {logs[0].topics[2] for facts in chains for logs in executions(facts).values()}
+    liquidated = [
+        name for name, trader in zip(ROLES, traders, strict=True) if trader.account in closed
+    ]
     checks = {
         "the keeper's net was outside its band": inside >= MIN_INSIDE_PPM,
-        "the keeper was liquidated": min(map(abs, after)) * 2 > min(map(abs, sizes_before)),
+        "the keeper was liquidated": "keeper" not in liquidated,
+        "the twin was not liquidated": "twin" in liquidated,
+        "the keeper lost half of its basis": min(map(abs, after)) * 2 > min(map(abs, sizes_before)),
         "the keeper did not trade": any(trade["state"] == "filled" for trade in trades),
         "the twin did not drift": sampler.largest[1] > BAND,
     }
@@ -171,9 +180,9 @@ async def _report(
         "failed": failed,
         "views": await _view(cluster) - began,
         "inside_ppm": inside,
-        "most_open_usd": dict(zip(("keeper", "twin"), sampler.largest, strict=True)),
+        "most_open_usd": dict(zip(ROLES, sampler.largest, strict=True)),
         "trades": [trade["why"] for trade in trades],
-        "liquidated": ["twin"],
+        "liquidated": liquidated,
     }
 
 
@@ -209,7 +218,7 @@ async def _slow_and_halt_chain(
 ) -> None:
     """Slow a chain down, then halt it for a while."""
     rpc = cluster.chains[chain].rpc
-    for seconds, block_s, condition in ((SLOW_S, 6, "slow"), (HALT_S, 0, "still")):
+    for seconds, block_s, condition in ((SLOW_S, 6, "slow"), (HALT_S, 0, "halted")):
         announce(f"chain {chain} is {condition} for {seconds} s")
         sampler.stopped = block_s == 0
         await rpc.call("evm_setIntervalMining", [block_s])

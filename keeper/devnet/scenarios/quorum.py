@@ -1,6 +1,7 @@
 """Scenario: without a quorum nothing is sealed or executed, and work resumes when it returns.
 
-quorum − 1 keepers left ─▶ no new seal, not ready with a reason ─▶ the rest return ─▶ work resumes
+a trader opens a long ─▶ quorum − 1 keepers are left ─▶ prices fall ─▶ no seal, no liquidation,
+not ready with a reason ─▶ the others return ─▶ the trader is liquidated
 """
 
 from collections.abc import Callable, Mapping
@@ -8,12 +9,17 @@ from typing import Any
 
 import trio
 
+from keeper.common.units import ChainId, symbol
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.feeds import Feeds, publishing_prices
-from keeper.devnet.results import executions, read_chains
-from keeper.devnet.scenarios.liquidation import MARKET, all_sealed
+from keeper.devnet.results import ChainFacts, executions, read_events
+from keeper.devnet.scenarios.liquidation import MARKET, Options, all_sealed, take_positions, until
+from keeper.devnet.scenarios.report import unhealthy
+from keeper.devnet.traders import HIGH_LEVERAGE_PPM, USD, TraderActions, make_trader
 from p2p.consensus.quorum import quorum
 
+DEPOSIT, LEVERAGE_PPM, SHOCK_PPM = 5_000 * USD, max(HIGH_LEVERAGE_PPM), -120_000
+"""One trader's long position, and the price fall that makes it liquidatable."""
 SILENCE_S = 15.0
 """How long the outage is observed: three readiness timeouts, or thirty consensus time steps."""
 
@@ -29,6 +35,9 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
 async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str, Any]:
     size = len(cluster.keepers)
     await cluster.wait("a sealed view", all_sealed, 60)
+    trader = make_trader(cluster, 0, DEPOSIT, LEVERAGE_PPM, feeds.prices[MARKET])
+    actions = TraderActions(cluster, [trader])
+    await take_positions(cluster, actions, actions, Options(traders=1), announce)
     down = cluster.keepers[quorum(size) - 1 :]
     left = cluster.keepers[: quorum(size) - 1]
     announce(f"{len(down)} of {size} keepers are stopped; a quorum is {quorum(size)}")
@@ -39,19 +48,24 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
             keeper.process = None
     await trio.sleep(3.0)
     before = await cluster.wait("the rest to answer", bool, 20, left)
-    await feeds.move(MARKET, -120_000)
+    await feeds.move(MARKET, SHOCK_PPM)
     await trio.sleep(SILENCE_S)
     after = await cluster.wait("the rest to answer", bool, 20, left)
     ready = [await keeper.ready() for keeper in left]
-    announce("nothing was sealed; restarting the stopped keepers")
+    during_outage = await _events(cluster)
+    prices = {symbol(name): price for name, price in feeds.prices.items()}
+    announce("restarting the stopped keepers")
     for keeper in down:
         await keeper.start()
     top = max(value["sealed_view"] for value in after.values())
     recovered = await cluster.wait("new seals", _sealed_beyond(top), 90)
-    facts = await read_chains(cluster)
+
+    async def liquidated() -> bool:
+        return _executed(await _events(cluster)) > 0
+
+    await until("the trader's liquidation", liquidated, 90)
     codes = sorted({reason["code"] for value in ready if value for reason in value["reasons"]})
-    report = {
-        "ok": False,
+    report: dict[str, Any] = {
         "keepers": size,
         "stopped": len(down),
         "sealed_without_quorum": sum(
@@ -59,16 +73,30 @@ async def _play(cluster: Cluster, feeds: Feeds, announce: Announce) -> dict[str,
         ),
         "ready_without_quorum": sum(bool(value and value["ready"]) for value in ready),
         "reasons": codes,
-        "tasks_executed": sum(len(executions(chain)) for chain in facts.values()),
+        "tasks_executed": _executed(during_outage),
+        "liquidatable": len(unhealthy(cluster, during_outage, prices)),
+        "tasks_executed_after": _executed(await _events(cluster)),
         "sealed_view_after": min(value["sealed_view"] for value in recovered.values()),
     }
-    report["ok"] = (
-        report["sealed_without_quorum"] == 0
-        and report["ready_without_quorum"] == 0
-        and bool(codes)
-        and report["tasks_executed"] == 0
-    )
-    return report
+    checks = {
+        "nothing was sealed without a quorum": report["sealed_without_quorum"] == 0,
+        "no keeper was ready without a quorum": report["ready_without_quorum"] == 0,
+        "the keepers reported a reason": bool(codes),
+        "the trader was liquidatable during the outage": report["liquidatable"] == 1,
+        "nothing was executed without a quorum": report["tasks_executed"] == 0,
+    }
+    failed = [assertion for assertion, holds in checks.items() if not holds]
+    return {"ok": not failed, "failed": failed, **report}
+
+
+async def _events(cluster: Cluster) -> dict[ChainId, ChainFacts]:
+    return {
+        spec.id: await read_events(cluster.chains[spec.id].rpc, spec) for spec in cluster.contracts
+    }
+
+
+def _executed(facts: Mapping[ChainId, ChainFacts]) -> int:
+    return sum(len(executions(chain)) for chain in facts.values())
 
 
 def _sealed_beyond(view: int) -> Callable[[Mapping[int, dict[str, Any]]], bool]:
