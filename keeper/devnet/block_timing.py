@@ -24,7 +24,7 @@ _HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
 class BlockTiming:
     """A chain's block time, its finality delay, and whether contracts can read block hashes.
 
-    `silent_s` is the age of each feed's last update, or None if the address is not a feed.
+    `feed_age_s` is the age of each feed's last update, or None if the address is not a feed.
     `prices_e8` has the price of each feed that reports a positive one, in 10**-8 dollars.
     """
 
@@ -60,7 +60,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     ]
     answers = await chain.calls(reads, head.ref) if feeds else ()
     rounds, scales = answers[::3], answers[1::3]
-    silent_s = {
+    ages_s = {
         feed: head.timestamp - int.from_bytes(reply.output[96:128], "big")
         if reply.ok and len(reply.output) == 160
         else None
@@ -69,7 +69,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
     prices = {
         feed: price
         for feed, reply, scale in zip(feeds, rounds, scales, strict=True)
-        if silent_s[feed] is not None and scale.ok and len(scale.output) == 32
+        if ages_s[feed] is not None and scale.ok and len(scale.output) == 32
         for answer in (int.from_bytes(reply.output[32:64], "big", signed=True),)
         if (price := answer * 10**PRICE_DECIMALS // 10 ** scale.output[31]) > 0
     }
@@ -79,7 +79,7 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         if reply.ok
     }
     final_s = head.timestamp - final.timestamp
-    return BlockTiming(max(1, block_ms), final_s, has_history, silent_s, prices, names)
+    return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names)
 
 
 async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:
