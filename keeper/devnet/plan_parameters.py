@@ -201,17 +201,30 @@ def faults(
                 f"{where}: contracts cannot read block hashes (EIP-2935), so a false block cannot"
                 " be challenged"
             )
+        needed_s = timing.final_s + _MARGIN_S
+        too_short = f"{final} and a decision takes {_MARGIN_S} s more"
+        # The delay varies between two measurements, so the advice allows for a longer one.
+        advised_s = max(2 * timing.final_s, timing.final_s + 5)
         for name in ("credit", "release", "transfer"):
             lifetime = getattr(clearing, f"{name}_blocks")
-            if lifetime < timing.final_s + _MARGIN_S:
-                yield f"{where}: a {name} expires after {lifetime} s, but {final}"
-        if limits.state_soft_age_s < timing.final_s + _MARGIN_S:
-            yield f"{where}: state is stale after {limits.state_soft_age_s} s, but {final}"
+            if lifetime < needed_s:
+                yield (
+                    f"{where}: a {name} expires after {lifetime} s, but {too_short}:"
+                    f" set clearing.{name}_blocks to {advised_s + _MARGIN_S} or more"
+                )
+        if limits.state_soft_age_s < needed_s:
+            yield (
+                f"{where}: state is stale after {limits.state_soft_age_s} s, but {too_short}:"
+                f" set breakers.state_soft_age_s to {advised_s + _MARGIN_S} or more"
+            )
         declared = parameter_set.margin.chain_of.get(chain.id)
         if declared is None:
             yield f"{where}: the parameter set has no entry for it in margin.chains"
         elif declared.finality_s < timing.final_s:
-            yield f"{where}: margins assume finality after {declared.finality_s} s, but {final}"
+            yield (
+                f"{where}: margins assume finality after {declared.finality_s} s, but {final}:"
+                f" set its finality_s in margin.chains to {advised_s} or more"
+            )
         assets = parameter_set.margin.asset_of
         for token in chain.tokens:
             if symbol(token.symbol) not in assets:

@@ -114,3 +114,16 @@ def test_a_parameter_set_without_one_of_the_chains_is_a_fault(tmp_path):
     plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 60)}
     faults = plan_parameters.faults(plan, timings, Parameters.devnet([POLYGON]))
     assert "chain 1: the parameter set has no entry for it in margin.chains" in faults
+
+
+def test_a_time_limit_that_is_too_short_is_named_with_a_sufficient_value(tmp_path):
+    planned(tmp_path, ETHEREUM, "WETH")
+    plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 900)}
+    faults = plan_parameters.faults(plan, timings, Parameters.devnet([ETHEREUM]))
+    assert [fault.rpartition(": set ")[2] for fault in faults] == [
+        "clearing.credit_blocks to 1920 or more",
+        "clearing.release_blocks to 1920 or more",
+        "clearing.transfer_blocks to 1920 or more",
+        "breakers.state_soft_age_s to 1920 or more",
+        "its finality_s in margin.chains to 1800 or more",
+    ]
