@@ -334,7 +334,8 @@ def from_json(value: dict[str, Any], where: str = "network descriptor") -> Netwo
 
 def _unknown_fields(value: dict[str, Any]) -> list[str]:
     """Return the names of a descriptor's fields that this release does not read."""
-    unknown = value.keys() - {"network", *(field.name for field in fields(NetworkSpec))}
+    # Clients read "rpc", and no digest covers it.
+    unknown = value.keys() - {"network", "rpc", *(field.name for field in fields(NetworkSpec))}
     for row in value["chains"]:
         unknown |= row.keys() - {"heartbeats", *(field.name for field in fields(ChainSpec))}
     return sorted(unknown)

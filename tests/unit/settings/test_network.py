@@ -83,7 +83,7 @@ def test_a_future_generation_is_rejected() -> None:
 
 def test_unknown_fields_are_ignored_with_a_warning() -> None:
     with capture_logs() as logs:
-        network.from_json(SPEC.to_json())
+        network.from_json(SPEC.to_json() | {"rpc": {}})
         value = SPEC.to_json() | {"comment": "mine"}
         value["chains"][0]["rollup"] = "zk"
         assert network.from_json(value) == SPEC
