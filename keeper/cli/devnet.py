@@ -44,6 +44,7 @@ from keeper.devnet.flaky_rpc.profile import PROFILE_SETS, Profile, load_profiles
 from keeper.devnet.launch import run_cluster
 from keeper.devnet.litecoind import MAX_HISTORY, mining
 from keeper.devnet.progress import Progress
+from keeper.devnet.results import logged_failures
 from keeper.devnet.scenarios import (
     basis,
     flows,
@@ -182,15 +183,17 @@ def up(
         with Progress(as_json=as_json) as progress:
             if scenario == "guard":
                 script = guard.replay_of(prices) if prices else None
-                keep_running = partial(_keep_running, progress, value, report) if keep else None
+                keep_running = (
+                    partial(_keep_running, folder, progress, value, report) if keep else None
+                )
                 play = partial(
                     guard.run, folder, CACHE, progress.announce, profiles, script, keep_running
                 )
-                exit_status = trio.run(_run_standalone, play, progress, value, report)
+                exit_status = trio.run(_run_standalone, folder, play, progress, value, report)
             elif scenario in STANDALONE:
                 run = basis.run if scenario == "basis" else founding.run
                 play = partial(run, folder, CACHE, progress.announce)
-                exit_status = trio.run(_run_standalone, play, progress, value, report)
+                exit_status = trio.run(_run_standalone, folder, play, progress, value, report)
             else:
                 exit_status = trio.run(
                     _up, folder, keepers, chains, scenario, options, keep, progress, value, report,
@@ -312,10 +315,9 @@ async def _up(
                 progress.announce(f"look at keeper 0: {page}")
                 nursery.start_soon(progress.watch, cluster)
                 play = _play_and_keep if keep else _play
-                value |= await play(cluster, scenario, options, progress)
+                result = await play(cluster, scenario, options, progress)
                 progress.finished = True
-                if report is not None:
-                    await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
+                _record(folder, value, report, result)
                 if keep:
                     if not as_json:
                         _show(value)
@@ -327,7 +329,19 @@ async def _up(
     return 0 if value.get("ok") else 1
 
 
+def _record(
+    folder: Path, value: dict[str, Any], report: Path | None, result: dict[str, Any]
+) -> None:
+    """Put a scenario's result and the keepers' logged failures into `value` and the report file."""
+    value |= result
+    if failures := logged_failures(folder):
+        value |= {"ok": False, "failed": [*value.get("failed", ()), *failures]}
+    if report is not None:
+        report.write_text(json.dumps(value, indent=2) + "\n")
+
+
 async def _run_standalone(
+    folder: Path,
     play: Callable[[], Awaitable[dict[str, Any]]],
     progress: Progress,
     value: dict[str, Any],
@@ -338,9 +352,7 @@ async def _run_standalone(
         stop = trio.CancelScope()
         nursery.start_soon(_stop_on_signal, stop)
         with stop:
-            value |= await play()
-            if report is not None:
-                await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
+            _record(folder, value, report, await play())
         nursery.cancel_scope.cancel()
     if not value:
         progress.announce("stopped")
@@ -349,12 +361,14 @@ async def _run_standalone(
 
 
 async def _keep_running(
-    progress: Progress, value: dict[str, Any], report: Path | None, result: dict[str, Any]
+    folder: Path,
+    progress: Progress,
+    value: dict[str, Any],
+    report: Path | None,
+    result: dict[str, Any],
 ) -> None:
     """Record the result of a standalone scenario, and leave its devnet running until Ctrl-C."""
-    value |= result
-    if report is not None:
-        await trio.Path(report).write_text(json.dumps(value, indent=2) + "\n")
+    _record(folder, value, report, result)
     outcome = "every assertion holds" if value["ok"] else "failed: " + "; ".join(value["failed"])
     progress.announce(f"{outcome}; the devnet runs until Ctrl-C")
     await trio.sleep_forever()

@@ -7,8 +7,10 @@ An account table holds a chain's latest contract event per key. A store is a kee
 its archive lists the final views.
 """
 
+import json
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -168,6 +170,30 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
         return StoreFacts(tuple(archive.since(0)), None if newest is None else newest[1])
     finally:
         store.close()
+
+
+def logged_failures(folder: Path) -> list[str]:
+    """Return the failed components and conservation faults in the logs of a devnet's keepers.
+
+    A keeper survives both, so a scenario's own assertions may not notice them.
+    """
+    failures: dict[tuple[Path, str], str] = {}
+    for path in sorted(folder.rglob("keeper.log")):
+        keeper = path.parent.relative_to(folder)
+        with path.open(errors="replace") as lines:
+            for line in lines:
+                try:
+                    entry = json.loads(line)
+                    event = entry["event"]
+                except (ValueError, TypeError, KeyError):
+                    continue  # a command's output, or the last line of a killed keeper
+                if event == "component_failed":
+                    name = entry["component"]
+                    failures[keeper, name] = f"{keeper}: the component {name} failed"
+                elif event == "not_conserved":
+                    text = f"{keeper}: value is not conserved in view {entry['view']}"
+                    failures.setdefault((keeper, event), f"{text}: {entry['what']}")
+    return list(failures.values())
 
 
 def percentiles(values: list[float]) -> dict[str, float]:

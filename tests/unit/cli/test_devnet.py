@@ -1,5 +1,6 @@
 """`keeper devnet up` checks its options, and keeps the logs of a failed run."""
 
+import json
 import tempfile
 
 import pytest
@@ -59,3 +60,25 @@ def test_a_replayed_series_is_short_and_keeps_its_lowest_and_last_price():
         sampled = devnet._downsample(series)
         assert len(sampled) <= devnet.MAX_SERIES
         assert (min(sampled), sampled[-1]) == (1, series[-1])
+
+
+def test_a_failure_in_a_keepers_log_fails_the_scenario(monkeypatch, tmp_path):
+    entries = [
+        {"event": "hedge"},
+        *[{"event": "component_failed", "component": "relayer"}] * 2,
+        *({"event": "not_conserved", "view": view, "what": "1 USDC"} for view in (7, 8)),
+    ]
+
+    async def run(folder, *_):
+        (folder / "keeper-1").mkdir()
+        lines = ["plain text", "5", *map(json.dumps, entries), '{"event": "cut']
+        (folder / "keeper-1" / "keeper.log").write_text("\n".join(lines))
+        return {"ok": True, "failed": []}
+
+    monkeypatch.setattr(devnet.basis, "run", run)
+    file = tmp_path / "report.json"
+    assert up("--scenario=basis", f"--dir={tmp_path / 'net'}", f"--report={file}").exit_code == 1
+    assert json.loads(file.read_text())["failed"] == [
+        "keeper-1: the component relayer failed",
+        "keeper-1: value is not conserved in view 7: 1 USDC",
+    ]
