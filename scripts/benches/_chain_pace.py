@@ -87,7 +87,7 @@ class Endpoint:
 async def _follow(block_s: float, final_s: int, step: int) -> tuple[int, float, float]:
     """Return calls in an idle hour, and the mean and longest time from final to indexed."""
     endpoint = Endpoint(block_s, final_s, step)
-    spec = ChainSpec(ChainId(7), (("Vault", b"\\xaa" * 20),), start_block=endpoint.final)
+    spec = ChainSpec(ChainId(7), (("Vault", b"\xaa" * 20),), start_block=endpoint.final)
     watcher = Watcher(spec, EvmChain(ChainId(7), [endpoint]))
     delays: list[float] = []
     async with trio.open_nursery() as nursery:

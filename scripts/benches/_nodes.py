@@ -13,6 +13,7 @@ import statistics
 import struct
 import sys
 import time
+import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TextIO
@@ -165,6 +166,8 @@ def run(size: int, job: Job) -> list[dict[str, Any]]:
             try:
                 result = _child(index, size, ports, job, start_reader, ready_writer)
                 os.write(writes, json.dumps(result).encode())
+            except BaseException:  # noqa: BLE001  # `os._exit` would discard the traceback
+                traceback.print_exc()
             finally:
                 os._exit(0)
         os.close(start_reader)

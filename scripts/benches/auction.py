@@ -34,7 +34,7 @@ from p2p.scoring import ACCEPT, Verdict
 from p2p.service import ConsensusService, verdict_of
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
-from scripts.benches._figure import at_most, figure
+from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import (
     E8,
     ETH,
@@ -109,7 +109,8 @@ def simulated() -> None:
             for decision in snapshot.decisions
             if decision.kind == "Award"
         ]
-    figure("auction.simulated.n7.awards", len(spans), "awards", f"= {ACCOUNTS}")
+    awards = len(spans)
+    figure("auction.simulated.n7.awards", awards, "awards", f"= {ACCOUNTS}", awards == ACCOUNTS)
     at_most("auction.simulated.n7.commit_to_award_p95", percentile(spans, 0.95), "ticks", 2)
     figure("auction.simulated.n7.derive_cpu", statistics.median(cpu), "ms per view")
 
@@ -280,7 +281,8 @@ async def loopback(seconds: float) -> None:
             for index, network in enumerate(networks):
                 nursery.start_soon(member, index, bench, network, committee, Path(folder), timing)
             nursery.start_soon(env_moves, timing)
-    figure("auction.loopback_libp2p.n7.awards", len(bench.spans), f"awards in {seconds:g} s")
+    at_least("auction.loopback_libp2p.n7.awards", len(bench.spans), f"awards in {seconds:g} s", 1)
+    at_least("auction.loopback_libp2p.n7.executed", bench.executed, f"tasks in {seconds:g} s", 1)
     figure("auction.loopback_libp2p.n7.finals", bench.finals, f"views in {seconds:g} s")
     if bench.spans:
         views = percentile(bench.views, 0.95)

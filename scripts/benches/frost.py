@@ -89,7 +89,6 @@ class Bench:
     def signer_ms(self) -> float:
         """CPU of one signer; the pair is made outside the clock, as it is published ahead."""
         share, best = self.shares[self.chosen[0]], float("inf")
-        own = generate_nonces(share, self.draw)
         entries = messages.decode(self.suite, self.request)
         assert isinstance(entries, SignRequest)
         for _ in range(30):
