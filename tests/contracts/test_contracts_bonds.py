@@ -318,9 +318,10 @@ def test_a_penalty_is_taken_once_and_never_more_than_the_bond(bonds: ContractEnv
     assert stake(bonds)[0] == 0
     claimable = bonds.call("Bonds", "claimable", bonds.actor("executor")).value
     assert claimable + bonds.call("Bonds", "insurance").value == 2 * ETHER
+    penalise(bonds, task=keccak(b"3"), amount=1)
+    assert stake(bonds)[0] == 0
+    bonds.mine(1, DAY)
     with bonds.reverts("bonds: below the minimum"):
-        penalise(bonds, task=keccak(b"3"), amount=1)
-        bonds.mine(1, DAY)
         bonds.call("Bonds", "unjail", bonds.actor("keeper 0"), sender="admin 0")
 
 

@@ -65,7 +65,7 @@ KEYS = (PrivateKey(keccak(b"dealer")), PrivateKey(keccak(b"second group")))
 """Group keys of the two epochs; the first is the one the test environment is built with."""
 MAX_PENDING = 8
 """The limit on pending orders of one account."""
-went: Counter[str] = Counter()
+successes: Counter[str] = Counter()
 """How often each function succeeded, over all runs."""
 
 
@@ -114,7 +114,7 @@ class Chain(RuleBasedStateMachine):
         except Reverted:
             return False
         self.changed = True
-        went[function] += 1
+        successes[function] += 1
         for contract in ("Vault", "Perps", "Awards", "Bonds"):
             for event in self.env.events(receipt, contract, "LeafUsed"):
                 self.served[event["leaf"]] = self.served.get(event["leaf"], 0) + 1
@@ -168,7 +168,7 @@ class Chain(RuleBasedStateMachine):
         self, name: str, function: str, sealed: Sealed, leaf: bytes, fields: dict[str, Any]
     ) -> None:
         if self.made[leaf] != self.epoch and self.is_expired():
-            went["brought too late"] += 1
+            successes["brought too late"] += 1
         self.send(name, function, sealed.seal, sealed.proof(leaf), *fields.values())
 
     @precondition(lambda self: self.bag)
@@ -215,8 +215,8 @@ class VaultChain(Chain):
 
     @rule(who=WHO, token=TOKEN, amount=AMOUNT)
     def deposit(self, who: str, token: str, amount: int) -> None:
-        went = self.send("Vault", "deposit", 0, self.env.at[token], amount, sender=who)
-        assert went or token == "FeeToken"
+        succeeded = self.send("Vault", "deposit", 0, self.env.at[token], amount, sender=who)
+        assert succeeded or token == "FeeToken"
 
     @rule(who=WHO, token=TOKEN, amount=AMOUNT, now=NOW)
     def request(self, who: str, token: str, amount: int, now: bool) -> None:
@@ -277,8 +277,8 @@ class VaultChain(Chain):
         self.send("Vault", "start_exit", 0, sender=who)
         self.env.mine(blocks)
         args = (0, self.env.at[token], self.env.actor("payee"))
-        went = self.send("Vault", "exit", *args, sender=who)
-        assert not went or blocks == 200
+        succeeded = self.send("Vault", "exit", *args, sender=who)
+        assert not succeeded or blocks == 200
 
     def check(self) -> None:
         """The vault's balance of each token equals its liabilities."""
@@ -339,8 +339,8 @@ class VenueChain(Chain):
         account = account_id(self.env.actor(who))
         held = abs(self.env.call("Perps", "position", account, market).value[0])
         full = self.env.call("Perps", "waiting", account).value == MAX_PENDING
-        went = self.send("Perps", "order", 0, market, min(size, held), True, 0, sender=who)
-        assert went or held == 0 or full
+        succeeded = self.send("Perps", "order", 0, market, min(size, held), True, 0, sender=who)
+        assert succeeded or held == 0 or full
 
     @rule(who=WHO)
     def fill(self, who: str) -> None:
@@ -352,7 +352,7 @@ class VenueChain(Chain):
         done = env.call("Perps", "fill", account, account_id(env.actor("passer-by")))
         self.changed = True
         (filled,) = env.events(done, "Perps", "Filled")
-        went["traded"] += filled["size"] != 0
+        successes["traded"] += filled["size"] != 0
         held = env.call("Perps", "position", account, filled["market"]).value[0]
         if held * filled["size"] > 0:
             limit, _, expiry, _ = env.call("Perps", "credit", account).value
@@ -500,8 +500,8 @@ class BondChain(Chain):
     def withdraw(self, i: int, by: str) -> None:
         before = self.stake(KEEPERS[i])
         payee = self.env.actor("payee")
-        went = self.send("Bonds", "withdraw", self.env.actor(KEEPERS[i]), payee, sender=by)
-        assert not went or (by == f"admin {i}" and before[1] == 0)
+        succeeded = self.send("Bonds", "withdraw", self.env.actor(KEEPERS[i]), payee, sender=by)
+        assert not succeeded or (by == f"admin {i}" and before[1] == 0)
 
     @rule(days=st.sampled_from([1, 7, 14]))
     def days_pass(self, days: int) -> None:
@@ -558,11 +558,11 @@ class BondChain(Chain):
             signed = vote_digest(1, CONFIG, kind, 7, word)
             votes.append((kind, word, compact(ContractEnv.key(KEEPERS[who]), signed)))
         before, self.accused = self.stake(KEEPERS[i]), KEEPERS[i] if i == j else ""
-        went = self.send("Bonds", "slash_conflict", 1, CONFIG, 7, *votes, sender="reporter")
+        succeeded = self.send("Bonds", "slash_conflict", 1, CONFIG, 7, *votes, sender="reporter")
         zf = sorted(kinds) == [2, 3]
         two = 2 not in kinds and digests[0] != digests[1]
         should = i == j and (zf or two) and before[4] in (1, 2, 3)
-        assert went == should
+        assert succeeded == should
 
     @rule()
     def claim(self) -> None:
@@ -600,15 +600,15 @@ OVER = ("activate", "brought too late")
 def run(machine: type[Chain], *functions: str, phases: Sequence[Phase] = tuple(Phase)) -> None:
     """Run a machine, and check that each of the given functions succeeded at least once."""
     machine.env = _ENV
-    went.clear()
+    successes.clear()
     # Hypothesis also draws constants from the loaded modules, so its examples vary with the tests
     # that ran before. A search that missed a function is repeated with more examples.
     for examples in (16, 64, 160):
         search = settings(_SETTINGS, phases=phases, max_examples=examples)
         run_state_machine_as_test(machine, settings=search)
-        if all(went[name] for name in functions):
+        if all(successes[name] for name in functions):
             break
-    assert not [name for name in functions if not went[name]]
+    assert not [name for name in functions if not successes[name]]
 
 
 def test_the_vault_owes_what_it_holds() -> None:

@@ -247,7 +247,7 @@ def test_the_reader_chooses_the_allowed_gap_and_deposit(files: PlanFiles) -> Non
     value = files.read("plan")
     value["plan"]["certificate"]["bound"] += 600
     files.write("plan", value)
-    assert "0.1" not in files.fault("--gap", "1000")
+    assert "ppb is above the 1000000 allowed" in files.fault("--gap", "1000")
     assert files.check("--gap", "3000")[0] == 0
     assert "deposits of 10000 ppm, not 20000" in files.fault("--gap", "3000", "--deposit", "20000")
 

@@ -107,8 +107,7 @@ class Home:
 
     def view(self) -> None:
         self.net.mine(LAG + 1)
-        if self.net.view():
-            self.archive.add(self.net.snapshot.header.hash(), self.net.snapshot, 0)
+        self.net.view()
         self.archive.add(self.net.snapshot.header.hash(), self.net.snapshot, 0)
 
     def run(self, *arguments: str) -> Any:

@@ -80,7 +80,9 @@ async def falsify_balance(anvil: Anvil) -> None:
     await anvil.rpc.call("anvil_setBalance", ["0x" + RICH.hex(), hex(10**30)])
 
 
-async def test_two_of_three_outvote_a_faulty_endpoint(anvil_binary: Path) -> None:
+async def test_two_of_three_outvote_a_faulty_endpoint_and_are_not_blamed(
+    anvil_binary: Path,
+) -> None:
     async with twins(anvil_binary, 3) as anvils, chain_over(anvils, quorum=2) as chain:
         head = await chain.head()
         for byzantine in range(3):
@@ -88,6 +90,7 @@ async def test_two_of_three_outvote_a_faulty_endpoint(anvil_binary: Path) -> Non
             answers = {await balance(chain, head.ref) for _ in range(5)}
             assert answers == {500}
             blamed = [index for index, health in enumerate(chain.endpoints.health) if health.lies]
+            # The faulty endpoint is blamed only if it answers before the quorum is reached.
             assert set(blamed) <= {byzantine}
             for health in chain.endpoints.health:
                 health.lies = 0

@@ -1,6 +1,7 @@
 """A real Prometheus loads the alert rules, fires them, and answers every panel's query."""
 
 import json
+import re
 import shutil
 import subprocess
 import urllib.error
@@ -42,8 +43,10 @@ def test_a_generated_file_is_current(name: str, request: pytest.FixtureRequest) 
 def test_every_panel_queries_an_existing_metric() -> None:
     known = {"keeper_log_lost_lines", *declared()}
     for _, _, _, query, _ in monitoring.PANELS:
-        names = {metric for metric in known if metric in query}
+        names = set(re.findall(r"keeper_\w+", query))
         assert names, query
+        for name in names:  # the client library appends `_total` to a counter's name
+            assert name in known or name.removesuffix("_total") in known, query
 
 
 @contextmanager

@@ -82,12 +82,21 @@ def drops(network: Libp2pNetwork) -> dict[Reason, int]:
     return dict(network.gate.scores.drops(id_of(ATTACKER)))
 
 
+STOCK_ERRORS = {
+    "garbage_gossip": "DecodeError",
+    "bad_key_gossip": "DecodeError",
+    "handler_raises": "ValueError: a bug",
+    "gossip_before_service": "no attribute '_manager'",
+}
+
+
 def dies(name: str) -> bool:
+    """Return whether stock py-libp2p exits with the error that this input is known to cause."""
     ended = subprocess.run(
         [sys.executable, "-m", "tests.support.p2p_stock", name],
         cwd=ROOT, capture_output=True, text=True, timeout=60, check=False,
     )  # fmt: skip
-    return ended.returncode != 0 and "survived" not in ended.stdout
+    return ended.returncode != 0 and STOCK_ERRORS[name] in ended.stderr
 
 
 async def send(attacker: Attacker, protocol: str, raw: bytes) -> None:

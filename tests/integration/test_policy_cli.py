@@ -94,16 +94,17 @@ def test_check_fails_with_status_1(tmp_path: Path) -> None:
     bad = tmp_path / "bad.py"
     run("new", "bad", "--folder", str(tmp_path / "x"))
     text = (tmp_path / "x" / "bad" / "bad.py").read_text()
-    text = text.replace("import msgspec\n", "import time\n\nimport msgspec\n")
-    bad.write_text(text.replace("(view, state)\n", "(view, str(time.time_ns()).encode())\n"))
-    bad.write_text(
-        bad.read_text().replace(
-            "return [self._choosy(one) for one in decisions]",
-            "return list(decisions)[time.time_ns() % 2 :]",
-        )
-    )
+    for old, new in (
+        ("import msgspec\n", "import time\n\nimport msgspec\n"),
+        ("        return decision\n", "        return Skip(decision.task, str(time.time_ns()))\n"),
+    ):
+        assert old in text
+        text = text.replace(old, new)
+    bad.write_text(text)
     report = run("check", f"{bad}:Bad", status=1)
     assert not report["ok"]
+    failed = [finding["name"] for finding in report["findings"] if finding["ok"] is False]
+    assert "clock or chance" in failed
 
 
 def test_backtests_agree_to_the_byte_and_write_a_page(record: Path, tmp_path: Path) -> None:

@@ -189,11 +189,13 @@ async def test_only_live_mode_sends_and_a_sale_survives_a_crash(anvil_binary: Pa
         await fund(deployment, bench.keeper)
         await deployment.feed.tx("updateAnswer", 1_750 * 10**8)
         before, section = await bench.sent(), deployment.section()
-        for mode, status in ((Mode.OFF, "refused"), (Mode.SHADOW, "recorded"), (Mode.DRY, "ref")):
+        # The dry run is refused because its simulation reverts: no allowance exists yet.
+        outcomes = {Mode.OFF: "refused", Mode.SHADOW: "recorded", Mode.DRY: "refused"}
+        for mode, status in outcomes.items():
             store = Store(":memory:")
             async with bench.runner(section, mode, store) as runner:
                 await bench.blocks_until(lambda runner=runner: bool(runner.ended))
-                assert all(status in outcome for outcome in runner.ended), (mode, runner.ended)
+                assert set(runner.ended) == {status}, mode
                 assert runner.status()["near"] == runner.status()["tasks"] == 1
             assert await bench.sent() == before, mode
             assert store.read("SELECT count(*) FROM desk_acts") == [(0,)]

@@ -143,11 +143,9 @@ def test_an_epoch_ends_at_a_final_view() -> None:
 def test_votes_and_bodies_are_durable_before_they_are_sent() -> None:
     class Watched(Keeper):
         def perform(self, effects: object) -> None:
-            durable: set[object] = set()
             for effect in effects:  # type: ignore[attr-defined]  # a tuple of effects
                 match effect:
                     case Persist(records):
-                        durable.update(id(record) for record in records)
                         self.log.write(records)
                     case Broadcast(Vote() as vote):
                         held = self.log.votes(vote.epoch, vote.view)

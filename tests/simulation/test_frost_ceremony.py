@@ -318,10 +318,11 @@ def test_a_flipped_byte_in_a_signed_body_blames_only_its_author(
         if kind is MessageKind.HELLO:
             net.members[1]._session = bytes(32)
         net.run(60.0)
+        # A Hello ends with a 32-byte nonce, and every nonce is valid.
+        in_nonce = kind is MessageKind.HELLO and at >= size - 32
         for i in (0, 2, 3):
-            outcome = net.outcomes[i]
-            if hasattr(outcome, "faults"):
-                assert [member for member, _ in outcome.faults] == [1], f"{kind.name} byte {at}"
+            blamed = [member for member, _ in getattr(net.outcomes[i], "faults", ())]
+            assert blamed == ([] if in_nonce else [1]), f"{kind.name} byte {at}"
 
 
 def test_a_message_not_signed_by_its_sender_is_ignored() -> None:

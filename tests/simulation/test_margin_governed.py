@@ -178,6 +178,7 @@ def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, w
     propose(net, wanted.encode())
     wait(net, DELAY)
     assert why in state(net).why
+    assert bool(state(net).why) == bool(why)
     assert in_force(net) == (BASE if why else wanted)
 
 

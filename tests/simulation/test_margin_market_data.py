@@ -133,7 +133,9 @@ class ZeroSumMarket:
 
 
 @pytest.mark.parametrize(("seed", "sides"), [(1, (1, -1)), (2, (1, -1, -1)), (3, (1, 1, -1))])
-def test_funds_are_conserved_in_a_thirty_percent_crash(seed: int, sides: tuple[int, ...]) -> None:
+def test_pro_rata_spreads_the_bad_debt_of_a_modelled_crash(
+    seed: int, sides: tuple[int, ...]
+) -> None:
     market, bonus = ZeroSumMarket(seed, 13_000, sides), 5_000
     crashed = market.price * 70 // 100
     bad_debt = 0

@@ -23,6 +23,7 @@ FLAGS = [
     "--disable-background-networking", "--disable-component-update",
 ]  # fmt: skip
 TIMEOUT_S = 30.0
+POLL_S = 0.02
 
 
 class Browser:
@@ -75,6 +76,7 @@ class Browser:
             result = self.run(script, *arguments)
             if result:
                 return result
+            time.sleep(POLL_S)
         raise AssertionError(f"not true in {TIMEOUT_S:g} s: {script}")
 
     def picture(self, path: Path) -> None:
@@ -94,6 +96,7 @@ def _when_up(ask: Callable[[], Any]) -> Any:
         except OSError:
             if time.monotonic() > end:
                 raise
+        time.sleep(POLL_S)
 
 
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -154,7 +154,7 @@ async def broadcast_reaches_every_other_member_once(cluster: Cluster) -> None:
     assert all(empty(node) for node in nodes)
 
 
-async def send_reaches_one_in_order(cluster: Cluster) -> None:
+async def send_reaches_only_its_receiver(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
     for number in range(20):
         nodes[0].send(id_of(1), bytes([number]))
@@ -214,7 +214,8 @@ async def an_oversize_request_penalises_its_sender(cluster: Cluster) -> None:
 
 
 async def requests_are_limited_in_rate(cluster: Cluster) -> None:
-    nodes = await cluster.committee(2)
+    # The rate is so low that even a loaded machine exceeds it.
+    nodes = await cluster.committee(2, Limits(requests_per_s=0.1, requests_burst=10))
     nodes[1].serve(StreamProtocol.SYNC, lambda _peer, frame: frame)
     refused: list[Reason] = []
     with fail_after(20):
@@ -224,10 +225,8 @@ async def requests_are_limited_in_rate(cluster: Cluster) -> None:
             except RemoteFault as fault:
                 refused.append(fault.reason)
                 break
-    assert refused in ([], [Reason.REFUSED])
-    # a busy machine may be slower than the limit, and then there is nothing to refuse
-    asked_fast = Reason.RATE_LIMITED in dict(nodes[1].gate.scores.drops(id_of(0)))
-    assert bool(refused) == asked_fast
+    assert refused == [Reason.REFUSED]
+    assert Reason.RATE_LIMITED in dict(nodes[1].gate.scores.drops(id_of(0)))
 
 
 async def a_remote_fault_in_a_handler_penalises_the_requester(cluster: Cluster) -> None:
@@ -376,7 +375,7 @@ async def peer_rows_list_the_connected_peers(cluster: Cluster) -> None:
 Scenario = Callable[[Cluster], Awaitable[None]]
 SCENARIOS: tuple[Scenario, ...] = (
     broadcast_reaches_every_other_member_once,
-    send_reaches_one_in_order,
+    send_reaches_only_its_receiver,
     publish_reaches_everybody_once_but_not_us,
     request_is_answered_or_refused,
     request_to_an_unknown_peer_is_unreachable,

@@ -38,7 +38,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     ("command", "words"),
     [
         ("show", ("ETH", "12.50", "500", "45", "warning: chain 3")),
-        ("plan", ("ETH", "1", "short")),
+        ("plan", ("ETH", " 1 ", "4,400.00", "short")),
         ("explain", ("22:13:20", "filled", "short")),
     ],
 )
