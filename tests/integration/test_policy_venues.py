@@ -76,7 +76,7 @@ class Lending:
             "kind": "aave_v3",
             "chain": self.weth.chain.anvil.chain,
             "pool": self.aave.pool.address,
-            "data": self.aave.data.address,
+            "data": self.aave.data_provider.address,
             "oracle": self.aave.oracle.address,
             "tokens": {"WETH": self.weth.address, "USDC": self.usdc.address},
             "coin": "WETH",
@@ -268,7 +268,7 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
             CHAIN,
             (
                 deployment.aave.pool.address,
-                deployment.aave.data.address,
+                deployment.aave.data_provider.address,
                 deployment.aave.oracle.address,
             ),
             {"WETH": deployment.weth.address, "USDC": deployment.usdc.address},

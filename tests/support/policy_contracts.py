@@ -136,7 +136,7 @@ class Aave:
 
     pool: Contract
     oracle: Contract
-    data: Contract
+    data_provider: Contract
     configurator: Contract
     parts: dict[str, Contract]
 
