@@ -25,6 +25,7 @@ from keeper.cli.common.onchain import call_view, read_secret, send
 from keeper.cli.common.output import Home, JsonFlag, parse_address_option, print_json, print_rows
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.store import Store
+from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records.bonds import BondStatus
 from keeper.settings import config, keys, network
@@ -174,6 +175,47 @@ def join_bond(home: Path, admin: str, amount: str) -> str:
     return bonds.send(bonds.keys.operator, "join", owner, bonds.keys.peer_id, value=value)
 
 
+def _balances(bonds: _Bonds, chain: ChainId, accounts: list[bytes]) -> list[int]:
+    async def read(client: EvmChain) -> list[int]:
+        requests = [[to_checksum_address(account), "latest"] for account in accounts]
+        return [
+            int(await client.endpoints.call("eth_getBalance", params), 16) for params in requests
+        ]
+
+    return trio.run(with_chain, bonds.settings.endpoints[chain], chain, read)
+
+
+def _top_ups(bonds: _Bonds, chain: ChainId, target_wei: int) -> list[BatchCall]:
+    """Return the transfers to the other sending accounts that hold less than half the target."""
+    roles = [role for role in SenderRole if role is not SenderRole.URGENT]
+    accounts = [role_address(bonds.keys.operator, role) for role in roles]
+    return [
+        BatchCall(account, value=target_wei - balance)
+        for account, balance in zip(accounts, _balances(bonds, chain, accounts), strict=True)
+        if 2 * balance < target_wei
+    ]
+
+
+def check_funds(home: Path, bond: str, gas: str) -> None:
+    """Check that the operator's account covers the bond and, on every chain, `fund_senders`.
+
+    Raises:
+        ConfigError: it holds too little on a chain.
+    """
+    bond_wei, target_wei, bonds = parse_wei(bond, "--bond"), parse_wei(gas, "--gas"), _Bonds(home)
+    for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
+        needed = sum(call.value for call in _top_ups(bonds, chain, target_wei))
+        needed += bond_wei if chain == bonds.spec.hub else 0
+        (held,) = _balances(bonds, chain, [bonds.keys.address])
+        if needed and held <= needed:
+            raise ConfigError(
+                f"joining needs {_tokens(needed)} plus fees on chain {chain}, and the account"
+                f" holds {_tokens(held)}",
+                remedy="send more of the native token to "
+                + to_checksum_address(bonds.keys.address),
+            )
+
+
 def fund_senders(home: Path, amount: str) -> None:
     """Top up the settlement and housekeeping accounts on every chain from the operator's account.
 
@@ -181,26 +223,9 @@ def fund_senders(home: Path, amount: str) -> None:
     An account that holds at least half of the amount is skipped, so a repeat sends nothing.
     """
     target_wei, bonds = parse_wei(amount, "--gas"), _Bonds(home)
-    operator = bonds.keys.operator
-    accounts = [
-        role_address(operator, role) for role in SenderRole if role is not SenderRole.URGENT
-    ]
-
-    async def balances(client: EvmChain) -> list[int]:
-        requests = [[to_checksum_address(account), "latest"] for account in accounts]
-        return [
-            int(await client.endpoints.call("eth_getBalance", params), 16) for params in requests
-        ]
-
     for chain in [chain.id for chain in bonds.spec.chains if not chain.ledger]:
-        balances_wei = trio.run(with_chain, bonds.settings.endpoints[chain], chain, balances)
-        sends = [
-            BatchCall(account, value=target_wei - balance)
-            for account, balance in zip(accounts, balances_wei, strict=True)
-            if 2 * balance < target_wei
-        ]
-        if sends:
-            send(bonds.settings, chain, operator, sends)
+        if sends := _top_ups(bonds, chain, target_wei):
+            send(bonds.settings, chain, bonds.keys.operator, sends)
 
 
 def check_posted(home: Path, admin: str, amount: str) -> None:

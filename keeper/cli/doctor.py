@@ -20,6 +20,7 @@ from keeper.cli.common.reload import is_running
 from keeper.cli.status import fetch
 from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
+from keeper.node.api.status import NOT_YET
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure, ok, warning
@@ -151,7 +152,10 @@ def check_status(status: Any) -> Iterator[Finding]:
         notes = status["health"].get("notes", ())
         votes = [str(text) for code, text in notes if code == "votes_missing"]
         # A keeper that has just started has seen no view yet, which by itself is no failure.
-        codes = {c for c, text in status["health"]["reasons"] if votes or not text.endswith("ever")}
+        starting = (NOT_YET, "ever")  # a node that still runs an earlier release writes "ever"
+        codes = {
+            c for c, text in status["health"]["reasons"] if votes or not text.endswith(starting)
+        }
         dropped = sum(sum(peer["drops"].values()) for peer in status["peers"])
         linked = sum(bool(peer["connected"]) for peer in status["peers"])
         faults = dict(status.get("policy_faults", {}))

@@ -20,6 +20,7 @@ from eth_utils.address import to_checksum_address
 from keeper.chain.http import HttpRpc
 from keeper.cli.bond import (
     DEVNET_BOND,
+    check_funds,
     check_posted,
     fund_senders,
     has_bond,
@@ -30,13 +31,16 @@ from keeper.cli.common.endpoints import check_endpoints
 from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import print_rows
 from keeper.cli.init import Address, parse_endpoints
-from keeper.cli.run import run
+from keeper.cli.run import log_threshold, run
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.devnet import control, playground
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.devnet.launch import KEEPER_FUNDS_WEI, LIGHT_CLIENTS, PASSWORD, SENDER_FUNDS_WEI
 from keeper.devnet.litecoind import CHAIN
+from keeper.node import supervisor
+from keeper.node.doctor import home as home_checks
+from keeper.node.doctor.finding import Grade
 from keeper.settings import config, network
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys, load
@@ -110,10 +114,11 @@ def join(
             "--policy skips shadow and dry mode, so it is for devnets only",
             remedy="keeper policy promote POLICY --home HOME",
         )
+    log_threshold(log_level)  # refuse a mistake before anything is sent
+    chains, peers = parse_endpoints(rpc or []), tuple(map(str.strip, bootstrap or ()))
     if lone is not None:
         home = lone.expanduser().resolve()
         descriptor = folder / "network.json" if folder.is_dir() else folder
-        chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
         if not bond or not config.load(home).network_file.exists():
             home_folder.join_network(
                 home, descriptor, chains, p2p_port=p2p_port, bootstrap=peers, address=address
@@ -136,7 +141,6 @@ def join(
     running = control.read(folder)
     running.require_network()
     home = folder / name
-    chains, peers = parse_endpoints(rpc or []), tuple(bootstrap or ())
     if (home / "keeper.toml").exists():
         if chains or peers or address:
             _check_repeated_options(home, chains, peers, address, p2p_port)
@@ -213,6 +217,22 @@ def _set_live(home: Path, policy: str) -> None:
     typer.echo(f"{policy} is the live {kind} policy of {home}", err=True)
 
 
+def _check_can_start(settings: config.Config) -> None:
+    """Refuse a home whose keeper could not start, because a bond takes weeks to withdraw."""
+    with supervisor.locked(settings.home):
+        findings = [
+            *home_checks.ports(settings, running=False),
+            home_checks.database(settings),
+            home_checks.policies(settings),
+        ]
+    for finding in findings:
+        if finding.grade is Grade.FAILURE:
+            raise ConfigError(
+                f"no bond was posted, because the keeper could not start: {finding.message}",
+                remedy=finding.remedy,
+            )
+
+
 def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) -> None:
     """Post the bond unless there is one, and fund the other sending accounts."""
     settings = config.load(home)
@@ -232,6 +252,9 @@ def _post_bond(home: Path, descriptor: Path, bond: str, admin: str, gas: str) ->
     if has_bond(home):
         check_posted(home, admin, bond)
     else:
+        _check_can_start(settings)
+        if gas:
+            check_funds(home, bond, gas)
         join_bond(home, admin, bond)
         typer.echo(f"The bond of {bond} is posted. Only {admin} can withdraw it.", err=True)
     if gas:

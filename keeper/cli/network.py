@@ -125,8 +125,8 @@ def verify(
         bool,
         typer.Option(
             "--strict",
-            help="Exit with status 1 for a warning, unsafe or undeployed contracts, or a seat"
-            " without a bond.",
+            help="Exit with status 1 for a warning about the plan, unsafe or undeployed contracts,"
+            " or a seat with nothing left to slash. An unbonding member can still be slashed.",
         ),
     ] = False,
     as_json: JsonFlag = False,

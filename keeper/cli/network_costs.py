@@ -27,6 +27,8 @@ class MemberCosts:
     income_per_million: float
     """A member's share of the fees on a million dollars of volume, after the gas to settle it."""
     break_even_volume: float | None
+    break_even_trade: float
+    """The size of the trade whose fee pays the members exactly the gas to settle it."""
 
 
 def member_costs(
@@ -51,11 +53,11 @@ def member_costs(
     hub = (header + transfer) * hub_gas
     venue = (header + CREDIT_RENEWALS_PER_DAY * credit / members) * venue_gas
     gas = DAYS_PER_MONTH * (hub + venue)
-    margin = (FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100 - transfer * hub_gas / trade) / members
+    fee_share, settlement = FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100, transfer * hub_gas
+    margin = (fee_share - settlement / trade) / members
     total = server + rpc + gas
-    return MemberCosts(
-        server, rpc, gas, total, margin * 1e6, total / margin if margin > 0 else None
-    )
+    volume = total / margin if margin > 0 else None
+    return MemberCosts(server, rpc, gas, total, margin * 1e6, volume, settlement / fee_share)
 
 
 def costs(
@@ -89,6 +91,7 @@ def costs(
     rows = [(name, f"${getattr(monthly, name):,.2f}") for name in ("server", "rpc", "gas", "total")]
     rows.append(("income per $1 million traded", f"{sign}${abs(monthly.income_per_million):,.2f}"))
     rows.append(("break-even volume", never if volume is None else f"${volume:,.0f}"))
+    rows.append(("break-even trade", f"${monthly.break_even_trade:,.0f}"))
     schedule = "Amsterdam" if amsterdam else "Osaka (see --amsterdam)"
     print_rows("One member, one month", rows)
     typer.echo(

@@ -29,6 +29,7 @@ from keeper.node.node import Node
 from keeper.node.reload import run_reloading
 from keeper.node.standalone import StandaloneNode
 from keeper.settings import config, keys, network
+from keeper.settings.home import check_addresses
 from p2p.frost.keyfile import PRODUCTION_KDF_COST, TEST_KDF_COST
 
 app = typer.Typer()
@@ -57,8 +58,8 @@ def tune_garbage_collector() -> None:
     gc.set_threshold(_GC_THRESHOLD)
 
 
-def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
-    """Write structured log lines to stderr.
+def log_threshold(level: str) -> int:
+    """Return the number of a log level.
 
     Raises:
         ConfigError: the level is unknown.
@@ -70,6 +71,16 @@ def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
             where="--log-level",
             remedy="one of debug, info, warning, error",
         )
+    return threshold
+
+
+def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
+    """Write structured log lines to stderr.
+
+    Raises:
+        ConfigError: the level is unknown.
+    """
+    threshold = log_threshold(level)
     renderer = (
         structlog.processors.JSONRenderer()
         if as_json
@@ -111,6 +122,8 @@ def run(
         settings = config.load(home.resolve())
         own_keys = keys.load_from_config(settings)
         spec = None if settings.standalone else network.load(settings.network_file)
+        if spec is not None:
+            check_addresses(settings.p2p, str(settings.home / "keeper.toml"))
         kdf_cost = TEST_KDF_COST if quick_keys else PRODUCTION_KDF_COST
         stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else FlightRecordFiles(record, stack).open

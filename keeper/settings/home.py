@@ -12,12 +12,14 @@ from pathlib import Path
 
 import msgspec
 
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_text
 from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
 from keeper.settings.keys import Keys
+from keeper.settings.sections import P2p
 from p2p.frost.keyfile import PRODUCTION_KDF_COST, KdfCost
+from p2p.transport.multiaddrs import endpoint, read_address
 
 
 def default_home() -> Path:
@@ -115,6 +117,28 @@ def create(
     return new_keys
 
 
+def check_addresses(p2p: P2p, where: str) -> None:
+    """Refuse a multiaddr with which the node cannot start.
+
+    Loading the settings does not check this, so that such a home can still withdraw its bond.
+
+    Raises:
+        ConfigError: an address is invalid.
+    """
+    for key, addresses, parse in (
+        ("listen", (p2p.listen,) if p2p.listen else (), endpoint),
+        ("announce", p2p.announce, endpoint),
+        ("bootstrap", p2p.bootstrap, read_address),
+    ):
+        for address in addresses:
+            try:
+                parse(address)
+            except LocalError as error:
+                raise ConfigError(
+                    f"p2p.{key} has {address!r}: {error.what}", where=where, remedy=error.remedy
+                ) from error
+
+
 def write_settings(path: Path, text: str) -> None:
     """Atomically replace `keeper.toml`, preserving its permissions."""
     temporary = path.with_suffix(".toml.new")
@@ -154,7 +178,7 @@ def _settings(
             address=address,
         )
         text += sections
-        config.read(home, tomllib.loads(text))
+        check_addresses(config.read(home, tomllib.loads(text)).p2p, "the command line")
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(
             config.readable_error(str(error)),
@@ -214,7 +238,8 @@ def join_network(
     ]
     text = "\n".join(parts)
     try:
-        config.read(home, tomllib.loads(text))
+        where = str(path) if listens else "the command line"
+        check_addresses(config.read(home, tomllib.loads(text)).p2p, where)
     except (msgspec.ValidationError, ValueError) as error:
         raise ConfigError(
             config.readable_error(str(error)),

@@ -120,6 +120,12 @@ class P2p(Section, frozen=True):
         ),
     ] = ()
 
+    def __post_init__(self) -> None:
+        """Remove the spaces and line ends that pasting leaves around an address."""
+        msgspec.structs.force_setattr(self, "listen", self.listen.strip())
+        for key in ("bootstrap", "announce"):
+            msgspec.structs.force_setattr(self, key, tuple(map(str.strip, getattr(self, key))))
+
 
 class Http(Section, frozen=True):
     """The HTTP server for the dashboard, health checks, metrics and status."""

@@ -9,7 +9,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.cli.bond import check_posted
+from keeper.cli.bond import check_funds, check_posted, fund_senders
 from keeper.cli.main import app
 from keeper.common.errors import ConfigError
 from keeper.common.hashing import keccak
@@ -94,6 +94,11 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         assert "below the minimum of 1" in too_small
         too_large = await operator.refused("join", "--admin", "0x" + admin.hex(), "--amount", "11")
         assert f"send more of the native token to {funds[0]}" in too_large
+        await trio.to_thread.run_sync(check_funds, operator.home, "9", "0.4")
+        with pytest.raises(ConfigError, match=f"needs 11 plus fees on chain {HUB}, .* holds 10;"):
+            await trio.to_thread.run_sync(check_funds, operator.home, "9", "1")
+        await trio.to_thread.run_sync(fund_senders, operator.home, "1")
+        await trio.to_thread.run_sync(check_funds, operator.home, "7.9", "1")
         joined = await operator.invoke("join", "--admin", "0x" + admin.hex(), "--amount", "2.5")
         assert (joined["status"], joined["bond_wei"]) == ("active", 5 * ETHER // 2)
         assert joined["competes"] is True

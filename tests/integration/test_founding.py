@@ -53,7 +53,7 @@ def test_the_guide_shows_the_costs_that_the_command_computes():
     lines = CliRunner().invoke(app, ["costs"]).stdout.splitlines()[1:]
     rows = [line.strip().rpartition(" ") for line in lines]
     table = "".join(f"| {name.strip()} | {value} |\n" for name, _, value in rows)
-    assert len(rows) == 6
+    assert len(rows) == 7
     assert table in (GUIDES / "join-a-network.md").read_text()
 
 

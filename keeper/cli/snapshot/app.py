@@ -69,7 +69,9 @@ def prove(
         str, typer.Argument(help="Account id, or the address of its owner for index 0.")
     ],
     home: Home = Path(),
-    out: Annotated[Path | None, typer.Option(help="Where to write the proof files.")] = None,
+    out: Annotated[
+        Path | None, typer.Option(help="Directory for the proof files; created if missing.")
+    ] = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Write proofs of an account's state in the latest sealed snapshot. The node must be running.
@@ -86,6 +88,7 @@ def prove(
             remedy="check the id, and whether the node is a member: `keeper status`",
         )
     folder = out or Path()
+    folder.mkdir(parents=True, exist_ok=True)
     written = []
     for text in texts:
         fact = loads(text)

@@ -27,6 +27,8 @@ from keeper.web.server import Response, Route
 
 STALE_VIEWS_S = 10.0
 """A member is not ready after this long without a finalized or sealed view: many view timeouts."""
+NOT_YET = "yet in this epoch"
+"""Ends the reason of a keeper that has seen no view since its start or the committee change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +189,7 @@ def readiness(
         reasons.append(("held_back", blocked_by))
     for name, at in (("final", final_at), ("sealed", sealed_at)):
         if at is None or now - at > STALE_VIEWS_S:
-            age = "ever" if at is None else f"for {now - at:.0f} s"
+            age = NOT_YET if at is None else f"for {now - at:.0f} s"
             reasons.append((f"no_{name}_view", f"no view became {name} here {age}"))
     return Health(tuple(reasons))
 

@@ -13,6 +13,7 @@ from keeper.common.store import Store
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config
+from keeper.settings.home import check_addresses
 from keeper.settings.keys import IDENTITY_KEY_FILE, OPERATOR_KEY_FILE, Keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -171,14 +172,15 @@ def port(check: str, host: str, number: int, running: bool) -> Finding:
 
 
 def ports(settings: Config, running: bool) -> list[Finding]:
-    """Check the p2p and HTTP ports."""
+    """Check the p2p addresses, and the p2p and HTTP ports."""
     served = port("http_port", settings.http.host, settings.http.port, running)
     if settings.standalone:
         return [served]
     try:
+        check_addresses(settings.p2p, str(settings.home / "keeper.toml"))
         host, number = endpoint(settings.p2p.listen)
     except LocalError as error:
-        return [_failed("p2p_port", error)]
+        return [_failed("p2p_port", error), served]
     findings = [port("p2p_port", host, number, running), served]
     if host in ("0.0.0.0", "::") and not settings.p2p.announce:  # noqa: S104 - compared, not bound
         findings.append(

@@ -116,11 +116,16 @@ class EpochManager:
             record = KeyFiles(self._config.keys, FIRST_EPOCH).record
             count = len(bonded(parts.network, tables))
             return [waits.first_key_wait(parts.network, self.phase, count, missing, links, record)]
-        if self.work is None or (newest := self.work.snapshots.newest) is None:
-            return []
+        if self.work is None or self.committee is None:
+            return [] if self.phase in ("starting", "outdated") else [waits.epoch_start(None)]
+        start = (
+            [waits.epoch_start(self.committee.epoch)] if self.work.state.final_at is None else []
+        )
+        if (newest := self.work.snapshots.newest) is None:
+            return start
         setting = (self.work.session if isinstance(self.work, MemberWork) else self.work).setting
         seat = waits.SeatWaits(setting, newest, tables, parts.keys.address)
-        return seat.all(self.keygen.missing(), links)
+        return start + seat.all(self.keygen.missing(), links)
 
     def waits(self) -> list[waits.Wait]:
         """Return everything that this keeper or its committee is waiting for."""

@@ -61,6 +61,13 @@ def unbonding(until: int | None, now: int) -> Wait:
     return Wait("unbonding", "this keeper's bond is unbonding", until)
 
 
+def epoch_start(epoch: int | None) -> Wait:
+    """Return the wait for an epoch's first final view; `epoch` is None until it is loaded."""
+    if epoch is None:
+        return Wait("registration", "the key is registered, and this keeper is loading the epoch")
+    return Wait("first_view", f"this keeper is starting epoch {epoch} and waits for a final view")
+
+
 def _ceremony(text: str, missing: Sequence[bytes], links: Links, until: int | None = None) -> Wait:
     names = "; ".join(_link_text(peer, links) for peer in missing) or "its members"
     unlinked = any(peer not in links or not links[peer].reachable for peer in missing)
@@ -145,7 +152,9 @@ class SeatWaits:
         subject = f"the next committee, {'with' if seated else 'without'} this keeper,"
         if not state.in_ceremony(self._tick) and not state.group_key:
             return Wait(
-                "settling", f"{subject} waits for its key ceremony", self._time(state.begins)
+                "settling",
+                f"{subject} waits for the start of its key ceremony",
+                self._time(state.begins),
             )
         if not state.group_key:
             ends = self._time(state.begins + self._rules.ceremony_ticks)

@@ -15,7 +15,7 @@ from keeper.settings.sections import LightClientConfig, Root, Version
 from tests.unit.cli.test_coins import SPEC
 
 HUB_URL, PROXY = "http://127.0.0.1:1", "http://127.0.0.1:4"
-PEER = "/ip4/127.0.0.1/tcp/5/p2p/16Uiu2HAm7UMuKT6iHRdnbHMLbMkn1j1NjHfGKeQYnN4mFPaEZc8u"
+PEER = "/ip4/127.0.0.1/tcp/5/p2p/12D3KooWD3eckifWpRn9wQpMG9R9hX3sD158z7EqHWmweQAJU5SA"
 
 
 @pytest.fixture

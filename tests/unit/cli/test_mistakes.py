@@ -253,6 +253,15 @@ def test_a_missing_http_route_is_reported(port: int) -> None:
         fetch("127.0.0.1", port, "/margins")
 
 
+def test_the_directory_for_proofs_is_created(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("keeper.cli.snapshot.app.fetch", lambda *_: ["proof"])
+    monkeypatch.setattr("keeper.cli.snapshot.app.loads", lambda _: SimpleNamespace(tree="state"))
+    out = home / "new" / "proofs"
+    arguments = ["snapshot", "prove", "0x" + "11" * 20, f"--home={home}", f"--out={out}"]
+    assert CliRunner().invoke(main.app, arguments).exception is None
+    assert [path.read_text() for path in out.iterdir()] == ["proof"]
+
+
 def test_a_proof_needs_the_full_account_id(home: Path) -> None:
     output = refused("snapshot", "prove", "a1b2c3d4e5f6", "--home", home)
     assert "or the 64 digits of an account" in output

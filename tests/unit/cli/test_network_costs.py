@@ -27,3 +27,9 @@ def test_amsterdam_has_its_own_measurements():
     prices = ("--venue-gwei", "0", "--token-price", "1000")
     assert costs(*prices)["gas"] == pytest.approx(30 * (0.06272 + 0.095449))
     assert costs(*prices, "--amsterdam")["gas"] == pytest.approx(30 * (0.071508 + 0.199481))
+
+
+def test_the_income_changes_its_sign_at_the_break_even_trade():
+    trade = costs()["break_even_trade"]
+    below, above = (costs(f"--trade={trade + step}")["income_per_million"] for step in (-1, 1))
+    assert below < 0 < above

@@ -313,7 +313,7 @@ def test_a_running_nodes_status_is_checked() -> None:
             for finding in cli.check_status(good | {"health": halted})
         ]
         assert graded == [(BAD, "why"), (ODD, "member 2")]
-    starting = {"reasons": [["no_final_view", "no view became final here ever"]]}
+    starting = {"reasons": [["no_final_view", "no view became final here yet in this epoch"]]}
     assert [finding.grade for finding in cli.check_status(good | {"health": starting})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
         assert [finding.grade for finding in cli.check_status(other)] == [BAD]

@@ -56,3 +56,19 @@ def test_missing_bonds_are_counted(tmp_path):
     assert (
         "3 of the first 4 bonds" in waits.first_key_wait(SPEC, "waiting", 3, [], {}, tmp_path).text
     )
+
+
+def test_an_epoch_has_a_wait_from_its_registration_to_its_first_final_view():
+    epochs = EpochManager.__new__(EpochManager)
+    epochs.parts = SimpleNamespace(network=SPEC, p2p=Mock(peers=list), keys=Mock())
+    epochs.registry = Mock(tables=lambda: {SPEC.hub: None})
+    epochs.phase, epochs.work, epochs.committee = "registering", None, None
+    assert [wait.code for wait in epochs.waits()] == ["registration"]
+    epochs.phase = "outdated"
+    assert epochs.waits() == []
+    epochs.phase, epochs.committee = "member", Mock(epoch=2)
+    epochs.work = Mock(state=Mock(final_at=None), snapshots=Mock(newest=None))
+    (wait,) = epochs.waits()
+    assert (wait.code, "starting epoch 2" in wait.text) == ("first_view", True)
+    epochs.work.state.final_at = 1.0
+    assert epochs.waits() == []
