@@ -32,7 +32,7 @@ SECTIONS: dict[str, dict[str, Command]] = {
         "mcp": Command("mcp", "Serve read-only MCP tools for an assistant."),
     },
     "Liquidate and write policies": {
-        "venue": Command("venue", "Add and inspect third-party markets, such as Aave and Morpho."),
+        "venue": Command("venue", "Add lending markets to liquidate on, and see whether it pays."),
         "policy": Command("policy.app", "Write, check, backtest and promote policies."),
         "auction": Command("auction", "Inspect auction tasks, rounds and awards."),
         "hedge": Command("hedge", "Inspect the hedging policy's exposure and trades."),
@@ -47,9 +47,11 @@ SECTIONS: dict[str, dict[str, Command]] = {
         "standing": Command("standing", "Prove solvency without revealing the account."),
     },
     "Run a network": {
-        "network": Command("network", "Plan, deploy and verify a network."),
+        "network": Command(
+            "network", "Create a network: plan, verify, deploy, register its first key."
+        ),
         "bond": Command("bond", "Post, withdraw or claim a keeper's bond."),
-        "join": Command("join", "Post a bond and run a keeper in a network or a devnet."),
+        "join": Command("join", "Join a network or a devnet in one step: post a bond and run."),
         "committee": Command("committee", "Generate and recover the committee's threshold key."),
         "peers": Command("peers", "Show peers, their latency and dropped messages."),
         "parameters": Command("parameters", "Show and propose governance parameters."),
@@ -60,7 +62,7 @@ SECTIONS: dict[str, dict[str, Command]] = {
         "risk": Command("risk", "Report liquidation risk, stress tests and exposure."),
         "breaker": Command("breaker", "Show the tripped circuit breakers and their causes."),
         "challenge": Command("challenge", "Challenge a large decision with its chain's history."),
-        "evidence": Command("evidence", "Show and verify evidence of equivocation."),
+        "evidence": Command("evidence", "Show, verify and submit evidence of equivocation."),
         "explain": Command("explain", "Explain why a view was finalized, skipped or late."),
         "replay": Command("replay", "Replay a consensus flight record."),
     },

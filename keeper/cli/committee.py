@@ -8,8 +8,10 @@
     recover   restores a lost share from the ceremony's public record
     reshare   creates new shares of the same key, after a theft or the loss of a share
 
-A ceremony is one run of the key generation. A seat is a member's index in the committee, and the
-home is a keeper's directory.
+A ceremony is one run of the key generation. The home is a keeper's directory, and a plan
+(`CeremonyPlan`) is the content of the committee file. Members are numbered from 0 in the order of
+their cards, in all options and output; a seat is that number. Only `identifier` in the output of
+`status` counts from 1: it is the member's FROST identifier, which is its number plus 1.
 
 There is no trusted dealer, secrets are encrypted in transit, and key files are never overwritten. A
 failed ceremony names the missing or faulty members; restart it with or without them.
@@ -91,7 +93,9 @@ def join(
 
 @app.command()
 def create(
-    cards: Annotated[list[Path], typer.Argument(help="Cards of all members, in member order.")],
+    cards: Annotated[
+        list[Path], typer.Argument(help="Cards of all members; the first becomes member 0.")
+    ],
     home: Home,
     epoch: Annotated[int, typer.Option(help="Epoch of the committee, at least 1.")] = 1,
     rules: Annotated[
@@ -142,11 +146,16 @@ def reshare(
     plan_file: Annotated[Path, typer.Argument(help="The committee file of this epoch.")],
     home: Home,
     dealers: Annotated[
-        str, typer.Option(help="Members that reshare, such as 0,1,3; at least a quorum.")
+        str,
+        typer.Option(
+            help="Members that reshare, counted from 0, such as 0,1,3; at least a quorum."
+        ),
     ],
     group_file: Annotated[
         Path | None,
-        typer.Option("--group", help="group-E.bin of another member, if this one lost its share."),
+        typer.Option(
+            "--group", help="Another member's `group-<epoch>.bin`, if this one lost its share."
+        ),
     ] = None,
     config_hash: ConfigHash = "",
     wait: Wait = 600.0,
@@ -188,7 +197,11 @@ def _parse_members(text: str) -> tuple[int, ...]:
     try:
         return tuple(int(part) for part in text.split(","))
     except ValueError as error:
-        raise ConfigError(f"{text!r} is not a list of member numbers", where="--dealers") from error
+        raise ConfigError(
+            f"{text!r} is not a list of member numbers",
+            where="--dealers",
+            remedy="count the members from 0, such as 0,1,3",
+        ) from error
 
 
 def _load_confirmed_plan(
@@ -229,6 +242,7 @@ def _run(
         random_bytes=os.urandom,
         timing=timing,
         share=share,
+        # The sequence number of the first message lets peers ignore one from before a restart.
         hello_number=hello_number(network.load(settings.network_file), plan.committee),
     )
     outcome = trio.run(
@@ -293,7 +307,11 @@ async def _run_over_p2p(
 
 @app.command()
 def status(home: Home, as_json: JsonFlag = False) -> None:
-    """Show the shares this home holds, and check each against its public record."""
+    """Show the shares this home holds, and check each against its public record.
+
+    `member` counts from 0, as `reshare --dealers` does. `identifier` is the FROST identifier, which
+    is `member` + 1. `record` is `sound` if the public record is valid and restores this share.
+    """
     settings, own_keys = _open_home(home)
     rows = []
     for files in committee_files.KeyFiles.all(settings.keys):
@@ -305,6 +323,7 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
     if not rows:
         typer.echo("no share yet: keeper committee accept")
     for row in rows:
+        row["identifier"] = f"{row['identifier']} (FROST counts from 1; --dealers takes member)"
         print_rows(f"Epoch {row['epoch']}", row.items())
 
 
@@ -312,7 +331,7 @@ def _row(
     files: committee_files.KeyFiles, share: KeyShare, own_keys: keys.Keys
 ) -> dict[str, object]:
     group: GroupKey = share.group
-    record_status = "absent: keeper committee recover, with recovery-E.bin of another member"
+    record_status = f"absent: keeper committee recover, with {files.record.name} of another member"
     if files.record.exists():
         try:
             recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY)).recover_share(
@@ -325,6 +344,7 @@ def _row(
             record_status = f"damaged: {error}"
     return {
         "epoch": files.epoch,
+        "member": share.identifier - 1,
         "identifier": share.identifier,
         "signers": f"{group.min_signers} of {group.max_signers}",
         "group_key": "0x" + group.x_only.hex(),
@@ -335,7 +355,9 @@ def _row(
 
 @app.command()
 def recover(
-    record: Annotated[Path, typer.Argument(help="recovery-E.bin of any member of the ceremony.")],
+    record: Annotated[
+        Path, typer.Argument(help="`recovery-<epoch>.bin` of any member of the ceremony.")
+    ],
     home: Home,
 ) -> None:
     """Recover this member's lost share from the ceremony's public record."""
@@ -347,11 +369,12 @@ def recover(
         raise ConfigError(
             f"cannot recover a share from it: {error}",
             where=str(record),
-            remedy="give recovery-E.bin of a ceremony that this home took part in",
+            remedy="give recovery-<epoch>.bin of a ceremony that this home took part in",
         ) from error
     files = committee_files.KeyFiles(settings.keys, recovery.terms.epoch)
     files.restore(share, recovery, settings.password().encode())
-    typer.echo(f"{files.share}: share {share.identifier} of 0x{share.group.x_only.hex()}")
+    member, key = share.identifier - 1, share.group.x_only.hex()
+    typer.echo(f"{files.share}: the share of member {member} in the key 0x{key}")
 
 
 def _show(plan: CeremonyPlan, as_json: bool) -> None:

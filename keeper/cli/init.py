@@ -95,7 +95,9 @@ def init(
     ],
     network_file: Annotated[
         Path,
-        typer.Option("--network", help="network.json of the network to join, or --standalone."),
+        typer.Option(
+            "--network", help="network.json of the network to join. Required unless --standalone."
+        ),
     ],
     home: Annotated[
         Path | None,
@@ -108,7 +110,7 @@ def init(
             "--alone",
             is_eager=True,
             callback=_allow_no_network,
-            help="Work without a network; `keeper join` joins one later.",
+            help="Work without a network; `keeper join` joins one later. Alias: --alone.",
         ),
     ] = False,
     mode: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",

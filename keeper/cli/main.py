@@ -19,7 +19,8 @@ ABOUT = (
     "Flowkeeper protects loans from liquidation with funds from other chains, liquidates on Aave"
     " and Morpho, and runs keeper networks for cross-chain derivatives.\n\n"
     "Start with 'keeper portfolio ADDRESS' to see a wallet's loans, 'keeper init --standalone' to"
-    " set up a keeper, or 'keeper devnet up' to watch a network on local chains."
+    " set up a keeper, or 'keeper devnet up' to watch a network on local chains. After 'init',"
+    " 'keeper guard' protects a loan, and 'keeper venue add' adds a market to liquidate on."
 )
 RECURSION_LIMIT = 1_000
 """Python's default limit. py_ecc, which eth-account imports, raises it to 100,000, and a deeply
@@ -45,8 +46,15 @@ class LazyGroup(TyperGroup):
                 _use_markdown(command)
                 _use_default_home(command)
                 _hide_completion(command)
+                if ctx is not None:
+                    _hide_flag_types(command, ctx)
                 return command
         return None
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Write the top help page."""
+        _hide_flag_types(self, ctx)
+        super().format_help(ctx, formatter)
 
     def invoke(self, ctx: Any) -> Any:
         """Run a command. A usage error quotes arguments, so remove the API keys of URLs from it."""
@@ -80,6 +88,15 @@ def _hide_completion(command: Any) -> None:
     for param in command.params:
         if param.name in {"install_completion", "show_completion"}:
             param.hidden = True
+
+
+def _hide_flag_types(command: Any, context: Any) -> None:
+    """Hide the `<bool>` that Typer prints after a flag, because a flag takes no value."""
+    for param in command.get_params(context):
+        if getattr(param, "is_flag", False):
+            param.metavar = ""
+    for subcommand in getattr(command, "commands", {}).values():
+        _hide_flag_types(subcommand, context)
 
 
 def _use_default_home(command: Any) -> None:

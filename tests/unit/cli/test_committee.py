@@ -1,5 +1,6 @@
 """`keeper committee recover` restores a lost key share and its public files."""
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -40,9 +41,11 @@ def test_a_share_is_restored_with_its_public_files(
     for lost in (NAMES, NAMES[1:], NAMES[:1]):  # all, all but the share, the share alone
         for name in lost:
             (folder / "keys" / name).unlink(missing_ok=True)
-        run(*arguments)
+        assert "the share of member 0 " in run(*arguments)
         assert {(folder / "keys" / name).stat().st_mode & 0o777 for name in NAMES} == {0o600}
-        assert '"record": "sound"' in run("status", "--home", folder, "--json")
+        (row,) = json.loads(run("status", "--home", folder, "--json"))
+        assert (row["member"], row["identifier"], row["record"]) == (0, 1, "sound")
+    assert "FROST counts from 1" in run("status", "--home", folder)
     (folder / "keys" / NAMES[0]).write_bytes(b"damaged")
     with pytest.raises(KeyFileError, match="never overwritten"):
         run(*arguments)
