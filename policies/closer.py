@@ -37,8 +37,9 @@ class CloserConfig(LiquidationConfig, frozen=True, forbid_unknown_fields=True):
 
 
 class Closer(Liquidation):
-    """Liquidates as much as is profitable, and bids nearly the whole profit."""
+    """Closes (liquidates) as much of a position as is profitable, and bids nearly the profit."""
 
+    # `wants` documents the fields of the market view that the policy reads.
     manifest: ClassVar[Manifest] = Manifest(
         kind=Kind.LIQUIDATION, config=CloserConfig, wants=Liquidation.manifest.wants
     )

@@ -62,8 +62,8 @@ class BatchCall:
         to: the recipient; None creates a contract.
         data: call data or creation code.
         value: native token sent along.
-        gas: a fixed gas limit for `BatchSender`; 0 means that it is estimated. `CliSender` always
-            estimates.
+        gas: a fixed gas limit for `BatchSender`; 0 means that it is estimated. `CliSender`
+            (cli_sender.py) always estimates.
         min_gas: the minimum gas limit, for a call that other people's transactions can make dearer.
     """
 
@@ -107,21 +107,21 @@ class BatchSender:
         """Return the next nonce, including pending transactions."""
         return await self._eth.get_transaction_count(to_checksum_address(self.address), "pending")
 
-    async def sign(self, sends: Sequence[BatchCall]) -> list[str]:
+    async def sign(self, calls: Sequence[BatchCall]) -> list[str]:
         """Return raw transactions in nonce order.
 
         Raises:
             LocalError: the gas of a call cannot be estimated on the current state.
         """
-        ready = await self._estimate_independent(sends)
-        if len(ready) < len(sends):
+        ready = await self._estimate_independent(calls)
+        if len(ready) < len(calls):
             raise LocalError(
                 f"cannot estimate the gas of call {len(ready) + 1} before earlier ones are mined",
                 where=self.rpc.name,
             )
         return await self._signed(ready)
 
-    async def _estimate_independent(self, sends: Sequence[BatchCall]) -> list[BatchCall]:
+    async def _estimate_independent(self, calls: Sequence[BatchCall]) -> list[BatchCall]:
         """Return the first calls, with their gas limits, that do not have to wait for others.
 
         A call has to wait if it reverts on the current state, or if its contract does not exist
@@ -130,23 +130,23 @@ class BatchSender:
         Estimates are for the pending block. web3's default is the latest, which rejects a call
         that is valid only from the next block's time or number.
         """
-        if all(send.gas for send in sends):
-            return list(sends)
+        if all(call.gas for call in calls):
+            return list(calls)
         from web3.exceptions import ContractLogicError, Web3RPCError
 
         ready: list[BatchCall] = []
         block = await self.rpc.call("eth_getBlockByNumber", ["latest", False])
-        for send in sends:
-            if send.gas:
-                ready.append(send)
+        for call in calls:
+            if call.gas:
+                ready.append(call)
                 continue
-            to = {"to": to_checksum_address(send.to)} if send.to else {}
-            if ready and to and send.data and not await self._eth.get_code(to["to"]):
+            to = {"to": to_checksum_address(call.to)} if call.to else {}
+            if ready and to and call.data and not await self._eth.get_code(to["to"]):
                 break
             message = {
                 "from": to_checksum_address(self.address),
-                "data": send.data,
-                "value": send.value,
+                "data": call.data,
+                "value": call.value,
             }
             try:
                 estimate = await self._eth.estimate_gas(cast("TxParams", message | to), "pending")
@@ -158,12 +158,12 @@ class BatchSender:
                 description = f"a transaction reverted in simulation: {error.message}"
                 raise LocalError(description, where=self.rpc.name) from error
             # The unmined transactions before a call may make it dearer. Unused gas costs nothing.
-            gas = max(send.min_gas, 2 * estimate if ready and send.to else estimate * 5 // 4)
+            gas = max(call.min_gas, 2 * estimate if ready and call.to else estimate * 5 // 4)
             gas = gas_limit(estimate, gas)
-            ready.append(replace(send, gas=max(estimate, min(gas, int(block["gasLimit"], 16)))))
+            ready.append(replace(call, gas=max(estimate, min(gas, int(block["gasLimit"], 16)))))
         return ready
 
-    async def _signed(self, sends: Sequence[BatchCall]) -> list[str]:
+    async def _signed(self, calls: Sequence[BatchCall]) -> list[str]:
         first = await self.nonce()
         requests = [("eth_gasPrice", ()), ("eth_maxPriorityFeePerGas", ())]
         price, tip = await self.rpc.batch(requests)
@@ -171,24 +171,24 @@ class BatchSender:
             raise price
         tip = 10**9 if isinstance(tip, RpcError) else max(1, int(tip, 16))
         fees = 2 * int(price, 16) + tip, tip
-        return [self._sign(first + at, send, fees) for at, send in enumerate(sends)]
+        return [self._sign(first + at, call, fees) for at, call in enumerate(calls)]
 
-    def _sign(self, nonce: int, send: BatchCall, fees: tuple[int, int]) -> str:
+    def _sign(self, nonce: int, call: BatchCall, fees: tuple[int, int]) -> str:
         fields: dict[str, Any] = {
             "chainId": self.chain,
             "nonce": nonce,
-            "gas": send.gas,
+            "gas": call.gas,
             "maxFeePerGas": fees[0],
             "maxPriorityFeePerGas": fees[1],
-            "value": send.value,
-            "data": "0x" + send.data.hex(),
+            "value": call.value,
+            "data": "0x" + call.data.hex(),
             "type": 2,
         }
-        if send.to is not None:
-            fields["to"] = to_checksum_address(send.to)
+        if call.to is not None:
+            fields["to"] = to_checksum_address(call.to)
         return "0x" + bytes(Account.sign_transaction(fields, self._secret).raw_transaction).hex()
 
-    async def send(self, *sends: BatchCall) -> list[MinedCall]:
+    async def send(self, *calls: BatchCall) -> list[MinedCall]:
         """Send and wait until all are mined.
 
         Raises:
@@ -196,8 +196,8 @@ class BatchSender:
         """
         mined: list[MinedCall] = []
         async with self._lock:  # concurrent callers would read the same nonce
-            while len(mined) < len(sends):
-                raws = await self._signed(await self._estimate_independent(sends[len(mined) :]))
+            while len(mined) < len(calls):
+                raws = await self._signed(await self._estimate_independent(calls[len(mined) :]))
                 mined += await broadcast(self.rpc, raws, wait_s=self._wait_s)
         return mined
 

@@ -973,8 +973,8 @@ RULES = (
     ),
     Rule(
         "R8",
-        "a view is final beyond everything this keeper may have signed and forgotten",
-        "sign again",
+        "after a lost log, a view is final above any in which this keeper may have voted",
+        "resume voting",
         Consensus._resume_signing,
     ),
     Rule(

@@ -11,6 +11,7 @@ signing shares if P is odd.
 
 P is the group key, m the message, and `list` holds every signer's nonce commitments (D_i, E_i).
 Signer i has the nonces d_i and e_i, the signing share s_i, and the Lagrange coefficient λ_i.
+In the code, D_i and d_i are `hiding`, and E_i and e_i are `binding`.
 """
 
 from dataclasses import dataclass
@@ -112,7 +113,9 @@ class SigningSession:
 
 
 def sign(session: SigningSession, share: KeyShare, nonces: SigningNonces) -> SignatureShare:
-    """Return the signature share; the nonces are consumed even if anything fails after.
+    """Return the signature share.
+
+    Once the session has passed its checks, the nonces are consumed, even if signing fails.
 
     Raises:
         ValueError: the session is of another group, lacks or changes this signer's commitments, or

@@ -7,6 +7,7 @@ same rivals on the same task, whatever they did before. `fit` estimates rivals f
 node's record.
 
 A record is the log that a node writes. A tick is one price update, and a close is one liquidation.
+A record entry's `desk` names its venue, and is empty for the network's own tasks.
 """
 
 import hashlib

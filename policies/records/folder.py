@@ -1,6 +1,9 @@
 """A node's folder of records: a bounded sequence of short files.
 
-A record logs a policy's inputs (views) and decisions, for replays and backtests (`format.py`).
+A record logs a policy's inputs (market views) and decisions, for replays and backtests
+(`format.py`). A market view's `desk` is the name of its venue, or empty for the network's own
+tasks. Its `state` is the memory that the policy keeps between views. Each file stores that state
+only with a venue's first view, because a replay computes the later states.
 """
 
 from collections.abc import Mapping
@@ -23,7 +26,7 @@ class RecordFolder:
     def __init__(
         self,
         folder: Path | str,
-        head: Mapping[str, object],
+        header: Mapping[str, object],
         max_bytes: int = 2 << 20,
         keep: int = 1024,
     ) -> None:
@@ -31,15 +34,15 @@ class RecordFolder:
 
         Args:
             folder: the folder, which is created if it is missing.
-            head: the fields of each record's header.
+            header: the fields of each record's header.
             max_bytes: the size at which a new record is started.
-            keep: the number of files kept, including the open one. A longer file from an earlier
-                release counts once for each `max_bytes`.
+            keep: the number of files kept, including the open one. An oversized file counts as
+                `size // max_bytes` files.
 
         If the newest record is damaged before its end, it is kept for inspection and a new one is
         started. `damaged` then describes the damage.
         """
-        self.folder, self._head = Path(folder), dict(head)
+        self.folder, self._header = Path(folder), dict(header)
         self._max_bytes, self._keep = max_bytes, keep
         self.damaged = ""
         self._venues_with_state: set[str] = set()
@@ -47,10 +50,10 @@ class RecordFolder:
         files = self.files()
         newest = files[-1] if files else self._next(0)
         try:
-            self._writer = RecordWriter(newest, self._head)
+            self._writer = RecordWriter(newest, self._header)
         except RecordError as error:
             self.damaged = str(error)
-            self._writer = RecordWriter(self._next(_number(newest)), self._head)
+            self._writer = RecordWriter(self._next(_number(newest)), self._header)
 
     def files(self) -> list[Path]:
         """Return the records, oldest first."""
@@ -63,7 +66,7 @@ class RecordFolder:
         """Write one entry; start a new record first when this one is long enough."""
         if self._writer.size >= self._max_bytes:
             self._writer.close()
-            self._writer = RecordWriter(self._next(_number(self._writer.path)), self._head)
+            self._writer = RecordWriter(self._next(_number(self._writer.path)), self._header)
             self._venues_with_state.clear()
             self._drop_oldest()
         if isinstance(entry, Viewed):
@@ -80,7 +83,7 @@ class RecordFolder:
                 file.unlink()
 
     def mark_gap(self) -> None:
-        """Note that an entry was lost, so that the next view is written with its state."""
+        """Note that an entry was lost, so that each venue's next view stores the policy's state."""
         self._venues_with_state.clear()
 
     def close(self) -> None:

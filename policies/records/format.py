@@ -70,7 +70,10 @@ class Viewed(msgspec.Struct, frozen=True, tag="viewed"):
 
 
 class Decided(msgspec.Struct, frozen=True, tag="decided"):
-    """A policy's answer. `source` is its name, or "fallback" together with the fault."""
+    """A policy's answer. `source` is its name, or "fallback" together with the fault.
+
+    `desk` names the venue, and is empty for network tasks.
+    """
 
     view: int
     policy: str
@@ -103,7 +106,8 @@ class UncertifiedBid(msgspec.Struct, frozen=True, tag="uncertified"):
 class Awarded(msgspec.Struct, frozen=True, tag="awarded", omit_defaults=True):
     """The winners of a task, and its price in µUSD.
 
-    For an order, `desk` is `ORDERS` and the price is the winner's rebate.
+    `desk` names the venue, and is empty for network tasks. For an order, it is `ORDERS` and the
+    price is the winner's rebate.
     """
 
     view: int

@@ -128,7 +128,7 @@ class Running:
         return int((self._folder / "status").read_text().split("VmHWM:")[1].split()[0]) / 1024
 
     async def status(self) -> dict[str, Any]:
-        """Return the venue's status row."""
+        """Return the venue's status row; "desks" has one for each venue."""
         row: dict[str, Any] = ((await self.process.status() or {}).get("desks") or [{}])[0]
         return row
 

@@ -162,7 +162,7 @@ async def check_award(
     await until(lambda: fake_p2p.said(COMMIT_TAG))
     commit = decode_commit(fake_p2p.said(COMMIT_TAG)[0])
     assert commit is not None
-    committee.commits.append(commit)
+    committee.bid_commitments.append(commit)
     await committee.view()
     trader.on_final(committee.snapshot)
     await until(lambda: fake_p2p.said(REVEAL_TAG))
@@ -175,7 +175,7 @@ async def check_award(
     for bid in open_bids:
         assert tasks[bid.subject].reserve <= bid.price <= tasks[bid.subject].bonus
     assert fake_p2p.revealed == [body]
-    committee.bodies[keccak(body)] = body
+    committee.revealed_bids[keccak(body)] = body
     after = await committee.view()
     assert after.awards
     assert all(award.ranks[0] == me for award in after.awards)

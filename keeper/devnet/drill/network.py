@@ -4,7 +4,10 @@
       ▲ next step once nothing is left to close                             │
       └────────────────────── account tables of the forks ◀─────────────────┘
 
-The rules, policy process, executor and contracts are the node's own. Only consensus is replaced.
+The policy process, executor and contracts are the node's own, and one member replaces consensus.
+Only the transfer and award rules run. The keepers' circuit breakers do not, so a real fall of the
+same size may be liquidated later than the drill reports.
+
 Prices fall to reach longs, then rise to reach shorts. An account counts as liquidated when a close
 succeeded and it is healthy again or has no position left.
 
@@ -134,12 +137,12 @@ class DrillSession:
         for _ in range(MAX_VIEWS_PER_PRICE):
             state = await self.committee.view()
             self._update_results(price_ppm)
-            for body in self.bidder.follow(self.committee.snapshot.header.view, state)[0]:
-                self.committee.bodies[keccak(body)] = body
+            for bid in self.bidder.follow(self.committee.snapshot.header.view, state)[0]:
+                self.committee.revealed_bids[keccak(bid)] = bid
             await self._execute(state)
-            if state.collecting and state.tasks:
+            if state.collecting and state.tasks:  # an auction round accepts bids now
                 await self._bid(state)
-            if not (self.committee.commits or state.awards or state.revealing):
+            if not (self.committee.bid_commitments or state.awards or state.revealing):
                 return  # nothing to close, or the policy skips: retry at the next price
 
     def _update_results(self, price_ppm: int) -> None:
@@ -187,7 +190,7 @@ class DrillSession:
             self._signer.sign,
         )
         if commit is not None:
-            committee.commits.append(commit)
+            committee.bid_commitments.append(commit)
 
     async def _gas(self) -> tuple[api.Gas, ...]:
         price = self.committee.snapshot.state.prices.get(self._native_market)
@@ -288,7 +291,7 @@ async def drill(
     """Return the report of a drill on copies of a network's chains.
 
     Args:
-        network: the descriptor.
+        network: the parsed network.json.
         endpoints: the endpoints of the chains to fork.
         spec: the policy.
         cache: where the local chains' binary is kept.
@@ -299,6 +302,7 @@ async def drill(
         LocalError: no account holds a position, or a fork cannot be made or read.
         ConfigError: the network has a Bitcoin-family chain.
     """
+    # Only a UTXO chain has a `ledger`.
     if utxo_chains := [str(chain.id) for chain in network.chains if chain.ledger]:
         raise ConfigError(
             f"a drill can fork only EVM chains, and chain {', '.join(utxo_chains)} is a UTXO chain",

@@ -1,11 +1,11 @@
 """Stand in for the committee in a drill, a liquidation test on local forks of real chains.
 
 account tables and feeds ─▶ observation ─▶ derive ─▶ snapshot ─▶ seal that a fork accepts
-bid commitments and bodies ──────┘
+committed and revealed bids ─────┘
 
 The real committee cannot sign for a fork, so one member derives each snapshot without consensus.
 Its observation lists the blocks, prices and bids that it saw in one tick, the network's time step.
-An account table holds the latest contract event per key on one chain. A body is a revealed bid.
+An account table holds the latest contract event per key on one chain.
 """
 
 from dataclasses import dataclass, field, replace
@@ -37,15 +37,15 @@ class SoloCommittee:
         forks: the local forks of the network's chains.
         setting: the network and the epoch's members.
         snapshot: the newest snapshot.
-        commits: the bid commitments of the open auctions.
-        bodies: the revealed bids, by commitment.
+        bid_commitments: the bid commitments of the open auctions.
+        revealed_bids: the revealed bids, by commitment.
     """
 
     forks: ChainForks
     setting: EpochSetting
     snapshot: Snapshot
-    commits: list[Commit] = field(default_factory=list)
-    bodies: dict[bytes, bytes] = field(default_factory=dict)
+    bid_commitments: list[Commit] = field(default_factory=list)
+    revealed_bids: dict[bytes, bytes] = field(default_factory=dict)
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the account table after exactly this block, or None."""
@@ -57,7 +57,9 @@ class SoloCommittee:
         await self.derive()
         state = decode(self.snapshot.state.rules["award"])
         open_views = {state.collecting, *state.late, *(round_.view for round_ in state.revealing)}
-        self.commits = [commit for commit in self.commits if commit.view in open_views]
+        self.bid_commitments = [
+            commit for commit in self.bid_commitments if commit.view in open_views
+        ]
         return state
 
     async def derive(self) -> Snapshot:
@@ -80,14 +82,14 @@ class SoloCommittee:
             tuple(
                 sorted(
                     SeenCommitment(commit.view, commit.bidder, commit.commitment)
-                    for commit in self.commits
+                    for commit in self.bid_commitments
                 )
             ),
-            tuple(sorted(self.bodies)),
+            tuple(sorted(self.revealed_bids)),
         )
         observed = (AttachedObservation(0, self.setting.members[0], body),)
         result = derive(
-            self.setting, self, self.snapshot, header.view + 1, tick, observed, self.bodies
+            self.setting, self, self.snapshot, header.view + 1, tick, observed, self.revealed_bids
         )
         if isinstance(result, MissingInputs):
             raise LocalError(f"the drill lacks {result}", where="forks of the chains")

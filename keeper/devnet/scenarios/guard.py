@@ -360,6 +360,7 @@ async def _play(
         if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
             await trio.sleep(scaled_timeout(2 * PAUSE_S))
     status = await keeper.status() or {}
+    # "desks" has one row for each venue on which the keeper liquidates.
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
     announce("reading the chains")
     return await _report(stages, keys, predicted, script, lowest_health)

@@ -7,7 +7,7 @@ from keeper.common.units import ChainId, ppm_ceil
 from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError, StillPendingError
 
-GAS_PPM, GAS_SPARE = 1_300_000, 50_000
+GAS_PPM, GAS_EXTRA = 1_300_000, 50_000
 """Headroom on the estimate, because other transactions can change what a call has to write."""
 
 
@@ -31,7 +31,7 @@ class LocalWallet:
         tip = eth.max_priority_fee
         fields = {
             "nonce": eth.get_transaction_count(transaction["from"], "pending"),
-            "gas": gas + GAS_SPARE,
+            "gas": gas + GAS_EXTRA,
             "maxPriorityFeePerGas": tip,
             "maxFeePerGas": 2 * eth.gas_price + tip,
         }
@@ -42,14 +42,14 @@ class LocalWallet:
                 remedy="fund the address",
             )
         signed = eth.account.sign_transaction(transaction | fields, self._secret)
-        name = hex_of(bytes(signed.hash))
+        tx_hash = hex_of(bytes(signed.hash))
         try:
             eth.send_raw_transaction(signed.raw_transaction)
         except UnreachableError as error:  # an endpoint may have taken it and lost the response
-            if connection.request(chain, "eth_getTransactionByHash", name) is None:
+            if connection.request(chain, "eth_getTransactionByHash", tx_hash) is None:
                 raise StillPendingError(
-                    f"transaction {name} was not acknowledged: {error.what}",
+                    f"transaction {tx_hash} was not acknowledged: {error.what}",
                     where=f"chain {chain}",
                     remedy="check that it is not pending before you try again",
                 ) from None
-        return name
+        return tx_hash

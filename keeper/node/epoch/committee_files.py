@@ -2,10 +2,10 @@
 
     Card   one operator's address and peer id, signed by both keys to bind them together
     Plan   all cards in member order, network, epoch, parameters ──▶ config, `p2p.types.Committee`
-    Files  keys/share-E.key is encrypted; recovery-E.bin and group-E.bin are public. They are never
-           overwritten: a reshare renames them.
+    Files  keys/share-<epoch>.key is encrypted; recovery-<epoch>.bin and group-<epoch>.bin are
+           public. They are never overwritten: a reshare renames them.
 
-A plan contains no secret. Operators compare its config hash out of band.
+A plan is the committee file. It contains no secret. Operators compare its config hash out of band.
 
 A share is one member's part of the threshold key, and a record is the public transcript from which
 a member can restore its share. The home is the keeper's data directory.

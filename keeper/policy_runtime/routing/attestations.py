@@ -46,7 +46,10 @@ class AttestedDeliveries:
         self.delays.pop(shipment, None)
 
     async def advance(self, shipment: Shipment, bridge: AttestedBridge, stage: Stage) -> None:
-        """Take a shipment's next step, unless one is running. `stage` is that at the heads."""
+        """Take a shipment's next step, unless one is running.
+
+        `stage` is the transfer's progress in the latest blocks, which may not be final.
+        """
         if shipment.transfer is None or shipment.id in self._running:
             return
         self._running.add(shipment.id)
@@ -74,10 +77,11 @@ class AttestedDeliveries:
             await self._chains[call.chain].head()
         ).timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
         key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
-        intent = BRIDGE_DELIVERY_PROFILE.intent(
+        request = BRIDGE_DELIVERY_PROFILE.intent(
             key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge
         )
-        outcome = await self._executor.submit(intent, settled=False)
+        # `settled=False` returns when the transaction is mined, without waiting for finality.
+        outcome = await self._executor.submit(request, settled=False)
         if outcome.succeeded:
             self.delays.pop(shipment.id, None)
             return

@@ -4,7 +4,8 @@ An act that uses a flash loan is independent of all others. Acts that spend the 
 and the approvals that they need, hold the chain's lock, because all venues share one account.
 
 An act is a policy's decision to liquidate one position, with the sale of its collateral. Its view
-is the market data of the block on which the policy decided.
+is the market data of the block on which the policy decided. In the names of metrics and log events,
+`desk` means the liquidator of one venue.
 """
 
 from collections import Counter

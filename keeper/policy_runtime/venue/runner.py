@@ -7,6 +7,7 @@ the next block. The executor's mode decides how far an act goes: shadow and dry 
 
 A view here is one block's market data, and an act is the policy's decision to liquidate. Dry mode
 simulates the transactions. In the status, "people" counts borrowers and "trouble" holds errors.
+In the names of log events, `desk` means the liquidator of one venue.
 """
 
 from collections import Counter

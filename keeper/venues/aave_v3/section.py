@@ -68,7 +68,7 @@ class AaveSection(Section, frozen=True):
     quoter: Annotated[str | None, about("Uniswap v3's quoter. Required with `sales`.")] = None
     routes: Annotated[
         dict[str, Any],
-        about("More sale routes, such as `{ zerox = {} }`; `zerox` takes `key_env` and `url`."),
+        about("More sale routes. `{ zerox = {} }` adds the 0x API and takes `key_env` and `url`."),
     ] = msgspec.field(default_factory=dict)
     morpho: Annotated[
         str,

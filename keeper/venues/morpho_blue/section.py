@@ -33,7 +33,10 @@ class MorphoSection(Section, frozen=True):
     blue: Annotated[str, about("Morpho Blue.")]
     oracle: Annotated[
         str,
-        about("An AaveOracle for dollar prices. Other loan tokens are priced by a $200 trade."),
+        about(
+            "An AaveOracle for dollar prices. Loan tokens that it does not list are priced by a"
+            " Uniswap quote for $200."
+        ),
     ]
     coin: Annotated[str, about("The wrapped native token.")]
     router: Annotated[str, about("Uniswap v3's router.")]
@@ -46,7 +49,7 @@ class MorphoSection(Section, frozen=True):
     pre_liquidations: Annotated[str, about("The PreLiquidationFactory.")] = ""
     routes: Annotated[
         dict[str, Any],
-        about("More sale routes, such as `{ zerox = {} }`; `zerox` takes `key_env` and `url`."),
+        about("More sale routes. `{ zerox = {} }` adds the 0x API and takes `key_env` and `url`."),
     ] = msgspec.field(default_factory=dict)
 
 
@@ -56,15 +59,17 @@ def parse(chain: ChainId, section: MorphoSection) -> MorphoSpec:
     Raises:
         ValueError: a value is not an address, or not a market id.
     """
-    blue, oracle, coin = map(address_of, (section.blue, section.oracle, section.coin))
-    dollar, factory = (
+    blue, oracle, wrapped_native = map(address_of, (section.blue, section.oracle, section.coin))
+    stablecoin, factory = (
         address_of(text) if text else b"" for text in (section.dollar, section.pre_liquidations)
     )
     markets = frozenset(map(_market_id, _listed(section.markets, "markets")))
     vaults = tuple(map(address_of, _listed(section.vaults, "vaults")))
     dex = uniswap_v3.Dex(chain, address_of(section.router), address_of(section.quoter))
-    sources_of(dex, section.routes)
-    return MorphoSpec(blue, oracle, coin, dollar, dex, markets, vaults, factory, section.routes)
+    sources_of(dex, section.routes)  # validates the routes
+    return MorphoSpec(
+        blue, oracle, wrapped_native, stablecoin, dex, markets, vaults, factory, section.routes
+    )
 
 
 def _listed(value: str | list[str] | None, key: str) -> list[str]:
@@ -98,8 +103,8 @@ async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVe
     if not int.from_bytes(price, "big"):
         raise ValueError(f"oracle 0x{spec.oracle.hex()} has no price of 0x{spec.coin.hex()}")
     dex = await with_router_version(chain, spec.dex)
-    hubs = [token for token in (spec.coin, spec.dollar) if token]
-    sales = Sales(dex, hubs, optional=sources_of(dex, spec.routes))
+    intermediate_tokens = [token for token in (spec.coin, spec.dollar) if token]
+    sales = Sales(dex, intermediate_tokens, optional=sources_of(dex, spec.routes))
     return MorphoVenue(chain, replace(spec, dex=dex), sales)
 
 
