@@ -338,9 +338,10 @@ def found(
         str, typer.Option(help="Without --record: trust this member's key, and register at once.")
     ] = "127.0.0.1:9640",
 ) -> None:
-    """Check the first key ceremony, show its members, and register their key on every chain.
+    """Start a deployed network: check its first key ceremony and register the key on every chain.
 
-    This works once for each chain. Repeat an interrupted command to finish it.
+    The command founds the first committee and shows its members. This works once for each chain.
+    Repeat an interrupted command to finish it.
     """
     host, _, port = http.removeprefix("http://").rstrip("/").rpartition(":")
     if not port.isdecimal():
