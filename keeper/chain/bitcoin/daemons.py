@@ -83,7 +83,7 @@ class Daemons:
         self._logged_faults: dict[int, Reason] = {}
         """The current fault of each failing daemon, by its position. Only a change is logged."""
         self.catching_up_to: int | None = None
-        """A daemon's height while more than one round of its headers is missing."""
+        """A daemon's height during a catch-up of more than one round."""
 
     async def sync(self) -> None:
         """Fetch the new headers of every daemon that answers. Cancellation keeps the progress.
@@ -127,7 +127,8 @@ class Daemons:
             heights = range(
                 candidate.height + 1, min(daemon_height, candidate.height + HEADERS_PER_ROUND) + 1
             )
-            self.catching_up_to = daemon_height if heights[-1] < daemon_height else None
+            if heights[-1] < daemon_height:
+                self.catching_up_to = daemon_height
             raws, fault = await _fetch_headers(rpc, heights)
             await trio.to_thread.run_sync(self._extend, rpc, candidate, raws)
             if candidate.work_since(fork) > self.branch.work_since(fork):

@@ -147,11 +147,12 @@ async def test_periodic_failures_cost_only_the_failed_requests(
     assert daemon.answered.count("getblock") == chain.scan.height + 1 == 31
 
 
-async def test_the_headers_before_a_lasting_failure_are_kept(connect, autojump_clock):
-    chain = connect(FaultyDaemon(620, lambda number, call: call == ("getblockhash", [301])))
+@pytest.mark.parametrize("kept", [300, 600])
+async def test_the_headers_before_a_lasting_failure_are_kept(connect, kept, autojump_clock):
+    chain = connect(FaultyDaemon(620, lambda number, call: call == ("getblockhash", [kept + 1])))
     with pytest.raises(RemoteFault, match="503"):
         await chain.head()
-    assert chain.progress == "catching up: validated header 300 of 620"
+    assert chain.progress == f"catching up: validated header {kept} of 620"
 
 
 async def test_a_dead_daemon_gets_one_request_per_poll(connect, autojump_clock):
