@@ -95,6 +95,20 @@ class _Bonds:
         (value,) = call_view(self.settings, self.spec.hub, self.contract, "Bonds", function, *args)
         return value
 
+    def existing(self) -> tuple[int, BondStatus]:
+        """Return the end of the bond's current period, and its status.
+
+        Raises:
+            ConfigError: the keeper has no bond.
+        """
+        amount, _, until, _, status = self.read("stake", self.keys.address)
+        if status == BondStatus.NONE or (status == BondStatus.TOMBSTONED and not amount):
+            raise ConfigError(
+                "this keeper has no bond: it is already withdrawn or slashed, or was never posted",
+                remedy="see `keeper bond status`",
+            )
+        return until, BondStatus(status)
+
     def show(self, transaction: str, as_json: bool) -> None:
         """Print the current state of the bond."""
         keeper = self.keys.address
@@ -269,7 +283,7 @@ def post(
 def leave(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Start unbonding. The bond can still be slashed during the unbonding period."""
     bonds = _Bonds(home)
-    *_, until, _, status = bonds.read("stake", bonds.keys.address)
+    until, status = bonds.existing()
     if status == BondStatus.LEAVING:
         raise ConfigError(
             "this bond is already unbonding", remedy=f"keeper bond withdraw, from {_date(until)}"
@@ -288,8 +302,8 @@ def withdraw(
 ) -> None:
     """Withdraw the bond after the unbonding period."""
     receiver, bonds = parse_address_option(to, "--to"), _Bonds(home)
-    *_, until, _, status = bonds.read("stake", bonds.keys.address)
-    if BondStatus(status).can_compete:
+    until, status = bonds.existing()
+    if status.can_compete:
         raise ConfigError("this bond is not unbonding", remedy="keeper bond leave")
     try:
         sent = bonds.send(read_secret(admin_key), "withdraw", bonds.keys.address, receiver)
@@ -311,6 +325,7 @@ def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) 
     A jailed keeper can still bid. It needs this only for hub tasks that are open to all keepers.
     """
     bonds = _Bonds(home)
+    bonds.existing()
     bonds.show(bonds.send(read_secret(admin_key), "unjail", bonds.keys.address), as_json)
 
 

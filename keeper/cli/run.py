@@ -113,7 +113,11 @@ def run(
         Path | None, typer.Option(help="Record the consensus inputs here, for `keeper replay`.")
     ] = None,
 ) -> None:
-    """Run the keeper. Stop it with Ctrl-C or SIGTERM; it resumes from its database."""
+    """Run the keeper. Stop it with Ctrl-C or SIGTERM; it resumes from its database.
+
+    In a network, a stop while the keeper has a bid or an award open can cost a penalty from its
+    bond.
+    """
     limit_malloc_arenas()
     tune_garbage_collector()
     with contextlib.ExitStack() as stack:

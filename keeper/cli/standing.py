@@ -25,6 +25,7 @@ from unicodedata import normalize
 
 import typer
 
+from keeper.cli.common.hub_key import key_on_hub
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -277,23 +278,8 @@ def _fault_on_hub(
     proof: files.AccountStatement, network: Path | None, rpc: list[str] | None
 ) -> str | None:
     """Check a statement against the key that the hub's `Committee` holds for its epoch."""
-    from keeper.cli.common.trader import open_client  # slow import, not needed offline
-
-    if network is None:
-        raise ConfigError("no key to trust is given", remedy="add --network FILE or --group-key")
-    placeholder = "0x" + "11" * 20  # a client needs an owner, which these views ignore
-    connection = open_client(network, Path(), rpc, None, address=placeholder).connection
-    hub, epoch = connection.spec.chain(connection.spec.hub), proof.sealed.epoch
-    if connection.spec.id != proof.statement.network or not 0 <= epoch < 2**32:
-        return "the statement is about another network than the descriptor"
-    committee = connection.address(hub, "Committee")
-    (active,), (key,) = (
-        connection.read(hub.id, committee, "Committee", function, epoch)
-        for function in ("is_active", "group_key")
-    )
-    if not active:
-        return f"the key of its epoch {epoch} is unknown, expired or revoked; ask for a new file"
-    return files.fault(proof, key)
+    key = key_on_hub(network, rpc, proof.statement.network, proof.sealed.epoch)
+    return key if isinstance(key, str) else files.fault(proof, key)
 
 
 def _missing_fields(claim: Statement) -> list[str]:

@@ -123,6 +123,8 @@ async def test_a_bond_is_posted_and_withdrawn(anvil_binary: Path, tmp_path: Path
         gone = await operator.invoke("withdraw", *key, "--to", payee)
         assert (gone["status"], gone["bond_wei"]) == ("none", 0)
         assert int(await anvil.rpc.call("eth_getBalance", [payee, "latest"]), 16) == 3 * ETHER
+        for repeated in (("withdraw", "--to", payee), ("leave",), ("unjail",)):
+            assert "already withdrawn" in await operator.refused(*repeated, *key)
         assert "reverted" in await operator.refused("claim", "--to", payee)
 
 

@@ -187,7 +187,10 @@ class EvmChain:
         """Describe the endpoints' limits and faults that slow down reading; empty if none."""
         causes = self.endpoints.bottlenecks()
         if causes and self.blocks_per_log_query < _NARROW_SPAN:
-            causes.append(f"log queries are limited to {self.blocks_per_log_query} blocks")
+            causes.append(
+                f"the keeper has reduced its log queries to a span of {self.blocks_per_log_query}"
+                " after failed ones"
+            )
         return "; ".join(causes)
 
     def poke(self) -> None:

@@ -9,14 +9,15 @@ from typing import Annotated
 
 import typer
 
+from keeper.cli.common.hub_key import key_on_hub
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.snapshot import bring
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError
-from keeper.common.files import read_text
+from keeper.common.files import parse_json, read_text
 from keeper.common.store import Store
 from keeper.flows.certified_state import account_id
-from keeper.margin.proof import fault, loads
+from keeper.margin.proof import SealedFact, fault, loads
 from keeper.settings import config, network
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.seals import is_sealed
@@ -101,26 +102,51 @@ def prove(
         print_rows("Proofs", [(Path(name).name, name) for name in written])
 
 
-@app.command()
-def verify(
-    file: Annotated[Path, typer.Argument(help="A proof file.")],
-    group_key: Annotated[
-        str, typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits.")
-    ],
-    as_json: JsonFlag = False,
-) -> None:
-    """Check a proof offline against a group key read from a chain you trust; status 1 if wrong."""
+def _read_proofs(file: Path) -> list[SealedFact]:
+    """Read a proof file, or a saved response of `/proof`, which lists the texts of such files."""
     try:
-        trusted = int(group_key, 16)
-    except ValueError as error:
-        raise ConfigError("the key is not hexadecimal", where="--group-key") from error
-    try:
-        fact = loads(read_text(file))
+        text = read_text(file)
+        texts = parse_json(text) if text.lstrip().startswith("[") else [text]
+        if not texts:
+            raise ValueError("the list is empty: the keeper had no sealed proof for the query")
+        return [loads(item) for item in texts]
     except (OSError, ValueError) as error:
         raise ConfigError(f"cannot read the proof: {error}", where=str(file)) from error
-    failure = fault(fact, is_sealed)
-    if failure is None and fact.group_key != trusted:
-        failure = "it is sealed by another key than the one you trust"
+
+
+@app.command()
+def verify(
+    file: Annotated[Path, typer.Argument(help="A proof file, or a saved response of /proof.")],
+    group_key: Annotated[
+        str | None,
+        typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits."),
+    ] = None,
+    descriptor: Annotated[
+        Path | None,
+        typer.Option("--network", help="Without --group-key: the network.json that you trust."),
+    ] = None,
+    rpc: Annotated[list[str] | None, typer.Option(help="CHAIN=URL of the hub chain.")] = None,
+    as_json: JsonFlag = False,
+) -> None:
+    """Check a proof against a group key that you trust; status 1 if wrong.
+
+    With --group-key it works offline. Otherwise it reads the key from the hub of --network. If the
+    file has several proofs, all must be valid, and the first is shown.
+    """
+    try:
+        given = None if group_key is None else int(group_key, 16)
+    except ValueError as error:
+        raise ConfigError("the key is not hexadecimal", where="--group-key") from error
+
+    def check(proof: SealedFact) -> str | None:
+        key = key_on_hub(descriptor, rpc, proof.network, proof.epoch) if given is None else given
+        if isinstance(key, str):
+            return key
+        other_key = "it is sealed by another key than the one you trust"
+        return fault(proof, is_sealed) or (other_key if proof.group_key != key else None)
+
+    facts = _read_proofs(file)
+    fact, failure = facts[0], next(filter(None, map(check, facts)), None)
     names = [] if failure is not None else [name for _, name in fact.fact.fields()]
     values = dict(zip(names, fact.fact.values, strict=False))
     if as_json:

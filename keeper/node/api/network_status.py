@@ -11,12 +11,14 @@ from typing import Any
 from keeper.chain.light_client.service import LightClientService
 from keeper.common import hashing
 from keeper.common.units import ChainId
+from keeper.margin.breaker import Board, scope_text
 from keeper.node.api import status
 from keeper.node.components import NodeComponents
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.node.monitoring.reachability import UNCHECKED, Reachability
+from keeper.snapshot.clearing import breakers
 from keeper.snapshot.competition.cooldown import Cooldown, cooldown_of
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
@@ -78,6 +80,7 @@ class NetworkStatus:
         notes = {
             "outdated": unsupported_upgrade_text(self._parts.network, self._epochs),
             "behind": cooldown.text if cooldown else "",
+            "last_seal": self._last_seal(),
         }
         waits = [(f"wait_{wait.code}", wait.text) for wait in self._epochs.waits()]
         waits += [
@@ -94,8 +97,40 @@ class NetworkStatus:
         failed = self._parts.restarter.health_entries()
         return status.Health(
             (*lags, *health.reasons),
-            (*(note for note in notes.items() if note[1]), *waits, *votes, *failed),
+            (
+                *(note for note in notes.items() if note[1]),
+                *waits,
+                *votes,
+                *self._breakers(),
+                *failed,
+            ),
         )
+
+    def _last_seal(self) -> str:
+        """Name the newest archived seal until this keeper sees a new one."""
+        work = self._epochs.work
+        if work is None or work.state.sealed_at is not None:
+            return ""
+        sealed = self._parts.archive.newest_sealed()
+        if sealed is None:
+            return ""
+        return f"the newest sealed view in this keeper's database is {sealed.header.view:,}"
+
+    def tripped_breakers(self) -> Board:
+        """Return the tripped breakers in the consensus state."""
+        newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
+        state = None if newest is None else newest.state.rules.get("breakers")
+        return () if state is None else breakers.decode(state).board
+
+    def _breakers(self) -> list[tuple[str, str]]:
+        return [
+            (
+                "breaker",
+                f"the {trip.rule} breaker is tripped ({scope_text(trip.scope)}): {trip.why};"
+                f" see `keeper breaker explain {trip.rule}`",
+            )
+            for trip in self.tripped_breakers()
+        ]
 
     def missing_votes(self) -> dict[int, str]:
         """Return a clause with the cause for each other member that has stopped voting."""

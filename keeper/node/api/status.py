@@ -27,7 +27,7 @@ from keeper.web.server import Response, Route
 
 STALE_VIEWS_S = 10.0
 """A member is not ready after this long without a finalized or sealed view: many view timeouts."""
-NOT_YET = "yet in this epoch"
+NOT_YET = "since this keeper's start or the committee change"
 """Ends the reason of a keeper that has seen no view since its start or the committee change."""
 
 

@@ -120,7 +120,8 @@ class NetworkEvents:
                 Urgency.SOON,
                 "Your keeper was penalized",
                 "It did not execute an award or reveal a committed bid in time. "
-                "If this repeats, look at the latency of your keeper.",
+                "Stopping the keeper while it bids has this effect. "
+                "If it was running, look at its latency.",
                 uusd=-cost or None,
                 facts=(
                     (

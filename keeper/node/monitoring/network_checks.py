@@ -24,7 +24,6 @@ from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
 from keeper.node.monitoring.alerts import Alert, Remedy
 from keeper.node.monitoring.reachability import Reach
-from keeper.snapshot.clearing import breakers
 from keeper.snapshot.rotation import rotation_of
 from keeper.snapshot.state import SnapshotState
 
@@ -223,9 +222,7 @@ class NetworkAlerts:
 
     def tripped_breakers(self) -> Board:
         """Return the tripped breakers in the consensus state."""
-        agreed = self._agreed_state()
-        state = None if agreed is None else agreed.rules.get("breakers")
-        return () if state is None else breakers.decode(state).board
+        return self._status.tripped_breakers()
 
     def _stolen_key_alerts(self) -> Iterator[Alert]:
         agreed = self._agreed_state()

@@ -186,6 +186,23 @@ def test_the_verify_command_checks_a_fact_against_the_trusted_key(tmp_path: Path
     assert (code, output["fault"]) == (1, "it is sealed by another key than the one you trust")
 
 
+def test_the_verify_command_checks_every_proof_of_an_http_response(tmp_path, monkeypatch) -> None:
+    good, path = certified(state_fact()), tmp_path / "proof"
+    keys = {(tmp_path, None, good.network, good.epoch): good.group_key}
+    monkeypatch.setattr(snapshot_cli, "key_on_hub", lambda *query: keys[query])
+
+    def verify(*facts):
+        path.write_text(json.dumps([dumps(fact) for fact in facts]))
+        return CliRunner().invoke(snapshot_cli.app, ["verify", str(path), f"--network={tmp_path}"])
+
+    assert verify(good, good).exit_code == 0
+    assert "signature" in verify(good, replace(good, s=good.s ^ 1)).stderr
+    assert "the list is empty" in str(verify().exception)
+    for key, fault_text in ((good.group_key + 1, "another key"), ("revoked", "revoked")):
+        keys = dict.fromkeys(keys, key)
+        assert (verify(good).exit_code, fault_text in verify(good).stderr) == (1, True)
+
+
 @pytest.mark.parametrize("text", ["(uint8 a)", "Fact(uint8 a", "Fact(uint8)"])
 def test_a_struct_type_needs_a_name_a_closing_bracket_and_field_names(text):
     with pytest.raises(ValueError, match="is not a struct type"):

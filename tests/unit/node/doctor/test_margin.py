@@ -313,7 +313,14 @@ def test_a_running_nodes_status_is_checked() -> None:
             for finding in cli.check_status(good | {"health": halted})
         ]
         assert graded == [(BAD, "why"), (ODD, "member 2")]
-    starting = {"reasons": [["no_final_view", "no view became final here yet in this epoch"]]}
+    starting = {
+        "reasons": [
+            [
+                "no_final_view",
+                "no view became final here since this keeper's start or the committee change",
+            ]
+        ]
+    }
     assert [finding.grade for finding in cli.check_status(good | {"health": starting})] == [ODD]
     for other in ({}, [], "hello", {"health": 1}):
         assert [finding.grade for finding in cli.check_status(other)] == [BAD]
