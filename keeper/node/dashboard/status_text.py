@@ -47,6 +47,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "prices", ", ".join(text)
             case "waits":
                 pass  # the notes of the health report show them
+            case "began" | "sealed_view" if not item:
+                pass  # unknown after a restart
             case "reachability":
                 yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
             case "listening" if item:

@@ -1,9 +1,11 @@
 """Commands read logs from providers that limit the range of a query."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
+from keeper.chain.evm.client import EvmChain
 from keeper.chain.log_ranges import raw_logs
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import UnreachableError
@@ -67,3 +69,8 @@ def test_the_traders_client_narrows_its_range_too(failure):
 
     assert Connection.watch(SimpleNamespace(request=request), 1, b"\1" * 20, (), 0)() == []
     assert read == list(range(100))
+
+
+def test_a_span_that_shrank_in_an_outage_is_not_called_a_limit_of_the_provider():
+    chain = Mock(blocks_per_log_query=1, endpoints=Mock(bottlenecks=lambda: ["a fails: timeout"]))
+    assert EvmChain.bottleneck(chain).startswith("a fails: timeout; the keeper has reduced")

@@ -82,3 +82,8 @@ def test_nested_flags_are_words_and_unknown_values_are_left_out() -> None:
         "next committee": "ceremony yes",
         "announced addresses": "/dns/a/tcp/1",
     }
+
+
+def test_views_that_are_unknown_after_a_restart_are_not_shown_as_zero():
+    assert list(rows({"began": 0, "sealed_view": 0})) == []
+    assert list(rows({"began": 188, "sealed_view": 218})) == [("began", 188), ("sealed view", 218)]
