@@ -4,7 +4,7 @@
                                         one random stream for the whole simulation
 
 Timers are trio sleeps, so under `MockClock(autojump_threshold=0)` hours pass in milliseconds.
-Inbound frames pass the same gate as on the real host: admission, size, rate and score.
+Inbound frames pass the same checks as on the real host (`Gate`): admission, size, rate and score.
 """
 
 import inspect
@@ -149,7 +149,7 @@ class SimulatedNetwork:
         )
         self.inbox = self.gate.inbox
         self._handlers: dict[StreamProtocol, Handler] = {}
-        self._answers: trio.MemorySendChannel[Callable[[], Any]] | None = None
+        self._request_jobs: trio.MemorySendChannel[Callable[[], Any]] | None = None
 
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Stay online until cancelled."""
@@ -157,12 +157,12 @@ class SimulatedNetwork:
         try:
             async with trio.open_nursery() as nursery:
                 sender, receiver = trio.open_memory_channel[Callable[[], Any]](256)
-                self._answers = sender
+                self._request_jobs = sender
                 task_status.started()
                 async for job in receiver:
                     nursery.start_soon(job)
         finally:
-            self._answers = None
+            self._request_jobs = None
             self._wire.unregister(self)
             self.gate.save()
 
@@ -234,12 +234,12 @@ class SimulatedNetwork:
         answered = trio.Event()
         answers: list[bytes | RemoteFault] = []
 
-        def back(answer: bytes | RemoteFault) -> None:
+        def on_response(answer: bytes | RemoteFault) -> None:
             answers.append(answer)
             answered.set()
 
         self._wire.transmit(
-            self.me, peer, lambda: node.handle_request(self.me, protocol, frame, back)
+            self.me, peer, lambda: node.handle_request(self.me, protocol, frame, on_response)
         )
         await answered.wait()
         answer = answers[0]
@@ -282,9 +282,9 @@ class SimulatedNetwork:
                 return
             reply(refused if len(answer) > self.limits.response_bytes else answer)
 
-        if self._answers is not None:
+        if self._request_jobs is not None:
             try:
-                self._answers.send_nowait(job)
+                self._request_jobs.send_nowait(job)
             except trio.WouldBlock:
                 reply(refused)
 

@@ -1,14 +1,15 @@
 """Observed latency and load of each lane. Pure.
 
     own shipments: left the origin ─▶ final at the destination ─┐
-    other messages that the relayer saw arrive ─────────────────┼─▶ LaneHistory ─▶ live lane
+    other messages that the relayer saw arrive ─────────────────┼─▶ LaneHistory ─▶ current_lane
     own overdue shipments: a lower bound ───────────────────────┘
 
 Transfers in flight use capacity but add no delay, because these bridges carry messages in parallel.
 Another sender's undeliverable message is ignored; otherwise dust could close a lane.
 
-A lane is one bridge for one asset in one direction. A shipment is a transfer of the keeper's own
-funds over a lane.
+A crossing is an asset with its origin and destination chains, and a lane is one bridge for one
+crossing. A shipment is a transfer of the keeper's own funds over a lane. The relayer is the part of
+the keeper that delivers bridge messages on their destination chain.
 """
 
 from collections import deque
@@ -78,5 +79,6 @@ def current_lane(
     bridge: Bridge, crossing: Crossing, terms: LaneTerms, history: LaneHistory
 ) -> Lane:
     """Return a lane's current state, with a fee of at least the bridge's current quote."""
+    # `queue` is the amount in flight. It is left out here so that it adds no delay.
     lane = with_observations(build_lane(bridge, crossing, terms), replace(history, queue=0))
     return replace(lane, fee_ppm=max(lane.fee_ppm, terms.fee_ppm), queue=history.queue)

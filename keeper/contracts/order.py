@@ -1,13 +1,14 @@
-"""ERC-7683 orders: structs, EIP-712 struct hashes, and the IDs that this settler assigns.
+"""ERC-7683 orders: structs, EIP-712 struct hashes, and the IDs that the contract `Intents` assigns.
 
     GaslessCrossChainOrder  signed by the user, opened by anyone     openFor
     OnchainCrossChainOrder  opened by the user                       open
         └─ orderData: Order ─▶ ResolvedCrossChainOrder(orderId, FillInstruction(originData))
                                                          └─ fill(orderId, originData)
 
-The id is recomputed from what was opened, never taken from an event: two settlers of the same
-standard may announce ids that their own fill does not expect. Values are plain: addresses are 20
-bytes, words 32. Sources: ERC-7683 (draft), EIP-712, contracts/Intents.vy.
+`Intents` is the settler: the contract that opens an order on one chain and accepts its fill on
+another. The id is recomputed from the order's fields and never taken from an event, because another
+ERC-7683 settler may emit an id that differs from the one that its `fill` expects. Addresses are 20
+bytes and words are 32. Sources: ERC-7683 (draft), EIP-712, keeper/contracts/Intents.vy.
 """
 
 from dataclasses import astuple, dataclass
@@ -66,6 +67,7 @@ class OrderTerms:
     recipient: bytes
     """32-byte word: an address, or the margin account where `vault` is set."""
     vault: bytes
+    """32-byte word: the vault to deposit the output into, or zero to pay the recipient directly."""
     destination_chain: int
     destination_settler: bytes
 
@@ -209,7 +211,7 @@ class ResolvedOrder:
     fill_instructions: tuple[FillInstruction, ...]
 
     def struct_hash(self) -> bytes:
-        """Return the EIP-712 hash; the type string names the structs it refers to, by name."""
+        """Return the EIP-712 hash; the types of nested structs are appended alphabetically."""
         lists = (self.max_spent, self.min_received, self.fill_instructions)
         hashes = [keccak(b"".join(item.struct_hash() for item in items)) for items in lists]
         return abi_hash(
@@ -268,13 +270,13 @@ def resolve(
     """
     if order.order_data_type != type_hash(ORDER):
         raise ValueError("another order type")
-    inner = decode_order(order.order_data)
-    order_input = Output(word(inner.input_token), inner.input_amount, bytes(32), chain)
+    terms = decode_order(order.order_data)
+    order_input = Output(word(terms.input_token), terms.input_amount, bytes(32), chain)
     order_output = Output(
-        inner.output_token, inner.output_amount, inner.recipient, inner.destination_chain
+        terms.output_token, terms.output_amount, terms.recipient, terms.destination_chain
     )
     instruction = FillInstruction(
-        inner.destination_chain, inner.destination_settler, inner.origin_data(order.fill_deadline)
+        terms.destination_chain, terms.destination_settler, terms.origin_data(order.fill_deadline)
     )
     return ResolvedOrder(
         user=user,
@@ -298,11 +300,11 @@ def resolve(
 
 
 def filled_event(order: bytes, data_hash: bytes, payee: bytes) -> bytes:
-    """Return the event hash of a delivered order; the payee is an address as a word."""
+    """Return the hash that the committee attests for a filled order; `payee` is a 32-byte word."""
     values = (type_hash(FILLED_TYPE), order, data_hash, payee)
     return abi_hash(("bytes32",) * 4, values)
 
 
 def unfilled_event(order: bytes, data_hash: bytes) -> bytes:
-    """Return the event hash of an order whose deadline passed without a fill."""
+    """Return the hash that the committee attests if the deadline passed without a fill."""
     return abi_hash(("bytes32",) * 3, (type_hash(UNFILLED_TYPE), order, data_hash))

@@ -28,7 +28,10 @@ TIMEOUT_MS = 8_000
 
 @dataclass(frozen=True, slots=True)
 class ExchangeKind:
-    """ccxt's names at one exchange: its class, the wallet for deposits, and the one for margin."""
+    """ccxt's names at one exchange: its class, the wallet for deposits, and the one for margin.
+
+    `adds_isolated_margin` is whether ccxt can add margin to an isolated position there.
+    """
 
     client: str
     funding: str
@@ -170,10 +173,10 @@ def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> MarginHo
     # The exchange's maintenance margin includes its tier's deduction, which the rate leaves out.
     margin, notional = decimal_of(position["maintenanceMargin"] or 0), abs(size) * price
     rate = max(decimal_of(position["maintenanceMarginPercentage"] or 0), margin / notional)
-    reported = position["liquidationPrice"]
+    liquidation_price = position["liquidationPrice"]
     return MarginHolding(
         position["symbol"], underlying, size, price, tiers=((rate, notional * rate - margin),),
-        reported=decimal_of(reported) / multiple if reported else None,
+        reported=decimal_of(liquidation_price) / multiple if liquidation_price else None,
         lot=decimal_of(market["precision"]["amount"]) * unit,
     )  # fmt: skip
 
@@ -237,14 +240,18 @@ def accounts_of(
             )
         )
     for (name, equity, free), holdings in cross_holdings.items():
-        other = ZERO
+        other_margin = ZERO
         if kind == "bybit" and holdings:
             total = info["result"]["list"][0]["totalMaintenanceMargin"]
             if not total:
                 raise ValueError("Bybit's isolated margin mode is not supported")
-            other = max(decimal_of(total) - sum(holding.margin()[0] for holding in holdings), ZERO)
+            other_margin = max(
+                decimal_of(total) - sum(holding.margin()[0] for holding in holdings), ZERO
+            )
         reason = unmodelled.get(name, unsupported)
         accounts.append(
-            MarginAccount(venue, name, tuple(holdings), equity, other, free, unsupported=reason)
+            MarginAccount(
+                venue, name, tuple(holdings), equity, other_margin, free, unsupported=reason
+            )
         )
     return [account.reconciled() for account in accounts]

@@ -27,8 +27,8 @@ class Kind:
         needed: keys of its section, besides `kind`, `chain` and `first_block`.
         optional: keys it may have.
         parse: (chain, section) → the argument of `open`; raises `ValueError` for a wrong value.
-        open: (that, chain, keeper's address) → the venue; raises `ValueError` if a contract does
-            not match the section.
+        open: (result of `parse`, chain, keeper's address) → the venue; raises `ValueError` if a
+            contract does not match the section.
         section: the declaration of its keys, if it was made by `declared`.
     """
 

@@ -25,8 +25,8 @@ from keeper.common.codec import OmitDefault
 MAX_INPUTS: Final = 32
 """The input limit of one payment. All inputs are signed in one session."""
 MAX_FEE_BUMPS: Final = 12
-"""The limit on fee bumps. Twelve bumps multiply the rate by 1.5¹² = 130, which raises the minimum
-rate above that of the most congested day.
+"""The limit on fee bumps. Twelve bumps multiply the rate by about 130 (1.5¹²), so that even a
+payment that starts at the minimum rate can be mined under congestion. `bumped_fee_rate` caps it.
 """
 _SIGNATURE: Final = (bytes(64),)
 
@@ -95,18 +95,22 @@ def encode_remark(leaf: bytes, to: bytes = bytes(32), nonce: int = 0) -> bytes:
     return Remark(leaf, to, nonce).encode()
 
 
-def bumped_fee_rate(network: BitcoinNetwork, first: int, raised: int, rule_set: int = 1) -> int:
-    """Return a fee rate after `raised` increases by half, capped at the network's stress rate.
+def bumped_fee_rate(
+    network: BitcoinNetwork, initial_rate: int, bumps: int, rule_set: int = 1
+) -> int:
+    """Return a fee rate after `bumps` increases by half.
 
-    From rule set 2 on an increase adds at least one unit per virtual byte, or is left out: older
-    nodes refuse a replacement that adds less.
+    The cap is the network's `stress_rate`, the rate that every account must be able to pay, or the
+    initial rate if that is higher. From rule set 2 on, each increase adds at least one base unit
+    per virtual byte, because older Bitcoin nodes refuse a replacement that adds less. An increase
+    is skipped if the cap leaves no room for that.
     """
-    cap = max(first, 1000 * network.stress_rate)
+    cap = max(initial_rate, 1000 * network.stress_rate)
     if rule_set < 2:
-        raised_rate: int = first * 3**raised // 2**raised
-        return min(raised_rate, cap)
-    rate = first
-    for _ in range(raised):
+        bumped_rate: int = initial_rate * 3**bumps // 2**bumps
+        return min(bumped_rate, cap)
+    rate = initial_rate
+    for _ in range(bumps):
         if rate + MIN_RATE <= cap:
             rate = min(cap, max(rate * 3 // 2, rate + MIN_RATE))
     return rate
@@ -114,19 +118,19 @@ def bumped_fee_rate(network: BitcoinNetwork, first: int, raised: int, rule_set: 
 
 def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...]:
     """Return a payment's chain of transactions, or none if it cannot pay its fee."""
-    raised = payment.raised if network.supports_rbf else 0
+    replacements = payment.raised if network.supports_rbf else 0
     first = _payment(
-        network, payment, bumped_fee_rate(network, payment.rate, raised, payment.rule_set)
+        network, payment, bumped_fee_rate(network, payment.rate, replacements, payment.rule_set)
     )
     if first is None:
         return ()
     package = [first]
-    for raises in range(1, payment.raised - raised + 1):
+    for bumps in range(1, payment.raised - replacements + 1):
         child = _child(
             network,
             payment,
             package,
-            bumped_fee_rate(network, payment.rate, raises, payment.rule_set),
+            bumped_fee_rate(network, payment.rate, bumps, payment.rule_set),
         )
         if child is None:
             break
@@ -135,7 +139,7 @@ def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...
 
 
 def _size(inputs: Sequence[Input], outputs: Sequence[BitcoinOutput]) -> int:
-    """Return the exact size of a transaction once it is signed by keys."""
+    """Return the exact virtual size of a transaction with Taproot key-path signatures."""
     signed = Transaction(tuple(inputs), tuple(outputs), (_SIGNATURE,) * len(inputs))
     return signed.vsize
 

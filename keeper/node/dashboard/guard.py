@@ -1,6 +1,7 @@
-"""The guard on the dashboard: positions, funds, bridges, and one event and message per rescue.
+"""The guard on the dashboard: positions, funds, bridges, and the events of rescues.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral.
+In JSON keys, `uusd` means millionths of a dollar.
 """
 
 import time
@@ -197,12 +198,13 @@ class GuardDashboard:
                 )
 
     def _gas(self) -> Iterator[tuple[ChainId, int, int]]:
-        """Yield (chain, wei, transactions that it pays) wherever the guard may have to send."""
+        """Yield (chain, wei, affordable transactions) wherever the guard may have to send."""
         venues = lending_of(self._guard.venues)
         if venues is None or not self._guard.owners:
             return
         for chain in venues.balances.in_use:
             funds = venues.balances.funds[chain]
+            # `number` is the block of the last successful read, and 0 before the first.
             if funds.number and (venues.chains[chain].has_accounts or any(funds.tokens.values())):
                 price = max(venues.balances.gas_price(chain), 1)
                 units = venues.balances.gas.largest(chain)
@@ -223,7 +225,7 @@ class GuardDashboard:
             return {}
         reserves = guard.reserves()
         total = dollars(sum(reserve.value for reserve in reserves.values()))
-        part = {
+        funds_section = {
             "say": f"The guard holds {total} in tokens that its accounts owe.",
             "address": guard.venues.funding_address,
             "reserves": [
@@ -243,7 +245,7 @@ class GuardDashboard:
             "bridges": self._bridges(),
             "rescues": self._totals(),
         }
-        return {"guard": part, "portfolio": portfolio_section(guard)}
+        return {"guard": funds_section, "portfolio": portfolio_section(guard)}
 
     def _bridges(self) -> list[dict[str, Any]]:
         routes = {
@@ -313,7 +315,12 @@ class GuardDashboard:
         return ["0x" + key.hex() for _, key in sorted(matches)]
 
     def row(self, account: str) -> dict[str, Any] | None:
-        """Return one position by its id."""
+        """Return one position by its id.
+
+        `floor_ppm` is the health factor that triggers a rescue, and `line` is the health factor's
+        history for the sparkline. `proven` is False because no sealed snapshot contains the
+        account.
+        """
         try:
             status = self._guard.status_of(bytes.fromhex(account.removeprefix("0x")))
         except ValueError:

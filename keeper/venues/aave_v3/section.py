@@ -29,12 +29,13 @@ class AaveSpec:
     Args:
         market: the pool without reserves.
         tokens: (32-byte symbol, address) of those the operator named.
-        coin: symbol of the reserve priced as the native coin.
+        coin: symbol of the reserve that has the native token's price, such as WETH.
         dex: where to sell; None keeps what is seized.
         sales: (sold symbol, bought symbol, fee) of chosen pools.
         morpho: Morpho Blue, for free flash loans, or empty.
         auction: where its oracle updates are auctioned; None does not bid.
-        shares_ppm: the minimum bonus for which aTokens are taken; None takes none.
+        shares_ppm: the minimum liquidation bonus, in ppm, for which the keeper accepts aTokens if
+            the collateral reserve has no cash; with None it skips that collateral.
         routes: the table of optional sale routes.
     """
 
@@ -72,7 +73,7 @@ class AaveSection(Section, frozen=True):
     ] = msgspec.field(default_factory=dict)
     morpho: Annotated[
         str,
-        about("Morpho Blue, for free flash loans. Otherwise the pool lends for 0.05 % on Aave."),
+        about("Morpho Blue, for free flash loans. Without it, Aave's flash loans cost 0.05 %."),
     ] = ""
     shares_ppm: Annotated[
         int | None, about("The minimum bonus for which aTokens are taken if a reserve has no cash.")
@@ -156,13 +157,15 @@ async def open_aave(spec: AaveSpec, chain: Chain, keeper: bytes) -> AaveVenue:
         )
     sales = None
     if spec.dex is not None:
-        dollars = [tokens[name] for text in STABLECOINS if (name := symbol(text)) in tokens]
+        stablecoins = [tokens[name] for text in STABLECOINS if (name := symbol(text)) in tokens]
         chosen: dict[Pair, bytes] = {
             (sold, bought): uniswap_v3.encode_path((tokens[sold], tokens[bought]), (fee,))
             for sold, bought, fee in spec.sales
         }
         dex = await with_router_version(chain, spec.dex)
-        sales = Sales(dex, (tokens[spec.coin], *dollars[:1]), chosen, sources_of(dex, spec.routes))
+        sales = Sales(
+            dex, (tokens[spec.coin], *stablecoins[:1]), chosen, sources_of(dex, spec.routes)
+        )
     return AaveVenue(chain, market, sales, keeper, spec.coin, spec.morpho, spec.shares_ppm)
 
 
