@@ -38,7 +38,7 @@ class StallingDaemon(FakeDaemon):
         return await super().batch(requests)
 
 
-async def test_a_catch_up_is_shown_until_it_ends(monkeypatch, autojump_clock):
+async def test_a_catch_up_shows_the_headers_and_then_the_scan(monkeypatch, autojump_clock):
     async def inline(function, *arguments):
         return function(*arguments)
 
@@ -64,5 +64,5 @@ async def test_a_catch_up_is_shown_until_it_ends(monkeypatch, autojump_clock):
     daemon.stalls = False
     await trio.sleep(600)  # the daemon's backoff
     await bitcoin.head()
-    assert alerts() == [unread, unread]
+    assert alerts() == ["catching up: scanned block 0 of 2,498; " + unread, unread]
     store.close()
