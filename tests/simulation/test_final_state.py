@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from keeper.common.hashing import keccak
@@ -190,6 +191,19 @@ def test_an_underivable_state_is_fetched_from_a_peer_or_reported(held: bool) -> 
         assert taker.state.last_error.startswith(named) is not held
 
     trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+async def test_repeated_restores_are_logged_once_a_minute(autojump_clock):
+    giver, taker = isolated_machine(), isolated_machine()
+    giver.agree(views=1, final=1)
+    with capture_logs() as logs:
+        for _ in range(61):
+            taker.state._restore(digest(1), giver.application.states[digest(1)])
+            await trio.sleep(1)
+    assert [(row["event"], row["times"]) for row in logs] == [
+        ("state_restored", 1),
+        ("state_restored", 60),
+    ]
 
 
 async def test_an_overloaded_peer_gets_one_request_at_a_time_with_growing_timeouts(autojump_clock):

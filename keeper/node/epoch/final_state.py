@@ -11,6 +11,7 @@ A block here is a consensus block, and its state is what the next snapshot build
 adopt a block is to derive its snapshot locally. A follower is a keeper outside the committee.
 """
 
+import math
 import time
 from collections.abc import Callable, Sequence
 
@@ -57,6 +58,8 @@ states, and after a start the log replays up to 20,000 blocks of 50 kB.
 """
 MAX_EARLY_SEALS = 64
 """Seals kept that arrived before this node finalized their view."""
+RESTORE_LOG_S = 60.0
+"""The least time between two `state_restored` lines. A lagging keeper fetches one every second."""
 
 SealNumbers = tuple[int, int, int]
 
@@ -112,6 +115,7 @@ class FinalState:
         self._unreliable: frozenset[bytes] = frozenset()
         """Peers whose last multi-part response was invalid. They are asked last."""
         self._backoff = 1
+        self._unlogged_restores, self._restore_log_due = 0, -math.inf
         self._rule_failures: tuple[str, ...] = ()
         self.view = 0
         self.last: Snapshot | None = None
@@ -296,7 +300,15 @@ class FinalState:
             self._finish(digest, snapshot)
         else:
             self.application.add_state(digest, snapshot)
-        log.info("state_restored", view=view)
+        self._unlogged_restores += 1
+        if trio.current_time() >= self._restore_log_due:
+            log.info(
+                "state_restored",
+                view=view,
+                times=self._unlogged_restores,
+                why="fetched from a peer, usually because a chain is not read up to the cut yet",
+            )
+            self._unlogged_restores, self._restore_log_due = 0, trio.current_time() + RESTORE_LOG_S
         self.restored.set()
         self.restored = trio.Event()
 
