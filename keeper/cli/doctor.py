@@ -76,7 +76,7 @@ def doctor(
 
 def _print(finding: Finding) -> None:
     out = console()
-    out.print(_MARK[finding.grade], end="")
+    out.print(_MARK[finding.grade], end=" ")
     out.print(f"{finding.check}: {finding.message}", markup=False, soft_wrap=True)
     if finding.remedy:
         out.print(f"       → {finding.remedy}", markup=False, soft_wrap=True)

@@ -29,6 +29,7 @@ from keeper.cli.common.onchain import read_secret
 from keeper.cli.common.output import JsonFlag, console, print_json, print_rows
 from keeper.cli.network_contracts import COMPLETE, NO_BOND, SEATS, deployed_rows
 from keeper.cli.network_costs import costs
+from keeper.cli.network_pins import checked_pin_text
 from keeper.cli.network_tokens import checked_tokens, existing_contracts
 from keeper.cli.status import fetch
 from keeper.common.errors import ConfigError, LocalError
@@ -99,6 +100,10 @@ async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
     return timings
 
 
+def _check_pins(plan: NetworkPlan) -> dict[str, str]:
+    return {f"pin of chain {ledger.spec.id}": checked_pin_text(ledger) for ledger in plan.ledgers}
+
+
 def _check_plan(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Parameters, dict[str, str]]:
     """Return the chains' measured block timings, the parameter set, and rows about the tokens.
 
@@ -136,6 +141,7 @@ def verify(
     After `deploy`, it also identifies the contracts and lists their known defects.
     """
     plan = network_plan.read(path)
+    pins = _check_pins(plan)
     timings, parameters, tokens = _check_plan(plan)
     rows: dict[str, Any] = {
         f"chain {chain}": f"a block in {timing.block_ms / 1000:g} s, final after {timing.final_s} s"
@@ -152,6 +158,7 @@ def verify(
             f"{ledger.spec.ledger} from block {ledger.spec.start_block:,}, a coin at ${price:,.6g};"
             " `keeper doctor` checks each keeper's daemons"
         )
+    rows |= pins
     rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
     rows[SEATS] = describe_takeover(
         plan.committee_size, parameters.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
@@ -172,7 +179,8 @@ def verify(
     if rows["unsafe_contracts"]:
         console(err=as_json).print(f"[bold red]{UNSAFE}[/]", soft_wrap=True)
     unfit = rows["unsafe_contracts"] or rows["deployment"] != COMPLETE or NO_BOND in rows
-    if strict and (unfit or warning):
+    unchecked_pin = any(ledger.spec.start_block and not ledger.rpc for ledger in plan.ledgers)
+    if strict and (unfit or warning or unchecked_pin):
         raise typer.Exit(1)
 
 
@@ -194,7 +202,9 @@ def _progress_file(path: Path) -> Path:
 def _digest(plan: NetworkPlan) -> str:
     """Return a hash of everything in a plan that the deployment depends on."""
     chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
-    return keccak(repr(astuple(replace(plan, chains=chains, folder=Path()))).encode()).hex()
+    ledgers = tuple(replace(ledger, rpc=()) for ledger in plan.ledgers)
+    plan = replace(plan, chains=chains, ledgers=ledgers, folder=Path())
+    return keccak(repr(astuple(plan)).encode()).hex()
 
 
 @app.command()
@@ -210,6 +220,8 @@ def deploy(path: File, key: Key) -> None:
             where=str(descriptor_file),
             remedy="keeper network verify",
         )
+    for label, text in _check_pins(plan).items():
+        typer.echo(f"{label}: {text}", err=True)
     timings, parameters, _ = _check_plan(plan)
     secret, progress_file = read_secret(key), _progress_file(path)
     deployer = BatchSender.account(secret)

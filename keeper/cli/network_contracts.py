@@ -123,7 +123,16 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
     if {ledger.spec for ledger in plan.ledgers} != {
         chain_spec for chain_spec in spec.chains if chain_spec.ledger
     }:
-        changes.append("it has other Bitcoin chains")
+        starts = [
+            f"chain {chain_spec.id} has start_block {chain_spec.start_block}"
+            f" and the pin {chain_spec.pin or 'of the genesis block'}"
+            for chain_spec in spec.chains
+            for ledger in plan.ledgers
+            if ledger.spec.id == chain_spec.id
+            and (ledger.spec.start_block, ledger.spec.pin)
+            != (chain_spec.start_block, chain_spec.pin)
+        ]
+        changes += starts or ["it has other Bitcoin chains"]
     return changes
 
 

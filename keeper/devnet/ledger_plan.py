@@ -21,7 +21,7 @@ from keeper.settings.parameters.margin import (
     UnderlyingParameters,
 )
 
-_KEYS = {"ledger", "feed", "heartbeat_s", "start_block", "pin", "finality_depth"}
+_KEYS = {"ledger", "feed", "heartbeat_s", "start_block", "pin", "finality_depth", "rpc"}
 FINALITY_DEPTH = 6
 LTC = symbol("LTC")
 
@@ -33,6 +33,8 @@ class LedgerPlan:
     spec: ChainSpec
     feed: Feed
     spacing_s: int
+    rpc: tuple[str, ...] = ()
+    """The founder's daemons, which only check the pin. Each keeper names its own."""
 
 
 def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerPlan:
@@ -45,8 +47,7 @@ def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerP
     from keeper.chain.bitcoin.networks import NETWORKS
 
     if unknown := set(row) - _KEYS:
-        hint = "; each keeper names its own daemons" if "rpc" in unknown else ""
-        raise ValueError(f"unknown key {min(unknown)!r} in [chains.{chain}]{hint}")
+        raise ValueError(f"unknown key {min(unknown)!r} in [chains.{chain}]")
     name = str(row["ledger"]).strip().lower()
     if name not in NETWORKS:
         raise ValueError(f"ledger {row['ledger']!r} is not one of {', '.join(NETWORKS)}")
@@ -70,7 +71,13 @@ def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerP
         pin=checked_pin(start, str(row.get("pin", ""))) if start else "",
     )
     feed = Feed(asset, read_address(row["feed"]), heartbeat_s)
-    return LedgerPlan(spec, feed, NETWORKS[name].spacing_s)
+    urls = row.get("rpc", [])
+    urls = [urls] if isinstance(urls, str) else urls
+    if not isinstance(urls, list) or not all(
+        str(url).strip().startswith(("http://", "https://")) for url in urls
+    ):
+        raise ValueError(f"rpc of [chains.{chain}] must be a list of HTTP URLs of daemons")
+    return LedgerPlan(spec, feed, NETWORKS[name].spacing_s, tuple(url.strip() for url in urls))
 
 
 def with_litecoin_collateral(margin: MarginParameters) -> MarginParameters:

@@ -44,9 +44,9 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
     )
     if committee_key is None or exit_key is None:
         raise ConfigError(
-            "the Bitcoin ledger has no key of this account's owner yet",
+            f"the keepers have no exit key of this account's owner on {spec.ledger} yet",
             where="0x" + account.hex(),
-            remedy="`keeper coins register`, then wait for a few blocks: "
+            remedy="run `keeper coins register` unless you have, then wait for a few blocks: "
             "an earlier deposit would not be credited",
         )
     rules = NETWORKS[spec.ledger]

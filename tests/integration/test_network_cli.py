@@ -197,6 +197,7 @@ async def test_a_network_is_deployed_from_one_file(
         assert "contract version 3" in verified
         assert "not registered yet" in verified
         assert "bitcoin-signet from block 0, a coin at $90,000" in verified
+        assert "keepers start at the genesis block" in verified
         assert "USDC $1, ETH-USD $4,000" in verified
         assert "USDC has the symbol 'USDC' and 6 decimals" in verified
         assert "WARNING" not in verified

@@ -87,6 +87,8 @@ class FakeDaemon:
                 return self.blocks[height][0].id[::-1].hex()
             case "getblockheader", [str() as block, False]:
                 return self._find(block)[0].raw.hex()
+            case "getblockheader", [str() as block, True]:
+                return {"height": self.blocks.index(self._find(block))}
             case "getblock", [str() as block, 0]:
                 header, transactions = self._find(block)
                 shown = transactions if self.honest else transactions[:-1] or transactions
@@ -113,3 +115,11 @@ class FakeDaemon:
             if header.id[::-1].hex() == block:
                 return header, transactions
         raise RpcError(self.name, -5, "Block not found", None)
+
+
+def daemon_at(height: int) -> FakeDaemon:
+    """Return a daemon whose chain ends at this height."""
+    daemon = FakeDaemon()
+    for _ in range(height):
+        daemon.mine()
+    return daemon

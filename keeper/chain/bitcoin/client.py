@@ -157,6 +157,8 @@ class BitcoinChain:
         """Describe a catch-up or the error that keeps it from starting; empty otherwise."""
         if self.daemons is None:
             return self._open_error
+        if self.daemons.configuration_error:
+            return self.daemons.configuration_error
         if (top := self.daemons.catching_up_to) is not None:
             return f"catching up: validated header {self.daemons.branch.height:,} of {top:,}"
         if self._is_scan_behind(self.daemons.branch) and not self._waits_for_hub:

@@ -27,6 +27,7 @@ from keeper.chain.bitcoin.transactions import Outpoint
 from keeper.chain.concurrent import gather
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.http import HttpRpc
+from keeper.chain.provider_limits import EndpointRefusal
 from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down, malformed
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
@@ -41,6 +42,8 @@ ATTEMPT_S = 20.0
 """The timeout of one request or batch: a daemon may flush its disk, and a block has megabytes."""
 _RPC_ALREADY_MINED, _RPC_UNKNOWN_TRANSACTION = -27, -5
 """RPC error codes: the transaction is already mined; the transaction is unknown."""
+_RPC_OUT_OF_RANGE = -8
+_CONFIGURATION_FAULTS = (Reason.REFUSED, Reason.UNTRUSTED_ROOT)
 
 
 def _bytes(rpc: Rpc, text: Any) -> bytes:
@@ -84,6 +87,8 @@ class Daemons:
         """The current fault of each failing daemon, by its position. Only a change is logged."""
         self.catching_up_to: int | None = None
         """A daemon's height during a catch-up of more than one round."""
+        self.configuration_error = ""
+        """A refused password or a foreign chain, while no daemon works."""
 
     async def sync(self) -> None:
         """Fetch the new headers of every daemon that answers. Cancellation keeps the progress.
@@ -102,15 +107,17 @@ class Daemons:
                     self._logged_faults[at] = fault.reason
                     log.warning("bitcoin_daemon_failed", ledger=self.network.name, error=str(fault))
         if len(faults) == len(self.endpoints.health):
-            raise faults[0]
-        self.catching_up_to = None
+            lasting = [fault for fault in faults if fault.reason in _CONFIGURATION_FAULTS]
+            self.configuration_error = str(lasting[0]) if lasting else ""
+            raise (lasting or faults)[0]
+        self.catching_up_to, self.configuration_error = None, ""
 
     async def _sync_with(self, rpc: Rpc) -> RemoteFault | None:
         """Fetch one daemon's new headers, and return its fault if it fails."""
         try:
             await self._follow(rpc)
         except RemoteFault as fault:
-            return fault
+            return _explained(fault)
         return None
 
     async def _follow(self, rpc: Rpc) -> None:
@@ -133,7 +140,7 @@ class Daemons:
             await trio.to_thread.run_sync(self._extend, rpc, candidate, raws)
             if candidate.work_since(fork) > self.branch.work_since(fork):
                 self._adopt(candidate, fork)
-                fork = candidate.height
+                fork, self.configuration_error = candidate.height, ""
             if fault is not None:
                 raise fault
             if candidate.height < daemon_height and candidate.height // HEADERS_PER_ROUND % 20 == 0:
@@ -262,6 +269,17 @@ class Daemons:
             raise RemoteFault("daemons", Reason.TX_REFUSED, last_error)
 
 
+def _explained(fault: RemoteFault) -> RemoteFault:
+    """Replace the fault of a refused API key with its meaning for a daemon."""
+    if isinstance(fault, RpcError) and fault.refusal is EndpointRefusal.KEY:
+        detail = (
+            "the daemon refuses the user name or password; correct them in this chain's rpc,"
+            " or check the daemon's rpcallowip"
+        )
+        return RemoteFault(fault.culprit, Reason.REFUSED, detail)
+    return fault
+
+
 async def _in_time(rpc: Rpc, request: Callable[[], Awaitable[T]]) -> T:
     with trio.move_on_after(ATTEMPT_S):
         return await request()
@@ -336,13 +354,35 @@ def checked_pin(height: int, pin: str) -> str:
     return block_id
 
 
+async def _check_pin(network: BitcoinNetwork, rpc: Rpc, height: int, pin: str) -> None:
+    """Raise a `RemoteFault` unless the daemon has the pinned block at this height."""
+    if _bytes(rpc, await _read(rpc, "getblockhash", 0))[::-1] != network.genesis_id:
+        detail = f"it serves another ledger than {network.name}"
+        raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, detail)
+    try:
+        actual = _bytes(rpc, await _read(rpc, "getblockhash", height))[:32].hex()
+    except RpcError as error:
+        if error.code != _RPC_OUT_OF_RANGE:
+            raise
+        detail = f"its chain ends below start_block {height}, so the pin cannot be checked yet"
+        raise RemoteFault(rpc.name, Reason.MISSING_BLOCK, detail) from error
+    if actual == pin:
+        return
+    detail = f"wrong pin: start_block {height} is {actual} on this daemon, but the pin is {pin}"
+    with suppress(RemoteFault):
+        header = await _read(rpc, "getblockheader", pin, True)
+        if isinstance(header, dict) and type(header.get("height")) is int:
+            detail += f", which is block {header['height']}"
+    raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, detail)
+
+
 async def trusted_headers(
     network: BitcoinNetwork, urls: Sequence[str], height: int, pin: str
 ) -> tuple[int, list[BitcoinHeader]]:
     """Return the height of the pinned header's parent, and both headers.
 
     Raises:
-        RemoteFault: no daemon has this block.
+        RemoteFault: no daemon has the pinned block at this height.
         ValueError: the height is not the start of a difficulty period, or the pin is malformed.
     """
     if height == 0:
@@ -351,6 +391,7 @@ async def trusted_headers(
     endpoints = Endpoints([HttpRpc(url) for url in urls], attempt_s=ATTEMPT_S)
 
     async def fetch(rpc: Rpc) -> list[BitcoinHeader]:
+        await _check_pin(network, rpc, height, pin)
         raw = _bytes(rpc, await _read(rpc, "getblockheader", pin, False))
         last = BitcoinHeader.of(raw[:80])
         before = _bytes(rpc, await _read(rpc, "getblockheader", last.parent[::-1].hex(), False))
@@ -361,5 +402,7 @@ async def trusted_headers(
 
     try:
         return height - 1, await endpoints.first_answer(fetch)
+    except RpcError as error:
+        raise _explained(error) from None
     finally:
         await endpoints.aclose()

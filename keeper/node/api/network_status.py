@@ -150,7 +150,10 @@ class NetworkStatus:
         """Return a chain's catch-up progress and its endpoint or light-client error, if any."""
         watcher, client = self._parts.watchers[chain], self._light_clients.get(chain)
         error = watcher.last_error or (client.last_error if client else "")
-        return "; ".join(filter(None, (watcher.chain.progress, error)))
+        progress = watcher.chain.progress
+        if progress.startswith("catching up") and error.startswith("reading history"):
+            return progress  # both count the same blocks
+        return error if progress in error else "; ".join(filter(None, (progress, error)))
 
     def status(self) -> dict[str, Any]:
         """Return this keeper's part of /status."""

@@ -59,6 +59,13 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
         elif behind > 1:
             text = f"{name} is still syncing: it is at block {state['blocks']}, {behind} behind"
             findings.append(failure(check, text, "wait until it has synced"))
+        elif state["blocks"] < chain.start_block:
+            text = (
+                f"{name} is at block {state['blocks']}, below start_block {chain.start_block},"
+                " so the pin is not checked"
+            )
+            remedy = "wait until it has synced, or give a daemon of this network's chain"
+            findings.append(failure(check, text, remedy))
         elif start != pin:
             text = f"{name} has {start} as block {chain.start_block}, but the pin is {pin}"
             findings.append(

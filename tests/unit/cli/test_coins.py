@@ -94,7 +94,7 @@ def test_an_address_is_shown_once_the_ledger_knows_the_owner() -> None:
     env = CoinEnv()
     spec = env.spec
     for account, tables in ((b"\x01" * 32, {CHAIN_OF_ENV: env.table}), (ACCOUNTS[0], {})):
-        with pytest.raises(ConfigError, match="has no key"):
+        with pytest.raises(ConfigError, match="have no exit key"):
             deposit_address(SimpleNamespace(tables=tables), spec, account)  # type: ignore[arg-type]
     state = SimpleNamespace(tables={CHAIN_OF_ENV: env.table})
     deposit = deposit_address(state, spec, ACCOUNTS[0])  # type: ignore[arg-type]

@@ -98,7 +98,7 @@ def test_a_litecoin_chain_needs_no_parameter_file(tmp_path):
     ("ledger", "extra", "cause"),
     [
         ("signet", "", "not one of bitcoin, "),
-        ("bitcoin", 'rpc = ["http://daemon"]', "each keeper names its own daemons"),
+        ("bitcoin", 'rpc = ["daemon"]', "a list of HTTP URLs"),
         ("bitcoin", "start_block = 2016", "pin must be the id"),
         ("bitcoin", 'pin = "ab"', "needs a start_block"),
         ("bitcoin", "finality_depth = 0", "from 1 to 100"),

@@ -1,5 +1,7 @@
 """A keeper catches up through slow and failing daemons, and waits for blocks from the future."""
 
+import re
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -12,7 +14,7 @@ from keeper.chain.index.watcher import Watcher
 from keeper.chain.rpc import RpcError, endpoint_down
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
-from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, mined
+from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, daemon_at, mined
 from tests.support.coins import COINS, HUB, Hub
 
 YEAR = 52_560
@@ -61,19 +63,46 @@ async def test_a_year_of_headers_is_fetched_once(monkeypatch, tmp_path, autojump
     store.close()
 
 
-async def test_an_unknown_pin_is_shown_and_logged_once(monkeypatch, autojump_clock):
-    class WithoutBlocks(FakeDaemon):
-        def _find(self, block):
-            raise RpcError(self.name, -5, "Block not found", None)
-
-    monkeypatch.setattr(daemons, "HttpRpc", WithoutBlocks)
-    spec = replace(COINS, ledger="bitcoin-regtest", start_block=2016, pin="ab" * 32)
+@pytest.mark.parametrize(
+    ("start", "pinned", "cause"),
+    [
+        (2_016, 2_015, "wrong pin: .* the pin is [0-9a-f]{64}, which is block 2015$"),
+        (2_016, None, "wrong pin: .* the pin is (ab){32}$"),
+        (4_032, None, "its chain ends below start_block 4032"),
+    ],
+)
+async def test_a_wrong_pin_is_shown_and_logged_once(
+    monkeypatch, autojump_clock, start, pinned, cause
+):
+    daemon = daemon_at(2_016)
+    monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
+    pin = daemon.blocks[pinned][0].id[::-1].hex() if pinned else "ab" * 32
+    spec = replace(COINS, ledger="bitcoin-regtest", start_block=start, pin=pin)
     chain = BitcoinChain(spec, ["daemon"], Store(":memory:"), Hub(), HUB)
     with capture_logs() as logs, trio.move_on_after(30):
         await chain.head()
-    assert chain.progress.startswith("no daemon returns the pinned block 2,016: daemon")
-    assert "Block not found" in chain.progress
+    assert chain.progress.startswith(f"no daemon returns the pinned block {start:,}: daemon")
+    assert re.search(cause, chain.progress)
     assert [entry["error"] for entry in logs] == [chain.progress]
+
+
+@pytest.mark.parametrize("start", [0, 2_016])
+async def test_a_refused_password_is_shown_until_it_is_accepted(monkeypatch, autojump_clock, start):
+    async def refuse(method, params=()):
+        raise RpcError("daemon", 401, "HTTP status", status=401)
+
+    daemon = daemon_at(start)
+    monkeypatch.setattr(daemons, "HttpRpc", lambda url: daemon)
+    pin = daemon.blocks[start][0].id[::-1].hex()
+    spec = replace(COINS, ledger="bitcoin-regtest", start_block=start, pin=pin)
+    chain = BitcoinChain(spec, ["daemon"], Store(":memory:"), Hub(), HUB)
+    daemon.call = refuse
+    with capture_logs() as logs, trio.move_on_after(30), suppress(RemoteFault):
+        await chain.head()
+    assert "refuses the user name or password" in chain.progress
+    assert [entry["error"] for entry in logs] == [chain.progress]
+    del daemon.call
+    assert ((await chain.head()).ref.number, chain.progress) == (start, "")
 
 
 async def test_a_daemon_of_another_chain_is_logged_while_a_second_one_works(monkeypatch):

@@ -66,3 +66,17 @@ async def test_a_catch_up_shows_the_headers_and_then_the_scan(monkeypatch, autoj
     await bitcoin.head()
     assert alerts() == ["catching up: scanned block 0 of 2,498; " + unread, unread]
     store.close()
+
+
+@pytest.mark.parametrize(
+    ("progress", "error", "shown"),
+    [
+        ("catching up: block 9", "reading history: block 8 of 9", "catching up: block 9"),
+        ("refused", "no answer for 10 s: refused", "no answer for 10 s: refused"),
+        ("", "reading history: block 8 of 9", "reading history: block 8 of 9"),
+    ],
+)
+def test_a_cause_is_shown_once(progress, error, shown):
+    parts = MagicMock(watchers={A: MagicMock(last_error=error, **{"chain.progress": progress})})
+    status = network_status.NetworkStatus(parts, MagicMock(), MagicMock(work=None), {}, list, int)
+    assert status.last_error(A) == shown

@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 
 from keeper.chain.rpc import ResponseContext, redacted_error
+from keeper.cli.doctor import _print
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.node.doctor.bitcoin import check_daemons
-from keeper.node.doctor.finding import Grade
+from keeper.node.doctor.finding import Grade, failure
 from tests.support.bitcoin_daemon import NETWORK
 from tests.support.coins import COINS
 
@@ -48,6 +49,7 @@ async def test_a_daemon_is_checked(first: str | None, state: Any, grade: Grade, 
     [
         (2_016, "0x" + "AB" * 32, Grade.OK, "block 5000"),
         (2_016, "cd" * 32, Grade.FAILURE, "but the pin is cdcd"),
+        (6_048, "ab" * 32, Grade.FAILURE, "at block 5000, below start_block 6048"),
         (2_016, "", Grade.FAILURE, "pin must be the id of start block 2016"),
         (1_000, "ab" * 32, Grade.FAILURE, "not a multiple of 2016"),
     ],
@@ -78,6 +80,11 @@ async def test_a_busy_daemon_is_asked_again(failures, grade, autojump_clock) -> 
     assert found.grade is grade
     assert "503" in found.message
     assert "rpcworkqueue" in found.remedy
+
+
+def test_a_space_follows_the_grade(capsys) -> None:
+    _print(failure("chain_9_daemon_0", "down", "start it"))
+    assert capsys.readouterr().out.startswith("FAIL chain_9_daemon_0: down")
 
 
 async def test_a_wrong_password_is_named() -> None:
