@@ -15,6 +15,7 @@ path. The caller must encrypt the shares and have all n sign the transcript befo
 `p2p.frost.ceremony` does both. Invalid input from a peer returns a `Blame` and never raises.
 """
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -170,6 +171,21 @@ class Participant:
             for i in self.identifiers
             if i != self.identifier
         }
+
+    def transcript(self) -> bytes:
+        """Return the hash of everything public that all participants must agree on.
+
+        This is a released format. `p2p.frost.ceremony` compares its own, larger transcript.
+        """
+        digest = hashlib.sha256(b"flowkeeper/frost/dkg/1" + self.suite.name.encode())
+        digest.update(self.min_signers.to_bytes(2, "big") + self._context)
+        for i in self.identifiers:
+            package = self._packages[i]
+            digest.update(self.suite.group.encode_scalar(i))
+            for element in package.commitment:
+                digest.update(element.raw)
+            digest.update(package.proof_of_knowledge.encode())
+        return digest.digest()
 
     def own_share(self) -> Secret:
         """Return f(i) for this participant, which the public record also holds encrypted."""

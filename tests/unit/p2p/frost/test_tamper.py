@@ -410,6 +410,17 @@ def others(packages: dict[Identifier, Round1Package], me: int) -> dict[Identifie
     return {i: package for i, package in packages.items() if i != me}
 
 
+def test_a_participant_that_got_another_package_has_another_transcript() -> None:
+    members = participants()
+    packages = {i: member.round1() for i, member in members.items()}
+    two, four = Identifier(2), Identifier(4)
+    second_package = Participant(TAPROOT_SUITE, two, list(members), 3, seeded(99)).round1()
+    for i, member in members.items():
+        member.round2(others(packages | {two: second_package} if i == four else packages, i))
+    first, second, third, misled = (member.transcript() for member in members.values())
+    assert first == second == third != misled
+
+
 @pytest.mark.parametrize("name", sorted(SUITES))
 def test_tampered_packages_name_their_author(name: str) -> None:
     suite = SUITES[name]
