@@ -27,7 +27,7 @@ from keeper.snapshot.derive import EpochSetting, Snapshot, genesis
 from keeper.transactions.executor import Executor
 from keeper.transactions.request import Intent, TaskOutcome
 from policies.sandbox.process import PolicySpec
-from tests.support.anvil import CACHE, anvil_binary, chain_of
+from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
 from tests.support.policy_network import (
     HUB,
     PRICE,
@@ -50,7 +50,7 @@ async def test_every_position_of_a_copied_network_is_closed(anvil_binary: Path) 
         anvils = {HUB: hub, VENUE: venue}
         spec = await deploy(anvils)
         accounts = await open_positions(spec, anvils, PEOPLE)
-        before = [await one.rpc.call("eth_blockNumber") for one in anvils.values()]
+        before = [await transaction_count(anvil) for anvil in anvils.values()]
         urls = {chain: one.url for chain, one in anvils.items()}
         policy = PolicySpec("liquidation", "policies.liquidation:Liquidation", budget_ms=5_000)
         with fail_after(200):
@@ -64,11 +64,11 @@ async def test_every_position_of_a_copied_network_is_closed(anvil_binary: Path) 
             healthy = line.health_after_ppm >= PPM
             assert healthy or line.health_after_ppm == -HEALTH_LIMIT, line  # nothing is open
         totals = [sum(x.realised for x in report.lines), sum(x.predicted for x in report.lines)]
-        # gas is foretold at the last block's price, which falls on a copy that only we use
+        # Gas is predicted at the last block's price, which falls on an otherwise unused fork.
         assert totals[1] * 98 <= totals[0] * 100 <= totals[1] * 103, totals
         assert json.loads(json.dumps(report.as_json()))["complete"]
-        after = [await one.rpc.call("eth_blockNumber") for one in anvils.values()]
-        assert before == after, "what was copied is untouched"
+        after = [await transaction_count(anvil) for anvil in anvils.values()]
+        assert before == after, "the drill sends nothing to the chains that it forks"
 
 
 def slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -34,7 +34,7 @@ from keeper.venues.settings import open_venue, venues_of
 from policies.api import Act, MarketView
 from policies.records.format import Decided, Entry, ReceiptEntry, RecordReader, Sealed, Viewed
 from policies.sandbox.host import PolicySpec
-from tests.support.anvil import CACHE, anvil_binary, chain_of
+from tests.support.anvil import CACHE, anvil_binary, chain_of, transaction_count
 from tests.support.policy_contracts import (
     LATER,
     MAX_UINT,
@@ -262,7 +262,7 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
         for place, person in enumerate(borrowers):
             await harness.anvil.rpc.call("anvil_setBalance", [person, hex(10 * ETHER)])
             await borrow(deployment, person, 6_000 + 190 * place)
-        here = await harness.anvil.rpc.call("eth_blockNumber")
+        sent = await transaction_count(harness.anvil)
         target = target_of(
             harness.anvil.url,
             CHAIN,
@@ -285,7 +285,7 @@ async def test_a_drill_liquidates_all_fifty_accounts_of_a_copy(
         assert within(*totals, ppm=20_000), totals
         assert all(line.health_before_ppm < PPM <= line.health_after_ppm for line in report.lines)
         assert json.loads(json.dumps(report.as_json()))["complete"]
-        assert await harness.anvil.rpc.call("eth_blockNumber") == here, "the original is untouched"
+        assert await transaction_count(harness.anvil) == sent, "the original is untouched"
         await repeats_on_a_slow_machine(report, target, spec, monkeypatch)
 
 

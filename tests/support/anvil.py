@@ -41,6 +41,14 @@ async def chain_of(binary: Path, chain: int = 31501, **changes: Any) -> AsyncIte
         yield anvil
 
 
+async def transaction_count(anvil: Anvil) -> int:
+    """Count all mined transactions. The height can still grow by empty blocks after a batch."""
+    height = int(await anvil.rpc.call("eth_blockNumber"), 16)
+    method = "eth_getBlockTransactionCountByNumber"
+    counts = await anvil.rpc.batch([(method, [hex(number)]) for number in range(height + 1)])
+    return sum(int(count, 16) for count in counts)
+
+
 @contextmanager
 def frozen(anvil: Anvil) -> Iterator[None]:
     """Stop the process inside; it has stopped, all threads of it, when the block begins."""

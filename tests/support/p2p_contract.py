@@ -70,6 +70,7 @@ class Cluster:
     linked: Callable[[Node, bytes], bool]
     scopes: dict[int, trio.CancelScope] = field(default_factory=dict)
     nodes: dict[int, Node] = field(default_factory=dict)
+    exits: dict[int, trio.Event] = field(default_factory=dict)
 
     async def start(
         self, index: int, committee: frozenset[bytes], bonded: frozenset[bytes], limits: Limits
@@ -77,10 +78,12 @@ class Cluster:
         """Start one node."""
         node, scope = self.make(index, limits), trio.CancelScope()
         node.set_roles(committee, bonded)
+        exited = self.exits[index] = trio.Event()
 
         async def run(*, task_status: Any) -> None:
             with scope:
                 await node.run(task_status=task_status)
+            exited.set()
 
         with fail_after(TIMEOUT_S):
             await self.nursery.start(run)
@@ -104,10 +107,12 @@ class Cluster:
             lambda: all(self.linked(self.nodes[i], id_of(j)) for i, j in pairs), within
         )
 
-    def stop(self, index: int) -> None:
-        """Stop one node."""
+    async def stop(self, index: int) -> None:
+        """Stop one node, and wait until it has released its port."""
         self.scopes.pop(index).cancel()
         del self.nodes[index]
+        with fail_after(TIMEOUT_S):
+            await self.exits.pop(index).wait()
 
 
 async def take(node: Node, count: int, within: float = TIMEOUT_S) -> list[Inbound]:
@@ -355,7 +360,7 @@ async def a_byzantine_member_is_disconnected_and_refused(cluster: Cluster) -> No
 
 async def a_restarted_node_is_back(cluster: Cluster) -> None:
     nodes = await cluster.committee(3)
-    cluster.stop(1)
+    await cluster.stop(1)
     await eventually(lambda: not cluster.linked(nodes[0], id_of(1)))
     await cluster.start(1, ids(0, 1, 2), frozenset(), Limits())
     await cluster.meshed(0, 1, 2)
