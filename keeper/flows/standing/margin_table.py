@@ -180,7 +180,10 @@ def candidates(table: MarginTable, statement: Statement, signer: bytes) -> list[
         if row.account in table.owners and statement.holds(row.equity, row.health_ppm):
             first_row.setdefault(table.owners[row.account].key, at)
     if signer not in first_row:
-        raise ValueError("the signer has no account in this view that meets the claim")
+        raise ValueError(
+            "the signer has no account in this view that meets the claim; claim less, or run"
+            " `keeper standing ask` again if the view is older than your deposit"
+        )
     owners = _anonymity_group(signer, list(first_row))
     if len(owners) < MIN_OWNERS:
         raise ValueError(
