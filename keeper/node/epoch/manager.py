@@ -156,7 +156,7 @@ class EpochManager:
         """Work through the epochs until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.keygen.run)
-            nursery.start_soon(self._unbonding.run)
+            nursery.start_soon(self.parts.restarter.run, "unbonding reader", self._unbonding.run)
             while True:
                 epoch = self._next_epoch()
                 if epoch is not None:

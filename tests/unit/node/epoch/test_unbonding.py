@@ -8,9 +8,12 @@ from trio.testing import wait_all_tasks_blocked
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.contracts import decode_result
 from keeper.contracts.records.bonds import BondStatus
+from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.unbonding import RETRY_S, UnbondingEnd
 from keeper.node.epoch.waits import unbonding
+from keeper.node.monitoring.restarts import Restarter
 
 END = 1_800_000_000
 
@@ -58,3 +61,21 @@ def test_the_wait_has_the_date_until_it_has_passed():
     assert unbonding(END, END - 1).text.endswith("unbonding until 2027-01-15 08:00:00 UTC")
     assert unbonding(END, END).text.endswith("keeper bond withdraw")
     assert unbonding(None, END).until is None
+
+
+async def test_an_undecodable_reply_is_reported_and_does_not_end_the_epoch(autojump_clock):
+    async def undecodable():
+        decode_result("Bonds", "stake", b"")
+
+    async def run_epoch(_):
+        await trio.sleep_forever()
+
+    epochs = EpochManager.__new__(EpochManager)
+    epochs.parts = SimpleNamespace(restarter=Restarter())
+    epochs.keygen = SimpleNamespace(run=trio.sleep_forever)
+    epochs._unbonding = SimpleNamespace(run=undecodable)
+    epochs._next_epoch, epochs._run_epoch = lambda: 1, run_epoch
+    with trio.move_on_after(1) as running:
+        await epochs.run()
+    assert running.cancelled_caught
+    assert list(epochs.parts.restarter.failures()) == ["unbonding reader"]
