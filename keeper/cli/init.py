@@ -38,10 +38,6 @@ Address = Annotated[
     ),
 ]
 
-NO_PATH = Path()
-"""The value of `--network` for a standalone keeper, which has no network file."""
-
-
 _URL = re.compile(r"(?:https?|wss?)://|/")
 _URL_SEPARATOR = re.compile(rf",\s*(?={_URL.pattern})")
 """Separates two URLs, each of which may contain a comma."""
@@ -80,13 +76,6 @@ def _without_secrets(value: str) -> str:
     return prefix + (endpoint_url.redact_url(url) if url else "")
 
 
-def _allow_no_network(context: typer.Context, alone: bool) -> bool:
-    """Make `--network` optional if `--standalone` is given."""
-    if alone:
-        context.default_map = {"network_file": NO_PATH}
-    return alone
-
-
 @app.command()
 def init(
     rpc: Annotated[
@@ -94,23 +83,21 @@ def init(
         typer.Option(help="CHAIN=URL[,URL…], with a chain ID or a name such as base; repeatable."),
     ],
     network_file: Annotated[
-        Path,
+        Path | None,
         typer.Option(
             "--network", help="network.json of the network to join. Required unless --standalone."
         ),
-    ],
+    ] = None,
     home: Annotated[
         Path | None,
         typer.Argument(help="A new or empty directory; by default $KEEPER_HOME or ~/.flowkeeper."),
     ] = None,
-    alone: Annotated[
+    standalone: Annotated[
         bool,
         typer.Option(
             "--standalone",
             "--alone",
-            is_eager=True,
-            callback=_allow_no_network,
-            help="Work without a network; `keeper join` joins one later. Alias: --alone.",
+            help="Work without a network; `keeper join` joins one later.",
         ),
     ] = False,
     mode: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
@@ -140,26 +127,32 @@ def init(
     A standalone keeper with two or more chains that CCTP serves gets that bridge for USDC. A keeper
     in a network needs funded accounts and `keeper bond join` before `keeper run`.
     """
-    if alone and network_file != NO_PATH:
+    if not standalone and network_file is None:
+        raise typer.BadParameter(
+            "give --standalone to guard loans or liquidate without a network,"
+            " or --network with the network.json of the network to join",
+            param_hint="'--network'",
+        )
+    if standalone and network_file is not None:
         raise ConfigError(
             "these options exclude each other",
             where="--network, --standalone",
             remedy="name the network.json of a network, or use --standalone (--alone) without one",
         )
     home, endpoints = home or home_folder.default_home(), parse_endpoints(rpc)
-    _check_chain_ids(endpoints, None if alone else network_file)
-    bridged = known.supported("cctp", "USDC", endpoints) if alone else []
+    _check_chain_ids(endpoints, network_file)
+    bridged = known.supported("cctp", "USDC", endpoints) if standalone else []
     bridge = ""
     if len(bridged) > 1:
         row = known.section("cctp", "USDC", bridged)
         bridge = known.section_text(known.section_name("cctp", "USDC"), row)
     new_keys = home_folder.create(
         home,
-        None if alone else network_file,
+        network_file,
         endpoints,
         _password(password_file),
         mode=mode,
-        p2p_port=None if alone else p2p_port,
+        p2p_port=None if standalone else p2p_port,
         address=address,
         sections=bridge,
         http_port=http_port,
@@ -172,7 +165,7 @@ def init(
         "home": str(home.expanduser()),
         "address": to_checksum_address(new_keys.address),
     }
-    if not alone:
+    if not standalone:
         value["peer"] = peer_id_text(new_keys.peer_id)
         p2p = config.load(home.expanduser()).p2p
         announced = p2p.announce[0] if p2p.announce else p2p.listen
@@ -188,7 +181,7 @@ def init(
         return
     accounts = value.pop("lanes", {}).items()
     rows = [*value.items(), *((f"{role} account", account) for role, account in accounts)]
-    if alone:
+    if standalone:
         guard = role_address(new_keys.operator, SenderRole.SETTLEMENT)
         rows.append(("guard account", to_checksum_address(guard)))
     if bridge:

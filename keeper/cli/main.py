@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from difflib import get_close_matches
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -36,25 +37,34 @@ class LazyGroup(TyperGroup):
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         """Import one command's module and return the command."""
-        for section, commands in SECTIONS.items():
+        for commands in SECTIONS.values():
             if cmd_name in commands:
                 module, summary = commands[cmd_name]
                 command: Any = typer.main.get_command(import_module(f"keeper.cli.{module}").app)
                 sys.setrecursionlimit(RECURSION_LIMIT)
                 command.name, command.short_help = cmd_name, summary
-                command.rich_help_panel = section
-                _use_markdown(command)
+                _use_plain_help(command)
                 _use_default_home(command)
                 _hide_completion(command)
-                if ctx is not None:
-                    _hide_flag_types(command, ctx)
                 return command
         return None
 
-    def format_help(self, ctx: Any, formatter: Any) -> None:
-        """Write the top help page."""
-        _hide_flag_types(self, ctx)
-        super().format_help(ctx, formatter)
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Suggest a command for a mistyped name; Typer suggests only imported commands."""
+        names = self.list_commands(ctx)
+        unknown = args[0] not in names and not ctx.resilient_parsing
+        if unknown and (similar := get_close_matches(args[0].lower(), names, 1)):
+            ctx.fail(f"No such command {args[0]!r}. Did you mean {similar[0]!r}?")
+        return super().resolve_command(ctx, args)
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        """List the commands by audience, without importing them."""
+        width = max(len(name) for name in self.list_commands(ctx))
+        for section, commands in SECTIONS.items():
+            with formatter.section(section):
+                formatter.write_dl(
+                    [(name.ljust(width), command.summary) for name, command in commands.items()]
+                )
 
     def invoke(self, ctx: Any) -> Any:
         """Run a command. A usage error quotes arguments, so remove the API keys of URLs from it."""
@@ -76,11 +86,14 @@ class LazyGroup(TyperGroup):
             raise
 
 
-def _use_markdown(command: Any) -> None:
-    """Render help as Markdown, because Rich markup would swallow text such as `[venues]`."""
-    command.rich_markup_mode = "markdown"
+def _use_plain_help(command: Any) -> None:
+    """Print help as plain text, because Rich's tables truncate option names at 80 columns."""
+    command.rich_markup_mode = None
     for subcommand in getattr(command, "commands", {}).values():
-        _use_markdown(subcommand)
+        # Click shortens a summary that it derives itself to one line, but wraps a given one.
+        text = " ".join((subcommand.help or "").split("\n\n")[0].split())
+        subcommand.short_help = subcommand.short_help or re.split(r"(?<=\.) ", text)[0]
+        _use_plain_help(subcommand)
 
 
 def _hide_completion(command: Any) -> None:
@@ -90,22 +103,14 @@ def _hide_completion(command: Any) -> None:
             param.hidden = True
 
 
-def _hide_flag_types(command: Any, context: Any) -> None:
-    """Hide the `<bool>` that Typer prints after a flag, because a flag takes no value."""
-    for param in command.get_params(context):
-        if getattr(param, "is_flag", False):
-            param.metavar = ""
-    for subcommand in getattr(command, "commands", {}).values():
-        _hide_flag_types(subcommand, context)
-
-
 def _use_default_home(command: Any) -> None:
     """Let every `--home` that defaults to the current directory fall back to the default home."""
     for param in command.params:
         if "--home" in param.opts and param.default == Path():
-            param.callback = _resolve_home
+            param.callback, param.show_default = _resolve_home, False
             param.help = (
-                "The keeper's home. Without a keeper.toml here: $KEEPER_HOME or ~/.flowkeeper."
+                "The keeper's home. By default the current directory if it has a keeper.toml,"
+                " otherwise $KEEPER_HOME or ~/.flowkeeper."
             )
     for subcommand in getattr(command, "commands", {}).values():
         _use_default_home(subcommand)
@@ -124,6 +129,7 @@ app = typer.Typer(
     help=ABOUT,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
+    rich_markup_mode=None,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 

@@ -22,18 +22,16 @@ from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import CliSender, PendingTransactions
 from keeper.transactions.signer import Signer
 
-_PANEL = "Network and key"
 Network = Annotated[
     Path | None,
     typer.Option(
         envvar="KEEPER_NETWORK",
         help="network.json or its directory. Without it, the network of --home is used.",
-        rich_help_panel=_PANEL,
     ),
 ]
 Rpc = Annotated[
     list[str] | None,
-    typer.Option(help="CHAIN=URL, if network.json lists no endpoints.", rich_help_panel=_PANEL),
+    typer.Option(help="CHAIN=URL, if network.json lists no endpoints."),
 ]
 KeyFile = Annotated[
     Path | None,
@@ -41,7 +39,6 @@ KeyFile = Annotated[
         "--key",
         envvar="KEEPER_TRADER_KEY",
         help="The owner's keystore or key file.",
-        rich_help_panel=_PANEL,
     ),
 ]
 Browser = Annotated[
@@ -49,7 +46,6 @@ Browser = Annotated[
     typer.Option(
         metavar="ADDRESS",
         help="Send from this address with a browser wallet instead of a key.",
-        rich_help_panel=_PANEL,
     ),
 ]
 Timeout = Annotated[str, typer.Option(help="Limit of each wait, such as 10m.")]

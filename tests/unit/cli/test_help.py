@@ -5,13 +5,14 @@ from typer.testing import CliRunner
 
 from keeper.cli import main
 from keeper.cli.commands import SECTIONS
+from tests.support.pages import below
 
 
 def test_the_guard_and_the_devnet_come_first():
     text = CliRunner().invoke(main.app, ["--help"]).stdout
-    places = [text.index(f"─ {section} ─") for section in SECTIONS]
+    places = [text.index(f"\n{section}:\n") for section in SECTIONS]
     assert places == sorted(places)
-    assert places[0] < text.index("│ guard ") < text.index("│ devnet ") < places[1]
+    assert places[0] < text.index("\n  guard ") < text.index("\n  devnet ") < places[1]
 
 
 def test_text_in_square_brackets_is_shown(monkeypatch):
@@ -23,3 +24,29 @@ def test_text_in_square_brackets_is_shown(monkeypatch):
 
     monkeypatch.setattr("keeper.cli.top.app", app)
     assert "A section of [venues]." in CliRunner().invoke(main.app, ["top", "--help"]).stdout
+
+
+def test_no_option_name_or_summary_is_truncated_at_80_columns():
+    root = typer.main.get_command(main.app)
+    for name, command in below(root, "keeper"):
+        context = typer.Context(command, terminal_width=80)
+        text = command.get_help(context)
+        options = [param for param in command.params if param.param_type_name == "option"]
+        for flag in (flag for param in options if not param.hidden for flag in param.opts):
+            assert flag in text, name
+        assert "..." not in text.partition("\nCommands:\n")[2], name
+
+
+def test_a_mistyped_command_gets_a_suggestion():
+    done = CliRunner().invoke(main.app, ["Gaurd"])
+    assert (done.exit_code, done.stderr.splitlines()[-1]) == (
+        2,
+        "Error: No such command 'Gaurd'. Did you mean 'guard'?",
+    )
+
+
+def test_init_without_a_network_names_the_standalone_flag(tmp_path):
+    done = CliRunner().invoke(main.app, ["init", str(tmp_path), "--rpc", "base=http://127.0.0.1:1"])
+    assert done.exit_code == 2
+    assert "give --standalone" in done.stderr
+    assert not any(tmp_path.iterdir())
