@@ -127,7 +127,7 @@ class RescueTracker:
             _intent(rescue, index, call, _KINDS[rescue.method] if index == last else None)
             for index, call in enumerate(rescue.sends)
         ]
-        outcomes = await self._executor.submit_together(intents, settled=False)
+        outcomes = await self._executor.submit_together(intents, wait_for_finality=False)
         refused = [outcome for outcome in outcomes if outcome.status is Status.REFUSED]
         if refused:
             self._refusals[rescue.id] = refused[0].detail or "the simulation failed"
@@ -193,7 +193,7 @@ class RescueTracker:
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
         )
         intent = _intent(terms, state.attempt, call, CallKind.BRIDGE_DELIVERY)
-        outcome = await self._executor.submit(intent, settled=False)
+        outcome = await self._executor.submit(intent, wait_for_finality=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
         state.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
         if url := bridge.renewal_url(state.transfer, outcome.detail):

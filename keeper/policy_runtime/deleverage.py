@@ -173,9 +173,9 @@ class DeleverageRunner(PolicyLoop):
             intent = DELEVERAGE_PROFILE.intent(
                 key, call, head.timestamp + DELEVERAGE_PROFILE.lifetime_s, act.why
             )
-            outcome = await self._executor.submit(intent, settled=False)
+            outcome = await self._executor.submit(intent, wait_for_finality=False)
         except LocalError:  # an earlier run submitted another amount; wait for that
-            outcome = await self._executor.wait(key, settled=False)
+            outcome = await self._executor.wait(key, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("own_act_waits", error=str(fault))
             return None

@@ -346,7 +346,7 @@ class Hedger(PolicyLoop):
             call = ContractCall(chain, perps, data)
             await self._executor.submit(
                 HEDGE_PROFILE.intent(key, call, deadline, "renew the credit for hedging"),
-                settled=False,
+                wait_for_finality=False,
             )
         except (LocalError, RemoteFault) as fault:
             log.warning("hedge_credit_waits", chain=chain, error=str(fault))
@@ -411,7 +411,7 @@ class Hedger(PolicyLoop):
             intent = HEDGE_PROFILE.intent(
                 key, call, head.timestamp + HEDGE_PROFILE.lifetime_s, act.why
             )
-            outcome = await self._executor.submit(intent, settled=False)
+            outcome = await self._executor.submit(intent, wait_for_finality=False)
         except (LocalError, RemoteFault) as fault:
             trade["state"] = str(fault)
             self._drop(place, order)

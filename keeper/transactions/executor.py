@@ -133,7 +133,7 @@ class Executor:
         intent: Intent,
         *,
         certified: BlockRef | None = None,
-        settled: bool = True,
+        wait_for_finality: bool = True,
         on_simulated: Callable[[Simulation, Fees], None] | None = None,
     ) -> TaskOutcome:
         """Execute an intent once and return its outcome. Submitting it again joins the first task.
@@ -142,18 +142,18 @@ class Executor:
             intent: what to do.
             certified: the block on which the plan was made. The intent is then simulated there
                 first, and again at the head before it is signed.
-            settled: wait for a final block. False returns as soon as the transaction is mined or
-                has released its nonce; both can still change.
+            wait_for_finality: if False, return as soon as the transaction is mined or has
+                released its nonce; both can still change.
             on_simulated: called with the first simulation and the current fees.
 
         Raises:
             LocalError: another intent has this key, or the sender has no account.
             RemoteFault: the chain could not be read. Nothing has been stored.
         """
-        return (await self._submit([intent], certified, settled, on_simulated))[0]
+        return (await self._submit([intent], certified, wait_for_finality, on_simulated))[0]
 
     async def submit_together(
-        self, intents: Sequence[Intent], *, settled: bool = True
+        self, intents: Sequence[Intent], *, wait_for_finality: bool = True
     ) -> list[TaskOutcome]:
         """Send dependent calls, such as an approval and a repayment, at once and in nonce order.
 
@@ -168,13 +168,13 @@ class Executor:
         """
         if len({(intent.chain, intent.role) for intent in intents}) != 1:
             raise ValueError("intents that are sent together need the same chain and sender")
-        return await self._submit(intents, None, settled, None)
+        return await self._submit(intents, None, wait_for_finality, None)
 
     async def _submit(
         self,
         intents: Sequence[Intent],
         certified: BlockRef | None,
-        settled: bool,
+        wait_for_finality: bool,
         on_simulated: Callable[[Simulation, Fees], None] | None,
     ) -> list[TaskOutcome]:
         if not self._capabilities.accepts:
@@ -218,7 +218,9 @@ class Executor:
                 )
         await self._journal.write(*map(self._planned, intents))
         worker.start_new_tasks()
-        return [await self.wait(intent.key, settled=settled) for intent in intents]
+        return [
+            await self.wait(intent.key, wait_for_finality=wait_for_finality) for intent in intents
+        ]
 
     def _planned(self, intent: Intent) -> NewTask:
         label = self.gas.label(intent.chain, intent.kind, intent.bridge, intent.data)
@@ -247,11 +249,13 @@ class Executor:
         """Return a task from the ledger, in any mode, or None if it was never planned."""
         return await self._journal.find_task(key)
 
-    async def wait(self, key: bytes, *, settled: bool = True) -> TaskOutcome:
+    async def wait(self, key: bytes, *, wait_for_finality: bool = True) -> TaskOutcome:
         """Return the outcome of a task once it is closed, or mined if that is enough."""
 
         def ended(task: LedgerTask) -> bool:
-            return not task.open or (not settled and task.outcome.status is not Status.RECORDED)
+            return not task.open or (
+                not wait_for_finality and task.outcome.status is not Status.RECORDED
+            )
 
         return (await self._journal.until(key, ended)).outcome
 

@@ -57,7 +57,7 @@ class Chain:
             for at, topics, payload in result.get_log_entries()
         )
 
-    async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
+    async def submit(self, intent: Intent, *, wait_for_finality: bool = True) -> TaskOutcome:
         self.sent.append(intent.why)
         self.do(intent.to, intent.data)
         return TaskOutcome(intent.key, Status.SUCCEEDED)

@@ -165,8 +165,8 @@ class FakeExecutor:
     mode: Mode = Mode.LIVE
     gas: GasEstimates = field(default_factory=GasEstimates)
 
-    async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
-        assert not settled
+    async def submit(self, intent: Intent, *, wait_for_finality: bool = True) -> TaskOutcome:
+        assert not wait_for_finality
         assert intent.role is SenderRole.SETTLEMENT
         await trio.lowlevel.checkpoint()
         self.sent.append(intent)

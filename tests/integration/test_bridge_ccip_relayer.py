@@ -154,8 +154,8 @@ class ImmediateExecutor:
         self._env, self._me = env, me
         self.paid: list[Intent] = []
 
-    async def submit(self, intent: Intent, *, settled: bool) -> SimpleNamespace:
-        assert not settled
+    async def submit(self, intent: Intent, *, wait_for_finality: bool) -> SimpleNamespace:
+        assert not wait_for_finality
         self.paid.append(intent)
         site = self._env.ends[intent.chain].site
         call = BridgeCall(intent.chain, intent.to, intent.data, intent.value)

@@ -64,7 +64,7 @@ async def test_fifty_concurrent_sends_take_fifty_nonces(anvil_binary: Path) -> N
         outcomes = []
 
         async def send(number: int) -> None:
-            outcomes.append(await executor.submit(intent(number), settled=False))
+            outcomes.append(await executor.submit(intent(number), wait_for_finality=False))
 
         with fail_after(30):
             async with trio.open_nursery() as nursery:
@@ -164,7 +164,7 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
         trio.open_nursery() as nursery,
     ):
         with fail_after(30):
-            await executor.submit(intent(1), settled=False)
+            await executor.submit(intent(1), wait_for_finality=False)
             rounds = urgent_worker(executor).rounds
             with frozen(anvil):
                 nursery.start_soon(executor.wait, intent(1).key)
@@ -174,7 +174,7 @@ async def test_a_sender_survives_an_outage_of_its_endpoints(anvil_binary: Path) 
                 assert "no_quorum" in urgent_worker(executor).last_error
                 nursery.start_soon(executor.submit, intent(2))
                 await trio.testing.wait_all_tasks_blocked()
-            await executor.submit(intent(2), settled=False)
+            await executor.submit(intent(2), wait_for_finality=False)
             await anvil.mine(3)
             assert (await executor.wait(intent(2).key)).succeeded
         nursery.cancel_scope.cancel()

@@ -67,7 +67,7 @@ async def test_a_dependent_call_gets_the_gas_that_it_needs(anvil_binary, monkeyp
         await until(executor, FIRST, TaskState.SENT)
         await until(executor, second, TaskState.SENT)
         await anvil.mine()
-        assert (await executor.wait(second.key, settled=False)).succeeded
+        assert (await executor.wait(second.key, wait_for_finality=False)).succeeded
 
 
 async def test_a_commands_pending_transaction_keeps_its_nonce(anvil_binary, monkeypatch):  # noqa: F811
@@ -106,5 +106,5 @@ async def test_the_only_sender_on_a_chain_does_not_outbid_itself(anvil_binary, m
             nursery.start_soon(executor.submit, intent)
             tips.add((await until(executor, intent, TaskState.SENT)).attempts[0].offer.tip)
             await anvil.mine()
-            assert (await executor.wait(intent.key, settled=False)).succeeded
+            assert (await executor.wait(intent.key, wait_for_finality=False)).succeeded
         assert len(tips) == 1, tips

@@ -122,7 +122,7 @@ async def test_the_key_can_be_in_a_remote_signer(
                 b"\1" * 32, anvil.chain, SenderRole.URGENT, b"\x77" * 20, b"", 2**40, Wei(10**17), 7
             )
             with fail_after(30):
-                done = await node.executor.submit(intent, settled=False)
+                done = await node.executor.submit(intent, wait_for_finality=False)
             assert done.succeeded
             assert await node.chains[anvil.chain].balances([b"\x77" * 20]) == (7,)
             findings = {one.check: one for one in await trio.to_thread.run_sync(examined, home)}

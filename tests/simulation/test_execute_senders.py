@@ -310,7 +310,7 @@ async def test_a_stuck_transaction_is_replaced_within_its_fee_cap() -> None:
             await at.settle()
         at.chain.base_fee = Wei(100 * 10**9)
         await at.block(2)
-        assert (await at.executor.wait(request.key, settled=False)).succeeded
+        assert (await at.executor.wait(request.key, wait_for_finality=False)).succeeded
         assert at.state(request) is TaskState.MINED
         await at.block(2)
         outcome = await at.executor.wait(request.key)
@@ -377,7 +377,7 @@ async def test_a_caller_that_waits_for_inclusion_learns_of_a_cancellation_before
         told = []
 
         async def send() -> None:
-            told.append(await at.executor.submit(request, settled=False))
+            told.append(await at.executor.submit(request, wait_for_finality=False))
 
         nursery.start_soon(send)
         while at.state(request) is not TaskState.SENT:
@@ -628,7 +628,7 @@ async def lose_a_race(at: Rig, nursery: trio.Nursery, lost: Intent, *behind: Int
         await sent(at, task)
     at.chain.contracts[FUSED] = lambda frame: fused_now()
     await at.block()
-    outcome = await at.executor.wait(lost.key, settled=False)
+    outcome = await at.executor.wait(lost.key, wait_for_finality=False)
     assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.REVERTED)
 
 

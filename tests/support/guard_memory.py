@@ -310,11 +310,11 @@ class MemoryExecutor:
     async def find_task(self, key: bytes) -> LedgerTask | None:
         return self.tasks.get(key)
 
-    async def submit(self, intent: Intent, *, settled: bool) -> TaskOutcome:
-        return (await self.submit_together([intent], settled=settled))[0]
+    async def submit(self, intent: Intent, *, wait_for_finality: bool) -> TaskOutcome:
+        return (await self.submit_together([intent], wait_for_finality=wait_for_finality))[0]
 
     async def submit_together(
-        self, intents: Sequence[Intent], *, settled: bool
+        self, intents: Sequence[Intent], *, wait_for_finality: bool
     ) -> list[TaskOutcome]:
         assert self.mode is Mode.LIVE
         chain = self._env.chains[intents[0].chain]

@@ -35,7 +35,7 @@ async def execute_in_order(
     outcomes: dict[bytes, TaskOutcome] = {}
 
     async def submit(intent: Intent) -> None:
-        outcomes[intent.key] = await executor.submit(intent, settled=False)
+        outcomes[intent.key] = await executor.submit(intent, wait_for_finality=False)
 
     async def is_waiting(intent: Intent) -> bool:
         task = await executor.find_task(intent.key)

@@ -96,7 +96,7 @@ class Authorizations:
         intent = SETTLEMENT_PROFILE.intent(
             key, Call(chain, snapshots, data), deadline, "keep a root by votes"
         )
-        await self._executor.submit(intent, settled=False)
+        await self._executor.submit(intent, wait_for_finality=False)
 
     def with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with its finality votes; None if there is none."""

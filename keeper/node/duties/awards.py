@@ -176,4 +176,4 @@ class AwardRunner:
             f"execute award of rank {rank}",
         )
         await self._authorizations.store_root_if_needed(proven.decision, view, intent.deadline)
-        return await self._executor.submit(replace(intent, exclusive=True), settled=False)
+        return await self._executor.submit(replace(intent, exclusive=True), wait_for_finality=False)

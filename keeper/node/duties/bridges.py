@@ -52,7 +52,7 @@ class DeliverySender:
                 "deliver a bridged message",
                 value=send.value,
             ),
-            settled=False,
+            wait_for_finality=False,
         )
         return outcome.succeeded
 

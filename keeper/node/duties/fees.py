@@ -101,7 +101,7 @@ class FeeDistributor:
             intent = VAULT_UPKEEP_PROFILE.intent(
                 key, call, deadline, "split the collected auction prices"
             )
-            outcome = await self._executor.submit(intent, settled=False)
+            outcome = await self._executor.submit(intent, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("fees_not_distributed", chain=chain, error=str(fault))
             return

@@ -203,7 +203,7 @@ class TradeFiller:
             key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}"
         )
         try:
-            outcome = await self._executor.submit(intent, settled=False)
+            outcome = await self._executor.submit(intent, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("order_not_filled", chain=venue.spec.id, error=str(fault))
             return

@@ -271,7 +271,7 @@ class DecisionRelayer:
     async def _submit(self, decision: Decision, view: SealedView) -> tuple[Intent, TaskOutcome]:
         intent = self._intent_for(decision, view)
         await self._authorizations.store_root_if_needed(decision, view, intent.deadline)
-        return intent, await self._executor.submit(intent, settled=False)
+        return intent, await self._executor.submit(intent, wait_for_finality=False)
 
     def _intent_for(self, decision: Decision, view: SealedView) -> Intent:
         call = call_of(self._network, decision, view)
@@ -311,7 +311,7 @@ class DecisionRelayer:
             key, call, _deadline(self._network, view), "post a header"
         )
         try:
-            outcome = await self._executor.submit(intent, settled=False)
+            outcome = await self._executor.submit(intent, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("header_not_posted", chain=chain, error=str(fault))
             return

@@ -164,7 +164,7 @@ class VaultUpkeep:
             keccak(place + data), Call(job.chain, job.vault, data), deadline, description
         )
         try:
-            outcome = await self._executor.submit(intent, settled=False)
+            outcome = await self._executor.submit(intent, wait_for_finality=False)
             log.debug(
                 "vault_tended", what=description, chain=job.chain, status=outcome.status.value
             )

@@ -387,4 +387,4 @@ class Filler(PolicyLoop):
         intent = ORDER_FILL_PROFILE.intent(
             key, call, deadline, f"deliver order {deliverable.open.id.hex()[:16]}"
         )
-        return await self._executor.submit(intent, settled=False)
+        return await self._executor.submit(intent, wait_for_finality=False)

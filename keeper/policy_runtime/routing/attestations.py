@@ -80,8 +80,7 @@ class AttestedDeliveries:
         request = BRIDGE_DELIVERY_PROFILE.intent(
             key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge
         )
-        # `settled=False` returns when the transaction is mined, without waiting for finality.
-        outcome = await self._executor.submit(request, settled=False)
+        outcome = await self._executor.submit(request, wait_for_finality=False)
         if outcome.succeeded:
             self.delays.pop(shipment.id, None)
             return

@@ -318,7 +318,7 @@ class RoutingRunner(PolicyLoop):
                     value=send.value,
                     bridge=shipment.bridge,
                 )
-                outcome = await self._executor.submit(intent, settled=False)
+                outcome = await self._executor.submit(intent, wait_for_finality=False)
                 if not outcome.succeeded:
                     log.warning(
                         "shipment_not_sent", shipment=shipment.id.hex(),

@@ -312,5 +312,5 @@ class ActDispatcher:
             fee_cap=ALLOWANCE_FEE,
             why=f"let {self._name} take a token",
         )
-        outcome = await self._services.executor.submit(intent, settled=False)
+        outcome = await self._services.executor.submit(intent, wait_for_finality=False)
         log.info("desk_allowance", venue=self._name, status=outcome.status.value)

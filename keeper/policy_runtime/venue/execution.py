@@ -365,7 +365,9 @@ class _ActExecution:
             kind=CallKind.LIQUIDATION,
         )
         try:
-            return await self.executor.submit(intent, settled=False, on_simulated=on_simulated)
+            return await self.executor.submit(
+                intent, wait_for_finality=False, on_simulated=on_simulated
+            )
         except LocalError as error:
             earlier = await self.executor.find_task(intent.key)
             if earlier is None or earlier.intent.digest == intent.digest:

@@ -30,10 +30,10 @@ class Executor:
     async def find_task(self, key):
         return self.tasks.get(key)
 
-    async def submit(self, intent, *, settled):
-        return (await self.submit_together([intent], settled=settled))[0]
+    async def submit(self, intent, *, wait_for_finality):
+        return (await self.submit_together([intent], wait_for_finality=wait_for_finality))[0]
 
-    async def submit_together(self, intents, *, settled):
+    async def submit_together(self, intents, *, wait_for_finality):
         self.submitted += intents
         return [TaskOutcome(intent.key, Status.REFUSED, detail="no funds") for intent in intents]
 

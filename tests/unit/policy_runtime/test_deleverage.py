@@ -61,7 +61,7 @@ def test_tasks_invented_by_a_policy_use_no_memory() -> None:
 async def test_a_reduction_that_the_venue_cancelled_is_ordered_again_under_a_new_key(monkeypatch):
     keys = []
 
-    async def submit(intent, *, settled):
+    async def submit(intent, *, wait_for_finality):
         keys.append(intent.key)
         return TaskOutcome(intent.key, Status.SUCCEEDED, block=5)
 

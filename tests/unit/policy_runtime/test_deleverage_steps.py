@@ -32,11 +32,11 @@ async def test_a_position_that_grew_back_is_reduced_again(tmp_path: Path) -> Non
     class Executor:
         mode = Mode.LIVE
 
-        async def submit(self, intent: Intent, *, settled: bool) -> TaskOutcome:
+        async def submit(self, intent: Intent, *, wait_for_finality: bool) -> TaskOutcome:
             ledger.apply([NewTask(intent)], Chain.now)
             return TaskOutcome(intent.key, Status.SUCCEEDED, block=7)
 
-        async def wait(self, key: bytes, *, settled: bool) -> TaskOutcome:
+        async def wait(self, key: bytes, *, wait_for_finality: bool) -> TaskOutcome:
             return TaskOutcome(key, Status.SUCCEEDED, block=7)
 
     def own() -> DeleverageRunner:

@@ -128,7 +128,7 @@ class Executor:
         self.sent: list[Any] = []
         self._chains = chains
 
-    async def submit(self, intent: Any, *, settled: bool) -> Any:
+    async def submit(self, intent: Any, *, wait_for_finality: bool) -> Any:
         self.sent.append(intent)
         if intent.data[:4] == ORDER:
             self._chains[intent.chain].waiting = 1

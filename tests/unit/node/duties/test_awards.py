@@ -52,7 +52,7 @@ def runner_of(submit, wait, watcher):
 async def test_won_awards_go_first_and_concurrent_executions_are_limited(autojump_clock):
     began = {}
 
-    async def submit(intent, *, settled):
+    async def submit(intent, *, wait_for_finality):
         assert intent.exclusive
         began[intent.key[0]] = trio.current_time()
         await trio.sleep(1)
@@ -85,7 +85,7 @@ async def test_only_the_winner_repeats_a_reverted_simulation_and_only_in_its_win
 ):
     watcher, submitted = chain_at(100 + 10 * ranks.index(ME)), []
 
-    async def submit(intent, *, settled):
+    async def submit(intent, *, wait_for_finality):
         submitted.append(intent)
         watcher.head.number = watcher.time = watcher.time + 1
         if len(submitted) <= reverts:

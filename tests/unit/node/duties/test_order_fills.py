@@ -86,7 +86,7 @@ class Venue:
             fee = self.fee
         return Simulation(fee is not None, (fee or 0).to_bytes(32, "big"))
 
-    async def submit(self, intent: Intent, *, settled: bool) -> TaskOutcome:
+    async def submit(self, intent: Intent, *, wait_for_finality: bool) -> TaskOutcome:
         account = intent.data[4:36]
         assert intent.data == encode_call("Perps", "fill", account, FEE_ACCOUNT)
         self.keys.add(intent.key)

@@ -51,7 +51,7 @@ class Chain:
     unmined: int = 0
     most: int = 0
 
-    async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
+    async def submit(self, intent: Intent, *, wait_for_finality: bool = True) -> TaskOutcome:
         self.begun.append(intent)
         self.unmined += 1
         self.most = max(self.most, self.unmined)
@@ -146,7 +146,7 @@ async def test_decisions_are_relayed_with_votes_after_a_stolen_key_is_revoked(
     class Reverting:
         """Records every intent in the ledger, as the executor does, and reverts it."""
 
-        async def submit(self, intent: Intent, *, settled: bool = True) -> TaskOutcome:
+        async def submit(self, intent: Intent, *, wait_for_finality: bool = True) -> TaskOutcome:
             ledger.apply([NewTask(intent)], 0)
             await trio.sleep(1)
             return TaskOutcome(intent.key, Status.REVERTED)
@@ -194,7 +194,7 @@ async def test_a_decision_that_needs_votes_is_resent_under_a_stored_root(
     spec = replace(SPEC, chains=(replace(SPEC.chains[0], contracts=contracts),))
     intents = []
 
-    async def submit(intent, *, settled=True):
+    async def submit(intent, *, wait_for_finality=True):
         intents.append(intent)
         return TaskOutcome(intent.key, Status.REFUSED, detail=reason)
 
@@ -231,7 +231,7 @@ async def test_members_do_not_repeat_each_others_work_in_a_backlog(autojump_cloc
     def sender():
         slots = trio.Semaphore(16)
 
-        async def submit(intent, *, settled=True):
+        async def submit(intent, *, wait_for_finality=True):
             submitted[intent.key] += 1
             async with slots:
                 await trio.sleep(2)
@@ -259,7 +259,7 @@ async def test_a_decision_that_awaits_slow_finality_is_simulated_only_a_few_time
     archive.add_seal(1, (1, 2, 3), 0)
     attempts = []
 
-    async def submit(intent, *, settled=True):
+    async def submit(intent, *, wait_for_finality=True):
         attempts.append(trio.current_time())
         return TaskOutcome(intent.key, Status.REFUSED, detail="vault: decision used")
 
@@ -278,7 +278,7 @@ async def test_a_repeated_refusal_is_logged_once_per_cause(autojump_clock):
     causes = ["only once", *["vault: paused"] * 3, *["vault: decision used"] * 2]
     causes += ["awards: task is done"] * 2
 
-    async def submit(intent, *, settled=True):
+    async def submit(intent, *, wait_for_finality=True):
         cause = dict(enumerate(causes)).get(attempts[intent.key], "vault: token refused")
         attempts[intent.key] += 1
         return TaskOutcome(intent.key, Status.REFUSED, detail=cause)
@@ -305,7 +305,7 @@ async def test_a_void_waits_one_turn_if_the_winner_may_have_sent_its_execution(
     award = OpenAward(task, task.id, (VAULT,), 1, 1, start, 10, 4, start + 10, start + 70)
     rules = {"award": AwardState(awards=(award,)).encode()}
 
-    async def submit(intent, *, settled):
+    async def submit(intent, *, wait_for_finality):
         sent.append(trio.current_time())
         return TaskOutcome(intent.key, Status.SUCCEEDED)
 

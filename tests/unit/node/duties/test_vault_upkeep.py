@@ -46,7 +46,7 @@ class RecordingExecutor:
         self.calls: list[Any] = []
         self.done = trio.Event()
 
-    async def submit(self, intent: Any, settled: bool = True) -> Any:
+    async def submit(self, intent: Any, wait_for_finality: bool = True) -> Any:
         self.calls.append(intent)
         await self.done.wait()
         return SimpleNamespace(status=SimpleNamespace(value="done"), detail="")

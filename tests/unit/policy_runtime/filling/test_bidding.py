@@ -65,7 +65,7 @@ class Node:
     async def simulate(self, call):
         return Simulation(not self.blocked, b"", reason="blocked")
 
-    async def submit(self, intent, settled):
+    async def submit(self, intent, wait_for_finality):
         self.sent.append(intent)
         return TaskOutcome(intent.key, self.status)
 
