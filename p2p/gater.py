@@ -14,7 +14,7 @@ Consensus needs the committee's members, so they are scored more leniently than 
 
 - Only messages that no honest member sends cost points. Requests, duplicates, late messages and a
   high rate do not.
-- A member that exceeds its rate limit is read more slowly (`wait`), so no message is lost.
+- A member that exceeds its rate limit is read more slowly (`throttle_delay`) and loses no message.
 - A ban lasts at most a minute and applies to at most f members at once. No more than f can be
   Byzantine, so more bans than that indicate a local fault.
 """
@@ -100,8 +100,8 @@ class PeerTraffic:
 class Gate:
     """Admission, limits, scores and counters of one node.
 
-    Invariants: no frame from a peer that is not admitted reaches the inbox. `cut(peer, reason)` is
-    called once for each disconnection that the transport must make.
+    Invariants: no frame from a peer that is not admitted reaches the inbox. The gate calls
+    `disconnect(peer, reason)` once for each disconnection that the transport must make.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class Gate:
         limits: Limits,
         metrics: Metrics,
         clock: Callable[[], float],
-        cut: Callable[[bytes, Reason], None],
+        disconnect: Callable[[bytes, Reason], None],
         score_store: ScoreStore | None = None,
     ) -> None:
         """Create a gate.
@@ -120,11 +120,11 @@ class Gate:
             limits: the bounds.
             metrics: where drops are counted.
             clock: unix time in seconds, monotonic within a process.
-            cut: called when a peer must be disconnected now.
+            disconnect: called when a peer must be disconnected now.
             score_store: persistent storage for scores; None keeps them in memory.
         """
         self.me, self.limits, self.clock = me, limits, clock
-        self._disconnect, self._store = cut, score_store
+        self._disconnect, self._store = disconnect, score_store
         self.scores = Scores(score_store.load() if score_store is not None else ())
         self.committee: frozenset[bytes] = frozenset()
         self.former_members: frozenset[bytes] = frozenset()
@@ -132,7 +132,7 @@ class Gate:
         self.bonded: frozenset[bytes] = frozenset()
         self.inbox = FairInbox(limits, self._inbox_dropped)
         self._traffic: dict[bytes, PeerTraffic] = {}
-        self._beat_at: float | None = None
+        self._alive_at: float | None = None
         self._grace_ends_at = 0.0
         self._drops = metrics.counter(
             "keeper_p2p_dropped_total", "Messages dropped, by peer and reason.", ["peer", "reason"]
@@ -154,7 +154,7 @@ class Gate:
         self._rtt = metrics.gauge(
             "keeper_p2p_round_trip_seconds", "Smoothed round trip of keep-alives.", ["peer"]
         )
-        self._late = metrics.gauge(
+        self._lateness = metrics.gauge(
             "keeper_p2p_lateness_seconds", "Smoothed lateness of a peer's votes.", ["peer"]
         )
         depth = metrics.gauge("keeper_p2p_inbox_frames", "Frames waiting to be processed.")
@@ -180,7 +180,7 @@ class Gate:
         """Remove these peers' metric labels. A bond can change its peer id, so they accumulate."""
         for peer in peers:
             labels = {"peer": peer_id_text(peer)}
-            for metric in (self._drops, self._frames, self._bytes, self._rtt, self._late):
+            for metric in (self._drops, self._frames, self._bytes, self._rtt, self._lateness):
                 metric.remove_by_labels(labels)
             self._frames_of.cache_clear()
             self._bytes_of.cache_clear()
@@ -206,7 +206,7 @@ class Gate:
         """Return why a peer may not connect, or None if it may."""
         if peer == self.me:
             return Reason.DUPLICATE
-        if self.scores.standing(peer, self.clock()) is PeerStanding.REFUSED:
+        if self.scores.standing(peer, self.clock()) is PeerStanding.BANNED:
             return Reason.REFUSED
         if self.role(peer) is Role.FOLLOWER:
             others = sum(
@@ -247,13 +247,13 @@ class Gate:
     def record_alive(self) -> None:
         """Record that the process is running. The transport calls this twice a second."""
         self._in_grace_period()
-        self._beat_at = self.clock()
+        self._alive_at = self.clock()
 
     def _in_grace_period(self) -> bool:
         """Return whether inbound traffic may be a backlog from a stall of this process."""
         now = self.clock()
-        if self._beat_at is not None and now - self._beat_at > STALL_S:
-            self._beat_at, self._grace_ends_at = now, now + CATCH_UP_S
+        if self._alive_at is not None and now - self._alive_at > STALL_S:
+            self._alive_at, self._grace_ends_at = now, now + CATCH_UP_S
         return now < self._grace_ends_at
 
     def _is_exempt(self, peer: bytes, verdict: Ignore | Reject) -> bool:
@@ -266,9 +266,9 @@ class Gate:
         """Shorten the bans of members to the limit, and lift all but the latest f."""
         now = self.clock()
         banned = [
-            (self.scores.refused_until(peer), peer)
+            (self.scores.banned_until(peer), peer)
             for peer in self.committee
-            if self.scores.standing(peer, now) is PeerStanding.REFUSED
+            if self.scores.standing(peer, now) is PeerStanding.BANNED
         ]
         max_banned = max(1, faults(len(self.committee) + 1))
         for rank, (_, peer) in enumerate(sorted(banned, reverse=True)):
@@ -283,8 +283,11 @@ class Gate:
         if peer not in self.committee:
             return 0.0
         now, traffic = self.clock(), self.traffic(peer)
-        frame = self._frame_cost(peer, traffic)
-        pause = max(traffic.frames.wait(now, frame), traffic.bytes.wait(now, size))
+        frame_cost = self._frame_cost(peer, traffic)
+        pause = max(
+            traffic.frames.seconds_until_available(now, frame_cost),
+            traffic.bytes.seconds_until_available(now, size),
+        )
         return max(pause, MIN_WAIT_S) if pause else 0.0
 
     # inbound messages
@@ -306,7 +309,7 @@ class Gate:
     def admit_message(self, peer: bytes, size: int, limit: int) -> bool:
         """Check the peer's standing and the size and rate of one message, and count it."""
         now = self.clock()
-        if self.scores.standing(peer, now) is PeerStanding.REFUSED:
+        if self.scores.standing(peer, now) is PeerStanding.BANNED:
             self._drops.labels(self._label(peer), Reason.REFUSED.value).inc()
             return False
         if size > limit:
@@ -315,8 +318,8 @@ class Gate:
         traffic = self.traffic(peer)
         traffic.received_bytes += size
         self._bytes_of(self._label(peer), "received").inc(size)
-        frame, byte = self._frame_cost(peer, traffic), self.cost(peer)
-        if not (traffic.frames.take(now, frame) and traffic.bytes.take(now, byte * size)):
+        frame_cost, byte_cost = self._frame_cost(peer, traffic), self.cost(peer)
+        if not (traffic.frames.take(now, frame_cost) and traffic.bytes.take(now, byte_cost * size)):
             self.report(peer, Ignore(Reason.RATE_LIMITED))
             return False
         return True
@@ -347,16 +350,16 @@ class Gate:
             return
         self._drops.labels(self._label(peer), verdict.reason.value).inc(times)
         if self._is_exempt(peer, verdict):
-            self.scores.count(peer, verdict.reason, times)
+            self.scores.record_drop(peer, verdict.reason, times)
             return
         now = self.clock()
         before = self.scores.standing(peer, now)
         self.scores.apply(peer, verdict, now, times)
-        if before is PeerStanding.REFUSED:
+        if before is PeerStanding.BANNED:
             return
         if peer in self.committee:
             self._limit_bans()
-        if self.scores.standing(peer, now) is PeerStanding.REFUSED:
+        if self.scores.standing(peer, now) is PeerStanding.BANNED:
             self._disconnects.labels(verdict.reason.value).inc()
             self.inbox.forget(peer)
             self.save()
@@ -422,7 +425,7 @@ class Gate:
         """Record how late a peer's vote arrived."""
         traffic = self.traffic(peer)
         traffic.lateness_s = _smooth(traffic.lateness_s, seconds)
-        self._late.labels(self._label(peer)).set(traffic.lateness_s)
+        self._lateness.labels(self._label(peer)).set(traffic.lateness_s)
 
     def _label(self, peer: bytes) -> str:
         """Return a peer's metric label. Followers share one because their number is unbounded."""

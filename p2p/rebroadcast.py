@@ -45,8 +45,8 @@ class Rebroadcaster:
         """Start with no knowledge. `is_near(member)` is called for every rebroadcast."""
         self._committee, self._me, self._is_near = committee, me, is_near
         self._redundancy_threshold = committee.quorum + committee.faults
-        self._voted: OrderedDict[Fact, set[int]] = OrderedDict()
-        self._known: OrderedDict[Fact, set[int]] = OrderedDict()
+        self._voters: OrderedDict[Fact, set[int]] = OrderedDict()
+        self._holders: OrderedDict[Fact, set[int]] = OrderedDict()
         self._delayed: list[tuple[float, Send, Fact]] = []
 
     @property
@@ -58,18 +58,18 @@ class Rebroadcaster:
         """Record what a message proves that its sender, which may be this member, already has."""
         match message:
             case Vote(kind=kind, view=view, digest=digest, signer=signer) if signer == member:
-                self._note(self._voted, (kind, view, digest), member)
+                self._add_member(self._voters, (kind, view, digest), member)
                 if kind is Kind.NOTARIZE:
-                    self._note(self._known, (None, view, digest), member)
+                    self._add_member(self._holders, (None, view, digest), member)
                 elif kind is Kind.FINALIZE:
-                    self._note(self._known, (Kind.NOTARIZE, view, digest), member)
+                    self._add_member(self._holders, (Kind.NOTARIZE, view, digest), member)
             case Certificate(kind=kind, view=view, digest=digest):
-                self._note(self._known, (kind, view, digest), member)
+                self._add_member(self._holders, (kind, view, digest), member)
             case Proposal(view=view):
                 digest = digest_of(message)
-                self._note(self._known, (None, view, digest), member)
+                self._add_member(self._holders, (None, view, digest), member)
                 if message.signer == member:
-                    self._note(self._voted, (Kind.NOTARIZE, view, digest), member)
+                    self._add_member(self._voters, (Kind.NOTARIZE, view, digest), member)
             case _:
                 return
         if self._delayed:
@@ -78,7 +78,7 @@ class Rebroadcaster:
             ]
 
     @staticmethod
-    def _note(facts: OrderedDict[Fact, set[int]], fact: Fact, member: int) -> None:
+    def _add_member(facts: OrderedDict[Fact, set[int]], fact: Fact, member: int) -> None:
         members = facts.get(fact)
         if members is None:
             members = facts[fact] = set()
@@ -89,8 +89,8 @@ class Rebroadcaster:
     def _is_known(self, send: Send, fact: Fact) -> bool:
         """Return whether a member has this fact or will receive it from its signers."""
         return (
-            send.member in self._known.get(fact, ())
-            or len(self._voted.get(fact, ())) >= self._redundancy_threshold
+            send.member in self._holders.get(fact, ())
+            or len(self._voters.get(fact, ())) >= self._redundancy_threshold
         )
 
     def delay(self, effects: Sequence[Effect], now: float) -> Sequence[Effect]:

@@ -121,8 +121,8 @@ class Relay:
 
     def wrap(self, target: bytes, frame: bytes, now_ns: int) -> bytes:
         """Return a signed envelope with a timestamp that no other envelope of ours has."""
-        set_back = self._stamp - now_ns > MAX_AGE_NS
-        self._stamp = now_ns if set_back else max(now_ns, self._stamp + 1)
+        clock_went_back = self._stamp - now_ns > MAX_AGE_NS
+        self._stamp = now_ns if clock_went_back else max(now_ns, self._stamp + 1)
         header = self._me + target + self._stamp.to_bytes(8, "big")
         return header + sign(self._seed, _preimage(header, frame)) + frame
 

@@ -28,5 +28,5 @@ class StoredScores:
             connection.execute("DELETE FROM peer_score")
             connection.executemany(
                 "INSERT INTO peer_score VALUES (?, ?, ?, ?, ?)",
-                [(r.peer, r.score, r.at, r.refusals, r.refused_until) for r in records],
+                [(r.peer, r.score, r.updated_at, r.ban_count, r.banned_until) for r in records],
             )

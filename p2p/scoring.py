@@ -5,8 +5,7 @@
     good ──≥ 35──► muted ──≥ 50──► disconnected and banned, 10 s doubling to 10 min ──► good
 
 A muted peer is neither relayed nor answered. Its messages are still validated and processed,
-because consensus may need them, so further violations count and the third one bans it. The standing
-of a banned peer is called `REFUSED`.
+because consensus may need them, so further violations count and the third one bans it.
 
 Network faults (timeouts, resets, our own full queues) never cost points. Scores are kept by peer id
 across reconnects and restarts. `p2p.gater` defines the more lenient rules for committee members.
@@ -87,11 +86,11 @@ ACCEPT = Accept()
 
 
 class PeerStanding(StrEnum):
-    """A peer's current status. `REFUSED` means banned."""
+    """A peer's current status. The values are shown by `keeper peers`."""
 
     GOOD = "good"
     MUTED = "muted"
-    REFUSED = "refused"
+    BANNED = "refused"
 
 
 @dataclass(slots=True)
@@ -101,24 +100,24 @@ class PeerRateLimiter:
     rate: float
     burst: float
     tokens: float = field(init=False)
-    at: float = 0.0
+    updated_at: float = 0.0
 
     def __post_init__(self) -> None:
         self.tokens = self.burst
 
     def take(self, now: float, amount: float = 1.0) -> bool:
         """Take tokens if there are enough."""
-        if now > self.at:
-            self.tokens = min(self.burst, self.tokens + (now - self.at) * self.rate)
-            self.at = now
+        if now > self.updated_at:
+            self.tokens = min(self.burst, self.tokens + (now - self.updated_at) * self.rate)
+            self.updated_at = now
         if self.tokens < amount:
             return False
         self.tokens -= amount
         return True
 
-    def wait(self, now: float, amount: float = 1.0) -> float:
+    def seconds_until_available(self, now: float, amount: float = 1.0) -> float:
         """Return the seconds until `amount` tokens, capped at the burst, are available."""
-        tokens = min(self.burst, self.tokens + max(0.0, now - self.at) * self.rate)
+        tokens = min(self.burst, self.tokens + max(0.0, now - self.updated_at) * self.rate)
         return max(0.0, min(amount, self.burst) - tokens) / self.rate
 
 
@@ -128,21 +127,21 @@ class PeerScore:
 
     peer: bytes
     score: float
-    at: float
-    refusals: int
-    refused_until: float
+    updated_at: float
+    ban_count: int
+    banned_until: float
 
 
 @dataclass(slots=True)
 class _Entry:
     score: float = 0.0
-    at: float = 0.0
-    refusals: int = 0
-    refused_until: float = 0.0
+    updated_at: float = 0.0
+    ban_count: int = 0
+    banned_until: float = 0.0
     drops: Counter[Reason] = field(default_factory=Counter)
 
     def decayed(self, now: float) -> float:
-        return self.score * math.pow(0.5, max(0.0, now - self.at) / HALF_LIFE_S)
+        return self.score * math.pow(0.5, max(0.0, now - self.updated_at) / HALF_LIFE_S)
 
 
 class Scores:
@@ -156,7 +155,7 @@ class Scores:
         self._entries: dict[bytes, _Entry] = {}
         for record in records:
             self._entries[record.peer] = _Entry(
-                record.score, record.at, record.refusals, record.refused_until
+                record.score, record.updated_at, record.ban_count, record.banned_until
             )
 
     def apply(self, peer: bytes, verdict: Verdict, now: float, times: int = 1) -> PeerStanding:
@@ -168,38 +167,38 @@ class Scores:
             points = min(points, IGNORED_POINTS_MAX)
         entry = self._entry(peer)
         entry.drops[verdict.reason] += times
-        entry.score, entry.at = entry.decayed(now) + points * times, now
+        entry.score, entry.updated_at = entry.decayed(now) + points * times, now
         if entry.score >= BAN_AT:
-            if now - entry.refused_until > BAN_HISTORY_S:
-                entry.refusals = 0
-            length = min(BAN_S * 2**entry.refusals, BAN_MAX_S)
-            entry.refusals = min(entry.refusals + 1, 16)
-            entry.refused_until = now + length
+            if now - entry.banned_until > BAN_HISTORY_S:
+                entry.ban_count = 0
+            ban_s = min(BAN_S * 2**entry.ban_count, BAN_MAX_S)
+            entry.ban_count = min(entry.ban_count + 1, 16)
+            entry.banned_until = now + ban_s
             entry.score = MUTE_AT / 2
         return self.standing(peer, now)
 
-    def count(self, peer: bytes, reason: Reason, times: int = 1) -> None:
+    def record_drop(self, peer: bytes, reason: Reason, times: int = 1) -> None:
         """Count dropped messages without penalizing the peer."""
         self._entry(peer).drops[reason] += times
 
-    def refused_until(self, peer: bytes) -> float:
+    def banned_until(self, peer: bytes) -> float:
         """Return the end time of the peer's latest ban."""
         entry = self._entries.get(peer)
-        return 0.0 if entry is None else entry.refused_until
+        return 0.0 if entry is None else entry.banned_until
 
     def shorten_ban(self, peer: bytes, until: float) -> None:
         """End the peer's ban no later than `until`."""
         entry = self._entries.get(peer)
         if entry is not None:
-            entry.refused_until = min(entry.refused_until, until)
+            entry.banned_until = min(entry.banned_until, until)
 
     def standing(self, peer: bytes, now: float) -> PeerStanding:
         """Return the peer's current standing."""
         entry = self._entries.get(peer)
         if entry is None:
             return PeerStanding.GOOD
-        if now < entry.refused_until:
-            return PeerStanding.REFUSED
+        if now < entry.banned_until:
+            return PeerStanding.BANNED
         return PeerStanding.MUTED if entry.decayed(now) >= MUTE_AT else PeerStanding.GOOD
 
     def score(self, peer: bytes, now: float) -> float:
@@ -215,9 +214,9 @@ class Scores:
     def records(self) -> tuple[PeerScore, ...]:
         """Return the records to persist. Safe to call from a thread while scores change."""
         return tuple(
-            PeerScore(peer, entry.score, entry.at, entry.refusals, entry.refused_until)
+            PeerScore(peer, entry.score, entry.updated_at, entry.ban_count, entry.banned_until)
             for peer, entry in list(self._entries.items())
-            if entry.score > 0 or entry.refusals
+            if entry.score > 0 or entry.ban_count
         )
 
     def _entry(self, peer: bytes) -> _Entry:

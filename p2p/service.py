@@ -137,7 +137,7 @@ class ConsensusService:
             in_thread: write the log in a thread; False on virtual time.
         """
         self._core, self._network, self._log = core, network, log
-        self._notify, self._accept = on_effect, accept
+        self._on_effect, self._accept = on_effect, accept
         self._handlers = dict(others or {})
         self._clock, self._in_thread = clock, in_thread
         self._calls, self._call_receiver = trio.open_memory_channel[CoreCall](
@@ -213,7 +213,7 @@ class ConsensusService:
         try:
             match item.protocol:
                 case StreamProtocol.CONSENSUS:
-                    return self._on_link(item)
+                    return self._on_consensus_frame(item)
                 case Topic.OBSERVATIONS:  # members on older releases gossip their observations
                     return self._on_observation(item, decode(item.frame, peer_id_text(item.peer)))
                 case _:
@@ -228,7 +228,7 @@ class ConsensusService:
         handler = self._handlers.get(key)
         return ACCEPT if handler is None else handler(peer, frame)
 
-    def _on_link(self, item: Inbound) -> Sequence[Effect]:
+    def _on_consensus_frame(self, item: Inbound) -> Sequence[Effect]:
         channel, body = item.frame[:1], item.frame[1:]
         for other in (Channel.SEALING, Channel.CEREMONY, Channel.COINS):
             if channel == bytes((other,)):
@@ -246,7 +246,7 @@ class ConsensusService:
         if isinstance(message, SignedObservation):
             return self._on_observation(item, message)
         if isinstance(message, Vote) and message.signer == sender:
-            self._note_lateness(item, message)
+            self._record_lateness(item, message)
         self.participation.on_message(sender, message, item.received_at)
         effects = self._core.receive(sender, message, self._clock())
         if isinstance(message, Vote | Certificate | Proposal):
@@ -267,7 +267,7 @@ class ConsensusService:
             raise RemoteFault(peer_name, Reason.WRONG_OBSERVATIONS)
         return self._core.observe(message, self._clock())
 
-    def _note_lateness(self, item: Inbound, vote: Vote) -> None:
+    def _record_lateness(self, item: Inbound, vote: Vote) -> None:
         key = (vote.view, int(vote.kind))
         first = self._first_vote_at.setdefault(key, item.received_at)
         self._network.record_lateness(item.peer, max(0.0, item.received_at - first))
@@ -291,17 +291,17 @@ class ConsensusService:
                     self._network.send(members[member].peer_id, _frame(message))
                 case Refused(member, reason):
                     self._network.report(members[member].peer_id, verdict_of(reason))
-                    self._notify(effect)
+                    self._on_effect(effect)
                 case Finalized():
                     certificate = encode(effect.certificate)
                     self._network.publish(Topic.CERTIFICATES, certificate, self._peers)
-                    self._notify(effect)
+                    self._on_effect(effect)
                 case Jumped() | Equivocated() | Noted():
-                    self._notify(effect)
+                    self._on_effect(effect)
 
     def _is_near(self, peer: bytes) -> bool:
-        distance = self._network.min_round_trip(peer)
-        return distance is not None and distance < NEAR_ROUND_TRIP_S
+        round_trip_s = self._network.min_round_trip(peer)
+        return round_trip_s is not None and round_trip_s < NEAR_ROUND_TRIP_S
 
 
 def _frame(message: Message) -> bytes:

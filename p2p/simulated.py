@@ -172,7 +172,7 @@ class SimulatedNetwork:
         if peer not in self.gate.committee or self._wire.node(self.me) is not self:
             return
         self.gate.count_sent(peer, len(frame))
-        self._wire.transmit(self.me, peer, lambda: self._deliver(peer, frame))
+        self._wire.transmit(self.me, peer, lambda: self._deliver_frame(peer, frame))
 
     def broadcast(self, frame: bytes) -> None:
         """Queue a frame to every other committee member."""
@@ -186,9 +186,9 @@ class SimulatedNetwork:
         check_size(len(frame), self.limits.gossip_bytes)
         for peer in self._wire.running():
             if peer != self.me and peer not in already_have:
-                self._wire.transmit(self.me, peer, self._delivery(peer, topic, frame))
+                self._wire.transmit(self.me, peer, self._gossip_delivery(peer, topic, frame))
 
-    def _delivery(self, peer: bytes, topic: Topic, frame: bytes) -> Callable[[], None]:
+    def _gossip_delivery(self, peer: bytes, topic: Topic, frame: bytes) -> Callable[[], None]:
         def deliver() -> None:
             node = self._wire.node(peer)
             if node is None or not node.admitted(self.me):
@@ -202,7 +202,7 @@ class SimulatedNetwork:
 
         return deliver
 
-    def _deliver(self, peer: bytes, frame: bytes) -> None:
+    def _deliver_frame(self, peer: bytes, frame: bytes) -> None:
         node = self._wire.node(peer)
         if node is None or not node.admitted(self.me):
             return

@@ -84,8 +84,8 @@ class Follower:
         network: Network,
         log: VoteLog,
         on_final: Callable[[Finalized], None],
-        seals: FrameHandler | None = None,
-        links: FrameHandler | None = None,
+        on_seal_frame: FrameHandler | None = None,
+        on_consensus_frame: FrameHandler | None = None,
         *,
         in_thread: bool = True,
     ) -> None:
@@ -96,13 +96,18 @@ class Follower:
             network: a network that admits the committee; the caller runs it.
             log: where final blocks are kept and served from.
             on_final: gets each final block once, in order.
-            seals: handles frames of the seals topic.
-            links: handles consensus frames, because a follower may be invited to a key ceremony.
+            on_seal_frame: handles frames of the seals topic.
+            on_consensus_frame: handles consensus frames, because a follower may be invited to
+                generate the next committee's key.
             in_thread: write the log in a thread; False on virtual time.
         """
         self.committee, self._network, self._log = committee, network, log
-        self._notify, self._seals, self._links = on_final, seals, links
-        self._scheme, self._in_thread = Ecdsa(), in_thread
+        self._on_final, self._on_seal_frame, self._on_consensus_frame = (
+            on_final,
+            on_seal_frame,
+            on_consensus_frame,
+        )
+        self._verifier, self._in_thread = Ecdsa(), in_thread
         restored = log.restore(committee.epoch, committee.config)
         self.view = restored.final.view if restored.final is not None else 0
         self._digest = restored.final.digest if restored.final is not None else committee.config
@@ -124,10 +129,10 @@ class Follower:
         try:
             if item.protocol == Topic.CERTIFICATES:
                 return self._on_certificate(item)
-            if item.protocol == Topic.SEALS and self._seals is not None:
-                return self._seals(item.peer, item.frame)
-            if item.protocol == StreamProtocol.CONSENSUS and self._links is not None:
-                return self._links(item.peer, item.frame)
+            if item.protocol == Topic.SEALS and self._on_seal_frame is not None:
+                return self._on_seal_frame(item.peer, item.frame)
+            if item.protocol == StreamProtocol.CONSENSUS and self._on_consensus_frame is not None:
+                return self._on_consensus_frame(item.peer, item.frame)
         except RemoteFault as fault:
             return Reject(fault.reason)
         return ACCEPT
@@ -140,7 +145,7 @@ class Follower:
             return Ignore(Reason.OTHER_EPOCH)
         if message.view <= self._highest_seen:
             return ACCEPT
-        if not verify_certificate(self.committee, self._scheme, message):
+        if not verify_certificate(self.committee, self._verifier, message):
             return Reject(Reason.BELOW_QUORUM)
         self._highest_seen = message.view
         self._behind.set()
@@ -171,7 +176,7 @@ class Follower:
                 raw = await self._network.request(peer, StreamProtocol.SYNC, encode(request))
             if not raw:
                 return False
-            return await self._adopt(peer, decode(raw, peer_id_text(peer)))
+            return await self._apply_history(peer, decode(raw, peer_id_text(peer)))
         except trio.TooSlowError:
             return False
         except RemoteFault as fault:
@@ -179,11 +184,11 @@ class Follower:
                 self._network.report(peer, Reject(fault.reason))
             return False
 
-    async def _adopt(self, peer: bytes, history: object) -> bool:
+    async def _apply_history(self, peer: bytes, history: object) -> bool:
         peer_name = peer_id_text(peer)
         if not isinstance(history, History) or not history.blocks:
             raise RemoteFault(peer_name, Reason.MALFORMED, "not a history")
-        if not verify_history(self.committee, self._scheme, history):
+        if not verify_history(self.committee, self._verifier, history):
             raise RemoteFault(peer_name, Reason.BELOW_QUORUM, "history")
         first = history.blocks[0]
         extends_tip = first.parent_view == self.view and first.parent == self._digest
@@ -199,6 +204,6 @@ class Follower:
             else:
                 self._log.write((body, *proof, final))
             self.view, self._digest = body.view, digest
-            self._notify(finalized_of(body, digest, history.certificate))
+            self._on_final(finalized_of(body, digest, history.certificate))
         self._highest_seen = max(self._highest_seen, self.view)
         return True

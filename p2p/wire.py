@@ -57,7 +57,7 @@ SMALL_FRAME = 1024
 """Upper bound on the encoded size of a vote, need, sync or heartbeat."""
 
 
-def _blob(value: Any, limit: int) -> bytes:
+def _bytes_up_to(value: Any, limit: int) -> bytes:
     if type(value) is not bytes or len(value) > limit:
         raise MalformedField
     return value
@@ -83,7 +83,7 @@ def _observation(value: Any) -> SignedObservation:
         as_bytes(heads, 32),
         as_bytes(prices, 32),
         as_bytes(rest, 32),
-        _blob(body, MAX_BODY),
+        _bytes_up_to(body, MAX_BODY),
         as_uint(signer, 8),
         as_bytes(signature, 64),
     )
@@ -133,7 +133,7 @@ def _pack_certificate(c: Certificate) -> list[Any]:
 def _certificate(value: Any) -> Certificate:
     epoch, kind_number, view, digest, bitmap, signatures = _fields(value, 6)
     kind = _kind(kind_number)
-    raw = _blob(bitmap, MAX_MEMBERS // 8)
+    raw = _bytes_up_to(bitmap, MAX_MEMBERS // 8)
     if raw[:1] == b"\0":
         raise MalformedField
     bits = int.from_bytes(raw, "big")
@@ -161,7 +161,7 @@ def _proposal(value: Any) -> Proposal:
         as_uint(parent_view, 64),
         as_bytes(parent, 32),
         as_uint(tick, 64),
-        _blob(payload, MAX_PAYLOAD),
+        _bytes_up_to(payload, MAX_PAYLOAD),
         as_bytes(root, 32),
         tuple(_observation(observation) for observation in as_list(observations, 0, MAX_MEMBERS)),
         tuple(

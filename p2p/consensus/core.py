@@ -112,7 +112,7 @@ VIEWS_KEPT = 16
 """Past views whose votes are still counted, so that a late conflicting vote is detected."""
 VIEW_BOUNDS = 3
 """A view's deadline in message bounds D: observations, proposal and votes each take one."""
-OWN_VOTE = 2**63 - 1
+OWN_VOTE_VIEW = 2**63 - 1
 """A `Need` for this unreachable view requests the sender's own latest vote. Older releases find no
 such view and send no reply.
 """
@@ -152,11 +152,12 @@ class Consensus:
         application: Application,
         log: VoteLog,
         timing: Timing,
-        begins: Start = Start(),  # noqa: B008 - frozen
+        epoch_start: Start = Start(),  # noqa: B008 - frozen
     ) -> None:
         """Create a state machine. Nothing is read or sent before `start`.
 
-        If `begins` is unknown, leave the default; the core learns it from the history.
+        `epoch_start` is where the previous epoch ended. If it is unknown, leave the default; the
+        core learns it from the history.
 
         Raises:
             ValueError: the signer is not member `me`.
@@ -164,7 +165,7 @@ class Consensus:
         if committee.members[me].address != signer.address:
             raise ValueError(f"signer 0x{signer.address.hex()} is not member {me}")
         self.committee, self.me, self.timing = committee, me, timing
-        self.chain = ConsensusChain(BlockId(begins.view, committee.config), begins.tick)
+        self.chain = ConsensusChain(BlockId(epoch_start.view, committee.config), epoch_start.tick)
         self.view = 0
         self.closed_at: int | None = None
         self.heads: tuple[tuple[int, int], ...] = ()
@@ -178,13 +179,13 @@ class Consensus:
         """Blocks of this view and later ones that await validation."""
         self._presence = Presence(committee, me, timing.skip_s)
         self._reply_limit = ReplyRateLimit(RESEND_BOUNDS * timing.bound_s)
-        self._sync_rotation = SyncRotation(committee.faults + 2)
+        self._sync_rotation = SyncRotation(turns=committee.faults + 2)
         self._needs_sent = 0
         # this keeper's own votes
         self._own_votes: dict[int, dict[Kind, Vote]] = {}
         self._min_signing_view = 1
         """This keeper signs nothing below this view, because it no longer knows its votes there."""
-        self._stored: set[BlockId] = set()
+        self._logged_blocks: set[BlockId] = set()
         self._doppelganger: DoppelgangerProtection | None = None
         self._own_vote_check: OwnVoteCheck | None = None
         self._unlogged_vote_view = 0
@@ -193,12 +194,12 @@ class Consensus:
         self._must_nullify = False
         """The view timed out, its block is invalid, or its leader is silent."""
         self._timeout = ViewTimeout(timing.bound_s)
-        self._failures = 0
+        self._missed_deadlines = 0
         """Deadlines missed since the last finality."""
-        self._drafted: Candidate | None = None
+        self._pending_candidate: Candidate | None = None
         """The candidate that the application is computing for this keeper's proposal."""
         self._view_started_at = 0.0
-        self._notarized: dict[int, bytes] = {}
+        self._to_finalize: dict[int, bytes] = {}
         """View → digest of certified blocks that this keeper has not answered with F yet."""
         self._changed = False
         """The state changed, so the rules must be evaluated."""
@@ -350,7 +351,9 @@ class Consensus:
         if not restored.opened:
             self._doppelganger = DoppelgangerProtection(self.committee)
         elif self.committee.size > 1:
-            self._own_vote_check = OwnVoteCheck(not restored.votes and restored.final is None)
+            self._own_vote_check = OwnVoteCheck(
+                log_is_empty=not restored.votes and restored.final is None
+            )
         for vote in restored.votes:
             self._own_votes.setdefault(vote.view, {})[vote.kind] = vote
             self._tally.add(vote)
@@ -359,8 +362,8 @@ class Consensus:
         for body in restored.proposals:
             ref = BlockId(body.view, digest_of(body))
             self.chain.bodies[ref] = body
-            self._stored.add(ref)
-        self._first_view = max(*self._own_votes, 1, 1)
+            self._logged_blocks.add(ref)
+        self._first_view = max([1, *self._own_votes])
         self._presence.start(now)
         self._timers.set(TimerKind.HEARTBEAT, now)
         self._changed = True
@@ -368,7 +371,7 @@ class Consensus:
     def _on_time(self, now: float) -> None:
         timers = self._timers
         if timers.pop_if_due(TimerKind.DEADLINE, now):
-            self._failures += 1
+            self._missed_deadlines += 1
             self._timeout.failed()
             self._note(self.view, "deadline", (self.leader(self.view),))
             self._must_nullify = self._changed = True
@@ -378,7 +381,7 @@ class Consensus:
             self._send_need(now)
         if timers.pop_if_due(TimerKind.PROPOSE, now):
             self._changed = True
-        if timers.pop_if_due(TimerKind.RECALL, now):
+        if timers.pop_if_due(TimerKind.OWN_VOTE_WAIT, now):
             self._own_vote_check, self._changed = None, True
 
     def _on_close(self, view: int) -> None:
@@ -416,13 +419,13 @@ class Consensus:
             self._refuse(sender, Reason.OTHER_EPOCH)
         elif vote.signer >= self.committee.size:
             self._refuse(sender, Reason.NOT_A_MEMBER, f"vote in view {vote.view}")
-        elif vote.signer not in (sender, self.me) and not self._relays:
+        elif vote.signer not in (sender, self.me) and not self._is_relaying:
             self._refuse(sender, Reason.BAD_SIGNATURE, "a vote is sent by its signer")
         elif vote.view > self.view + VIEWS_AHEAD:
             self._refuse(sender, Reason.TOO_FAR_AHEAD, f"view {vote.view}")
         elif vote.view < self.view - VIEWS_KEPT:
             self._refuse(sender, Reason.STALE, f"view {vote.view}")
-        elif not self._tally.is_relevant(vote) or self._is_settled(vote):
+        elif not self._tally.is_relevant(vote) or self._is_redundant(vote):
             pass  # a duplicate, or already covered by a certificate
         elif not self._is_signed(vote):
             self._refuse(sender, Reason.BAD_SIGNATURE, f"vote in view {vote.view}")
@@ -430,27 +433,27 @@ class Consensus:
             self._check_own_vote(vote)
         else:
             self._count(vote)
-            if not self._is_settled(vote):
+            if not self._is_redundant(vote):
                 self._relay(sender, vote)
 
     @property
-    def _relays(self) -> bool:
+    def _is_relaying(self) -> bool:
         return self.committee.size <= MAX_RELAYING_COMMITTEE
 
     def _relay(self, sender: int, message: Vote | Proposal) -> None:
         """In a small committee, relay a message that came directly from its signer."""
-        if self._relays and sender == message.signer:
+        if self._is_relaying and sender == message.signer:
             others = set(range(self.committee.size)) - {self.me, sender}
             self._effects.extend(Send(other, message) for other in sorted(others))
 
-    def _is_settled(self, vote: Vote) -> bool:
+    def _is_redundant(self, vote: Vote) -> bool:
         return self.chain.is_redundant(vote.kind, vote.view) and not self._tally.contradicts(vote)
 
     def _count(self, vote: Vote) -> None:
         """Count a vote; a quorum of equal ones is a certificate."""
         counted = self._tally.add(vote)
         self._report_equivocation(vote, counted.contradicts)
-        if not counted.fresh:
+        if not counted.is_new:
             return
         if counted.count >= self.committee.quorum:
             self._accept_certificate(
@@ -505,11 +508,11 @@ class Consensus:
         self._effects.append(Broadcast(certificate))
         self._note(certificate.view, _CERTIFIED_EVENTS[certificate.kind], certificate.signers)
         if certificate.kind is Kind.NOTARIZE:
-            self._notarized[certificate.view] = certificate.digest
+            self._to_finalize[certificate.view] = certificate.digest
             if certificate.view == self.view:
                 self._timeout.succeeded(VIEW_BOUNDS, self._now - self._view_started_at)
         elif certificate.kind is Kind.FINALIZE:
-            self._failures = 0
+            self._missed_deadlines = 0
 
     def _on_proposal(self, sender: int, body: Proposal) -> None:
         if body.epoch != self.committee.epoch:
@@ -586,10 +589,10 @@ class Consensus:
             and received.final_digest == self.committee.config
             and self._own_vote_check.is_over(sender, self.committee.quorum)
         ):
-            self._timers.clear(TimerKind.RECALL)
+            self._timers.clear(TimerKind.OWN_VOTE_WAIT)
             self._own_vote_check, self._changed = None, True
         lag = received.final_view - self.chain.final.view
-        is_behind = lag > SYNC_LAG or (lag > 0 and self._failures > 0)
+        is_behind = lag > SYNC_LAG or (lag > 0 and self._missed_deadlines > 0)
         if is_behind and self._sync_rotation.try_request(
             sender, now, RESEND_BOUNDS * self._bound_s
         ):
@@ -618,7 +621,7 @@ class Consensus:
         """Treat the parent of a certified tail as final, skipping the unavailable blocks."""
         first, before = history.blocks[0], self.chain.final.view
         if first.parent_view > before:
-            self.chain.mark_final(BlockId(first.parent_view, first.parent), 0)
+            self.chain.mark_final(BlockId(first.parent_view, first.parent), tick=0)
             self._effects.append(Jumped(before, first.parent_view, first.parent))
 
     def _apply_history(self, history: History, now: float) -> None:
@@ -635,9 +638,9 @@ class Consensus:
         """After a start, ask each member once for our latest vote, when it is first heard."""
         if self._own_vote_check is None or not self._own_vote_check.should_ask(member):
             return
-        self._effects.append(Send(member, Need(OWN_VOTE)))
+        self._effects.append(Send(member, Need(OWN_VOTE_VIEW)))
         if self._own_vote_check.asked == self.committee.quorum - 1:
-            self._timers.set(TimerKind.RECALL, now + OWN_VOTE_WAIT_BOUNDS * self._bound_s)
+            self._timers.set(TimerKind.OWN_VOTE_WAIT, now + OWN_VOTE_WAIT_BOUNDS * self._bound_s)
 
     def _check_own_vote(self, vote: Vote) -> None:
         """Stop signing if a vote has our signature but is not in the log.
@@ -655,8 +658,8 @@ class Consensus:
     # rules; `RULES` lists their conditions
 
     def _vote_to_finalize(self, now: float) -> None:
-        if self.may_vote and self._notarized:
-            certified, self._notarized = self._notarized, {}
+        if self.may_vote and self._to_finalize:
+            certified, self._to_finalize = self._to_finalize, {}
             for view, digest in sorted(certified.items()):
                 self._cast_vote(Kind.FINALIZE, view, digest)
 
@@ -711,14 +714,16 @@ class Consensus:
         self._min_signing_view = max(self._min_signing_view, low)
         self._tally.prune(low)
         self._own_votes = {old: votes for old, votes in self._own_votes.items() if old >= low}
-        self._notarized = {old: digest for old, digest in self._notarized.items() if old >= low}
+        self._to_finalize = {old: digest for old, digest in self._to_finalize.items() if old >= low}
         self._proposals = {old: body for old, body in self._proposals.items() if old >= view}
-        self.chain.drop_rejected(low, self._stored)
-        self._stored = {ref for ref in self._stored if ref.view >= self.chain.final.view}
+        self.chain.drop_rejected(low, self._logged_blocks)
+        self._logged_blocks = {
+            ref for ref in self._logged_blocks if ref.view >= self.chain.final.view
+        }
 
     def _vote_to_nullify(self, now: float) -> None:
-        joins = self._tally.count(Kind.NULLIFY, self.view) > self.committee.faults
-        if self.closed_at is None and (self._must_nullify or joins):
+        follows_others = self._tally.count(Kind.NULLIFY, self.view) > self.committee.faults
+        if self.closed_at is None and (self._must_nullify or follows_others):
             self._timers.clear(TimerKind.DEADLINE)
             if not self._timers.is_set(TimerKind.RESEND):
                 self._timers.set(TimerKind.RESEND, now + RESEND_BOUNDS * self._bound_s)
@@ -787,7 +792,7 @@ class Consensus:
         proofs = self.chain.proofs(parent, self.view, MAX_CERTIFICATES)
         for block in self._candidates(parent, tick):
             proposed = self._application.propose(block)
-            self._drafted = block if isinstance(proposed, NotYet) else None
+            self._pending_candidate = block if isinstance(proposed, NotYet) else None
             if not isinstance(proposed, Proposed):
                 return None
             draft = Proposal(
@@ -805,7 +810,7 @@ class Consensus:
         A candidate that the application has started precedes newer ones. Otherwise a computation
         that takes longer than a tick would never finish.
         """
-        draft = self._drafted
+        draft = self._pending_candidate
         if draft is not None and (draft.view, draft.parent) == (self.view, parent.digest):
             yield draft
         for observations in self._observations.choices(tick, self.committee.quorum):
@@ -846,8 +851,8 @@ class Consensus:
 
     def _store_body(self, ref: BlockId, body: Proposal, *, adopt: bool = False) -> None:
         self.chain.bodies[ref] = body
-        if ref not in self._stored:
-            self._stored.add(ref)
+        if ref not in self._logged_blocks:
+            self._logged_blocks.add(ref)
             self._writes.append(body)
         if adopt and ref not in self.chain.adopted:
             self.chain.adopted.add(ref)
@@ -907,11 +912,11 @@ class Consensus:
         self._request_missing(now)
 
     def _on_need(self, sender: int, need: Need, now: float) -> None:
-        if not self._reply_limit.try_acquire(sender, 1, now):
+        if not self._reply_limit.try_acquire(sender, cost=1, now=now):
             self._refuse(sender, Reason.RATE_LIMITED, f"view {need.view}")
             return
         answers = answer_need(self._log, self.committee.epoch, need.view)
-        if need.view == OWN_VOTE:
+        if need.view == OWN_VOTE_VIEW:
             answers = (self._tally.newest_of(sender) or self.heartbeat(now),)
         self._effects.extend(Send(sender, answer) for answer in answers)
 

@@ -81,7 +81,7 @@ def without_certificates(body: Proposal) -> Proposal:
     )  # fmt: skip
 
 
-def verify_history(committee: Committee, scheme: SignatureVerifier, history: History) -> bool:
+def verify_history(committee: Committee, verifier: SignatureVerifier, history: History) -> bool:
     """Return whether the blocks form one chain whose end a quorum finalised."""
     if not history.blocks or history.certificate.kind is not Kind.FINALIZE:
         return False
@@ -91,7 +91,7 @@ def verify_history(committee: Committee, scheme: SignatureVerifier, history: His
     for older, newer in zip(history.blocks, history.blocks[1:], strict=False):
         if (newer.parent_view, newer.parent) != (older.view, digest_of(older)):
             return False
-    return verify_certificate(committee, scheme, history.certificate)
+    return verify_certificate(committee, verifier, history.certificate)
 
 
 def finalized_of(body: Proposal, digest: bytes, certificate: Certificate) -> Finalized:

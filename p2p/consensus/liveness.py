@@ -101,15 +101,15 @@ class ViewTimeout:
 class SyncRotation:
     """Rotates history requests among members, so that two of f + 2 turns go to honest ones."""
 
-    def __init__(self, members: int) -> None:
-        self._members = members
+    def __init__(self, turns: int) -> None:
+        self._turns = turns
         self._asked_at: dict[int, float] = {}
         self.next_at = 0.0
 
     def try_request(self, member: int, now: float, turn_s: float) -> bool:
         """Return whether a member may be asked now, and note that it was."""
         asked_at = self._asked_at.get(member)
-        if now < self.next_at or (asked_at is not None and now - asked_at < self._members * turn_s):
+        if now < self.next_at or (asked_at is not None and now - asked_at < self._turns * turn_s):
             return False
         self._asked_at[member], self.next_at = now, now + turn_s
         return True
@@ -131,8 +131,8 @@ class OwnVoteCheck:
     The epoch is then new, so there are no earlier votes.
     """
 
-    def __init__(self, is_empty: bool) -> None:
-        self._is_empty = is_empty
+    def __init__(self, log_is_empty: bool) -> None:
+        self._log_is_empty = log_is_empty
         self._members: set[int] = set()
         self._without_final_block: set[int] = set()
 
@@ -150,7 +150,7 @@ class OwnVoteCheck:
     def is_over(self, member: int, quorum: int) -> bool:
         """Record that a member has no final block, and return whether the wait is over."""
         self._without_final_block.add(member)
-        return self._is_empty and len(self._without_final_block) + 1 >= quorum
+        return self._log_is_empty and len(self._without_final_block) + 1 >= quorum
 
 
 class DoppelgangerProtection:
@@ -163,7 +163,7 @@ class DoppelgangerProtection:
     def __init__(self, committee: Committee) -> None:
         self._committee = committee
         self._claims: dict[int, int] = {}
-        self.bound: int | None = None
+        self.wait_until_view: int | None = None
         """The wait ends when a view above this one is final; None: too few claims yet."""
 
     def claim(self, member: int, view: int) -> None:
@@ -172,9 +172,9 @@ class DoppelgangerProtection:
 
     def is_over(self, highest_certified: int, final_view: int) -> bool:
         """Return whether this keeper may sign again, given the highest certified view."""
-        if self.bound is None:
+        if self.wait_until_view is None:
             proven = [view for view in self._claims.values() if view <= highest_certified + 1]
             if not proven or len(proven) + 1 < self._committee.quorum:
                 return False
-            self.bound = max(highest_certified, *proven) + self._committee.size
-        return final_view > self.bound
+            self.wait_until_view = max(highest_certified, *proven) + self._committee.size
+        return final_view > self.wait_until_view

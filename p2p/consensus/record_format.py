@@ -100,12 +100,12 @@ def _entry(raw: bytes, where: str) -> list[Any]:
 # the header
 
 
-def pack_header(committee: Committee, me: int, timing: Timing, begins: Start) -> bytes:
+def pack_header(committee: Committee, me: int, timing: Timing, epoch_start: Start) -> bytes:
     """Return the first entry."""
     members = [[member.address, member.peer_id] for member in committee.members]
     packed_committee = [committee.network, committee.epoch, members, committee.parameters_digest]
     durations = pack_timing(timing)
-    start = [begins.view, begins.tick]
+    start = [epoch_start.view, epoch_start.tick]
     return pack_entry(_MAGIC, _VERSION, packed_committee, me, durations, start)
 
 
@@ -237,7 +237,7 @@ def read_verdict(value: Any) -> Verdict:
 class LogAnswers:
     """A log whose query results pass through `_answer`, which records or replays them."""
 
-    def _answer(self, question: str, ask: Callable[[], Any]) -> Any:
+    def _answer(self, query: str, run_query: Callable[[], Any]) -> Any:
         raise NotImplementedError
 
     def _inner(self) -> VoteLog:

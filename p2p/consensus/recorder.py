@@ -47,10 +47,10 @@ class FlightRecorder:
         committee: Committee,
         me: int,
         timing: Timing,
-        begins: Start = Start(),  # noqa: B008 - frozen
+        epoch_start: Start = Start(),  # noqa: B008 - frozen
     ) -> None:
         self._file = file
-        self._write(pack_header(committee, me, timing, begins))
+        self._write(pack_header(committee, me, timing, epoch_start))
 
     def _write(self, raw: bytes) -> None:
         self._file.write(raw)
@@ -60,9 +60,9 @@ class FlightRecorder:
         """Record an input before the core handles it."""
         self._write(pack_entry("in", now, *pack_input(core_input)))
 
-    def answer(self, question: str, value: Any) -> None:
+    def answer(self, query: str, value: Any) -> None:
         """Record the result of a query that the core made while it handled the input."""
-        self._write(pack_entry("ans", question, value))
+        self._write(pack_entry("ans", query, value))
 
     def output(self, effects: Sequence[Effect]) -> None:
         """Record the digest of the effects."""
@@ -127,9 +127,9 @@ class RecordingLog(LogAnswers):
     def _inner(self) -> VoteLog:
         return self._log
 
-    def _answer(self, question: str, ask: Callable[[], Any]) -> Any:
-        value = ask()
-        self._recorder.answer(question, value)
+    def _answer(self, query: str, run_query: Callable[[], Any]) -> Any:
+        value = run_query()
+        self._recorder.answer(query, value)
         return value
 
 
@@ -144,7 +144,7 @@ class RecordedConsensus(Consensus):
         application: Application,
         log: VoteLog,
         timing: Timing,
-        begins: Start,
+        epoch_start: Start,
         recorder: FlightRecorder,
     ) -> None:
         self._recorder = recorder
@@ -155,7 +155,7 @@ class RecordedConsensus(Consensus):
             RecordingApplication(application, recorder),
             RecordingLog(log, recorder),
             timing,
-            begins,
+            epoch_start,
         )
 
     def step(self, core_input: Input, now: float) -> tuple[Effect, ...]:

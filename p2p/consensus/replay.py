@@ -39,10 +39,10 @@ class _Playback(LogAnswers):
         self.address, self._scheme = address, scheme
         self.answers: list[tuple[str, Any]] = []
 
-    def _answer(self, question: str, ask: Callable[[], Any] | None = None) -> Any:
-        if not self.answers or self.answers[0][0] != question:
+    def _answer(self, query: str, run_query: Callable[[], Any] | None = None) -> Any:
+        if not self.answers or self.answers[0][0] != query:
             recorded = self.answers[0][0] if self.answers else "nothing"
-            raise ReplayMismatch(f"the core asks for {question}, the record holds {recorded}")
+            raise ReplayMismatch(f"the core asks for {query}, the record holds {recorded}")
         return self.answers.pop(0)[1]
 
     def write(self, records: Sequence[Record]) -> None:
@@ -86,16 +86,16 @@ def replay(
         StoreError: the file is damaged or is not a flight record.
     """
     reader = entries(file, where)
-    committee, me, timing, begins = read_header(next(reader, []))
+    committee, me, timing, epoch_start = read_header(next(reader, []))
     playback = _Playback(committee.members[me].address, scheme or Ecdsa())
-    core = Consensus(committee, me, playback, playback, playback, timing, begins)
+    core = Consensus(committee, me, playback, playback, playback, timing, epoch_start)
     pending: tuple[float, Input] | None = None
     for entry in reader:
         match entry:
             case ["in", int() | float() as now, *rest] if math.isfinite(now):
                 pending, playback.answers = (now, read_input(rest, committee)), []
-            case ["ans", str() as question, value]:
-                playback.answers.append((question, value))
+            case ["ans", str() as query, value]:
+                playback.answers.append((query, value))
             case ["effects" | "out" as kind, bytes() as digest] if pending is not None:
                 now, core_input = pending
                 effects = core.step(core_input, now)

@@ -123,7 +123,7 @@ def domain_separator(network: bytes) -> bytes:
     return keccak(_DOMAIN + _NAME_VERSION + network)
 
 
-def _typed(network: bytes, struct: bytes) -> bytes:
+def _eip712_hash(network: bytes, struct: bytes) -> bytes:
     return keccak(b"\x19\x01" + domain_separator(network) + keccak(struct))
 
 
@@ -136,7 +136,7 @@ def vote_hash(committee: Committee, kind: Kind, view: int, digest: bytes) -> byt
 def _vote_hash(
     network: bytes, epoch: int, config: bytes, kind: Kind, view: int, digest: bytes
 ) -> bytes:
-    return _typed(
+    return _eip712_hash(
         network,
         _VOTE
         + epoch.to_bytes(32, "big")
@@ -149,7 +149,7 @@ def _vote_hash(
 
 def observation_hash(network: bytes, observation: SignedObservation) -> bytes:
     """Return the hash that an observation signs. It excludes `signature` and `body`."""
-    return _typed(
+    return _eip712_hash(
         network,
         _OBSERVATION
         + observation.epoch.to_bytes(32, "big")
@@ -192,14 +192,14 @@ def sign_observation(
 
 
 def verify_observation(
-    committee: Committee, scheme: SignatureVerifier, observation: SignedObservation
+    committee: Committee, verifier: SignatureVerifier, observation: SignedObservation
 ) -> bool:
     """Return whether a member of this committee signed it for this configuration."""
     return (
         observation.config == committee.config
         and observation.epoch == committee.epoch
         and observation.signer < committee.size
-        and scheme.verify(
+        and verifier.verify(
             observation_hash(committee.network, observation),
             observation.signature,
             committee.members[observation.signer].address,

@@ -15,7 +15,7 @@ class TimerKind(Enum):
     PROPOSE = auto()
     """A tick (time step) begins, or enough members have reported on it for a proposal."""
     HEARTBEAT = auto()
-    RECALL = auto()
+    OWN_VOTE_WAIT = auto()
     """The wait for others to return this keeper's lost votes is over."""
 
 
@@ -29,10 +29,10 @@ class Timers:
         """Set a timer, replacing its previous deadline."""
         self._at[kind] = at
 
-    def clear(self, *kind: TimerKind) -> None:
+    def clear(self, *kinds: TimerKind) -> None:
         """Cancel timers."""
-        for due in kind:
-            self._at.pop(due, None)
+        for kind in kinds:
+            self._at.pop(kind, None)
 
     def is_set(self, kind: TimerKind) -> bool:
         """Return whether a timer is set."""

@@ -101,7 +101,7 @@ def in_conflict(kind_a: Kind, digest_a: bytes, kind_b: Kind, digest_b: bytes) ->
 class Counted:
     """The result of adding a vote: the count of equal votes, and any conflicting vote."""
 
-    fresh: bool
+    is_new: bool
     count: int
     contradicts: Vote | None
 
@@ -126,12 +126,12 @@ class VoteTally:
         if contradicts is not None:
             self._equivocators.add((vote.view, vote.signer))
         key = (vote.signer, vote.kind)
-        fresh = key not in view_votes
-        if fresh:
+        is_new = key not in view_votes
+        if is_new:
             view_votes[key] = vote
             counts = self._counts.setdefault(vote.view, {})
             counts[vote.kind, vote.digest] = counts.get((vote.kind, vote.digest), 0) + 1
-        return Counted(fresh, self.count(vote.kind, vote.view, vote.digest), contradicts)
+        return Counted(is_new, self.count(vote.kind, vote.view, vote.digest), contradicts)
 
     def _contradicted(self, view_votes: Mapping[tuple[int, Kind], Vote], vote: Vote) -> Vote | None:
         if (vote.view, vote.signer) in self._equivocators:
@@ -212,7 +212,7 @@ def certificate_of(votes: Sequence[Vote]) -> Certificate:
 
 def verify_certificate(
     committee: Committee,
-    scheme: SignatureVerifier,
+    verifier: SignatureVerifier,
     certificate: Certificate,
     known: Sequence[Vote] = (),
 ) -> bool:
@@ -220,7 +220,7 @@ def verify_certificate(
 
     Args:
         committee: the committee of the certificate's epoch.
-        scheme: verifies signatures.
+        verifier: verifies signatures.
         certificate: any well-formed certificate.
         known: votes already verified; their signatures are not verified again.
     """
@@ -236,7 +236,7 @@ def verify_certificate(
     message = vote_hash(committee, certificate.kind, certificate.view, certificate.digest)
     return all(
         checked.get(signer) == signature
-        or scheme.verify(message, signature, committee.members[signer].address)
+        or verifier.verify(message, signature, committee.members[signer].address)
         for signer, signature in zip(signers, certificate.signatures, strict=True)
     )
 
@@ -295,7 +295,7 @@ class Evidence:
         return self.first.view
 
 
-def verify_evidence(committee: Committee, scheme: SignatureVerifier, evidence: Evidence) -> bool:
+def verify_evidence(committee: Committee, verifier: SignatureVerifier, evidence: Evidence) -> bool:
     """Return whether both votes are the culprit's and exclude each other."""
     a, b = evidence.first, evidence.second
     if (
@@ -308,7 +308,7 @@ def verify_evidence(committee: Committee, scheme: SignatureVerifier, evidence: E
         return False
     address = committee.members[a.signer].address
     return all(
-        scheme.verify(
+        verifier.verify(
             vote_hash(committee, vote.kind, vote.view, vote.digest), vote.signature, address
         )
         for vote in (a, b)

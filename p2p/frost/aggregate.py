@@ -57,9 +57,9 @@ class Culprits:
     identifiers: tuple[Identifier, ...]
 
 
-def verify(group: GroupKey, message: bytes, signature: Signature) -> bool:
+def verify(group_key: GroupKey, message: bytes, signature: Signature) -> bool:
     """Return whether a signature is the group's: z·G = R + c·P."""
-    return verify_signature(group.suite, group.verifying_key, message, signature)
+    return verify_signature(group_key.suite, group_key.verifying_key, message, signature)
 
 
 def verify_signature(
@@ -80,9 +80,11 @@ def _verifies(suite: Suite, nonce_point: Element, key: Element, message: bytes, 
 
 
 def _equation_holds(suite: Suite, z: int, nonce_point: Element, key: Element, factor: int) -> bool:
-    group = suite.group
+    curve = suite.group
     try:
-        return group.base_public(z) == group.sum([nonce_point, group.multiply(key, factor)])
+        return curve.base_multiply_public(z) == curve.sum(
+            [nonce_point, curve.multiply(key, factor)]
+        )
     except ValueError:  # z, the factor or the sum is zero, which honest signers avoid
         return False
 

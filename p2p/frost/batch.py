@@ -122,7 +122,7 @@ class BatchSigner:
         self.me = share.identifier - 1
         self._random_bytes = random_bytes
         self._jobs: dict[bytes, SigningJob] = {}
-        self._keys: dict[tuple[int, ...], GroupKey] = {}
+        self._derived_keys: dict[tuple[int, ...], GroupKey] = {}
         self._coordinated: dict[bytes, _CoordinatedJob] = {}
         self._early_offers: dict[bytes, dict[Identifier, Points]] = {}
         self._offered: dict[tuple[int, bytes], tuple[int, list[SigningNonces]]] = {}
@@ -160,7 +160,9 @@ class BatchSigner:
         for key in [key for key in self._offered if key[1] not in retained]:
             self._wipe_nonces(key)
         used = {item.tweaks for job in self._jobs.values() for item in job.items}
-        self._keys = {tweaks: key for tweaks, key in self._keys.items() if tweaks in used}
+        self._derived_keys = {
+            tweaks: key for tweaks, key in self._derived_keys.items() if tweaks in used
+        }
 
     def offer(self, member: int, name: bytes) -> tuple[Effect, ...]:
         """Offer nonces to the member that will coordinate a job first."""
@@ -283,9 +285,9 @@ class BatchSigner:
         return tuple(sessions)
 
     def _derived_key(self, tweaks: tuple[int, ...]) -> GroupKey:
-        if tweaks not in self._keys:
-            self._keys[tweaks] = tweaked_group(self._group, tweaks)
-        return self._keys[tweaks]
+        if tweaks not in self._derived_keys:
+            self._derived_keys[tweaks] = tweaked_group(self._group, tweaks)
+        return self._derived_keys[tweaks]
 
     # ---- coordinator
 
@@ -323,9 +325,9 @@ class BatchSigner:
     def _request_shares(self, now: Instant, name: bytes) -> list[Effect]:
         """Request shares once t signers have offered, preferring those that have not timed out."""
         job_state, threshold = self._coordinated[name], self._group.min_signers
-        others = self._group.max_signers - len(job_state.excluded) - len(job_state.timed_out)
+        available = self._group.max_signers - len(job_state.excluded) - len(job_state.timed_out)
         responsive = [i for i in sorted(job_state.offers) if i not in job_state.timed_out]
-        chosen = responsive if others >= threshold else sorted(job_state.offers)
+        chosen = responsive if available >= threshold else sorted(job_state.offers)
         if len(chosen) < threshold:
             return []
         entries = {i: job_state.offers[i] for i in sorted(chosen[:threshold])}

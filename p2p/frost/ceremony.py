@@ -151,9 +151,9 @@ class Ceremony:
         self._early: dict[tuple[MessageKind, int], CeremonyMessage] = {}
         self._messages: dict[tuple[MessageKind, int], CeremonyMessage] = {}
         self._disputes: list[CeremonyMessage] = []
-        self._ephemeral: dict[int, Secret] = {}
-        self._revealed: dict[tuple[int, int], Secret | None] = {}
-        self._accused: dict[int, set[int]] = {}
+        self._box_secrets: dict[int, Secret] = {}
+        self._revealed_shares: dict[tuple[int, int], Secret | None] = {}
+        self._accusers: dict[int, set[int]] = {}
         self._disagreeing: set[int] = set()
         self._step = MessageKind.HELLO
         self._share: KeyShare | None = None
@@ -311,7 +311,13 @@ class Ceremony:
         self._step = MessageKind.HELLO
         hellos = [key for key in self._messages if key[0] is MessageKind.HELLO]
         self._messages = {key: self._messages[key] for key in hellos}
-        for stored in (self._early, self._disputes, self._ephemeral, self._revealed, self._accused):
+        for stored in (
+            self._early,
+            self._disputes,
+            self._box_secrets,
+            self._revealed_shares,
+            self._accusers,
+        ):
             stored.clear()
         self._disagreeing = set()
 
@@ -337,7 +343,7 @@ class Ceremony:
 
     def _advance(self, effects: list[Effect]) -> tuple[Effect, ...]:
         """Advance through every completed step, then set the deadline."""
-        while self.outcome is None and not self.missing and not self._accused:
+        while self.outcome is None and not self.missing and not self._accusers:
             step = self._step
             effects += self._complete(step)
             if self._step is step:
@@ -431,7 +437,7 @@ class Ceremony:
             host = identity.public_key_of(self.terms.hosts[i - 1])
             box, ephemeral = boxes.encrypt(share, host, self._random_bytes)
             encrypted.append(box)
-            self._ephemeral[i - 1] = ephemeral
+            self._box_secrets[i - 1] = ephemeral
             share.wipe()
         return self._enter_step(MessageKind.DEAL, pack(encrypted))
 
@@ -439,7 +445,7 @@ class Ceremony:
         assert self._participant is not None
         host, shares = identity.public_key_of(self.terms.hosts[self.me]), {}
         bad: list[tuple[int, CeremonyFault]] = []
-        suspects: list[int] = []
+        bad_dealers: list[int] = []
         for dealer in self.terms.dealer_indices:
             i = Identifier(dealer + 1)
             try:
@@ -449,12 +455,12 @@ class Ceremony:
                 continue
             share = open_share(self.terms.suite, boxes.decrypt(box, host, self._seed))
             if share is None:
-                suspects.append(i - 1)
+                bad_dealers.append(i - 1)
             else:
                 shares[i] = share
         if bad:
             return self._expose_and_fail(MessageKind.DEAL, bad)
-        if not suspects:
+        if not bad_dealers:
             result = self._participant.finalize(shares)
             if isinstance(result, KeyShare):
                 self._share = result
@@ -464,8 +470,8 @@ class Ceremony:
                     self._messages_of(MessageKind.DEAL),
                 )
                 return self._enter_step(MessageKind.CONFIRM, pack(digests))
-            suspects = [i - 1 for i, _ in result.faults]
-        return [self._accuse(dealer) for dealer in suspects]
+            bad_dealers = [i - 1 for i, _ in result.faults]
+        return [self._accuse(dealer) for dealer in bad_dealers]
 
     def _compare_confirms(self) -> list[Effect]:
         """Compare the digests that all members confirmed for each dealer's messages."""
@@ -553,7 +559,7 @@ class Ceremony:
         return [*exposed, *self._fail(faults)]
 
     def _accuse(self, dealer: int) -> Effect:
-        self._accused.setdefault(dealer, set()).add(self.me)
+        self._accusers.setdefault(dealer, set()).add(self.me)
         self._step_deadline = Instant(self._now + self._timing.step_s)
         return self._broadcast(MessageKind.COMPLAINT, self._dealer_messages(dealer))
 
@@ -578,18 +584,18 @@ class Ceremony:
                 raise ValueError("shows what the dealer did not sign")
             if effects := self._store(dealer, signed_message):
                 return effects
-        if message.kind is MessageKind.EXPOSE or member in self._accused.get(dealer, ()):
+        if message.kind is MessageKind.EXPOSE or member in self._accusers.get(dealer, ()):
             return []
         if [signed_message.kind for signed_message in signed_messages] != [
             MessageKind.COMMIT,
             MessageKind.DEAL,
         ]:
             raise ValueError("the complaint lacks the dealer's commit and deal")
-        self._accused.setdefault(dealer, set()).add(member)
+        self._accusers.setdefault(dealer, set()).add(member)
         self._step_deadline = Instant(self._now + self._timing.step_s)
         if dealer != self.me:
             return self._settle_complaint(dealer, member)
-        body = pack([member, self._ephemeral[member].reveal()])
+        body = pack([member, self._box_secrets[member].reveal()])
         return [self._broadcast(MessageKind.REVEAL, body), *self._on_reveal(self.me, body)]
 
     def _on_reveal(self, dealer: int, body: bytes) -> list[Effect]:
@@ -603,14 +609,17 @@ class Ceremony:
         box = unpack_deal(self.terms, deal.body)[accuser]
         host = identity.public_key_of(self.terms.hosts[accuser])
         plaintext = boxes.decrypt_revealed(box, host, ephemeral)
-        self._revealed[dealer, accuser] = open_share(self.terms.suite, plaintext)
+        self._revealed_shares[dealer, accuser] = open_share(self.terms.suite, plaintext)
         return self._settle_complaint(dealer, accuser)
 
     def _settle_complaint(self, dealer: int, accuser: int) -> list[Effect]:
         """Blame the dealer or its accuser, once both the complaint and the reveal have arrived."""
-        if accuser not in self._accused.get(dealer, ()) or (dealer, accuser) not in self._revealed:
+        if (
+            accuser not in self._accusers.get(dealer, ())
+            or (dealer, accuser) not in self._revealed_shares
+        ):
             return []
-        share = self._revealed[dealer, accuser]
+        share = self._revealed_shares[dealer, accuser]
         commit, suite = self._message(MessageKind.COMMIT, dealer), self.terms.suite
         try:
             package = unpack_package(suite, Identifier(dealer + 1), commit.body)
@@ -622,8 +631,8 @@ class Ceremony:
 
     def _expire(self) -> list[Effect]:
         """Fail a step that timed out, and blame the members responsible."""
-        if self._accused:
-            return self._fail((dealer, CeremonyFault.BAD_SHARE) for dealer in self._accused)
+        if self._accusers:
+            return self._fail((dealer, CeremonyFault.BAD_SHARE) for dealer in self._accusers)
         if self.missing and self._late_hellos:  # the missing members followed these hellos
             return self._fail((member, CeremonyFault.RESTARTED) for member in self._late_hellos)
         if self.missing:
@@ -642,7 +651,7 @@ class Ceremony:
     def _wipe(self) -> None:
         if self._participant is not None:
             self._participant.wipe()
-        for secret in self._ephemeral.values():
+        for secret in self._box_secrets.values():
             secret.wipe()
 
     def __repr__(self) -> str:

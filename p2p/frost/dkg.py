@@ -71,7 +71,7 @@ def prove(
     """Return the proof of knowledge (R, μ = k + a_0·c) with c = HDKG(i ‖ φ_0 ‖ R ‖ context)."""
     group = suite.group
     nonce = random_secret(group, random_bytes)
-    point = group.base_point(nonce)
+    point = group.base_multiply_secret(nonce)
     if not suite.is_even(point):
         nonce, point = group.negate_secret(nonce), group.negate(point)
     challenge = suite.hdkg(group.encode_scalar(identifier) + public.raw + point.raw + context)
@@ -88,7 +88,7 @@ def verify_proof(suite: Suite, package: Round1Package, context: bytes = b"") -> 
     challenge = suite.hdkg(preimage + context)
     try:
         expected = group.sum([proof.nonce_point, group.multiply(public, challenge)])
-        return proof.suite is suite and group.base_public(proof.z) == expected
+        return proof.suite is suite and group.base_multiply_public(proof.z) == expected
     except ValueError:
         return False
 
@@ -132,7 +132,7 @@ class Participant:
     def round1(self) -> Round1Package:
         """Return this participant's package; the same one each time."""
         if self._own is None:
-            base = self.suite.group.base_point
+            base = self.suite.group.base_multiply_secret
             commitment = tuple(base(coefficient) for coefficient in self._coefficients)
             proof = prove(
                 self.suite,
@@ -221,7 +221,9 @@ class Participant:
 
 def share_fits(suite: Suite, commitment: polynomial.Commitment, x: int, share: Secret) -> bool:
     """Return whether f(x)·G = F(x)."""
-    return suite.group.base_point(share) == polynomial.evaluate(suite.group, commitment, x)
+    return suite.group.base_multiply_secret(share) == polynomial.evaluate(
+        suite.group, commitment, x
+    )
 
 
 def combine(

@@ -1,7 +1,8 @@
 """Prime-order groups for FROST: secp256k1 over coincurve's raw CFFI, Ed25519 over libsodium.
 
-    secret scalar   Secret      only base_point / multiply_add / add / negate / reduce_*: constant
-                                time inside the C library, result in a fresh buffer
+    secret scalar   Secret      only `base_multiply_secret`, `multiply_add`, `scale`, `add`,
+                                `polynomial`, `negate_secret` and `reduce_secret`: constant time
+                                inside the C library, result in a fresh buffer
     public scalar   int         may enter `multiply`, which is variable time
     element         Element     never the identity; decoding checks curve and subgroup
 
@@ -80,11 +81,11 @@ class Group(Protocol):
         """Return the inverse element."""
         ...
 
-    def base_public(self, scalar: int) -> Element:
+    def base_multiply_public(self, scalar: int) -> Element:
         """Return scalar · base for a public scalar that is not zero."""
         ...
 
-    def base_point(self, secret: Secret) -> Element:
+    def base_multiply_secret(self, secret: Secret) -> Element:
         """Return secret · base in constant time."""
         ...
 
@@ -131,7 +132,7 @@ def _serialize(native: Any, form: int, size: int) -> bytes:
     return bytes(ffi.buffer(out, size))
 
 
-def _encode_k1(native: Any) -> bytes:
+def _encode_secp256k1(native: Any) -> bytes:
     return _serialize(native, _COMPRESSED, 33)
 
 
@@ -161,7 +162,7 @@ class Secp256k1:
         native = ffi.new(_POINT)
         if len(raw) != 33 or not lib.secp256k1_ec_pubkey_parse(_CONTEXT, native, raw, 33):
             raise ValueError("element is not on the curve")
-        return Element(native, _encode_k1, bytes(raw))
+        return Element(native, _encode_secp256k1, bytes(raw))
 
     def coordinates(self, element: Element) -> tuple[int, int]:
         """Return the affine (x, y)."""
@@ -174,35 +175,35 @@ class Secp256k1:
         natives = [element.native for element in elements]
         if not lib.secp256k1_ec_pubkey_combine(_CONTEXT, native, natives, len(natives)):
             raise ValueError("element is the identity")
-        return Element(native, _encode_k1)
+        return Element(native, _encode_secp256k1)
 
     def multiply(self, element: Element, scalar: int) -> Element:
         """Return scalar · element in variable time."""
         native = ffi.new(_POINT, element.native[0])
         if not lib.secp256k1_ec_pubkey_tweak_mul(_CONTEXT, native, scalar.to_bytes(32, "big")):
             raise ValueError("scalar is zero")
-        return Element(native, _encode_k1)
+        return Element(native, _encode_secp256k1)
 
     def negate(self, element: Element) -> Element:
         """Return the point with the other Y."""
         native = ffi.new(_POINT, element.native[0])
         lib.secp256k1_ec_pubkey_negate(_CONTEXT, native)
-        return Element(native, _encode_k1)
+        return Element(native, _encode_secp256k1)
 
-    def base_public(self, scalar: int) -> Element:
+    def base_multiply_public(self, scalar: int) -> Element:
         """Return scalar · base."""
         native = ffi.new(_POINT)
         if not lib.secp256k1_ec_pubkey_create(_CONTEXT, native, scalar.to_bytes(32, "big")):
             raise ValueError("scalar is zero")
-        return Element(native, _encode_k1)
+        return Element(native, _encode_secp256k1)
 
-    def base_point(self, secret: Secret) -> Element:
+    def base_multiply_secret(self, secret: Secret) -> Element:
         """Return secret · base in constant time."""
         native = ffi.new(_POINT)
         c_buffer = ffi.from_buffer(_BUFFER, secret.buffer)
         if not lib.secp256k1_ec_pubkey_create(_CONTEXT, native, c_buffer):
             raise ValueError("secret is not a scalar")
-        return Element(native, _encode_k1)
+        return Element(native, _encode_secp256k1)
 
     def secret(self, raw: bytes) -> Secret:
         """Return a secret scalar in [1, order)."""
@@ -320,7 +321,7 @@ class Ed25519:
         raw = element.raw
         return self._element(raw[:31] + bytes([raw[31] ^ 0x80]))
 
-    def base_public(self, scalar: int) -> Element:
+    def base_multiply_public(self, scalar: int) -> Element:
         """Return scalar · base."""
         if scalar == 0:
             raise ValueError("scalar is zero")
@@ -328,7 +329,7 @@ class Ed25519:
             sodium.crypto_scalarmult_ed25519_base_noclamp(scalar.to_bytes(32, "little"))
         )
 
-    def base_point(self, secret: Secret) -> Element:
+    def base_multiply_secret(self, secret: Secret) -> Element:
         """Return secret · base in constant time."""
         return self._element(sodium.crypto_scalarmult_ed25519_base_noclamp(secret.reveal()))
 
@@ -387,7 +388,7 @@ def random_secret(group: Group, random_bytes: RandomBytes) -> Secret:
 def _self_test() -> None:
     """Check the private API against known answers, to detect a changed binding."""
     group = SECP256K1_GROUP
-    one, two = group.base_public(1), group.base_public(2)
+    one, two = group.base_multiply_public(1), group.base_multiply_public(2)
     generator = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
     seven = group.multiply_add(Secret(bytes(31) + b"\x01"), Secret(bytes(31) + b"\x03"), 2)
     negated = group.negate_secret(seven).reveal()
@@ -396,7 +397,7 @@ def _self_test() -> None:
         group.sum([one, one]).raw == two.raw == group.multiply(one, 2).raw,
         seven.reveal() == bytes(31) + b"\x07",
         int.from_bytes(negated, "big") == group.order - 7,
-        group.base_point(seven).raw == group.multiply(one, 7).raw,
+        group.base_multiply_secret(seven).raw == group.multiply(one, 7).raw,
         group.negate(one).raw[1:] == one.raw[1:] and group.negate(one).raw[0] == 3,
         group.reduce_secret(b"\x00" * 15 + b"\x01" + bytes(31) + b"\x05").reveal()
         == ((2**256 + 5) % group.order).to_bytes(32, "big"),

@@ -61,13 +61,13 @@ def encrypt(
     passphrase: bytes,
     tag: bytes,
     random_bytes: RandomBytes,
-    work: KdfCost = PRODUCTION_KDF_COST,
+    cost: KdfCost = PRODUCTION_KDF_COST,
 ) -> bytes:
     """Return the bytes of an encrypted file. `tag` is authenticated but not encrypted."""
     salt, nonce = random_bytes(argon2id.SALTBYTES), random_bytes(_NONCE_SIZE)
-    header = _header(work, salt, nonce, tag)
+    header = _header(cost, salt, nonce, tag)
     box = sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(
-        plaintext, header, nonce, _key(passphrase, work, salt)
+        plaintext, header, nonce, _key(passphrase, cost, salt)
     )
     return bytes(msgpack.packb([header, box]))
 
@@ -158,7 +158,7 @@ def save_key_share(
     share: KeyShare,
     passphrase: bytes,
     random_bytes: RandomBytes,
-    work: KdfCost = PRODUCTION_KDF_COST,
+    cost: KdfCost = PRODUCTION_KDF_COST,
 ) -> None:
     """Encrypt a key share into a new file.
 
@@ -167,7 +167,7 @@ def save_key_share(
     """
     fields = [share.identifier, share.signing_share.reveal(), share.group.encode()]
     plaintext = bytes(msgpack.packb(fields))
-    write_new(path, encrypt(plaintext, passphrase, share.group.digest(), random_bytes, work))
+    write_new(path, encrypt(plaintext, passphrase, share.group.digest(), random_bytes, cost))
 
 
 def load_key_share(path: Path, passphrase: bytes) -> KeyShare:

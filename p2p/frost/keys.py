@@ -116,7 +116,7 @@ class KeyShare:
 
     def __post_init__(self) -> None:
         expected = self.group.verifying_shares.get(self.identifier)
-        if expected != self.group.suite.group.base_point(self.signing_share):
+        if expected != self.group.suite.group.base_multiply_secret(self.signing_share):
             raise ValueError(f"signing share {self.identifier} does not belong to the group key")
 
     def __reduce_ex__(self, protocol: Any) -> Any:

@@ -186,7 +186,7 @@ def _deal(
     share: KeyShare, coefficients: Sequence[Secret], receivers: Sequence[Identifier]
 ) -> Dealing:
     group = share.group.suite.group
-    commitment = tuple(group.base_point(coefficient) for coefficient in coefficients)
+    commitment = tuple(group.base_multiply_secret(coefficient) for coefficient in coefficients)
     return Dealing(
         share.identifier, commitment, {i: group.polynomial(coefficients, i) for i in receivers}
     )

@@ -70,7 +70,7 @@ def generate_nonces(share: KeyShare, random_bytes: RandomBytes) -> SigningNonces
     secret = share.signing_share.reveal()
     hiding = suite.h3(random_bytes(32) + secret)
     binding = suite.h3(random_bytes(32) + secret)
-    points = suite.group.base_point(hiding), suite.group.base_point(binding)
+    points = suite.group.base_multiply_secret(hiding), suite.group.base_multiply_secret(binding)
     return SigningNonces(hiding, binding, SigningCommitments(share.identifier, *points))
 
 

@@ -112,7 +112,7 @@ class SealService:
     def _handle(self, item: MemberFrame | FinalView) -> tuple[Effect, ...]:
         match item:
             case FinalView(view, root):
-                return self._signer.sign_request(_now(), view, root)
+                return self._signer.on_final_view(_now(), view, root)
             case MemberFrame(member, raw):
                 try:
                     message = messages.decode(self._suite, raw, f"member {member}")

@@ -4,7 +4,7 @@ A view is one round of consensus. Its seal is the committee's FROST signature of
 its decisions, which contracts verify.
 
     start(now)                     → nonces published ahead to every member
-    sign_request(now, view, root)  the block of this view is final here
+    on_final_view(now, view, root) the block of this view is final here
     receive(member, message, now)  a `p2p.frost.messages` message, sender authenticated
     tick(now)                      at `deadline`, or later
                   ▼ effects, to be performed in order
@@ -28,7 +28,7 @@ threshold. Usage (members are indices from 0):
     signer = SealSigner(SealSignerSetup(share, network, epoch, leaders),
         boot=lock.next_boot(), locks=lock.load(epoch), random_bytes=os.urandom)
     perform(signer.start(now))
-    perform(signer.sign_request(now, finalized.view, finalized.root))
+    perform(signer.on_final_view(now, finalized.view, finalized.root))
     perform(signer.receive(member, messages.decode(suite, raw), now)); perform(signer.tick(now))
     PersistLock(epoch, view, digest) → lock.acquire(epoch, view, digest)
 """
@@ -91,7 +91,7 @@ class SigningTiming:
     """How long an attempt may take before another is opened; about two message bounds."""
     fallback_s: float = 1.0
     """How much longer each next leader waits before it coordinates too."""
-    ahead: int = 8
+    nonces_ahead: int = 8
     """Nonces published per coordinator: a leader seals this many views without an answer."""
 
 
@@ -227,14 +227,14 @@ class SealSigner:
         self._now = now
         effects: list[Effect] = []
         for member in self.members:
-            fresh = self._publish(member, self._setup.timing.ahead)
+            fresh = self._publish_nonces(member, self._setup.timing.nonces_ahead)
             if member == self.me:
                 self._commitments.add(Identifier(member + 1), fresh.batch(Identifier(member + 1)))
             else:
                 effects.append(Send(member, fresh))
         return tuple(effects)
 
-    def sign_request(self, now: Instant, view: int, root: bytes) -> tuple[Effect, ...]:
+    def on_final_view(self, now: Instant, view: int, root: bytes) -> tuple[Effect, ...]:
         """Record that a view's block is final here, and start sealing it."""
         self._now = now
         if view in self._views or view in self._seals or self._is_old(view):
@@ -248,7 +248,7 @@ class SealSigner:
         for member, early in sorted(self._early_requests.items()):
             for request in [request for request in early if request.view == view]:
                 early.remove(request)
-                effects += self._serve(member, request)
+                effects += self._answer_request(member, request)
         if rank == 0:
             effects += self._coordinate(view)
         return self._advance(effects)
@@ -286,7 +286,7 @@ class SealSigner:
 
     # ---- signer
 
-    def _publish(self, member: int, count: int) -> Nonces:
+    def _publish_nonces(self, member: int, count: int) -> Nonces:
         batch = self._pool.publish(Identifier(member + 1), count)
         return Nonces.of(self._setup.epoch, batch)
 
@@ -294,13 +294,13 @@ class SealSigner:
         # Ignore how many it already has: they may have been lost in transit or by its restart.
         if not self._nonce_request_limits[member].take(self._now):
             return [ShareRefused(member, Reason.RATE_LIMITED, "asks for nonces too often")]
-        return [Send(member, self._publish(member, self._setup.timing.ahead))]
+        return [Send(member, self._publish_nonces(member, self._setup.timing.nonces_ahead))]
 
     def _on_sign_request(self, member: int, request: SignRequest) -> list[Effect]:
         if request.view in self._seals:
             return [Send(member, self._seals[request.view])]
         if request.view in self._views:
-            return self._serve(member, request)
+            return self._answer_request(member, request)
         if self._is_old(request.view):
             return [ShareRefused(member, Reason.STALE, f"view {request.view}")]
         early = self._early_requests.setdefault(member, [])
@@ -308,7 +308,7 @@ class SealSigner:
         del early[:-MAX_EARLY_REQUESTS]
         return []
 
-    def _serve(self, member: int, request: SignRequest) -> list[Effect]:
+    def _answer_request(self, member: int, request: SignRequest) -> list[Effect]:
         """Answer a request for a view that is final here."""
         state = self._views[request.view]
         served = state.served.setdefault(member, {})
@@ -325,11 +325,11 @@ class SealSigner:
         if isinstance(signed, ShareRefused):
             return [signed]
         if signed is None:  # the coordinator drops all our commitments and needs new ones
-            fresh = self._publish(member, self._setup.timing.ahead)
+            fresh = self._publish_nonces(member, self._setup.timing.nonces_ahead)
             refusal = SigningRefusal(self._setup.epoch, request.view, request.attempt, fresh)
             served[request.attempt] = request, refusal
             return [ShareRefused(member, Reason.SPENT_NONCE), Send(member, refusal)]
-        fresh = self._publish(member, 1)
+        fresh = self._publish_nonces(member, 1)
         share = Share(self._setup.epoch, request.view, request.attempt, signed.z, fresh)
         served[request.attempt] = request, share
         self._locks[request.view] = state.digest
@@ -400,10 +400,10 @@ class SealSigner:
         """
         due = [(s.rank, -view) for view, s in self._views.items() if s.deadline <= self._now]
         effects: list[Effect] = []
-        for _, negated in sorted(due):
-            if self._retries.wait(self._now):
+        for _, negated_view in sorted(due):
+            if self._retries.seconds_until_available(self._now):
                 break
-            state, new_effects = self._views[-negated], self._coordinate(-negated)
+            state, new_effects = self._views[-negated_view], self._coordinate(-negated_view)
             if any(isinstance(e, Send) and isinstance(e.message, SignRequest) for e in new_effects):
                 self._retries.take(self._now)
                 state.retries_spent += 1
@@ -449,7 +449,7 @@ class SealSigner:
     def _sign_own(self, view: int, state: _View, request: SignRequest) -> list[Effect]:
         """Answer this member's own request locally."""
         result: list[Effect] = []
-        for effect in self._serve(self.me, request):
+        for effect in self._answer_request(self.me, request):
             if not isinstance(effect, Send):
                 result.append(effect)
             elif isinstance(effect.message, Share):
@@ -526,6 +526,6 @@ class SealSigner:
             early[:] = [r for r in early if not self._is_old(r.view) and r.view not in self._seals]
         effects += self._retry_due()
         self.deadline = min((state.deadline for state in self._views.values()), default=None)
-        if self.deadline is not None and (wait := self._retries.wait(self._now)):
+        if self.deadline is not None and (wait := self._retries.seconds_until_available(self._now)):
             self.deadline = max(self.deadline, Instant(self._now + max(wait, MIN_WAIT_S)))
         return tuple(effects)

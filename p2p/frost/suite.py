@@ -116,7 +116,13 @@ class Suite:
         return f"Suite({self.name})"
 
 
-TAPROOT_SUITE: Final = Suite("FROST-secp256k1-SHA256-TR-v1", SECP256K1_GROUP, True, _sha256, True)
-SECP256K1: Final = Suite("FROST-secp256k1-SHA256-v1", SECP256K1_GROUP, False, _sha256, True)
-ED25519: Final = Suite("FROST-ED25519-SHA512-v1", ED25519_GROUP, False, _sha512, False)
+TAPROOT_SUITE: Final = Suite(
+    "FROST-secp256k1-SHA256-TR-v1", SECP256K1_GROUP, even_y=True, hash=_sha256, xmd=True
+)
+SECP256K1: Final = Suite(
+    "FROST-secp256k1-SHA256-v1", SECP256K1_GROUP, even_y=False, hash=_sha256, xmd=True
+)
+ED25519: Final = Suite(
+    "FROST-ED25519-SHA512-v1", ED25519_GROUP, even_y=False, hash=_sha512, xmd=False
+)
 SUITES: Final = {suite.name: suite for suite in (TAPROOT_SUITE, SECP256K1, ED25519)}

@@ -26,7 +26,7 @@ def _apply_tweaks(suite: Suite, key: Element, tweaks: Sequence[int]) -> tuple[bo
     for tweak in tweaks:
         if not suite.is_even(key):
             key, negated, total = group.negate(key), not negated, -total % group.order
-        key = group.sum([key, group.base_public(tweak)])
+        key = group.sum([key, group.base_multiply_public(tweak)])
         total = (total + tweak) % group.order
     return negated, total, key
 
@@ -40,7 +40,7 @@ def tweaked_group(base: GroupKey, tweaks: Sequence[int]) -> GroupKey:
     """Return the group key and verifying shares under the tweaked key."""
     group = base.suite.group
     negated, total, key = _apply_tweaks(base.suite, base.verifying_key, tweaks)
-    offset = group.base_public(total)
+    offset = group.base_multiply_public(total)
     shares = (
         (i, group.sum([group.negate(share) if negated else share, offset]))
         for i, share in base.verifying_shares.items()

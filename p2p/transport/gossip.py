@@ -42,39 +42,40 @@ from p2p.transport.links import FLOOD_PAUSE_S
 PROTOCOLS = [TProtocol(PROTOCOL_ID_V12), TProtocol(PROTOCOL_ID_V11)]
 DEGREE = 64
 """At least the committee size, because a smaller degree with backoff partitions the mesh."""
-IDONTWANT_BYTES = 4096
+MIN_IDONTWANT_BYTES = 4096
 """Below this size, a duplicate costs less than the IDONTWANT that prevents it."""
 SEEN_PER_ORIGIN = 2048
 MAX_ORIGINS = 512
-ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST = 100.0, 400.0
+ORIGIN_MESSAGES_PER_S, ORIGIN_MESSAGES_BURST = 100.0, 400.0
 ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST = 1024.0 * 1024, 4.0 * 1024 * 1024
-RPC_OVERHEAD = 8192
+RPC_OVERHEAD_BYTES = 8192
 """Allowance for control messages and the hello's signed record, in addition to one message."""
 SEQNO_BYTES = 8
+MAX_SUBSCRIPTIONS_PER_RPC = 64
 
 
 class SeenIds:
     """Seen message ids, bounded per origin so that one origin's flood cannot evict the others."""
 
     def __init__(self) -> None:
-        self._origins: OrderedDict[bytes, OrderedDict[bytes, None]] = OrderedDict()
+        self._by_origin: OrderedDict[bytes, OrderedDict[bytes, None]] = OrderedDict()
 
     def has(self, message_id: bytes) -> bool:
         """Return whether an id (origin ‖ sequence number) was seen."""
-        return message_id[-SEQNO_BYTES:] in self._origins.get(message_id[:-SEQNO_BYTES], ())
+        return message_id[-SEQNO_BYTES:] in self._by_origin.get(message_id[:-SEQNO_BYTES], ())
 
     def add(self, message_id: bytes) -> bool:
         """Note an id; returns whether it was new."""
         origin, number = message_id[:-SEQNO_BYTES], message_id[-SEQNO_BYTES:]
-        numbers = self._origins.setdefault(origin, OrderedDict())
-        self._origins.move_to_end(origin)
+        numbers = self._by_origin.setdefault(origin, OrderedDict())
+        self._by_origin.move_to_end(origin)
         if number in numbers:
             return False
         numbers[number] = None
         if len(numbers) > SEEN_PER_ORIGIN:
             numbers.popitem(last=False)
-        if len(self._origins) > MAX_ORIGINS:
-            self._origins.popitem(last=False)
+        if len(self._by_origin) > MAX_ORIGINS:
+            self._by_origin.popitem(last=False)
         return True
 
 
@@ -87,7 +88,9 @@ class LeanGossipSub(GossipSub):
     """
 
     def __init__(
-        self, gate: Gate, lacks: Callable[[bytes, bytes], bool] = lambda _peer, _origin: False
+        self,
+        gate: Gate,
+        lacks_connection: Callable[[bytes, bytes], bool] = lambda _peer, _origin: False,
     ) -> None:
         super().__init__(
             PROTOCOLS,
@@ -102,7 +105,7 @@ class LeanGossipSub(GossipSub):
             eclipse_protection_enabled=False,
         )
 
-        self._gate, self._lacks_connection = gate, lacks
+        self._gate, self._lacks_connection = gate, lacks_connection
         self.already_have: dict[bytes, frozenset[bytes]] = {}
         """For each message being published, by id: the peers that already have its content."""
 
@@ -127,7 +130,7 @@ class LeanGossipSub(GossipSub):
 
     async def _emit_idontwant_for_message(self, msg_id: bytes, topic_ids: Any) -> None:
         cached = self.mcache.get(msg_id)
-        if cached is not None and len(cached.data) >= IDONTWANT_BYTES:
+        if cached is not None and len(cached.data) >= MIN_IDONTWANT_BYTES:
             await super()._emit_idontwant_for_message(msg_id, topic_ids)
 
     def send_rpc(self, peer_id: ID, rpc: rpc_pb2.RPC, priority: bool = False) -> None:
@@ -164,7 +167,7 @@ class HardenedPubsub(Pubsub):
         self.seen_messages.stop()  # its thread would outlive every host that crashes
         self.seen_messages = self._seen  # type: ignore[assignment]  # the router only calls `has`
         self.counter = time.time_ns()
-        self._origins: dict[bytes, tuple[PeerRateLimiter, PeerRateLimiter]] = {}
+        self._by_origin: dict[bytes, tuple[PeerRateLimiter, PeerRateLimiter]] = {}
 
     async def stream_handler(self, stream: INetStream) -> None:
         """Read one peer's gossip until the stream ends or the peer violates the protocol."""
@@ -178,7 +181,7 @@ class HardenedPubsub(Pubsub):
                 self.router.remove_peer(peer)
 
     async def _read(self, stream: INetStream) -> None:
-        limit = self._gate.limits.gossip_bytes + RPC_OVERHEAD
+        limit = self._gate.limits.gossip_bytes + RPC_OVERHEAD_BYTES
         peer = stream.muxed_conn.peer_id.to_bytes()
         buffer = bytearray()
         while True:
@@ -212,11 +215,11 @@ class HardenedPubsub(Pubsub):
         rpc.ParseFromString(raw)  # if malformed, `hardening.guarded` penalises the peer
         rpc.ClearField("senderRecord")  # no automatic dialling: ignore gossiped addresses
         for index, message in enumerate(rpc.publish):
-            if index == 0 or self._gate.admit_message(peer, 0, 0):
+            if index == 0 or self._gate.admit_message(peer, size=0, limit=0):
                 await self._on_message(forwarder, message)
-        for subscription in rpc.subscriptions[:64]:
+        for subscription in rpc.subscriptions[:MAX_SUBSCRIPTIONS_PER_RPC]:
             self.handle_subscription(forwarder, subscription)
-        if len(rpc.subscriptions) > 64:
+        if len(rpc.subscriptions) > MAX_SUBSCRIPTIONS_PER_RPC:
             raise RemoteFault(peer_id_text(peer), Reason.OVERSIZE, "subscriptions")
         if rpc.HasField("control"):
             try:
@@ -256,17 +259,17 @@ class HardenedPubsub(Pubsub):
 
     def _may_originate(self, origin: bytes, size: int) -> bool:
         now = self._gate.clock()
-        buckets = self._origins.get(origin)
+        buckets = self._by_origin.get(origin)
         if buckets is None:
-            if len(self._origins) >= MAX_ORIGINS:
-                del self._origins[next(iter(self._origins))]
-            buckets = self._origins[origin] = (
-                PeerRateLimiter(ORIGIN_FRAMES_PER_S, ORIGIN_FRAMES_BURST),
+            if len(self._by_origin) >= MAX_ORIGINS:
+                del self._by_origin[next(iter(self._by_origin))]
+            buckets = self._by_origin[origin] = (
+                PeerRateLimiter(ORIGIN_MESSAGES_PER_S, ORIGIN_MESSAGES_BURST),
                 PeerRateLimiter(ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST),
             )
         return buckets[0].take(now) and buckets[1].take(now, size)
 
-    async def announce(
+    async def sign_and_publish(
         self, topic: str, data: bytes, already_have: frozenset[bytes] = frozenset()
     ) -> None:
         """Sign and publish a message. It is not delivered to this node or to `already_have`."""

@@ -45,15 +45,15 @@ def filter_control(control: rpc_pb2.ControlMessage) -> rpc_pb2.ControlMessage:
             filtered.prune.add(topicID=prune.topicID, backoff=min(prune.backoff, BACK_OFF_MAX_S))
     for ihave in control.ihave:
         if ihave.topicID in TOPICS:
-            ids = [messageID for messageID in ihave.messageIDs if len(messageID) <= ID_MAX]
+            ids = [message_id for message_id in ihave.messageIDs if len(message_id) <= ID_MAX]
             filtered.ihave.add(topicID=ihave.topicID, messageIDs=ids[:MAX_IHAVE_IDS])
-    resent = dict.fromkeys(messageID for iwant in control.iwant for messageID in iwant.messageIDs)
-    if resent:
-        filtered.iwant.add(messageIDs=list(resent)[:MAX_IWANT_IDS])
+    wanted = dict.fromkeys(message_id for iwant in control.iwant for message_id in iwant.messageIDs)
+    if wanted:
+        filtered.iwant.add(messageIDs=list(wanted)[:MAX_IWANT_IDS])
     unwanted = dict.fromkeys(
-        messageID for entry in control.idontwant for messageID in entry.messageIDs
+        message_id for entry in control.idontwant for message_id in entry.messageIDs
     )
     if unwanted:
-        ids = [message for message in unwanted if len(message) <= ID_MAX]
+        ids = [message_id for message_id in unwanted if len(message_id) <= ID_MAX]
         filtered.idontwant.add(messageIDs=ids[:MAX_IDONTWANT_IDS])
     return filtered

@@ -94,9 +94,9 @@ class GatedNoise(Noise):
         return await self._admit(conn, await super().secure_outbound(conn, peer_id), self._outbound)
 
     async def _admit(
-        self, conn: IRawConnection, session: ISecureConn, refuse: AdmissionCheck
+        self, conn: IRawConnection, session: ISecureConn, refusal_reason: AdmissionCheck
     ) -> ISecureConn:
-        reason = refuse(session.get_remote_peer().to_bytes())
+        reason = refusal_reason(session.get_remote_peer().to_bytes())
         if reason is not None:
             await session.close()
             raise SecurityUpgradeFailure(reason.value)
@@ -126,9 +126,11 @@ class HandshakeSlots:
     """
 
     def __init__(
-        self, clock: Callable[[], float], known: Callable[[str], bool] = lambda _source: False
+        self,
+        clock: Callable[[], float],
+        is_known_keeper: Callable[[str], bool] = lambda _source: False,
     ) -> None:
-        self._clock, self._known = clock, known
+        self._clock, self._is_known_keeper = clock, is_known_keeper
         self._open: dict[trio.CancelScope, str] = {}
         self._rates: dict[str, PeerRateLimiter] = {}
 
@@ -148,7 +150,7 @@ class HandshakeSlots:
     def enter(self, source: str) -> trio.CancelScope:
         """Return the scope of one more handshake; may cancel an older one."""
         if len(self._open) >= MAX_CONCURRENT_HANDSHAKES:
-            unknown = [other for other in self._open.values() if not self._known(other)]
+            unknown = [other for other in self._open.values() if not self._is_known_keeper(other)]
             busiest = Counter(unknown or self._open.values()).most_common(1)[0][0]
             oldest = next(scope for scope, other in self._open.items() if other == busiest)
             oldest.cancel()
@@ -192,7 +194,7 @@ class ConnectionWatch(INotifee):
 
 
 def limit_inbound_handshakes(
-    swarm: Swarm, half_open: HandshakeSlots, denied: Callable[[Reason], None]
+    swarm: Swarm, half_open: HandshakeSlots, on_denied: Callable[[Reason], None]
 ) -> None:
     """Replace the swarm's inbound path by one that frees its slot when the handshake ends."""
 
@@ -200,17 +202,17 @@ def limit_inbound_handshakes(
         remote = socket_stream.get_remote_address()
         source = remote[0] if remote is not None else ""
         if not half_open.may_try(source):
-            denied(Reason.RATE_LIMITED)
+            on_denied(Reason.RATE_LIMITED)
             await socket_stream.close()
             return
-        raw = RawConnection(Socket(socket_stream), False)
+        raw = RawConnection(Socket(socket_stream), initiator=False)
         scope = half_open.enter(source)
         muxed = None
         try:
             with scope:
                 muxed = await swarm.upgrade_inbound_raw_conn(raw, listening)
         except Exception:  # noqa: BLE001  # one peer's handshake: any failure costs only its socket
-            denied(Reason.MALFORMED)
+            on_denied(Reason.MALFORMED)
         finally:
             half_open.leave(scope)
         if muxed is None:
@@ -223,14 +225,14 @@ def limit_inbound_handshakes(
 
 
 def install_muxer(
-    swarm: Swarm, fault: Callable[[bytes, Reason], None], cost: Callable[[bytes], float]
+    swarm: Swarm, on_fault: Callable[[bytes, Reason], None], cost: Callable[[bytes], float]
 ) -> None:
     """Bounded muxer: use our muxer on every connection; py-libp2p ignores the configured class."""
     upgrader = swarm.upgrader.muxer_multistream
 
     async def new_conn(conn: ISecureConn, peer_id: ID) -> Muxer:
         await upgrader.select_transport(conn)
-        return Muxer(conn, peer_id, fault, partial(cost, peer_id.to_bytes()))
+        return Muxer(conn, peer_id, on_fault, partial(cost, peer_id.to_bytes()))
 
     setattr(upgrader, "new_conn", new_conn)  # noqa: B010  # no public hook exists
 
@@ -278,7 +280,7 @@ def make_identify_passive(host: BasicHost) -> None:
 
 
 def isolate_exceptions(
-    handler: StreamHandler, fault: Callable[[bytes, Reason], None]
+    handler: StreamHandler, on_fault: Callable[[bytes, Reason], None]
 ) -> StreamHandler:
     """Exception isolation: a handler's exception resets the stream and counts against the peer.
 
@@ -291,7 +293,7 @@ def isolate_exceptions(
             await handler(stream)
         except RemoteFault as error:
             await reset(stream)
-            fault(stream.muxed_conn.peer_id.to_bytes(), error.reason)
+            on_fault(stream.muxed_conn.peer_id.to_bytes(), error.reason)
         except NETWORK_FAULTS:
             await reset(stream)
         except Exception as error:  # noqa: BLE001  # a peer's message must not crash the host
@@ -299,7 +301,7 @@ def isolate_exceptions(
             peer = stream.muxed_conn.peer_id.to_bytes()
             log.warning("p2p_handler_failed", peer=peer_id_text(peer), error=f"{error!r:.200}")
             if not isinstance(error, LocalError):
-                fault(peer, Reason.MALFORMED)
+                on_fault(peer, Reason.MALFORMED)
 
     return handle
 

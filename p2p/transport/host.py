@@ -74,13 +74,15 @@ EXCHANGE_FIRST_S = 1.0
 """The interval while some member's address is unknown."""
 EXCHANGE_MISSING_S = 5.0
 """The interval while some member has no link, since its address may have changed."""
-DIAL_S = 3.0
+DIAL_TIMEOUT_S = 3.0
 """Timeout of one name lookup, and of one dial."""
-SAVE_S = 10.0
+SAVE_SCORES_S = 10.0
 STALL_CHECK_S = 0.5
 """Interval between calls of `Gate.record_alive`, which detects stalls of this process."""
 RESTART_S, RESTART_MAX_S = 0.2, 5.0
-CLOSE_S = 2.0
+STABLE_RUN_S = 60
+"""A run that lasted longer than this resets the backoff between restarts."""
+CLOSE_TIMEOUT_S = 2.0
 
 
 class Libp2pNetwork:
@@ -138,10 +140,10 @@ class Libp2pNetwork:
         self._links: dict[bytes, tuple[Link, trio.CancelScope]] = {}
         self._outbox: deque[tuple[str, bytes, frozenset[bytes]]] = deque()
         self._published = trio.Event()
-        self._admission = trio.Event()
-        self._changed = trio.Event()
+        self._roles_changed = trio.Event()
+        self._exchange_due = trio.Event()
         self._close_queue: trio.MemorySendChannel[Sequence[INetConn]] | None = None
-        self._awaited: dict[bytes, trio.Event] = {}
+        self._connection_waiters: dict[bytes, trio.Event] = {}
         self._host: IHost | None = None
         self.addresses: tuple[str, ...] = ()
         self._crashes = self._metrics.counter(
@@ -163,7 +165,7 @@ class Libp2pNetwork:
         logging.getLogger("libp2p").setLevel(logging.CRITICAL)
         wait, started = RESTART_S, False
 
-        class Once:
+        class ReportStartOnce:
             def started(self, value: object = None) -> None:
                 nonlocal started
                 if not started:
@@ -173,14 +175,14 @@ class Libp2pNetwork:
         while True:
             run_started_at = trio.current_time()
             try:
-                await self._run_once(Once())
+                await self._run_once(ReportStartOnce())
             except (Exception, BaseExceptionGroup) as error:
                 non_errors = isinstance(error, BaseExceptionGroup) and error.split(Exception)[1]
                 if non_errors or not started:
                     raise
                 self._crashes.inc()
                 log.warning("p2p_host_crashed", error=repr(error))
-            if trio.current_time() - run_started_at > 60:
+            if trio.current_time() - run_started_at > STABLE_RUN_S:
                 wait = RESTART_S
             await trio.sleep(wait)
             wait = min(2 * wait, RESTART_MAX_S)
@@ -194,7 +196,7 @@ class Libp2pNetwork:
                 nursery.start_soon(self._publish_all, pubsub)
                 nursery.start_soon(self._maintain_links)
                 nursery.start_soon(self._save_scores)
-                nursery.start_soon(self._beat)
+                nursery.start_soon(self._record_alive)
                 task_status.started(self.addresses)
                 await trio.sleep_forever()
             finally:
@@ -214,23 +216,26 @@ class Libp2pNetwork:
         swarm.register_notifee(ConnectionWatch(self._connection_changed))
         half_open = HandshakeSlots(self.gate.clock, self.address_book.is_known_host)
         limit_inbound_handshakes(swarm, half_open, self.gate.count_denied)
-        install_muxer(swarm, self._fault, self.gate.cost)
+        install_muxer(swarm, self._on_fault, self.gate.cost)
         disable_auto_dial(swarm)
         make_identify_passive(host)
         router = LeanGossipSub(self.gate, self._relaying.state.lacks_connection)
         pubsub = HardenedPubsub(host, router, self.gate)
         for version in PROTOCOLS:
-            host.set_stream_handler(version, isolate_exceptions(pubsub.stream_handler, self._fault))
+            host.set_stream_handler(
+                version, isolate_exceptions(pubsub.stream_handler, self._on_fault)
+            )
         host.set_stream_handler(
-            TProtocol(StreamProtocol.CONSENSUS), isolate_exceptions(self._serve_link, self._fault)
+            TProtocol(StreamProtocol.CONSENSUS),
+            isolate_exceptions(self._serve_link, self._on_fault),
         )
         host.set_stream_handler(
-            TProtocol(RELAYING_PROTOCOL), isolate_exceptions(self._serve_relaying, self._fault)
+            TProtocol(RELAYING_PROTOCOL), isolate_exceptions(self._serve_relaying, self._on_fault)
         )
         for protocol in set(StreamProtocol) - {StreamProtocol.CONSENSUS}:
             answer = partial(self._request_server.handle, protocol)
-            host.set_stream_handler(TProtocol(protocol), isolate_exceptions(answer, self._fault))
-        swarm.set_stream_handler(isolate_exceptions(swarm.common_stream_handler, self._fault))
+            host.set_stream_handler(TProtocol(protocol), isolate_exceptions(answer, self._on_fault))
+        swarm.set_stream_handler(isolate_exceptions(swarm.common_stream_handler, self._on_fault))
         # Startup order: a gossip stream that opens before its service runs would end the process.
         async with (
             host.run([]),
@@ -251,7 +256,7 @@ class Libp2pNetwork:
             try:
                 yield host, pubsub
             finally:
-                with trio.CancelScope(shield=True, deadline=trio.current_time() + CLOSE_S):
+                with trio.CancelScope(shield=True, deadline=trio.current_time() + CLOSE_TIMEOUT_S):
                     await host.close()
 
     def _new_host(self) -> IHost:
@@ -280,10 +285,10 @@ class Libp2pNetwork:
 
     async def _save_scores(self) -> None:
         while True:
-            await aligned_sleep(SAVE_S)
+            await aligned_sleep(SAVE_SCORES_S)
             await trio.to_thread.run_sync(self.gate.save)
 
-    async def _beat(self) -> None:
+    async def _record_alive(self) -> None:
         while True:
             self.gate.record_alive()
             await aligned_sleep(STALL_CHECK_S)
@@ -303,15 +308,15 @@ class Libp2pNetwork:
         self.address_book.retain(self.gate.committee | self.gate.bonded | {self.me})
         self._relaying.state.retain(self.gate.committee)
         self._report_connections()
-        self._admission.set()
-        changed, self._changed = self._changed, trio.Event()
-        changed.set()
+        self._roles_changed.set()
+        exchange_due, self._exchange_due = self._exchange_due, trio.Event()
+        exchange_due.set()
 
     def _on_ban(self, peer: bytes, reason: Reason) -> None:
         log.warning("peer_cut_off", peer=peer_id_text(peer), reason=reason.value)
         self._disconnect(peer)
 
-    def _fault(self, peer: bytes, reason: Reason) -> None:
+    def _on_fault(self, peer: bytes, reason: Reason) -> None:
         self.gate.report(peer, Reject(reason))
 
     def _disconnect(self, peer: bytes) -> None:
@@ -386,22 +391,22 @@ class Libp2pNetwork:
     async def _maintain_links(self) -> None:
         async with trio.open_nursery() as nursery:
             while True:
-                self._admission = trio.Event()
+                self._roles_changed = trio.Event()
                 link_peers = self._link_peers()
                 for peer in sorted(self._links.keys() - link_peers):
                     self._links.pop(peer)[1].cancel()
-                    self._awaited.pop(peer, None)
+                    self._connection_waiters.pop(peer, None)
                 for peer in sorted(link_peers - self._links.keys()):
                     link, scope = Link(peer, self.gate, self.limits), trio.CancelScope()
                     self._links[peer] = (link, scope)
                     nursery.start_soon(self._maintain_link, link, scope)
                 self._report_connections()
-                await self._admission.wait()
+                await self._roles_changed.wait()
 
     async def _maintain_link(self, link: Link, scope: trio.CancelScope) -> None:
         with scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._exchange_with, link)
+                nursery.start_soon(self._exchange_addresses, link)
                 await link.maintain(self, self._dials_first(link.peer))
 
     def _dials_first(self, peer: bytes) -> bool:
@@ -430,8 +435,8 @@ class Libp2pNetwork:
             self._relaying.state.disconnected(peer)
         if self.gate.role(peer) is not Role.FOLLOWER:
             self._report_connections()
-        if up and peer in self._awaited:
-            self._awaited.pop(peer).set()
+        if up and peer in self._connection_waiters:
+            self._connection_waiters.pop(peer).set()
         if up:
             self._redial(peer)
 
@@ -443,7 +448,7 @@ class Libp2pNetwork:
     async def wait_connected(self, peer: bytes) -> None:
         """Return once a live connection exists."""
         if not self.is_connected(peer):
-            await self._awaited.setdefault(peer, trio.Event()).wait()
+            await self._connection_waiters.setdefault(peer, trio.Event()).wait()
 
     async def dial(self, peer: bytes) -> None:
         """Connect to a peer at any of its addresses.
@@ -457,13 +462,13 @@ class Libp2pNetwork:
         assert isinstance(swarm, Swarm)
         for address in self.address_book.addresses(peer):
             targets: tuple[str, ...] = ()
-            with trio.move_on_after(DIAL_S):
+            with trio.move_on_after(DIAL_TIMEOUT_S):
                 targets = await resolve(address)
             self.address_book.set_resolved(address, targets)
             for target in targets:
                 try:
                     # not `connect`: it waits 250 ms and refuses a peer for 60 s after one failure
-                    with trio.fail_after(DIAL_S):
+                    with trio.fail_after(DIAL_TIMEOUT_S):
                         await swarm.dial_addr(Multiaddr(target), ID(peer))
                 except NETWORK_FAULTS:
                     continue
@@ -499,7 +504,7 @@ class Libp2pNetwork:
     async def _publish_all(self, pubsub: HardenedPubsub) -> None:
         while True:
             while self._outbox:
-                await pubsub.announce(*self._outbox.popleft())
+                await pubsub.sign_and_publish(*self._outbox.popleft())
                 await trio.sleep(self.limits.publish_gap_s)
             self._published = trio.Event()
             await self._published.wait()
@@ -533,8 +538,8 @@ class Libp2pNetwork:
         """Publish other addresses for this host, and send them to every linked peer."""
         self._announce = self.addresses = addresses
         self._sign_own_record(self.address_book.counter(self.me))
-        changed, self._changed = self._changed, trio.Event()
-        changed.set()
+        exchange_due, self._exchange_due = self._exchange_due, trio.Event()
+        exchange_due.set()
 
     async def _dial_back(self, peer: bytes, request: bytes) -> bytes:
         for connection in reversed(self.connections(peer)):
@@ -544,10 +549,10 @@ class Libp2pNetwork:
         return b""
 
     def _on_address_records(self, peer: bytes, frame: bytes) -> bytes:
-        self._learn(peer, frame)
+        self._learn_addresses(peer, frame)
         return pack_records(self.address_book.records())
 
-    def _learn(self, source: bytes, frame: bytes) -> None:
+    def _learn_addresses(self, source: bytes, frame: bytes) -> None:
         keepers = self.gate.committee | self.gate.bonded
         try:
             for record in unpack_records(frame):
@@ -564,7 +569,7 @@ class Libp2pNetwork:
         members = self.gate.committee - {self.me}
         return bool(members) and all(self.address_book.addresses(peer) for peer in members)
 
-    async def _exchange_with(self, link: Link) -> None:
+    async def _exchange_addresses(self, link: Link) -> None:
         while True:
             await link.went_up.wait()
             own_records = pack_records(
@@ -572,18 +577,18 @@ class Libp2pNetwork:
             )
             try:
                 with trio.move_on_after(self.limits.request_read_s):
-                    self._learn(
+                    self._learn_addresses(
                         link.peer, await self.request(link.peer, StreamProtocol.PEERS, own_records)
                     )
             except RemoteFault as fault:
                 if fault.reason is Reason.MALFORMED:
                     self.gate.report(link.peer, Reject(fault.reason))
             pause = EXCHANGE_S if self._knows_committee() else EXCHANGE_FIRST_S
-            changed = self._changed  # set for new members, and for a new address of ours
+            exchange_due = self._exchange_due  # set for new members, and for a new address of ours
             with trio.move_on_after(pause):
-                while not changed.is_set():
+                while not exchange_due.is_set():
                     with trio.move_on_after(EXCHANGE_MISSING_S):
-                        await changed.wait()
+                        await exchange_due.wait()
                     if not all(map(self.is_linked, self.gate.committee)):
                         break
 
@@ -618,7 +623,7 @@ class Libp2pNetwork:
 async def _close(connections: Sequence[INetConn]) -> None:
     # Per-connection close: `disconnect` loses track of connections that the peer opens meanwhile.
     for connection in connections:
-        with trio.move_on_after(CLOSE_S):
+        with trio.move_on_after(CLOSE_TIMEOUT_S):
             try:
                 await connection.close()
             except NETWORK_FAULTS:

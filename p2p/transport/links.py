@@ -52,7 +52,7 @@ FRAMES_PER_YIELD = 32
 """Frames handled before other tasks get their turn."""
 FLOOD_PAUSE_S = 0.05
 """Pause in reading from a peer that exceeded its rate limit."""
-OVERHEAD = LENGTH_BYTES + 1
+BODY_OFFSET = LENGTH_BYTES + 1
 
 
 class Dialler(Protocol):
@@ -114,7 +114,7 @@ class FrameReader:
                 raise ValueError(f"a frame of {size} bytes")
             if len(buffer) - at < LENGTH_BYTES + size:
                 break
-            body = bytes(buffer[at + OVERHEAD : at + LENGTH_BYTES + size])
+            body = bytes(buffer[at + BODY_OFFSET : at + LENGTH_BYTES + size])
             frames.append((buffer[at + LENGTH_BYTES], body))
             at += LENGTH_BYTES + size
         del buffer[:at]
@@ -133,11 +133,11 @@ class Link:
         self._wake = trio.Event()
         self._pinged: deque[tuple[bytes, float]] = deque(maxlen=8)
         self._last_pong_at = self._next_ping = 0.0
-        self._writes_since = math.inf
+        self._write_started_at = math.inf
         self._forwarded: deque[bytes] = deque(maxlen=FORWARDED_FRAMES)
-        self._report = self._reported = b""
+        self._report = self._sent_report = b""
         self.up = False
-        self.relays = False
+        self.can_relay = False
         """Whether the link is up and the peer speaks version 2."""
         self.went_up = trio.Event()
         self._redial_now = trio.Event()
@@ -155,7 +155,7 @@ class Link:
 
     def forward(self, envelope: bytes) -> None:
         """Queue another member's envelope; it never displaces a frame of our own."""
-        if self.relays:
+        if self.can_relay:
             self._forwarded.append(frame(ENVELOPE, envelope))
             self._wake.set()
 
@@ -173,17 +173,17 @@ class Link:
         back_off = self._limits.back_off_s
         while True:
             started_at = trio.current_time()
-            used: Sequence[INetConn] = ()
+            used_connections: Sequence[INetConn] = ()
             try:
                 await self._connect(dialler, dials_first)
-                used = tuple(dialler.connections(self.peer))
+                used_connections = tuple(dialler.connections(self.peer))
                 await self._run_stream(await dialler.open_link(self.peer))
             except* (LinkDown, *NETWORK_FAULTS):
-                dialler.close_soon(used)  # a connection that came in since then stays
+                dialler.close_soon(used_connections)  # a connection that came in since then stays
             except* RemoteFault as faults:
                 self._gate.report(self.peer, Reject(first_error(faults).reason))
             finally:
-                self.up = self.relays = False
+                self.up = self.can_relay = False
                 if self.went_up.is_set():  # otherwise a task still waits for this event
                     self.went_up = trio.Event()
                 self._queue.clear()
@@ -218,9 +218,13 @@ class Link:
 
     async def _run_stream(self, stream: INetStream) -> None:
         self._last_pong_at = self._next_ping = trio.current_time()
-        self._writes_since = math.inf
+        self._write_started_at = math.inf
         self._wake = trio.Event()
-        self.up, self.relays, self._reported = True, stream.get_protocol() == RELAYING_PROTOCOL, b""
+        self.up, self.can_relay, self._sent_report = (
+            True,
+            stream.get_protocol() == RELAYING_PROTOCOL,
+            b"",
+        )
         self.went_up.set()
         try:
             async with trio.open_nursery() as nursery:
@@ -237,7 +241,7 @@ class Link:
         """
         while True:
             now, until = trio.current_time(), self._next_ping
-            if now - self._writes_since > self._limits.dead_s:
+            if now - self._write_started_at > self._limits.dead_s:
                 raise LinkDown("the peer does not read")
             if now >= until:
                 self._wake.set()
@@ -263,16 +267,16 @@ class Link:
                 self._next_ping = (
                     now + 2 * self._limits.keep_alive_s
                 )  # sent earlier if it can accompany a message
-            if self.relays and self._reported != self._report:
-                self._reported = self._report
+            if self.can_relay and self._sent_report != self._report:
+                self._sent_report = self._report
                 out += self._report
             for queue in (self._queue, self._forwarded):
                 while queue and len(out) < WRITE_BYTES:
                     out += queue.popleft()
             if out:
-                self._writes_since = now
+                self._write_started_at = now
                 await stream.write(bytes(out))
-                self._writes_since = math.inf
+                self._write_started_at = math.inf
                 self._gate.count_sent(self.peer, len(out))
                 self._gate.traffic(self.peer).queued = len(self._queue)
                 continue

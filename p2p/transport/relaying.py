@@ -46,7 +46,7 @@ class Relaying:
     def routes(self, target: bytes) -> list[Link]:
         """Return the links that relay to a target, nearest first."""
         gate = self._gate
-        links = {p: link for p in gate.committee if (link := self._link(p)) and link.relays}
+        links = {p: link for p in gate.committee if (link := self._link(p)) and link.can_relay}
         order = sorted(links, key=lambda peer: (gate.min_round_trip(peer) or 1.0, peer))
         return [links[peer] for peer in self.state.routes(target, order, len(gate.committee) + 1)]
 
@@ -86,7 +86,7 @@ class Relaying:
         if envelope.target == gate.me:
             if (
                 origin in gate.committee
-                and gate.scores.standing(origin, gate.clock()) is not PeerStanding.REFUSED
+                and gate.scores.standing(origin, gate.clock()) is not PeerStanding.BANNED
                 and self.state.is_new(envelope, time.time_ns())
             ):
                 now = Instant(trio.current_time())

@@ -273,9 +273,9 @@ class Muxer(IMuxedConn):
             cost: the current token cost of a frame or stream; it also divides the stream limit.
         """
         self._cost = cost
-        self.secured_conn, self.peer_id, self._fault = conn, peer_id, fault
+        self.secured_conn, self.peer_id, self._on_fault = conn, peer_id, fault
         self.on_close: Callable[[], Awaitable[Any]] | None = None
-        self._next = 1 if conn.is_initiator else 2
+        self._next_stream_number = 1 if conn.is_initiator else 2
         self._streams: dict[int, Stream] = {}
         self._inbound = 0
         self._accepted, self._accepting = trio.open_memory_channel[Stream](STREAMS_INBOUND)
@@ -283,7 +283,7 @@ class Muxer(IMuxedConn):
         self._buffer = bytearray()
         self._scope = trio.CancelScope()
         self._last_received = trio.current_time()
-        self._opens = PeerRateLimiter(STREAMS_PER_S, STREAMS_BURST)
+        self._stream_opens = PeerRateLimiter(STREAMS_PER_S, STREAMS_BURST)
         self._frames = PeerRateLimiter(FRAMES_PER_S, FRAMES_BURST)
         self._pings = PeerRateLimiter(PINGS_PER_S, PINGS_BURST)
         self.event_started, self.event_closed = trio.Event(), trio.Event()
@@ -301,7 +301,7 @@ class Muxer(IMuxedConn):
                     nursery.cancel_scope.cancel()
         except* ProtocolViolation as errors:
             reason = first_error(errors).reason
-            self._fault(self.peer_id.to_bytes(), reason)
+            self._on_fault(self.peer_id.to_bytes(), reason)
             await self._send_go_away(PROTOCOL_ERROR)
         except* Exception:  # noqa: BLE001  # only this connection is closed
             self._scope.cancel()
@@ -379,8 +379,8 @@ class Muxer(IMuxedConn):
         """
         if self.event_closed.is_set():
             raise MuxedConnUnavailable("connection closed")
-        stream = self._streams[self._next] = Stream(self._next, self)
-        self._next += 2
+        stream = self._streams[self._next_stream_number] = Stream(self._next_stream_number, self)
+        self._next_stream_number += 2
         await self.write_frame(WINDOW, SYN, stream.number, 0)
         return stream
 
@@ -490,7 +490,7 @@ class Muxer(IMuxedConn):
             self.forget_closed(stream)
 
     async def _opened(self, number: int) -> Stream | None:
-        if not self._opens.take(trio.current_time(), self._cost()):
+        if not self._stream_opens.take(trio.current_time(), self._cost()):
             raise ProtocolViolation(Reason.RATE_LIMITED, "too many streams")
         if self._inbound >= int(STREAMS_INBOUND / self._cost()):
             await self.write_frame(WINDOW, RST, number, 0)

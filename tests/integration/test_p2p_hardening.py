@@ -37,7 +37,7 @@ from keeper.common.errors import LocalError
 from keeper.common.reasons import Reason
 from p2p.identity import peer_id_text
 from p2p.port import Limits, StreamProtocol, Topic
-from p2p.transport.gossip import DEGREE, IDONTWANT_BYTES, HardenedPubsub, LeanGossipSub
+from p2p.transport.gossip import DEGREE, MIN_IDONTWANT_BYTES, HardenedPubsub, LeanGossipSub
 from p2p.transport.gossip_control import ENTRIES_MAX, TOPICS
 from p2p.transport.hardening import (
     MAX_CONCURRENT_HANDSHAKES,
@@ -477,11 +477,11 @@ async def test_9_the_router_sends_no_needless_messages(monkeypatch: pytest.Monke
     monkeypatch.setattr(GossipSub, "_emit_idontwant_for_message", unwanted)
     monkeypatch.setattr(GossipSub, "publish", published)
     notifications.clear()
-    for size in (IDONTWANT_BYTES - 1, IDONTWANT_BYTES):
+    for size in (MIN_IDONTWANT_BYTES - 1, MIN_IDONTWANT_BYTES):
         message = rpc_pb2.Message(data=bytes(size), from_id=b"a", seqno=size.to_bytes(8, "big"))
         lean.mcache.put(message)
         await lean._emit_idontwant_for_message(b"a" + message.seqno, [Topic.BIDS])
-    assert notifications == [b"a" + IDONTWANT_BYTES.to_bytes(8, "big")]
+    assert notifications == [b"a" + MIN_IDONTWANT_BYTES.to_bytes(8, "big")]
     lean.recent_message_deliveries["topic"] = {b"id": 0.0}
     await lean.publish(ID(b"a"), message)
     assert not lean.recent_message_deliveries

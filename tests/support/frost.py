@@ -40,8 +40,8 @@ def deal(
         for coefficient in reversed(poly):
             value = (value * i + coefficient) % order
         scalars[i] = value
-    public = make_shares((i, group.base_public(value)) for i, value in scalars.items())
-    key = GroupKey(suite, min_signers, group.base_public(poly[0]), public)
+    public = make_shares((i, group.base_multiply_public(value)) for i, value in scalars.items())
+    key = GroupKey(suite, min_signers, group.base_multiply_public(poly[0]), public)
     shares = {
         Identifier(i): KeyShare(Identifier(i), group.secret(group.encode_scalar(value)), key)
         for i, value in scalars.items()

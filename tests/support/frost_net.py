@@ -141,7 +141,7 @@ class Net:
         for member in members if members is not None else range(self.max_signers):
             if member not in self.down:
                 self.perform(
-                    member, self.signers[member].sign_request(Instant(self.now), view, root)
+                    member, self.signers[member].on_final_view(Instant(self.now), view, root)
                 )
 
     def run(self, until: float) -> None:

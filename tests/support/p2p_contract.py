@@ -352,7 +352,7 @@ async def a_byzantine_member_is_disconnected_and_refused(cluster: Cluster) -> No
         nodes[0].report(id_of(1), Reject(Reason.BAD_SIGNATURE))
     await eventually(lambda: not cluster.linked(nodes[1], id_of(0)))
     row = next(row for row in nodes[0].peers() if row.peer == id_of(1))
-    assert row.standing is PeerStanding.REFUSED
+    assert row.standing is PeerStanding.BANNED
     assert row.drops[0] == (Reason.BAD_SIGNATURE, 3)
     nodes[2].broadcast(b"go on")
     assert (await take(nodes[0], 1))[0].peer == id_of(2)

@@ -48,7 +48,7 @@ def one_session(noble: Noble, suite: Suite, seed: int) -> tuple[bool, bool]:
         i = Identifier(number)
         secret = shares[i].signing_share.reveal()
         pair = suite.h3(draw(32) + secret), suite.h3(draw(32) + secret)
-        points = group.base_point(pair[0]), group.base_point(pair[1])
+        points = group.base_multiply_secret(pair[0]), group.base_multiply_secret(pair[1])
         signer_nonces[i] = SigningNonces(*pair, SigningCommitments(i, *points))
         signer_secrets[named(i)] = [
             item.hex() for item in (secret, pair[0].reveal(), pair[1].reveal())

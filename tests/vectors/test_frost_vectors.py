@@ -42,7 +42,7 @@ def group_of(suite: Suite, inputs: dict[str, Any]) -> tuple[GroupKey, dict[int, 
     }
     group = suite.group
     secrets = {i: group.secret(share) for i, share in raw_shares.items()}
-    public = make_shares((i, group.base_point(secret)) for i, secret in secrets.items())
+    public = make_shares((i, group.base_multiply_secret(secret)) for i, secret in secrets.items())
     key = GroupKey(suite, 2, group.decode(bytes.fromhex(str(raw))), public)
     return key, {i: KeyShare(Identifier(i), secret, key) for i, secret in secrets.items()}
 
@@ -60,7 +60,7 @@ def test_signing(name: str, suite: Suite) -> None:
         binding = suite.h3(bytes.fromhex(item["binding_nonce_randomness"]) + secret)
         assert hiding.reveal().hex() == item["hiding_nonce"]
         assert binding.reveal().hex() == item["binding_nonce"]
-        points = group.base_point(hiding), group.base_point(binding)
+        points = group.base_multiply_secret(hiding), group.base_multiply_secret(binding)
         assert points[0].raw.hex() == item["hiding_nonce_commitment"]
         assert points[1].raw.hex() == item["binding_nonce_commitment"]
         nonces[i] = SigningNonces(hiding, binding, SigningCommitments(Identifier(i), *points))
@@ -140,8 +140,8 @@ def test_elements_and_samples(prefix: str, suite: Suite) -> None:
         group.decode(invalid)
     sample = load(f"{prefix}-samples")
     assert group.decode_scalar(bytes.fromhex(sample["identifier"])) == 42
-    assert group.base_public(1).raw.hex() == sample["element1"]
-    assert group.base_public(2).raw.hex() == sample["element2"]
+    assert group.base_multiply_public(1).raw.hex() == sample["element1"]
+    assert group.base_multiply_public(2).raw.hex() == sample["element2"]
     scalar = bytes.fromhex(sample["scalar1"])
     assert group.encode_scalar(group.decode_scalar(scalar)) == scalar
     proof = bytes.fromhex(sample["proof_of_knowledge"])
@@ -187,7 +187,7 @@ def test_bip340_signing_keys() -> None:
         if not row["secret key"]:
             continue
         secret = SECP256K1_GROUP.secret(bytes.fromhex(row["secret key"]))
-        point = SECP256K1_GROUP.base_point(secret)
+        point = SECP256K1_GROUP.base_multiply_secret(secret)
         assert point.raw[1:].hex().upper() == row["public key"]
         # Our verifier accepts coincurve's BIP340 signature.
         aux, digest = bytes.fromhex(row["aux_rand"]), b"\x05" * 32

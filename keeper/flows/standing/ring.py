@@ -36,7 +36,7 @@ class _Equations:
     def __init__(self, digest: bytes, point: bytes, keys: Sequence[bytes]) -> None:
         nonce = GROUP.decode(point)
         inverse = pow(GROUP.coordinates(nonce)[0], -1, GROUP.order)
-        shift = GROUP.base_public(int.from_bytes(digest, "big") * inverse % GROUP.order)
+        shift = GROUP.base_multiply_public(int.from_bytes(digest, "big") * inverse % GROUP.order)
         self.base = GROUP.multiply(nonce, inverse)
         self.targets = [GROUP.sum((GROUP.decode(key), shift)) for key in keys]
         self._seed = keccak(b"flowkeeper/standing" + digest + point + b"".join(keys))

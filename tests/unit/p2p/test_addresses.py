@@ -85,10 +85,10 @@ def test_our_record_supersedes_that_of_an_earlier_run() -> None:
     network = Libp2pNetwork(SEED, now[0])
     network.addresses = now
     network._sign_own_record()
-    network._learn(OTHER, pack_records([make_record(SEED, PEER, 1 << 63, before)]))
+    network._learn_addresses(OTHER, pack_records([make_record(SEED, PEER, 1 << 63, before)]))
     (stored,) = network.address_book.records()
     assert (stored.addresses, stored.counter) == (now, (1 << 63) + 1)
-    network._learn(OTHER, pack_records([make_record(SEED, PEER, 1, before)]))
+    network._learn_addresses(OTHER, pack_records([make_record(SEED, PEER, 1, before)]))
     assert network.address_book.records() == (stored,)
 
 
@@ -129,9 +129,9 @@ def test_an_announced_address_must_be_valid(place: str) -> None:
 def test_allowing_the_same_peers_again_has_no_effect() -> None:
     network = Libp2pNetwork(SEED, "/ip4/127.0.0.1/tcp/0")
     network.set_roles(frozenset({OTHER}), frozenset())
-    waited = network._changed
+    waited = network._exchange_due
     network.set_roles(frozenset({OTHER}), frozenset())
-    assert network._changed is waited, "links would ask for addresses at every look"
+    assert network._exchange_due is waited, "links would ask for addresses at every look"
     network.set_roles(frozenset({OTHER}), frozenset({OTHER}))
     assert waited.is_set()
 

@@ -248,7 +248,7 @@ def test_scores_survive_a_restart() -> None:
     again = Bench(StoredScores(store))
     again.now = 1.0
     assert again.gate.refusal_reason(FOLLOWER) is Reason.REFUSED
-    assert again.gate.scores.standing(FOLLOWER, 1.0) is PeerStanding.REFUSED
+    assert again.gate.scores.standing(FOLLOWER, 1.0) is PeerStanding.BANNED
     store.close()
 
 

@@ -31,20 +31,20 @@ def test_three_strikes() -> None:
     scores = Scores()
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.GOOD
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.MUTED
-    assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.REFUSED
+    assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.BANNED
 
 
 def test_a_ban_expires_and_doubles_up_to_a_limit() -> None:
     scores, now, length = Scores(), 0.0, BAN_S
     for _ in range(9):
         offend(scores, Reason.OVERSIZE, 3, now)
-        assert scores.standing(PEER, now + length - 0.1) is PeerStanding.REFUSED
-        assert scores.standing(PEER, now + length) is not PeerStanding.REFUSED
+        assert scores.standing(PEER, now + length - 0.1) is PeerStanding.BANNED
+        assert scores.standing(PEER, now + length) is not PeerStanding.BANNED
         now += length
         length = min(2 * length, BAN_MAX_S)
     now += BAN_HISTORY_S + BAN_MAX_S
     offend(scores, Reason.OVERSIZE, 3, now)
-    assert scores.standing(PEER, now + BAN_S) is not PeerStanding.REFUSED
+    assert scores.standing(PEER, now + BAN_S) is not PeerStanding.BANNED
 
 
 def test_scores_halve() -> None:
@@ -75,7 +75,7 @@ def test_a_flood_of_anything_adds_up() -> None:
     scores = Scores()
     for _ in range(600):
         scores.apply(PEER, Ignore(Reason.RATE_LIMITED), 0.0)
-    assert scores.standing(PEER, 0.0) is PeerStanding.REFUSED
+    assert scores.standing(PEER, 0.0) is PeerStanding.BANNED
 
 
 def test_acceptance_is_free_and_leaves_no_entry() -> None:
@@ -88,8 +88,8 @@ def test_a_ban_survives_a_restart() -> None:
     scores = Scores()
     offend(scores, Reason.BAD_SIGNATURE, 3)
     again = Scores(scores.records())
-    assert again.standing(PEER, 1.0) is PeerStanding.REFUSED
-    assert again.standing(PEER, BAN_S) is not PeerStanding.REFUSED
+    assert again.standing(PEER, 1.0) is PeerStanding.BANNED
+    assert again.standing(PEER, BAN_S) is not PeerStanding.BANNED
 
 
 def test_scores_can_change_while_records_are_read(monkeypatch: pytest.MonkeyPatch) -> None:

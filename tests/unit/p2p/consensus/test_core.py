@@ -12,7 +12,7 @@ from keeper.common.store import Store
 from p2p.consensus.application import Candidate, NotYet, Proposed, Verdict, Wrong
 from p2p.consensus.core import (
     MAX_RELAYING_COMMITTEE,
-    OWN_VOTE,
+    OWN_VOTE_VIEW,
     OWN_VOTE_WAIT_BOUNDS,
     VIEWS_AHEAD,
     VIEWS_KEPT,
@@ -393,13 +393,13 @@ def test_requests_are_answered_from_the_log(bench: Bench) -> None:
 
 def test_a_starting_member_gets_its_own_newest_vote(bench: Bench) -> None:
     asker = bench.others[1]
-    (answer,) = bench.hear(asker, Need(OWN_VOTE))
+    (answer,) = bench.hear(asker, Need(OWN_VOTE_VIEW))
     assert answer == Send(asker, bench.core.heartbeat(1.1)), "there is none: it need not wait"
     for kind, view in ((Kind.NULLIFY, 1), (Kind.NOTARIZE, 2)):
         bench.hear(asker, vote(asker, kind, view))
-    question = decode(encode(Need(OWN_VOTE)))
+    question = decode(encode(Need(OWN_VOTE_VIEW)))
     assert bench.hear(asker, question) == (Send(asker, vote(asker, Kind.NOTARIZE, 2)),)
-    assert answer_need(StoreLog(Store(":memory:")), 1, OWN_VOTE) == (), (
+    assert answer_need(StoreLog(Store(":memory:")), 1, OWN_VOTE_VIEW) == (), (
         "the answer of an older release"
     )
 

@@ -17,7 +17,14 @@ from tests.support.shared import ROOT
 FOLDER = ROOT / "p2p" / "frost"
 RAW = {"secp256k1_ec_pubkey_tweak_mul", "crypto_scalarmult_ed25519_noclamp"}
 """C functions that are variable time; only `Group.multiply` may call them."""
-VARIABLE = {"multiply", "base_public", "from_bytes", "decode_scalar", "encode_scalar", "pow"}
+VARIABLE = {
+    "multiply",
+    "base_multiply_public",
+    "from_bytes",
+    "decode_scalar",
+    "encode_scalar",
+    "pow",
+}
 SECRET_FUNCTIONS = {
     "Secret", "secret", "random_secret", "multiply_add", "scale", "negate_secret", "reduce_secret",
     "polynomial", "h3", "take", "reveal", "buffer", "own_share", "open_share", "encrypt", "decrypt",
@@ -25,7 +32,7 @@ SECRET_FUNCTIONS = {
 }  # fmt: skip
 SECRET_VALUES = {"signing_share", "coefficients", "_coefficients", "host_seed", "_seed"}
 SOURCES = SECRET_FUNCTIONS | SECRET_VALUES
-PUBLIC_RESULTS = {"base_point", "share_fits", "combine", "Element", "decode_scalar"}
+PUBLIC_RESULTS = {"base_multiply_secret", "share_fits", "combine", "Element", "decode_scalar"}
 """Functions that end the taint. For example, a point made from a secret is public."""
 BUILT_INS = {"from_bytes", "pow"}
 DECLASSIFY = {
@@ -164,7 +171,7 @@ def leak(group, coefficients, point):
 def leak(group, random_bytes, point):
     made = random_secret(group, random_bytes)
     copy = made
-    return group.base_public(copy)
+    return group.base_multiply_public(copy)
 """,
     "straight to the C library": """
 def leak(point, public):
@@ -190,7 +197,7 @@ def test_a_planted_violation_is_found(name: str) -> None:
 def test_a_violation_planted_in_the_real_signing_code_is_found() -> None:
     source = (FOLDER / "aggregate.py").read_text()
     planted = source.replace(
-        "group.multiply(key, factor)", "group.multiply(key, session_share.signing_share)"
+        "curve.multiply(key, factor)", "curve.multiply(key, session_share.signing_share)"
     )
     assert planted != source
     assert violations("aggregate.py", planted) != []

@@ -85,7 +85,7 @@ def run_child(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]
             killer.step("before a request")
             perform(member.receive(COORDINATOR, request, Instant(1.0)))
         else:
-            perform(member.sign_request(Instant(1.0), VIEW, root))
+            perform(member.on_final_view(Instant(1.0), VIEW, root))
 
 
 def run(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]) -> Life:

@@ -270,9 +270,9 @@ def test_scalars_must_be_canonical(group: Any) -> None:
             group.decode_scalar(raw)
     with pytest.raises(ValueError):
         group.secret(bytes(32))
-    generator = group.base_public(1)
+    generator = group.base_multiply_public(1)
     refused: tuple[Callable[[], object], ...] = (
-        lambda: group.base_public(0),
+        lambda: group.base_multiply_public(0),
         lambda: group.multiply(generator, 0),
         lambda: group.sum([generator, group.negate(generator)]),
         lambda: group.scale(group.secret(group.encode_scalar(3)), 0),
@@ -290,9 +290,9 @@ def test_both_groups_agree_on_their_arithmetic() -> None:
         assert group.decode_scalar(group.negate_secret(a).reveal()) == group.order - 11
         value = group.polynomial([a, b, a], 2)
         assert group.decode_scalar(value.reveal()) == (11 - 8 + 44) % group.order
-        point = group.base_point(a)
-        assert point == group.multiply(group.base_public(1), 11)
-        assert group.sum([point, group.base_point(b)]) == group.base_public(7)
+        point = group.base_multiply_secret(a)
+        assert point == group.multiply(group.base_multiply_public(1), 11)
+        assert group.sum([point, group.base_multiply_secret(b)]) == group.base_multiply_public(7)
         assert group.decode(point.raw) == point
 
 
@@ -430,7 +430,7 @@ def test_tampered_packages_name_their_author(name: str) -> None:
     two, three = Identifier(2), Identifier(3)
     good = packages[two]
     proof = good.proof_of_knowledge
-    shifted = group.sum([proof.nonce_point, group.base_public(1)])
+    shifted = group.sum([proof.nonce_point, group.base_multiply_public(1)])
     cases = {
         CeremonyFault.WRONG_LENGTH: [
             dataclasses.replace(good, commitment=(*good.commitment, good.commitment[0])),
