@@ -51,7 +51,8 @@ class Control:
             raise ConfigError(
                 "this devnet runs only chains, without keepers of its own",
                 where=str(self.folder),
-                remedy="follow docs/how-to/rehearse-a-network.md, or use `keeper devnet up --keep`",
+                remedy="follow docs/tutorials/rehearse-a-network.md,"
+                " or use `keeper devnet up --keep`",
             )
 
     def stop(self) -> None:

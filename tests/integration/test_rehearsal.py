@@ -23,7 +23,7 @@ from tests.support.coins import require_litecoind
 from tests.support.shared import ROOT
 
 pytestmark = pytest.mark.anvil
-GUIDE = ROOT / "docs" / "how-to" / "rehearse-a-network.md"
+GUIDE = ROOT / "docs" / "tutorials" / "rehearse-a-network.md"
 START, *STEPS = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
 
 
