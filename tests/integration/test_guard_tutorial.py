@@ -18,7 +18,7 @@ from keeper.devnet.chains import free_port
 from keeper.devnet.cluster import KeeperProcess
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.node.doctor.chains import gas
+from keeper.node.doctor.accounts import grade_gas
 from keeper.settings import config
 from keeper.web.client import request
 from tests.support.guard_stage import ARBITRUM, BASE, staged
@@ -91,7 +91,7 @@ async def test_the_tutorial_guards_a_loan_with_funds_from_another_chain(
                 rpc, wei = stage.harnesses[row["chain"]].anvil.rpc, row["gas_recommended_wei"]
                 price = int(await rpc.call("eth_gasPrice"), 16)
                 units = GasEstimates().largest(row["chain"])
-                assert not gas(row["chain"], "", bytes(20), wei, price, True, units).remedy
+                assert not grade_gas(row["chain"], "", bytes(20), wei, price, True, units).remedy
 
         hook = free_port()
         await nursery.start(partial(trio.serve_tcp, receive, hook, host="127.0.0.1"))

@@ -5,14 +5,13 @@ from eth_abi.exceptions import DecodingError
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import PRICE_DECIMALS, symbol_text
-from keeper.node.doctor.finding import Finding, warning
-from keeper.node.doctor.seats import Read
+from keeper.node.doctor.finding import ContractRead, Finding, warning
 from keeper.settings.feed_check import wrong_feed
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 
 
-async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: Read) -> list[Finding]:
+async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: ContractRead) -> list[Finding]:
     """Return a warning for each feed of another asset."""
     findings = []
     for feed in chain.feeds if spec.parameters else ():

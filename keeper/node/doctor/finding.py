@@ -7,6 +7,10 @@ from typing import Any
 
 RpcCall = Callable[[str, str, Sequence[Any]], Awaitable[Any]]
 """(endpoint, method, params) → result, or RemoteFault."""
+EndpointCall = Callable[..., Awaitable[Any]]
+"""An `RpcCall` that is bound to one endpoint: (method, params…) → result."""
+ContractRead = Callable[..., Awaitable[tuple[Any, ...]]]
+"""Calls a view function: (address, contract name, function, arguments…) → decoded results."""
 
 
 class Grade(StrEnum):

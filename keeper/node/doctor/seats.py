@@ -6,13 +6,12 @@ the seats can halt consensus. An epoch's config is the hash that identifies its 
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
 
 import trio
 
 from keeper.contracts.records.bonds import BondStatus
 from keeper.contracts.records.committee import Epoch, registered_committee, rule_set_of
-from keeper.node.doctor.finding import Finding, ok, warning
+from keeper.node.doctor.finding import ContractRead, Finding, ok, warning
 from keeper.node.posted_bonds import Bonds
 from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -22,12 +21,10 @@ from p2p.types import Member
 
 SEAT_COST_PREFIX = "a third of the seats costs an outsider "
 UNBONDED_SEATS = "unbonded_seats"
-Read = Callable[..., Awaitable[tuple[Any, ...]]]
-"""Calls a view function on the hub: (address, contract name, function, arguments…) → results."""
 
 
 async def _rule_set(
-    spec: NetworkSpec, read: Read, epoch: int, members: Sequence[str]
+    spec: NetworkSpec, read: ContractRead, epoch: int, members: Sequence[str]
 ) -> int | None:
     """Return the rule set that the current epoch's config commits to.
 
@@ -62,7 +59,7 @@ def _vacancies(statuses: Sequence[BondStatus]) -> list[Finding]:
 
 async def seat_cost(
     spec: NetworkSpec,
-    read: Read,
+    read: ContractRead,
     posted: Callable[[], Awaitable[Bonds]],
     timeout_s: float = math.inf,
 ) -> list[Finding]:

@@ -12,15 +12,16 @@ from typer.testing import CliRunner
 
 from keeper.chain.rpc import RpcError
 from keeper.cli import doctor as cli
+from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call
 from keeper.contracts.records.bonds import BondStatus
 from keeper.margin.breaker import RestrictedAction
-from keeper.node.doctor import chains, machine
+from keeper.node.doctor import accounts, chains, contracts, endpoints, machine
 from keeper.node.doctor import home as homes
-from keeper.node.doctor.chains import EndpointSample
+from keeper.node.doctor.endpoints import EndpointSample
 from keeper.node.doctor.finding import Finding, Grade, can_start
 from keeper.settings import config, home, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
@@ -43,11 +44,11 @@ def sample(**changes: Any) -> EndpointSample:
 
 def agreement_finding(*numbers: int, hashes: Sequence[str] = ("0xaa", "0xaa")) -> Finding:
     samples = [sample(url=f"http://{i}", number=number) for i, number in enumerate(numbers)]
-    return chains.compare_endpoints(A, {f"http://{i}": h for i, h in enumerate(hashes)}, samples)
+    return endpoints.compare_endpoints(A, {f"http://{i}": h for i, h in enumerate(hashes)}, samples)
 
 
 def gas(balance: int, live: bool = True) -> Finding:
-    return chains.gas(A, "urgent", bytes(20), balance, 10, live, 500_000)
+    return accounts.grade_gas(A, "urgent", bytes(20), balance, 10, live, 500_000)
 
 
 JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
@@ -65,30 +66,34 @@ JUDGED: list[tuple[str, Grade, Callable[[], Finding]]] = [
     ("clock", ODD, lambda: machine.clock(1_000.0, [800, 870])),
     ("clock", BAD, lambda: machine.clock(1_000.0, [990, 1_003])),
     ("clock", ODD, lambda: machine.clock(1_000.0, [])),
-    ("chain", FINE, lambda: chains.endpoints(A, [sample()])[0]),
-    ("chain", ODD, lambda: chains.endpoints(A, [sample(latency_s=1.1)])[0]),
-    ("chain", BAD, lambda: chains.endpoints(A, [sample(chain=1)])[0]),
-    ("chain", BAD, lambda: chains.endpoints(A, [sample(error="refused")])[0]),
+    ("chain", FINE, lambda: endpoints.grade_endpoints(A, [sample()])[0]),
+    ("chain", ODD, lambda: endpoints.grade_endpoints(A, [sample(latency_s=1.1)])[0]),
+    ("chain", BAD, lambda: endpoints.grade_endpoints(A, [sample(chain=1)])[0]),
+    ("chain", BAD, lambda: endpoints.grade_endpoints(A, [sample(error="refused")])[0]),
     ("agreement", FINE, lambda: agreement_finding(9, 14)),
     ("agreement", ODD, lambda: agreement_finding(9, 15)),
     ("agreement", ODD, lambda: agreement_finding(9, hashes=["0xaa"])),
     ("agreement", BAD, lambda: agreement_finding(9, 9, hashes=["0xaa", "0xbb"])),
-    ("contracts", FINE, lambda: chains.contracts(A, {"Vault": 9})),
-    ("contracts", BAD, lambda: chains.contracts(A, {"Vault": 9, "Perps": 0})),
-    ("breaker", FINE, lambda: chains.breakers(A, {RestrictedAction.OPEN: 0}, paused=False)),
-    ("breaker", ODD, lambda: chains.breakers(A, {RestrictedAction.OPEN: 2}, paused=False)),
-    ("breaker", ODD, lambda: chains.breakers(A, {}, paused=True)),
+    ("contracts", FINE, lambda: contracts.grade_code(A, {"Vault": 9})),
+    ("contracts", BAD, lambda: contracts.grade_code(A, {"Vault": 9, "Perps": 0})),
+    ("breaker", FINE, lambda: contracts.grade_breaker(A, {RestrictedAction.OPEN: 0}, paused=False)),
+    ("breaker", ODD, lambda: contracts.grade_breaker(A, {RestrictedAction.OPEN: 2}, paused=False)),
+    ("breaker", ODD, lambda: contracts.grade_breaker(A, {}, paused=True)),
     ("gas", FINE, lambda: gas(100_000_000)),
     ("gas", ODD, lambda: gas(99_999_999)),
-    ("gas", ODD, lambda: chains.gas(A, "urgent", bytes(20), 100_000_000, 10, True, 650_000)),
+    (
+        "gas",
+        ODD,
+        lambda: accounts.grade_gas(A, "urgent", bytes(20), 100_000_000, 10, True, 650_000),
+    ),
     ("gas", BAD, lambda: gas(4_999_999)),
     ("gas", ODD, lambda: gas(0, live=False)),
-    ("bond", FINE, lambda: chains.bond(BondStatus.ACTIVE, 10, 10)),
-    ("bond", ODD, lambda: chains.bond(BondStatus.ACTIVE, 9, 10)),
-    ("bond", ODD, lambda: chains.bond(BondStatus.NONE, 0, 10)),
-    ("bond", ODD, lambda: chains.bond(BondStatus.LEAVING, 10, 10)),
-    ("bond", ODD, lambda: chains.bond(BondStatus.JAILED, 10, 10)),
-    ("bond", BAD, lambda: chains.bond(BondStatus.TOMBSTONED, 0, 10)),
+    ("bond", FINE, lambda: contracts.grade_bond(BondStatus.ACTIVE, 10, 10)),
+    ("bond", ODD, lambda: contracts.grade_bond(BondStatus.ACTIVE, 9, 10)),
+    ("bond", ODD, lambda: contracts.grade_bond(BondStatus.NONE, 0, 10)),
+    ("bond", ODD, lambda: contracts.grade_bond(BondStatus.LEAVING, 10, 10)),
+    ("bond", ODD, lambda: contracts.grade_bond(BondStatus.JAILED, 10, 10)),
+    ("bond", BAD, lambda: contracts.grade_bond(BondStatus.TOMBSTONED, 0, 10)),
 ]
 
 
@@ -105,9 +110,9 @@ def test_each_check_grades_its_measurement(
 
 
 def test_an_address_is_shown_without_its_secrets() -> None:
-    assert chains.redact_url("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
-    assert chains.redact_url("/run/geth.ipc") == "/run/geth.ipc"
-    (finding,) = chains.endpoints(
+    assert redact_url("https://user:pass@rpc.example/v3/key") == "https://rpc.example"
+    assert redact_url("/run/geth.ipc") == "/run/geth.ipc"
+    (finding,) = endpoints.grade_endpoints(
         A, [sample(url="https://user:pass@rpc.example/v3/key", error="no")]
     )
     assert "pass" not in finding.message
@@ -115,9 +120,9 @@ def test_an_address_is_shown_without_its_secrets() -> None:
 
 
 def test_pending_transactions_warn_only_while_no_node_sends_them() -> None:
-    assert chains.nonces(A, "urgent", 5, 5, running=False) is None
-    assert chains.nonces(A, "urgent", 5, 7, running=True) is None
-    finding = chains.nonces(A, "urgent", 5, 7, running=False)
+    assert accounts.grade_nonces(A, "urgent", 5, 5, running=False) is None
+    assert accounts.grade_nonces(A, "urgent", 5, 7, running=True) is None
+    finding = accounts.grade_nonces(A, "urgent", 5, 7, running=False)
     assert finding is not None
     assert (finding.grade, finding.message[:1]) == (ODD, "2")
 
@@ -496,25 +501,25 @@ BLOCK = execution_block(32, bytes(32), 100)
 
 
 def test_slow_finality_is_reported_with_the_measured_and_the_allowed_time() -> None:
-    finding = chains.finality(A, "it", 900, 60)
+    finding = endpoints.grade_finality(A, "it", 900, 60)
     assert (finding.grade, "900 s" in finding.message, "60 s" in finding.message) == (
         BAD,
         True,
         True,
     )
-    assert chains.finality(A, "it", 900, 2_100).grade is FINE
-    assert chains.finality(A, "it", 900, 0).grade is FINE, "a keeper without a network"
+    assert endpoints.grade_finality(A, "it", 900, 2_100).grade is FINE
+    assert endpoints.grade_finality(A, "it", 900, 0).grade is FINE, "a keeper without a network"
 
 
 def test_an_upcoming_fork_is_reported() -> None:
     following = {"next": {"activationTime": 1_800_974_423}}
-    (finding,) = chains.forks(A, BLOCK, following, True)
+    (finding,) = endpoints.grade_forks(A, BLOCK, following, True)
     assert (finding.grade, "2027-01-26" in finding.message) == (ODD, True)
     path = shared_path("cases/chains/sepolia.json")
-    (finding,) = chains.forks(A, json.loads(path.read_text()), following, False)
+    (finding,) = endpoints.grade_forks(A, json.loads(path.read_text()), following, False)
     assert finding.grade is ODD
     assert "Amsterdam" in finding.message
-    assert not list(chains.forks(A, BLOCK, {"next": None}, True))
+    assert not list(endpoints.grade_forks(A, BLOCK, {"next": None}, True))
 
 
 CHANGES: list[tuple[str, Any, str, Grade]] = [
@@ -563,5 +568,5 @@ def test_unreachable_endpoints_make_the_command_fail(folder: Path) -> None:
 
 
 def test_a_light_client_makes_one_endpoint_enough() -> None:
-    findings = [chains.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
+    findings = [endpoints.compare_endpoints(A, {}, [sample()], proven) for proven in (False, True)]
     assert [finding.grade for finding in findings] == [ODD, FINE]
