@@ -1,7 +1,7 @@
 """Back up a keeper into one file, and restore it without ever voting twice.
 
     HOME ─▶ settings, network.json, encrypted keys ───────────────┐
-         └▶ databases, without votes, locks and what peers have ──┴─▶ FILE.tar.gz ─▶ new HOME
+         └▶ databases, without votes and what can be refetched ───┴─▶ FILE.tar.gz ─▶ new HOME
 
 A home is the directory with a keeper's settings, keys and databases.
 A backup contains only files that the keeper itself wrote, so it never contains the password.
@@ -9,7 +9,7 @@ A backup contains only files that the keeper itself wrote, so it never contains 
 A backup is older than the keeper's last vote. It therefore holds no votes, and a restored home is
 marked with `keys/restored`. Such a member observes until no vote of the old keeper can conflict
 with a new one. It signs no Bitcoin payment that spends an output from before the restore
-(`keys/coins.signed`). Transactions, messages in transit and earnings are kept.
+(marker file `keys/coins.signed`). Transactions, bridge messages in transit and earnings are kept.
 """
 
 import gzip
@@ -44,12 +44,14 @@ EXCLUDED_SCHEMAS = {
     "index": ("index_*",),
     "peer_score": ("peer_score",),
 }
-"""Schemas that are not backed up, with their tables: votes, and data that chains and peers have."""
-SETTINGS = "keeper.toml"
+"""Schema name → its tables, for data that is not backed up: consensus votes ("agreement"), records
+of what was signed ("lock"), and data that chains and peers can supply again.
+"""
+SETTINGS_FILE = "keeper.toml"
 FILES = (
-    SETTINGS,
+    SETTINGS_FILE,
     "network.json",
-    "under-way.json",
+    "under-way.json",  # the unmined transactions that commands have sent
     *(
         f"keys/{name}"
         for name in (OPERATOR_KEY_FILE, IDENTITY_KEY_FILE, SIGNED_MARKER_FILE, "epoch-*.voted")
@@ -68,14 +70,14 @@ TRANSIENT = (
     "lost+found",
 )
 """Entries of a home that a restored keeper does not need, so omitting them is not reported."""
-MAX_FILE = 64 << 20
+MAX_FILE_BYTES = 64 << 20
 """Size limit of a file other than a database. Keys and settings take a few kilobytes."""
-MAX_TOTAL = 32 << 30
+MAX_TOTAL_BYTES = 32 << 30
 """Size limit of the unpacked backup."""
-MAX_MEMBERS = 100_000
+MAX_FILE_COUNT = 100_000
 """Maximum files in a backup. Each epoch adds four."""
-_MAX_HEADER = 64 << 10
-_SQLITE = b"SQLite format 3\0"
+_MAX_HEADER_BYTES = 64 << 10
+_SQLITE_MAGIC = b"SQLite format 3\0"
 
 
 def save(home: Path, target: Path) -> int:
@@ -159,7 +161,7 @@ def restore(source: Path, home: Path) -> None:
             home / "keys" / SIGNED_MARKER_FILE, BytesIO(b"these keys may have signed payments\n")
         )
         _unpack(source, home)
-        (home / f"{SETTINGS}.part").rename(home / SETTINGS)
+        (home / f"{SETTINGS_FILE}.part").rename(home / SETTINGS_FILE)
     except BaseException as error:
         for path in _contents(home) if home.is_dir() else ():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
@@ -181,11 +183,13 @@ class _LimitedStream:
     """A stream that refuses to go past a limit. tarfile reads headers of any size into memory."""
 
     def __init__(self, file: gzip.GzipFile) -> None:
-        self._file, self.remaining = file, _MAX_HEADER
+        self._file, self.remaining = file, _MAX_HEADER_BYTES
 
     def read(self, size: int) -> bytes:
         if self.remaining < 0:
-            raise ValueError(f"it has a header or trailer of more than {_MAX_HEADER >> 10} KiB")
+            raise ValueError(
+                f"it has a header or trailer of more than {_MAX_HEADER_BYTES >> 10} KiB"
+            )
         data = self._file.read(size)
         self.remaining -= len(data)
         return data
@@ -199,7 +203,7 @@ def _unpack(source: Path, home: Path) -> None:
             for count, member in enumerate(archive, 1):
                 total += member.size
                 _check(member, count, total)
-                stream.remaining = member.size + _MAX_HEADER
+                stream.remaining = member.size + _MAX_HEADER_BYTES
                 if member.name in (f"keys/{RESTORED_FILE}", f"keys/{SIGNED_MARKER_FILE}"):
                     continue  # markers of an earlier restore; the new ones replace them
                 file = archive.extractfile(member)
@@ -207,30 +211,32 @@ def _unpack(source: Path, home: Path) -> None:
                 if member.name.endswith(".db"):
                     _write_database(home / member.name, file)
                 else:
-                    _write(home / (member.name + ".part" * (member.name == SETTINGS)), file)
-        while stream.read(_MAX_HEADER):  # gzip verifies its checksum at the end of the file
+                    _write(home / (member.name + ".part" * (member.name == SETTINGS_FILE)), file)
+        while stream.read(_MAX_HEADER_BYTES):  # gzip verifies its checksum at the end of the file
             pass
-    if not (home / f"{SETTINGS}.part").exists():
-        raise ValueError(f"this is not a keeper backup: it has no {SETTINGS}")
+    if not (home / f"{SETTINGS_FILE}.part").exists():
+        raise ValueError(f"this is not a keeper backup: it has no {SETTINGS_FILE}")
 
 
 def _check(member: tarfile.TarInfo, count: int, total: int) -> None:
-    """Refuse a member that is not a plain file of a home, or that exceeds a limit."""
+    """Refuse a tar entry that is not a plain file of a home, or that exceeds a limit."""
     folder, _, name = member.name.rpartition("/")
     is_regular_file = member.isfile() and not member.issparse() and member.size >= 0
     inside = member.name == (f"keys/{name}" if folder else name) and name not in ("", ".", "..")
     if not (is_regular_file and inside):
         raise ValueError(f"this is not a keeper backup: it contains {member.name[:80]}")
-    if member.size > MAX_FILE and not name.endswith(".db"):
-        raise ValueError(f"{name} is larger than {MAX_FILE >> 20} MiB")
-    if total > MAX_TOTAL or count > MAX_MEMBERS:
-        raise ValueError(f"it holds more than {MAX_TOTAL >> 30} GiB or {MAX_MEMBERS:,} files")
+    if member.size > MAX_FILE_BYTES and not name.endswith(".db"):
+        raise ValueError(f"{name} is larger than {MAX_FILE_BYTES >> 20} MiB")
+    if total > MAX_TOTAL_BYTES or count > MAX_FILE_COUNT:
+        raise ValueError(
+            f"it holds more than {MAX_TOTAL_BYTES >> 30} GiB or {MAX_FILE_COUNT:,} files"
+        )
 
 
 def _write_database(path: Path, file: IO[bytes]) -> None:
-    if file.read(len(_SQLITE)) != _SQLITE:
+    if file.read(len(_SQLITE_MAGIC)) != _SQLITE_MAGIC:
         raise ValueError(f"{path.name} is not an SQLite database")
-    _write(path, file, _SQLITE)
+    _write(path, file, _SQLITE_MAGIC)
     try:
         with closing(sqlite3.connect(path)) as database:
             (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()

@@ -1,7 +1,9 @@
-"""The components that a network node and a standalone node build in the same way.
+"""Build the components that a network node and a standalone node have in common.
 
-The recorder writes what the policies saw and decided to the `records` folder. `dashboard` is the
-node's source of dashboard data, and `overview` combines all such sources for display.
+The guard protects the owner's positions from liquidation, and the executor signs and sends
+transactions. The recorder writes what the policies saw and decided to the `records` folder.
+`dashboard` is the node's source of dashboard data, and `overview` combines all such sources for
+display.
 """
 
 from abc import ABC, abstractmethod
@@ -72,13 +74,13 @@ class BaseNode(ABC):
 
     def _evm_chain(self, chain: ChainId, *, failover: bool = False) -> EvmChain:
         """Return a chain's client. With a light client, it accepts only proven blocks and logs."""
-        proven = self.light_clients.get(chain)
+        light_client = self.light_clients.get(chain)
         return EvmChain(
             chain,
             self.config.endpoints[chain],
-            proven.finality if proven else None,
-            prove_logs=proven is not None,
-            send=self.config.relays[chain],
+            light_client.finality if light_client else None,
+            prove_logs=light_client is not None,
+            send=self.config.relays[chain],  # private relays for transactions
             failover=failover,
         )
 
@@ -89,8 +91,9 @@ class BaseNode(ABC):
         )
 
     def _add_guard(self, chains: Mapping[ChainId, Chain]) -> None:
-        funds = account_of(self.keys, SenderRole.SETTLEMENT)
-        self.guard = build_guard(self.config, chains, self.executor, funds, self.metrics)
+        # Each role has its own sending account. The guard uses the one that is named SETTLEMENT.
+        funding_account = account_of(self.keys, SenderRole.SETTLEMENT)
+        self.guard = build_guard(self.config, chains, self.executor, funding_account, self.metrics)
         self._guard_dashboard = GuardDashboard(
             self.guard,
             self._events,

@@ -1,4 +1,4 @@
-"""Node components for networks with a UTXO chain. Other networks do not import this module."""
+"""Build the node components for Bitcoin-family (UTXO) chains, in networks that have one."""
 
 from collections.abc import Mapping, Sequence
 
@@ -25,18 +25,21 @@ def bitcoin_chains(
     return {
         spec.id: BitcoinChain(spec, endpoints[spec.id], store, hub, hub_spec)
         for spec in network.chains
-        if spec.ledger
+        if spec.ledger  # set only for a UTXO chain
     }
 
 
 def payer_of(parts: NodeComponents, seats: Sequence[Seat]) -> BitcoinPayer:
-    """Return the payment signer for the UTXO vaults of committees that this keeper was in."""
+    """Return the signer of payments from the UTXOs that this keeper's committees hold.
+
+    Each of `seats` is a committee with this keeper's share of its threshold key.
+    """
     chains = {
         chain: watcher.chain
         for chain, watcher in parts.watchers.items()
         if isinstance(watcher.chain, BitcoinChain)
     }
-    lock = BitcoinLock(parts.store, parts.home / "keys")
+    lock = BitcoinLock(parts.store, parts.home / "keys")  # prevents signing a double spend
     sends = parts.executor.mode is Mode.LIVE
     return BitcoinPayer(
         parts.network, chains, lock, parts.p2p, seats, parts.random_bytes, sends=sends

@@ -32,7 +32,7 @@ class NodeComponents:
         parameters: the governance parameters.
         keys: this keeper's own keys.
         store: the database.
-        archive: finalized snapshots.
+        archive: the stored finalized views with their seals.
         metrics: the metrics registry.
         p2p: the peer-to-peer network.
         watchers: one per chain; each indexes its contract logs and reads its price feeds.
@@ -61,6 +61,6 @@ class NodeComponents:
     restarter: Restarter = field(default_factory=Restarter)
 
     def announce_cut(self, snapshot: Snapshot) -> None:
-        """Pass the block numbers of a finalized snapshot's cut to the watchers."""
+        """Tell each watcher which of its blocks is in the cut of a finalized snapshot."""
         for ref in snapshot.header.cut:
             self.watchers[ref.chain].mark_agreed(ref.number)

@@ -4,7 +4,8 @@ start ─▶ chains respond, indexes start ─▶ p2p ─▶ EpochManager: the f
                                                  member: MemberWork     otherwise: FollowerWork
 
 The home is the keeper's data directory. A watcher keeps the index of one chain's contract events. A
-keeper outside the committee is a follower.
+keeper outside the committee is a follower, and does not vote. The executor signs and sends
+transactions, and the guard protects the owner's positions from liquidation.
 """
 
 from collections.abc import Callable, Iterable
@@ -54,7 +55,7 @@ from p2p.transport.host import Libp2pNetwork
 log = structlog.get_logger(__name__)
 
 POLL_S = 0.5
-ADMIT_S = 1.0
+ADMIT_INTERVAL_S = 1.0
 """The delay until a newly bonded keeper is admitted. Its dials are retried meanwhile."""
 
 
@@ -66,7 +67,7 @@ class Node(BaseNode):
         config: Config,
         network: NetworkSpec,
         keys: Keys,
-        work: KdfCost = PRODUCTION_KDF_COST,
+        kdf_cost: KdfCost = PRODUCTION_KDF_COST,
         record: Callable[[int], BinaryIO] | None = None,
     ) -> None:
         """Build the long-lived components without starting them.
@@ -75,7 +76,7 @@ class Node(BaseNode):
             config: this node's settings.
             network: the contents of network.json.
             keys: this keeper's decrypted keys.
-            work: the key derivation cost for new key files.
+            kdf_cost: the key derivation cost for new key files.
             record: opens the file that records an epoch's consensus inputs, or None.
 
         Raises:
@@ -90,7 +91,7 @@ class Node(BaseNode):
                 where=str(config.home / "keeper.toml"),
                 remedy=f'add [chains.{missing[0]}] with rpc = ["http://…"]',
             )
-        self._kdf_cost, self._record = work, record
+        self._kdf_cost, self._record = kdf_cost, record
         super().__init__(config, keys, (chain.id for chain in network.chains))
 
     def _compose(self) -> None:
@@ -98,8 +99,7 @@ class Node(BaseNode):
         self.chains: dict[ChainId, Chain] = {
             chain.id: self._evm_chain(chain.id) for chain in network.chains if not chain.ledger
         }
-        contracts = dict(self.chains)
-        """The chains that have contracts and gas."""
+        evm_chains = dict(self.chains)  # `ledger` is set only for Bitcoin-family chains
         if network.has_bitcoin_chain:
             from keeper.node.bitcoin import bitcoin_chains  # loaded only for UTXO chains
 
@@ -126,9 +126,9 @@ class Node(BaseNode):
         self.reachability = ReachabilityMonitor(self.p2p, config.p2p.announce)
         self.executor = Executor(
             TransactionLedger(self.store),
-            contracts,
+            evm_chains,
             Mode(config.node.mode),
-            senders(keys, contracts),
+            senders(keys, evm_chains),
             metrics=self.metrics,
             native_price=self._native_price,
         )
@@ -149,7 +149,7 @@ class Node(BaseNode):
             self._record,
             restarter=self.restarter,
         )
-        self.venues = self._venue_manager(config, contracts, keys.address)
+        self.venues = self._venue_manager(config, evm_chains, keys.address)
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
         self.epochs = EpochManager(self.parts, config, self._kdf_cost)
         self.equivocations = 0
@@ -162,7 +162,7 @@ class Node(BaseNode):
             lambda: self.equivocations,
             lambda: self.reachability.result,
         )
-        self._add_guard(contracts)
+        self._add_guard(evm_chains)
         status_sources = (
             network_status.status,
             lambda: {"guards": self.guard.status(), "policies": config.policy_modes},
@@ -182,7 +182,7 @@ class Node(BaseNode):
         self._add_overview(self.dashboard.accounts)
 
     def _newest_cut(self, chain: ChainId) -> SeenHead | None:
-        """Return the block of a chain that the newest archived view was cut at."""
+        """Return a chain's block in the cut of the newest archived view."""
         newest = self.archive.newest()
         cut = () if newest is None else newest.header.cut
         for block in cut:
@@ -248,7 +248,7 @@ class Node(BaseNode):
                     report_liveness, self.config.notify, self.guard, self.dashboard.name
                 )
                 await self._until_indexed([self.network.hub])
-                self._admit_now()  # before the first frame, so that no peer meets an empty registry
+                self._admit_now()  # before any message, so that no peer meets an empty registry
                 await nursery.start(self.p2p.run)
                 task_status.started()
                 log.info("node_started", address=self.keys.address.hex(), http=server.port)
@@ -262,7 +262,7 @@ class Node(BaseNode):
         """Keep the admitted peers equal to the registry's members and bonded keepers."""
         while True:
             self._admit_now()
-            await aligned_sleep(ADMIT_S)
+            await aligned_sleep(ADMIT_INTERVAL_S)
 
     def _admit_now(self) -> None:
         bonded = self.epochs.registry.bonded_peers()

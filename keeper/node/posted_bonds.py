@@ -18,6 +18,7 @@ async def posted_bonds(client: EvmChain, spec: NetworkSpec) -> Bonds:
     hub = spec.chain(spec.hub)
     contract, head = hub.contract("Bonds") or b"", (await client.head()).ref
     logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])
+    # Every keeper registers a peer id, which emits this event. A stake is (amount, …, status).
     keepers = sorted({log.topics[1][12:] for log in logs})
     queries = [(name, keeper) for keeper in keepers for name in ("stake", "peer")]
     calls = [Call(contract, encode_call("Bonds", name, keeper)) for name, keeper in queries]

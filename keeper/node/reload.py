@@ -2,7 +2,8 @@
 
 The command creates a file in the home. The keeper deletes it once it has read valid settings, and
 starts its components again in the same process, so it needs no password. A file works where a
-signal does not: across containers that share the home, and beside a release that cannot reload.
+signal does not: across containers that share the home, and with an older release, which ignores the
+file.
 
 The home is the keeper's data directory.
 """

@@ -51,7 +51,7 @@ class StandaloneNode(BaseNode):
     """One keeper without a network."""
 
     def __init__(self, config: Config, keys: Keys) -> None:
-        """Compose the parts; nothing runs and nothing is sent yet.
+        """Build the components without starting them.
 
         Raises:
             LocalError: a setting or the store cannot be used.
@@ -68,6 +68,7 @@ class StandaloneNode(BaseNode):
             self.chains,
             Mode(config.node.mode),
             senders(keys, self.chains, SENDER_ROLES),
+            # The guard's transactions are as urgent as liquidations, so both bid the same fees.
             schedules=dict.fromkeys(SenderRole, FEE_SCHEDULES[SenderRole.URGENT]),
             metrics=self.metrics,
         )

@@ -35,6 +35,8 @@ async def wait_for_endpoints(
 ) -> None:
     """Return when all chains respond or after a timeout, and keep trying the rest in the nursery.
 
+    Only the chains in `report_wait` are checked. See `until_reached` for the arguments.
+
     Raises:
         ConfigError: an endpoint serves another chain. It may be raised later, in the nursery.
     """
@@ -89,6 +91,7 @@ async def until_reached(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(endpoints.run)
             while True:
+                # Endpoints whose circuit breaker is open after failures are asked too.
                 answers = await endpoints.poll(identify, skip_open=False)
                 answered = [endpoint for endpoint, _ in answers]
                 errors = [

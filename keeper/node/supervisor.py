@@ -84,6 +84,7 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
     """
     while True:
         blocked: StoreBlockedError | None = None
+        # The reserve is a file that is given up on a full disk, so that writes can continue.
         if config.node.mode == "live" and (cause := disk_reserve.fill(config.store_file.parent)):
             log.warning("disk_reserve_incomplete", cause=cause)
         try:

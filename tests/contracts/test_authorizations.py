@@ -12,7 +12,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import leaves
 from keeper.contracts.calls import decision_call
 from keeper.contracts.leaves import LeafKind
-from keeper.node.duties.authorization import Authorizations, call_of, needs_votes
+from keeper.node.duties.authorization import Authorizations, build_decision_call, needs_votes
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.decisions import Decision
@@ -95,21 +95,25 @@ async def test_votes_replace_seals_once_the_key_is_revoked(env: ContractEnv) -> 
     signed = tuple(b"".join(compact(ContractEnv.key(f"operator {i}"), vote)) for i in range(3))
     chain: Any = Chain(env)
     authorizations = Authorizations(network, archive, log, {spec.id: chain}, chain)
-    assert authorizations.for_decision(revocation) is None, "nobody has voted for that view yet"
+    assert authorizations.view_for_decision(revocation) is None, (
+        "nobody has voted for that view yet"
+    )
     log.write((block, Certificate(EPOCH, Kind.FINALIZE, VIEW, digest, 0b111, signed)))
 
-    assert authorizations.for_decision(transfer) is None, "a seal is enough, but there is none yet"
+    assert authorizations.view_for_decision(transfer) is None, (
+        "a seal is enough, but there is none yet"
+    )
     archive.add_seal(VIEW, make_seal(env.group, EPOCH, VIEW, root)[3:], 1)
-    sealed = authorizations.for_decision(transfer)
+    sealed = authorizations.view_for_decision(transfer)
     assert sealed is not None
     assert sealed.votes is None
 
     for decision in (revocation, transfer):
-        view = authorizations.for_decision(decision)
+        view = authorizations.view_for_decision(decision)
         assert view is not None
         assert view.votes is not None, "the first one ended all seals"
         await authorizations.store_root_if_needed(decision, view, 9)
-        call = call_of(network, decision, view)
+        call = build_decision_call(network, decision, view)
         chain.do(call.to, call.data)
     assert chain.sent == ["keep a root by votes"]
     assert env.call("Vault", "balance_of", poor, env.at["DevToken"]).value == 9 * USD

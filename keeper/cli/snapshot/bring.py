@@ -24,7 +24,7 @@ from keeper.common.errors import ConfigError, LocalError
 from keeper.common.store import Store
 from keeper.contracts import encode_call
 from keeper.flows.certified_state import open_archive
-from keeper.node.duties.authorization import call_of, needs_votes
+from keeper.node.duties.authorization import build_decision_call, needs_votes
 from keeper.node.duties.relayer import RELAYED_KINDS
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec
@@ -79,7 +79,7 @@ def bring(
             where=str(home),
             remedy="wait for it: keeper status",
         )
-    call = call_of(spec, decision, view)
+    call = build_decision_call(spec, decision, view)
     calls = [BatchCall(call.to, call.data)]
     snapshots = spec.chain(call.chain).contract("Snapshots")
     if view.votes is not None and snapshots is not None and not needs_votes(spec, decision):

@@ -1,8 +1,8 @@
-"""`/margins`: all margins of the latest sealed view, with the owners' public keys.
+"""Serve `/margins`: each account's equity and margin requirements, with its owner's public key.
 
-`keeper standing` builds its anonymous proofs of solvency from them.
-A client that requests all accounts does not reveal which one is its own. The response is built on
-demand, once per view.
+The values are those of the latest sealed view. `keeper standing` builds its anonymous proofs of
+solvency from them. A client that requests all accounts does not reveal which one is its own. The
+response is built on demand, once per view.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ class MarginsRoute:
 
     Args:
         owners: the known public keys.
-        snapshots: returns the certified snapshots; None while there is no committee.
+        snapshots: returns the latest snapshots; None while there is no committee.
     """
 
     def __init__(
@@ -32,8 +32,8 @@ class MarginsRoute:
         snapshots = self._snapshots()
         sealed = None if snapshots is None else snapshots.sealed
         if self._cached is None or self._cached[0] is not sealed:
-            sheet = None if snapshots is None else snapshots.margin_table(self._owners.owners)
-            if sheet is None:
+            table = None if snapshots is None else snapshots.margin_table(self._owners.owners)
+            if table is None:
                 return Response(b'{"error": "no view with margins is sealed here yet"}', 404)
-            self._cached = (sealed, Response(table_to_json(sheet).encode()))
+            self._cached = (sealed, Response(table_to_json(table).encode()))
         return self._cached[1]

@@ -1,7 +1,9 @@
-"""The status of a network keeper: its epoch, chains, peers and health.
+"""Report the status of a network keeper: its epoch, chains, peers and readiness.
 
-In /status, `lanes` are the keeper's sending accounts, `desks` its venue liquidators, and `evidence`
-the number of proven equivocations (conflicting votes of one member).
+In /status, `lanes` are the keeper's sending accounts, `desks` its venue liquidators, `trouble` a
+chain's current error, and `evidence` the number of proven equivocations (conflicting votes of one
+member). A watcher indexes the contract events of one chain. `epochs.work` runs the active epoch as
+a committee member or as a follower (a non-voting keeper), and is None before the first epoch.
 """
 
 import time
@@ -101,7 +103,7 @@ class NetworkStatus:
                 *(note for note in notes.items() if note[1]),
                 *waits,
                 *votes,
-                *self._breakers(),
+                *self._breaker_notes(),
                 *failed,
             ),
         )
@@ -117,12 +119,12 @@ class NetworkStatus:
         return f"the newest sealed view in this keeper's database is {sealed.header.view:,}"
 
     def tripped_breakers(self) -> Board:
-        """Return the tripped breakers in the consensus state."""
+        """Return the tripped circuit breakers in the consensus state."""
         newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
         state = None if newest is None else newest.state.rules.get("breakers")
         return () if state is None else breakers.decode(state).board
 
-    def _breakers(self) -> list[tuple[str, str]]:
+    def _breaker_notes(self) -> list[tuple[str, str]]:
         return [
             (
                 "breaker",
@@ -138,7 +140,7 @@ class NetworkStatus:
         return work.session.missing_votes() if isinstance(work, MemberWork) else {}
 
     def cooldown(self) -> Cooldown | None:
-        """Return the current period in which this keeper ranks last in auctions, or None."""
+        """Return the current penalty period, in which this keeper ranks last in auctions."""
         newest = None if self._epochs.snapshots is None else self._epochs.snapshots.newest
         if newest is None:
             return None
@@ -165,21 +167,21 @@ class NetworkStatus:
             "listening": list(self._p2p.addresses),
             "phase": epochs.phase,
             "keccak": hashing.BACKEND,
-            "generated": epochs.generated,
-            "missing": epochs.missing(),
+            "generated": epochs.generated,  # the first threshold key, if this keeper generated it
+            "missing": epochs.missing(),  # the peers that the generation of that key waits for
             "next_committee": epochs.keygen.status(),
             "waits": [
                 {"code": wait.code, "text": wait.text, "until": wait.until}
                 for wait in epochs.waits()
             ],
             "reachability": {"state": reach.state.value, "text": reach.text},
-            "finals": finals,
+            "finals": finals,  # the numbers of finalized and of sealed views in the archive
             "seals": seals,
             "lanes": {role.value: account_of(parts.keys, role) for role in SenderRole},
             "chains": {str(chain): self._chain(chain) for chain in parts.watchers},
             "desks": self.venue_statuses(),
             "evidence": self._equivocations(),
-            "peers": [peer(row) for row in self._p2p.peers()],
+            "peers": [peer_status(row) for row in self._p2p.peers()],
         }
         if epochs.work is not None:
             value |= epochs.work.status()
@@ -192,12 +194,12 @@ class NetworkStatus:
             "final": newest.number if newest else None,
             "records": len(newest.table) if newest else 0,
             "trouble": "; ".join(filter(None, (watcher.behind, self.last_error(chain)))),
-            "unproven": watcher.unproven,
+            "unproven": watcher.unproven,  # why the index is not verified against a state proof
             "calls_a_day": watcher.chain.calls_a_day,
         }
 
 
-def peer(row: PeerView) -> dict[str, Any]:
+def peer_status(row: PeerView) -> dict[str, Any]:
     """Return one peer as /status shows it."""
     return {
         "peer": peer_id_text(row.peer),
@@ -207,7 +209,7 @@ def peer(row: PeerView) -> dict[str, Any]:
         "round_trip_ms": None if row.round_trip_s is None else row.round_trip_s * 1000,
         "lateness_ms": None if row.lateness_s is None else row.lateness_s * 1000,
         "score": row.score,
-        "standing": row.standing.value,
+        "standing": row.standing.value,  # good, or restricted because of its penalty score
         "received": row.received_bytes,
         "sent": row.sent_bytes,
         "drops": {reason.value: count for reason, count in row.drops},

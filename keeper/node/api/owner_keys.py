@@ -1,9 +1,11 @@
-"""The public key of each account owner, which ring signatures of solvency proofs need.
+"""Collect the public key of each account owner, for the ring signatures of solvency proofs.
 
     AccountOwner(account, owner) ─▶ its transaction ─▶ recover the signer ─▶ is the owner? ─▶ store
 
-Each account is looked up once. A key is accepted only if the account id derives from its address.
-An account has no key here if it belongs to a contract, or if another sender made its first deposit.
+A vault, the contract that holds one chain's collateral, emits `AccountOwner` at an account's first
+deposit. Each account is looked up once. A key is accepted only if the account id derives from its
+address. An account has no key here if it belongs to a contract, or if another sender made its first
+deposit.
 """
 
 from collections.abc import Mapping
@@ -35,7 +37,7 @@ class OwnerKeyStore:
     Args:
         network: the contents of `network.json`.
         store: the node's database.
-        chains, watchers: one of each per chain.
+        chains, watchers: each chain's RPC client, and the indexer of its finalized events.
     """
 
     def __init__(
@@ -91,7 +93,7 @@ class OwnerKeyStore:
                 owner = None if key is None else self._owner(row, key)
                 if owner is not None:
                     owners[row.topics[1]] = owner
-        with self._store.cached() as table:
+        with self._store.cached() as table:  # a transaction without fsync
             table.executemany(
                 "INSERT OR REPLACE INTO account_owner VALUES (?, ?, ?)",
                 [(account, owner.key, owner.index) for account, owner in owners.items()],

@@ -15,12 +15,18 @@ from keeper.snapshot.summary import account_of, prove_account, prove_decisions, 
 
 MAX_UNSEALED = 8
 """Finalized snapshots kept until they are sealed, which takes a view or two."""
-OWNER_ACCOUNTS = 32
+MAX_ACCOUNTS_PER_OWNER = 32
 """An account's id is a hash of its owner and a number, so only the first numbers are searched."""
 
 
 class SnapshotRoutes:
-    """Answers account queries from the latest sealed snapshot."""
+    """Answers account queries from the latest sealed snapshot.
+
+    Args:
+        setting: the constants of the epoch, such as its network and members.
+        archive: the stored finalized views with their seals.
+        group_key: the x coordinate of the committee's threshold public key.
+    """
 
     def __init__(self, setting: EpochSetting, archive: Archive, group_key: int) -> None:
         self._setting, self._archive, self._group_key = setting, archive, group_key
@@ -53,7 +59,7 @@ class SnapshotRoutes:
         assets = {asset.symbol: (asset.underlying, asset.decimals) for asset in margin.assets}
         markets = {market.symbol: (market.underlying, market.decimals) for market in margin.markets}
         accounts = []
-        for number in range(OWNER_ACCOUNTS):
+        for number in range(MAX_ACCOUNTS_PER_OWNER):
             value = self.account(self._setting.network.account(owner, number))
             if value is not None:
                 for leg in value["legs"]:
@@ -67,23 +73,23 @@ class SnapshotRoutes:
         return accounts
 
     def margin_table(self, owners: Mapping[bytes, AccountOwner]) -> MarginTable | None:
-        """Return every margin of the newest sealed snapshot, or None where none is sealed."""
+        """Return the sealed equity and margin requirements of all accounts, or None if none are."""
         sealed = self.sealed
         archived = None if sealed is None else self._archive.get(sealed.header.view)
         if sealed is None or archived is None or archived.seal is None:
             return None
         setting, margins = self._setting, sealed.margins
-        accounts = watched(sealed.parameters(setting), margins)
+        accounts = watched(sealed.parameters(setting), margins)  # those that the seal covers
         if not accounts:
             return None
-        rows = tuple(
+        rows = tuple(  # imr and mmr are the initial and the maintenance margin requirement
             MarginRow(account, m.equity, m.imr, m.mmr, max(0, m.health_ppm))
             for account in accounts
             for m in (margins[account],)
         )
         known = {row.account: owners[row.account] for row in rows if row.account in owners}
-        fact = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
-        return MarginTable(fact, rows, known, ())
+        first_row_proof = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
+        return MarginTable(first_row_proof, rows, known, leaves=())
 
     def proof_at(self, at_ms: int) -> list[str]:
         """Return the proof file of the latest view at a time; empty if that view is not sealed."""

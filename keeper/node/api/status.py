@@ -5,7 +5,8 @@
 /metrics   Prometheus metrics
 /status    everything that `keeper status` shows
 /account   an account's state in the latest sealed snapshot
-/proof     its proof files
+/accounts  the same for the accounts of one owner
+/proof     the Merkle proofs of an account, with the seal
 
 The data is injected, so this module does not depend on a committee or a network. A standalone
 keeper supplies less of it.
@@ -60,8 +61,8 @@ class StatusRoutes:
         mode: off, shadow, dry or live.
         metrics: the metrics registry.
         health: returns the readiness.
-        parts: return each component's fields of /status; later ones override earlier ones.
-        snapshots: returns the certified snapshots; None if there is no committee.
+        parts: functions that return each component's fields of /status; later ones take priority.
+        snapshots: returns the latest snapshots; None if there is no committee.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class StatusRoutes:
             "/livez": lambda _: Response(b'{"live": true}'),
             "/readyz": lambda _: self.health().response(),
             "/metrics": lambda _: Response(
-                self._metrics.exposition(), content_type="text/plain; version=0.0.4"
+                self._metrics.exposition(), content_type="text/bytes_as_hex; version=0.0.4"
             ),
             "/status": lambda _: json_response(self.status()),
             "/account": self._account,
@@ -159,8 +160,9 @@ def readiness(
     """Return the readiness of a network node.
 
     Args:
-        phase: "starting", "ceremony", "waiting", "outdated", "member" or "follower".
-        chains: the error of each chain's watcher; empty if there is none.
+        phase: "member" or "follower" (not voting) in an epoch. Otherwise "starting", "waiting",
+            "ceremony" (key generation), "registering", or "outdated" (a newer release is needed).
+        chains: the error in reading each chain; empty if there is none.
         now: this node's clock.
         final_at: when the latest view was finalized; None before the first.
         sealed_at: when the latest seal arrived; None before the first.
@@ -197,12 +199,12 @@ def readiness(
 def json_response(value: Any) -> Response:
     """Return a JSON response, with bytes as 0x-prefixed hex."""
 
-    def plain(item: object) -> object:
+    def bytes_as_hex(item: object) -> object:
         if isinstance(item, bytes):
             return "0x" + item.hex()
         raise TypeError(f"cannot show {type(item).__name__}")
 
-    return Response(json.dumps(value, default=plain).encode())
+    return Response(json.dumps(value, default=bytes_as_hex).encode())
 
 
 def now() -> float:

@@ -5,7 +5,8 @@
 
 Each poll makes one pass over all margins. Everything else is computed only for the displayed rows.
 
-The marks are the agreed prices and funding. A leg is one balance, debt or position of an account.
+The marks are the agreed prices and funding indices. In a row, `state` is the severity ("act" is
+critical), `standing` its label, `line` the sparkline's points, and `uusd` millionths of a dollar.
 """
 
 from array import array
@@ -29,10 +30,10 @@ from keeper.snapshot.registry import Registry
 
 SPARKLINE_POINTS = 100
 """Points in a sparkline, which is 400 pixels wide."""
-FALLS_PPM = (100_000, 200_000, 300_000)
-ABSENT = -1
-KINDS = {LegKind.COLLATERAL: "held", LegKind.DEBT: "owed", LegKind.PERP: "position"}
-UNSETTLED = "unsettled PnL"
+PRICE_FALLS_PPM = (100_000, 200_000, 300_000)
+NO_SAMPLE = -1
+LEG_LABELS = {LegKind.COLLATERAL: "held", LegKind.DEBT: "owed", LegKind.PERP: "position"}
+UNSETTLED_LABEL = "unsettled PnL"
 
 
 class Accounts(Protocol):
@@ -58,7 +59,7 @@ class NetworkAccounts:
     """All trader accounts in the consensus state.
 
     Args:
-        network: identifies the system accounts, which are left out.
+        network: identifies the system accounts, such as the insurance fund, which are left out.
         parameters: provides the decimals of markets and assets while there are no marks.
         snapshots: returns the latest snapshots.
         marks: returns the latest marks, or None before the first.
@@ -100,7 +101,7 @@ class NetworkAccounts:
         if self._snapshot is not None:
             self._reindex_samples(self._snapshot.state.registry, registry)
         self._snapshot, self._unhealthy = newest, 0
-        healths = array("i", [ABSENT]) * len(registry)
+        healths = array("i", [NO_SAMPLE]) * len(registry)
         ranked = []
         for account, margin in newest.margins.items():
             entry = registry.get(account)
@@ -113,17 +114,17 @@ class NetworkAccounts:
         self._samples.append((now, healths))
 
     def _reindex_samples(self, before: Registry, after: Registry) -> None:
-        """Keep each history with its account, because the registry reuses indices."""
+        """Keep each history with its account, because the account registry reuses indices."""
         if after is before:
             return
         moves = {}
         for account, entry in after.items():
             old = before.get(account)
             if old is None or old.index != entry.index:
-                moves[entry.index] = ABSENT if old is None else old.index
+                moves[entry.index] = NO_SAMPLE if old is None else old.index
         for _, healths in self._samples:
             moved = {
-                new: healths[old] if 0 <= old < len(healths) else ABSENT
+                new: healths[old] if 0 <= old < len(healths) else NO_SAMPLE
                 for new, old in moves.items()
                 if new < len(healths)
             }
@@ -165,7 +166,7 @@ class NetworkAccounts:
         return [
             healths[index]
             for _, healths in self._samples
-            if index < len(healths) and healths[index] != ABSENT
+            if index < len(healths) and healths[index] != NO_SAMPLE
         ]
 
     def row(self, account: str) -> dict[str, Any] | None:
@@ -200,7 +201,7 @@ class NetworkAccounts:
             if margin.healthy
             else "Keepers bid to close its positions",
             "legs": [self._leg(at, leg) for at, leg in enumerate(legs)],
-            "proven": sealed is not None and raw in sealed.state.registry,
+            "proven": sealed is not None and raw in sealed.state.registry,  # /proof has it
         }
 
     def _after_price_falls(self, legs: Sequence[Leg]) -> list[dict[str, Any]]:
@@ -208,7 +209,7 @@ class NetworkAccounts:
         if marks is None or not legs:
             return []
         rows = []
-        for fall in FALLS_PPM:
+        for fall in PRICE_FALLS_PPM:
             engine = Engine(marks_after_fall(marks, fall))
             try:
                 margin = engine.margin(engine.rows(legs))
@@ -231,11 +232,12 @@ class NetworkAccounts:
         listing = table.market_of.get(leg.market) if perp else table.asset_of.get(leg.market)
         unit = symbol_text(leg.market).removesuffix("-USD")
         amount = leg.size / 10 ** (listing.decimals if listing else 0)
-        kind = UNSETTLED if perp and not leg.size else KINDS[leg.kind]
+        kind = UNSETTLED_LABEL if perp and not leg.size else LEG_LABELS[leg.kind]
         value = None
         if marks is not None:
             try:
                 rate = marks.rate(leg)
+                # `quote` is a position's cash flow so far in µUSD, which is negative for a long.
                 value = leg.size * rate.price // rate.divisor + leg.quote
             except Unpriced:
                 value = None

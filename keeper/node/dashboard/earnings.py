@@ -1,4 +1,8 @@
-"""The dashboard's earnings and costs, computed from receipts, and the gas balances."""
+"""The dashboard's earnings and costs, computed from receipts, and the gas balances.
+
+In the JSON, `say` is the summary sentence, `flow` the income and cost rows, `times` a count, `uusd`
+millionths of a dollar, `coins` a native token balance, and `pays` the transactions it pays for.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -53,23 +57,23 @@ class Earnings:
         """Return this section of the dashboard."""
         rows: list[dict[str, Any]] = [
             {
-                "id": VERSION_2_LABELS.get(code, code),
+                "id": VERSION_2_LABELS.get(code, code),  # released ids, which clients rely on
                 "what": LABELS.get(code, code),
                 "times": times,
                 "uusd": uusd,
             }
             for code, times, uusd in self._event_log.earned()
         ]
-        rows += self._gas()
+        rows += self._other_gas_rows()
         total = sum(row["uusd"] or 0 for row in rows)
         summary = "Nothing earned or spent yet."
         if rows:
             rows.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
             label = "Earned" if total >= 0 else "Spent"
             summary = f"{label} {dollars(abs(total))} after costs since the home was created."
-        return {"say": summary, "flow": rows, "funds": self._funds()}
+        return {"say": summary, "flow": rows, "funds": self._gas_balance_rows()}
 
-    def _gas(self) -> list[dict[str, Any]]:
+    def _other_gas_rows(self) -> list[dict[str, Any]]:
         """Return the gas costs that no other row includes; in native tokens if unpriced."""
         recorded, times, cost, rows = self._event_log.gas_recorded(), 0, 0, []
         for chain, (sent, gwei) in self._ledger.fees().items():
@@ -79,7 +83,7 @@ class Earnings:
                 max(0, gwei - recorded_gwei) * GWEI,
                 self._native_price(chain),
             )
-            if price:
+            if price:  # dividing by WEI_PRICE converts wei × price to µUSD
                 times, cost = times + count, cost + ceil_div(wei * price, WEI_PRICE)
             elif count > 0:
                 label = f"Gas on {chain_name(chain)}: {gas(wei, chain)}"
@@ -89,7 +93,7 @@ class Earnings:
             rows.append(row)
         return rows
 
-    def _funds(self) -> list[dict[str, Any]]:
+    def _gas_balance_rows(self) -> list[dict[str, Any]]:
         """Return the sending account with the lowest balance on each chain."""
         rows = []
         for chain, accounts in sorted(self._balances.balances.items()):

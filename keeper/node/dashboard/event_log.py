@@ -1,8 +1,11 @@
 """The keeper's persistent event history, open alerts and earnings.
 
+The database tables keep their released names. `store.cached()` is a transaction without fsync.
+
 happenings   events with increasing ids, deduplicated by key; the latest MAX_EVENTS
-told         alerts that were announced and are not resolved yet
-earned       µUSD per transaction or penalty, by kind; older ones only as sums
+told         alerts that were announced and are not resolved yet, as JSON in the column `trouble`
+earned       µUSD per transaction or penalty, by kind (`what`); older ones are summed in
+             `earned_before`, where `times` counts them
 """
 
 import json
@@ -72,7 +75,7 @@ class DashboardEvent:
         state: its urgency.
         text: the headline.
         why: one or two sentences of explanation.
-        uusd: its profit or cost.
+        uusd: its profit or cost in millionths of a dollar.
         account: the affected account, as 0x-prefixed hex.
         facts: names and values for the detail view.
     """
@@ -100,7 +103,7 @@ class EventLog:
             "CREATE INDEX happenings_account ON happenings (account, id)",
             "CREATE TABLE told (key TEXT PRIMARY KEY, trouble TEXT NOT NULL) WITHOUT ROWID",
             *_CREATE_EARNED,
-            migrations={(1, 2): _number_earned, (2, 3): _replace_labels},
+            migrations={(1, 2): _add_earning_ids, (2, 3): _replace_labels},
         )
 
     def add(self, event: DashboardEvent, at_ms: int) -> bool:
@@ -209,7 +212,7 @@ class EventLog:
         return {chain: (count, gwei) for chain, count, gwei in rows}
 
 
-def _number_earned(rows: sqlite3.Connection) -> None:
+def _add_earning_ids(rows: sqlite3.Connection) -> None:
     """Migrate to version 2, which numbers the earnings so that old ones can be summed."""
     rows.execute("ALTER TABLE earned RENAME TO earned_once")
     for statement in _CREATE_EARNED:

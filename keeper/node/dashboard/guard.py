@@ -1,7 +1,11 @@
-"""The guard on the dashboard: positions, funds, bridges, and the events of rescues.
+"""Show the guard on the dashboard: its positions, funds, bridges, and the events of rescues.
 
-A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral.
-In JSON keys, `uusd` means millionths of a dollar.
+The guard protects the owner's positions from liquidation. A rescue is one of its actions: a
+repayment, a bridge transfer, or an unwind, which sells collateral to repay debt. `status.planned`
+holds an account's latest state, limits and funding sources, and is None until it is first read.
+
+`Urgency.SOON` is a warning and `ACT` is critical. In JSON keys, `uusd` means millionths of a
+dollar, `say` and `says` are sentences, and `standing` is the label of a row's `state`.
 """
 
 import time
@@ -107,7 +111,7 @@ class GuardDashboard:
             phase = phases[rescue.id] = phase_of(rescue, guard.progress)
             current = (rescue.ended_s or rescue.began_s) * 1000 >= self._since_ms
             if phase is not self._phases.get(rescue.id) and current:
-                self._log(rescue, phase, owners.get(rescue.account))
+                self._log_rescue(rescue, phase, owners.get(rescue.account))
         self._phases, self._since_ms = phases, 0
         while guard.liquidations:
             liquidation = guard.liquidations[0]
@@ -120,18 +124,20 @@ class GuardDashboard:
                 self._announce(text, event.why, Urgency.ACT)
             guard.liquidations.popleft()
 
-    def _log(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
+    def _log_rescue(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
         name, amount = _name(owner), dollars(rescue.amount)
         transfer = rescue.method is RescueMethod.TRANSFER
         progress = self._guard.progress.get(rescue.id)
         result = progress.detail if progress else rescue.result
         step, urgency, notify = "ended", Urgency.FINE, False
+        # APPLIED and REVERTED are the phases DONE and FAILED before finality. `outgoing` marks a
+        # withdrawal of profit, `venue` is set at exchanges, and NOT_NEEDED is a revert reason.
         if rescue.state is RescueState.RECORDED:
             urgency, text = Urgency.SOON, f"{name} needed {amount}; only live mode sends it"
         elif phase is Phase.FAILED and NOT_NEEDED in result:
             urgency, text = Urgency.INFO, f"A repayment of {amount} for {name} was no longer needed"
         elif phase is Phase.FAILED:
-            undone = self._phases.get(rescue.id) is Phase.APPLIED
+            undone = self._phases.get(rescue.id) is Phase.APPLIED  # by a reorg
             step, urgency = "undone" if undone else step, Urgency.ACT
             text = f"A rescue of {name} with {amount} failed"
         elif phase not in (Phase.APPLIED, Phase.DONE):
@@ -184,7 +190,7 @@ class GuardDashboard:
         yield from self._alerts.step(now, guard.statuses(), address, live=guard.live)
         if guard.journal.error:
             yield Alert("unwritten", "guard.db", f"rescues are not stored: {guard.journal.error}")
-        for chain, wei, affordable in self._gas() if guard.live else ():
+        for chain, wei, affordable in self._gas_balances() if guard.live else ():
             if affordable < MIN_TRANSACTIONS:
                 name = chain_name(chain)
                 enough = count(affordable, "transaction") if affordable else "no transaction"
@@ -197,7 +203,7 @@ class GuardDashboard:
                     (step,),
                 )
 
-    def _gas(self) -> Iterator[tuple[ChainId, int, int]]:
+    def _gas_balances(self) -> Iterator[tuple[ChainId, int, int]]:
         """Yield (chain, wei, affordable transactions) wherever the guard may have to send."""
         venues = lending_of(self._guard.venues)
         if venues is None or not self._guard.owners:
@@ -215,15 +221,17 @@ class GuardDashboard:
         venues = lending_of(self._guard.venues)
         prices = venues.balances.native_prices if venues else {}
         symbols = {other: CHAINS[other][1] for other in (chain, *prices) if other in CHAINS}
-        same = (prices[other] for other in prices if symbols.get(other, "") == symbols.get(chain))
-        return prices.get(chain) or next(same, 0)
+        same_token = (
+            prices[other] for other in prices if symbols.get(other, "") == symbols.get(chain)
+        )
+        return prices.get(chain) or next(same_token, 0)
 
     def sections(self, now: float) -> Mapping[str, Mapping[str, Any]]:
         """Return the sections on the guard's funds and portfolio, if it has accounts."""
         guard = self._guard
         if not guard.owners:
             return {}
-        reserves = guard.reserves()
+        reserves = guard.reserves()  # the guard's own token balances, not Aave reserves
         total = dollars(sum(reserve.value for reserve in reserves.values()))
         funds_section = {
             "say": f"The guard holds {total} in tokens that its accounts owe.",
@@ -240,7 +248,7 @@ class GuardDashboard:
                     "pays": f"{min(affordable, MAX_SHOWN_TRANSACTIONS):,}"
                     + "+" * (affordable > MAX_SHOWN_TRANSACTIONS),
                 }
-                for chain, wei, affordable in self._gas()
+                for chain, wei, affordable in self._gas_balances()
             ],
             "bridges": self._bridges(),
             "rescues": self._totals(),

@@ -1,14 +1,15 @@
-"""Turn the protection of guarded accounts into alerts. Pure: time is an argument.
+"""Turn the protection state of each guarded account into alerts, without I/O or a clock.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
 trigger is the health factor below which the guard acts. An open delta is the value by which the two
-sides of a hedge differ.
+sides of a hedge differ. An account is `endangered` while it is below its trigger, and `shortage`
+names what prevents a full rescue. `live` is whether the keeper may send transactions.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from keeper.guard.formatting import USD
+from keeper.guard.formatting import USD  # one dollar in µUSD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Shortage
 from keeper.guard.protection import STALE_S, ProtectionState
@@ -16,7 +17,7 @@ from keeper.guard.status import AccountStatus
 from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 
-MAX_TEXT = 400
+MAX_REASON_LENGTH = 400
 _PENDING_STATES = (ProtectionState.RESCUING, ProtectionState.OVERDUE, ProtectionState.UNKNOWN)
 
 
@@ -43,7 +44,8 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
     return Remedy("See all funding sources:", f"keeper guard explain {owner}")
 
 
-def _kind(status: AccountStatus, *, live: bool) -> str:
+def _alert_kind(status: AccountStatus, *, live: bool) -> str:
+    """Return the kind of an account's alert; "floor" means that it is below its trigger."""
     protection, planned = status.protection, status.planned
     state = protection.state
     if protection.open_delta and state is not ProtectionState.UNKNOWN:
@@ -80,8 +82,8 @@ class GuardAlerts:
             protection, name = status.protection, short(status.account.owner)
             if protection.state is ProtectionState.PROTECTED:
                 continue
-            reason = f"for {name}, {protection.reason}"[:MAX_TEXT]
-            kind = _kind(status, live=live)
+            reason = f"for {name}, {protection.reason}"[:MAX_REASON_LENGTH]
+            kind = _alert_kind(status, live=live)
             if status.planned is None and not status.error and now - self._started < STALE_S:
                 yield Alert("starting", "guard", "the guarded accounts have not been read yet")
                 continue
@@ -96,6 +98,6 @@ class GuardAlerts:
             }
             yield alert
             yield from (old for old, _ in still_urgent.values())
-            if alert.definition.urgency is Urgency.ACT:
+            if alert.definition.urgency is Urgency.ACT:  # the highest urgency
                 still_urgent[kind] = alert, earlier.get(kind, (alert, now))[1]
             self._urgent[status.account.key] = still_urgent

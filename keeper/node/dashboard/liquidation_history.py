@@ -18,7 +18,7 @@ from policies.records.format import Awarded, RecordError, RecordReader, Sealed, 
 
 MAX_AGE_MS = 10_000
 """A view or a seal older than this does not describe the requested time."""
-AWARDS_MS = 60_000
+AWARD_WINDOW_MS = 60_000
 """Awards are reported for this long before the time. An auction round and its execution take less.
 """
 MAX_ITEMS = 10
@@ -37,8 +37,8 @@ def liquidations_at(folder: Path, at_ms: int) -> dict[str, Any]:
         files = files_in(folder) if folder.is_dir() else []
     except RecordError:
         files = []
-    places = reversed(range(len(files)))
-    first = next((n for n in places if _began_ms(files[n]) <= at_ms - AWARDS_MS), 0)
+    newest_first = reversed(range(len(files)))
+    first = next((n for n in newest_first if _began_ms(files[n]) <= at_ms - AWARD_WINDOW_MS), 0)
     for file in files[first:]:
         if not past.read(file):
             break
@@ -46,7 +46,7 @@ def liquidations_at(folder: Path, at_ms: int) -> dict[str, Any]:
 
 
 def _began_ms(file: Path) -> float:
-    """Return the time of a record's first seal."""
+    """Return the time of the first seal in a record file."""
     seals = (entry.at_ms for entry in RecordReader(file) if isinstance(entry, Sealed))
     return next(seals, math.inf)
 
@@ -90,7 +90,7 @@ class LiquidationHistory:
         won = [
             {"winner": short(award.ranks[0]), "price_uusd": award.price, "view": award.view}
             for at, award in self._awards
-            if self._at_ms - at <= AWARDS_MS
+            if self._at_ms - at <= AWARD_WINDOW_MS
         ]
         view = self._view
         if view is None or self._at_ms - view.now_ms > MAX_AGE_MS:

@@ -1,6 +1,10 @@
 """The dashboard of a network keeper: alerts, committee members, earnings and risk.
 
-It only reads the components of the running node and makes no decisions.
+It only reads the components of the running node and makes no decisions. `epochs.work` runs the
+active epoch, and a watcher indexes one chain. A seat is a member's index in the committee.
+
+In the JSON, `say` is a summary sentence, `state` a row's severity (`SOON` is a warning, `ACT` is
+critical), `standing` its label, and `uusd` millionths of a dollar.
 """
 
 import time
@@ -38,7 +42,7 @@ VIEW_SAMPLES = 20
 """Polls over which the view rate is measured: one minute."""
 GAS_POLL_S = 60.0
 """Time between two reads of the gas balances: 1,440 calls a day on each chain."""
-FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
+PRICE_FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
 
 
 class NetworkDashboard:
@@ -67,14 +71,14 @@ class NetworkDashboard:
             config.native_token_markets,
         )
         self._config = config
-        self._log = StoreLog(parts.store)
+        self._consensus_log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
-        self._faults = NetworkAlerts(parts, epochs, status, self.keeper_name)
+        self._alerts = NetworkAlerts(parts, epochs, status, self.keeper_name)
         # A Bitcoin chain has no gas accounts, and its timestamps may be two hours ahead.
         chains = {
             chain: watcher.chain
             for chain, watcher in parts.watchers.items()
-            if not parts.network.chain(chain).ledger
+            if not parts.network.chain(chain).ledger  # set only for Bitcoin-family chains
         }
         roles = SenderRole if config.node.mode == "live" else ()
         senders = {role.value: account_of(parts.keys, role) for role in roles}
@@ -114,10 +118,11 @@ class NetworkDashboard:
 
     def active_alerts(self, now: float) -> Iterator[Alert]:
         """Yield the current alerts."""
-        yield from self._faults.active_alerts(now)
+        yield from self._alerts.active_alerts(now)
         yield from self._gas_balances.active_alerts()
 
     def _marks(self) -> Marks | None:
+        """Return the prices and funding indices of the latest risk report."""
         work = self._epochs.work
         tick = work.risk.tick if isinstance(work, MemberWork) else None
         return None if tick is None else tick.marks
@@ -180,7 +185,9 @@ class NetworkDashboard:
             view = work.state.view
             signers: set[int] = set()
             for number in range(max(1, view - 4), view + 1):
-                certificate = self._log.certificate(committee.epoch, Kind.FINALIZE, number)
+                certificate = self._consensus_log.certificate(
+                    committee.epoch, Kind.FINALIZE, number
+                )
                 signers |= set(certificate.signers) if certificate else set()
             peers = {row.peer: row for row in self._parts.p2p.peers()}
             for seat, member in enumerate(committee.members):
@@ -228,19 +235,21 @@ class NetworkDashboard:
         }
 
     def _risk(self, report: Report | None) -> dict[str, Any]:
-        board = self._faults.tripped_breakers()
+        trips = self._alerts.tripped_breakers()
         text = (
-            f"{count(len(board), 'breaker has', 'breakers have')} tripped."
-            if board
+            f"{count(len(trips), 'breaker has', 'breakers have')} tripped."
+            if trips
             else ("No breaker has tripped.")
         )
-        points = [] if report is None else [p for p in report.points if p.fall_ppm in FALLS_PPM]
+        points = (
+            [] if report is None else [p for p in report.points if p.fall_ppm in PRICE_FALLS_PPM]
+        )
         largest = max((p.liquidated for p in points), default=0) or 1
-        tenth = next((p for p in points if p.fall_ppm == 100_000), None)
-        if tenth is not None:
+        fall = next((p for p in points if p.fall_ppm == 100_000), None)
+        if fall is not None:
             text += (
-                f" If prices fell by 10 % at once, {dollars(tenth.liquidated)[:-3]} would be "
-                f"liquidated and {dollars(tenth.bad_debt)[:-3]} stay unpaid."
+                f" If prices fell by 10 % at once, {dollars(fall.liquidated)[:-3]} would be "
+                f"liquidated and {dollars(fall.bad_debt)[:-3]} stay unpaid."
             )
         return {
             "say": text,
@@ -261,7 +270,7 @@ class NetworkDashboard:
                     "state": Urgency.SOON,
                     "holds": _restricted_actions(trip.rule),
                 }
-                for trip in board
+                for trip in trips
             ],
         }
 
@@ -274,7 +283,7 @@ def _hedged(work: object) -> list[dict[str, Any]]:
 
 
 def _member(seat: int, is_self: bool, agrees: bool, row: PeerView | None) -> dict[str, Any]:
-    """Return one committee member's row."""
+    """Return one member's row; `agrees` is whether it signed one of the last five views."""
     state, standing = Urgency.FINE, "agrees"
     if not is_self and (row is None or not row.reachable):
         state, standing = Urgency.SOON, "silent"
@@ -297,5 +306,5 @@ def _ms(seconds: float | None) -> int | None:
 
 
 def _restricted_actions(rule: TripRule) -> str:
-    """Return the actions that a breaker restricts."""
+    """Return the actions that a circuit breaker restricts."""
     return ", ".join(action.name.lower() for action, _ in LEVELS_BY_RULE[rule])

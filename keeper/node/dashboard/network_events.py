@@ -4,7 +4,8 @@ archive ─ decisions since the last poll ─▶ Award, Penalty ──┐
 recorder ─ receipts ─▶ liquidations, other transactions ────┴─▶ EventLog
 
 The archive stores the finalized views. The recorder logs this keeper's bids and transactions, and
-`ReceiptEntry` is its entry for a receipt. An award's target is the position to liquidate.
+`ReceiptEntry` is its entry for a receipt. An award's target is the position to liquidate, and its
+`ranks` list the keepers that may execute it, the winner first. `Urgency.SOON` is a warning.
 """
 
 import time
@@ -111,7 +112,7 @@ class NetworkEvents:
         task, keeper, amount = decision.fields[:3]
         if keeper != self._me or not isinstance(amount, int) or not isinstance(task, bytes):
             return
-        cost = ceil_div(amount * self._native_price(decision.chain), WEI_PRICE)
+        cost = ceil_div(amount * self._native_price(decision.chain), WEI_PRICE)  # in µUSD
         if cost:
             self._event_log.record_earning(decision.leaf, EarningKind.PENALTIES, -cost)
         self._event_log.add(
@@ -139,23 +140,23 @@ class NetworkEvents:
         """Log a record entry if it is a receipt, and record its earnings."""
         if not isinstance(entry, ReceiptEntry):
             return
-        if entry.step != "execute":
+        if entry.step != "execute":  # not the execution of an award
             record_receipt(self._event_log, entry, EarningKind.OTHER_WORK)
             record_liquidation(self._event_log, entry)
             return
         record_receipt(self._event_log, entry)
         target = self._targets.get(entry.task)
         target_name = short(target.account) if target else "an account"
-        done = bool(entry.status)
+        succeeded = bool(entry.status)
         self._event_log.add(
             DashboardEvent(
                 f"receipt {entry.hash.hex()}",
-                Urgency.FINE if done else Urgency.SOON,
+                Urgency.FINE if succeeded else Urgency.SOON,
                 f"Your keeper liquidated {target_name}"
-                if done
+                if succeeded
                 else f"Your keeper tried to liquidate {target_name}, and failed",
                 "It closed the position, took the bonus and paid for the right and for gas."
-                if done
+                if succeeded
                 else "The transaction reverted, so its only effect was the gas cost.",
                 uusd=entry.realised,
                 account="0x" + target.account.hex() if target else None,

@@ -1,6 +1,7 @@
-"""Book a network keeper's payouts from the pools, and the cost of its RPC calls.
+"""Record a network keeper's payouts from the reward pools, and the cost of its RPC calls.
 
-The pools are the system accounts that pay members' rewards, award rewards and gas refunds.
+The pools are the system accounts that pay members' rewards, award rewards and gas refunds. A payout
+is a `Transfer` decision with the fields (source account, recipient, token, amount, …).
 """
 
 from collections.abc import Callable
@@ -19,7 +20,7 @@ POOLS = {
     SystemAccount.CONSISTENCY: EarningKind.AWARD_REWARDS,
     SystemAccount.PROTOCOL: EarningKind.GAS_REFUNDS,
 }
-BOOK_RPC_S = 3_600.0
+RPC_COST_INTERVAL_S = 3_600.0
 DAY_S = 86_400
 
 
@@ -37,8 +38,8 @@ class NetworkIncome:
         self._account = parts.network.account(parts.keys.address)
         self._pools = {system_account(parts.network, pool): row for pool, row in POOLS.items()}
         self._pending: dict[bytes, Decision] = {}
-        """Payouts to this keeper that are decided; each leaves when it arrives or expires."""
-        self._rpc_booked_at: float | None = None
+        """Decided payouts to this keeper, by leaf. Each is removed when it is paid or expires."""
+        self._rpc_recorded_at: float | None = None
 
     def on_transfer(self, transfer: Decision) -> None:
         """Follow a decided transfer if it pays this keeper from a pool."""
@@ -46,23 +47,23 @@ class NetworkIncome:
             self._pending[transfer.leaf] = transfer
 
     def poll(self, now: float) -> None:
-        """Book the payouts that have arrived, and once an hour the RPC calls."""
-        self._book_payouts()
-        if self._rpc_booked_at is None:
-            self._rpc_booked_at = now
-        elif (elapsed := now - self._rpc_booked_at) >= BOOK_RPC_S:
-            self._rpc_booked_at = now
+        """Record the payouts that have arrived, and once an hour the RPC calls."""
+        self._record_payouts()
+        if self._rpc_recorded_at is None:
+            self._rpc_recorded_at = now
+        elif (elapsed := now - self._rpc_recorded_at) >= RPC_COST_INTERVAL_S:
+            self._rpc_recorded_at = now
             if cost := round(self._rpc_uusd_a_day() * elapsed / DAY_S):
                 self._log.record_earning(self._parts.random_bytes(16), EarningKind.RPC_CALLS, -cost)
 
-    def _book_payouts(self) -> None:
+    def _record_payouts(self) -> None:
         snapshots, network = self._snapshots(), self._parts.network
         if not self._pending or snapshots is None or snapshots.newest is None:
             return
         waiting = {decision.leaf for decision in snapshots.newest.state.outstanding}
         cut = snapshots.newest.header.cut
         clocks = {block.chain: network.clock(block.number, block.timestamp) for block in cut}
-        for leaf in self._pending.keys() - waiting:
+        for leaf in self._pending.keys() - waiting:  # no longer outstanding: executed or expired
             payout = self._pending.pop(leaf)
             newest = self._parts.watchers[payout.chain].index.newest
             tables = {} if newest is None else {payout.chain: newest.table}

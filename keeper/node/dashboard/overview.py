@@ -106,7 +106,7 @@ class Overview:
         )
         self._tracker = AlertTracker(event_log.announced_alerts())
         self._polled = trio.Event()
-        self._readers = 0
+        self._clients = 0
         self._sections: dict[str, bytes] = {}
 
     async def run(self) -> None:
@@ -130,21 +130,20 @@ class Overview:
             alerts += source.active_alerts(now)
         changes = self._tracker.step(now, alerts)
         for change in changes:
-            self._write(change)
+            self._add_to_history(change)
         if changes:
             raised = [change.alert for change in changes if isinstance(change, AlertRaised)]
             resolved = [change.alert for change in changes if isinstance(change, AlertResolved)]
             self._event_log.save_announced(raised, resolved)
-        for (
-            change
-        ) in changes:  # after storing: a failed write delays a notification but does not lose it
+        # Publishing comes after storing, so a failed write delays a notification but loses none.
+        for change in changes:
             self._publish(change)
-        if self._readers:
-            self._sections = self._encoded(now)
+        if self._clients:
+            self._sections = self._server_sent_events(now)
         self._polled.set()
         self._polled = trio.Event()
 
-    def _write(self, change: AlertRaised | AlertResolved) -> None:
+    def _add_to_history(self, change: AlertRaised | AlertResolved) -> None:
         """Add a change to the history."""
         alert, at_ms = change.alert, int(self._clock() * 1000)
         resolved = isinstance(change, AlertResolved)
@@ -213,7 +212,7 @@ class Overview:
             "/history": self._history_page,
         }
 
-    def _encoded(self, now: float) -> dict[str, bytes]:
+    def _server_sent_events(self, now: float) -> dict[str, bytes]:
         return {
             name: b"event: %s\ndata: %s\n\n" % (name.encode(), _json(part))
             for name, part in self.sections(now).items()
@@ -222,10 +221,10 @@ class Overview:
     async def _stream_events(self, send: Send) -> None:
         """Stream the changed sections as fast as the client reads, skipping outdated versions."""
         sent: dict[str, bytes] = {}
-        self._readers += 1
+        self._clients += 1
         try:
-            if self._readers == 1:
-                self._sections = self._encoded(trio.current_time())
+            if self._clients == 1:
+                self._sections = self._server_sent_events(trio.current_time())
             while True:
                 polled, sections = self._polled, self._sections
                 fresh = [raw for name, raw in sections.items() if sent.get(name) != raw]
@@ -233,7 +232,7 @@ class Overview:
                 await send(b"".join(fresh) + b"event: beat\ndata: {}\n\n")
                 await polled.wait()
         finally:
-            self._readers -= 1
+            self._clients -= 1
 
     def _positions(self, query: str) -> Response:
         """Answer /positions?first=&count=&find= or ?ids=: rows of accounts."""

@@ -19,14 +19,18 @@ MAX_ROWS = 50
 
 
 def portfolio_section(guard: Guard) -> dict[str, Any]:
-    """Return the section from the guard's last readings. An account without one is unknown."""
+    """Return the section from the accounts' latest states. An unreadable account is "unknown".
+
+    `say` is its summary sentence, `uusd` is in millionths of a dollar, and `down` and `up` are the
+    outcomes of a price move of −20 % and +20 %.
+    """
     statuses = sorted(
         guard.statuses(),
         key=lambda status: status.planned.state.health_ppm if status.planned else 0,
     )
     accounts, rows = [], list[dict[str, Any]]()
     for status in statuses:
-        current = status.planned and not status.error
+        current = status.planned and not status.error  # `planned` is None before the first read
         account = margin_account_of(status.planned.state) if status.planned and current else None
         accounts += [account] if account else []
         if len(rows) == MAX_ROWS:
@@ -46,6 +50,8 @@ def portfolio_section(guard: Guard) -> dict[str, Any]:
     )
     unread = len(statuses) - len(accounts)
     without = f", without {count(unread, 'unknown account')}" if unread else ""
+    # A pair's `text` describes an open delta, which is critical (ACT). Its `weakness` says why one
+    # side could not be reduced with the other, which is a warning (SOON).
     return {
         "say": f"Net delta{without}: {deltas or 'none'}.",
         "accounts": rows,

@@ -1,10 +1,11 @@
 """Record the earnings of this keeper's receipts, and log its liquidations at venues.
 
-venue runner ─▶ record ─▶ ReceiptEntry ─┬▶ earnings, net of gas
+liquidator ───▶ record ─▶ ReceiptEntry ─┬▶ earnings, net of gas
                                         └▶ one event per liquidation, at its last receipt
 
 The record is the keeper's log of decisions and transactions. `ReceiptEntry` is its entry for a
-receipt.
+receipt. In a liquidation's last receipt, `predicted` and `realised` are the net profit in µUSD; in
+the others they are 0.
 """
 
 import time
@@ -21,8 +22,8 @@ def record_receipt(
     event_log: EventLog, entry: ReceiptEntry, kind: EarningKind = EarningKind.LIQUIDATIONS
 ) -> None:
     """Record a transaction's profit and its gas cost."""
-    paid = ceil_div(entry.gas_used * entry.gas_price, GWEI)
-    event_log.record_earning(entry.hash, kind, entry.realised, entry.chain, paid)
+    gas_gwei = ceil_div(entry.gas_used * entry.gas_price, GWEI)
+    event_log.record_earning(entry.hash, kind, entry.realised, entry.chain, gas_gwei)
 
 
 def record_liquidation(event_log: EventLog, entry: ReceiptEntry) -> None:

@@ -1,6 +1,7 @@
 """The dashboard of a standalone keeper: its chains, venues and earnings.
 
 In a status, `trouble` is the current error, and `acts` counts the liquidation attempts by outcome.
+In a section, `say` is the summary sentence and `standing` the label of a row's `state`.
 """
 
 import math
@@ -24,7 +25,7 @@ from keeper.settings.config import Config
 from keeper.transactions.ledger import TransactionLedger
 from policies.records.format import Entry, ReceiptEntry
 
-FIRST_ANSWER_S = 15.0
+FIRST_RESPONSE_TIMEOUT_S = 15.0
 """How long a chain may take to answer for the first time."""
 
 
@@ -35,11 +36,11 @@ class StandaloneDashboard:
         config: provides the data directory and the mode.
         address: the operator's address.
         chains: the chains that the keeper follows.
-        status: returns a chain follower's status: `head`, `final`, `trouble`.
+        status: returns a chain's status: `head`, `final`, `trouble`.
         senders: the sending addresses, by role.
         venue_statuses: returns `venue` and `trouble` of each, and `acts` and `notes` once open.
         event_log, ledger: the recorded earnings and gas payments.
-        unsigned: returns the accounts that cannot sign now, with the reasons.
+        signer_errors: returns the accounts that cannot sign now, with the reasons.
         native_price: returns a chain's native token price in 10**-8 USD, or 0 if it is unknown.
     """
 
@@ -53,7 +54,7 @@ class StandaloneDashboard:
         venue_statuses: Callable[[], Sequence[Mapping[str, Any]]],
         event_log: EventLog,
         ledger: TransactionLedger,
-        unsigned: Callable[[], Mapping[bytes, str]] = dict,
+        signer_errors: Callable[[], Mapping[bytes, str]] = dict,
         native_price: Callable[[ChainId], int] = lambda _: 0,
     ) -> None:
         self._config, self._address = config, address
@@ -66,7 +67,7 @@ class StandaloneDashboard:
             polled,
             paying,
             time.time,
-            unsigned,
+            signer_errors,
             LIQUIDATOR_POLL_S if paying else CLOCK_POLL_S,
             ledger.gas,
         )
@@ -102,19 +103,19 @@ class StandaloneDashboard:
         venue_statuses = self._venue_statuses()
         on = f" and works on {count(len(venue_statuses), 'venue')}" if venue_statuses else ""
         sentences = [f"It follows {count(len(self._chains), 'chain')}{on}."]
-        acts = sum(
-            venue_status.get("acts", {}).get(ended, 0)
+        unsent = sum(
+            venue_status.get("acts", {}).get(outcome, 0)
             for venue_status in venue_statuses
-            for ended in NOT_SENT
+            for outcome in NOT_SENT  # the outcomes in shadow and dry mode
         )
-        if acts:
+        if unsent:
             mode = self._config.mode_of("liquidation")
             predicted = dollars(
                 sum(venue_status.get("predicted_uusd", 0) for venue_status in venue_statuses)
             )
             sentences.append(
                 f"In {mode} mode it sends nothing:"
-                f" {count(acts, 'liquidation')} would have earned {predicted}."
+                f" {count(unsent, 'liquidation')} would have earned {predicted}."
             )
         sentences += [
             sentence(f"{venue_status['venue']}: {venue_status['notes']}")
@@ -137,7 +138,7 @@ class StandaloneDashboard:
         yield from disk_alerts(self._config.home)
         for chain in self._chains:
             reported = self._status(chain)
-            if reported["head"] is None and now - self._began < FIRST_ANSWER_S:
+            if reported["head"] is None and now - self._began < FIRST_RESPONSE_TIMEOUT_S:
                 yield Alert(
                     "starting", str(chain), f"it asks {chain_name(chain)} for its newest block"
                 )

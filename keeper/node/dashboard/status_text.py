@@ -2,6 +2,8 @@
 
 Among its keys, "desks" are the liquidators, and "lanes" the sending accounts. Within "routing", a
 lane is one direction of a bridge, and a shipment is one transfer of the keeper's own funds.
+"trouble" is a current error, "guards" are the guarded accounts, and "filling" describes the policy
+that fills cross-chain orders.
 """
 
 from collections.abc import Iterator, Mapping
@@ -47,7 +49,7 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "prices", ", ".join(text)
             case "waits":
                 pass  # the notes of the health report show them
-            case "began" | "sealed_view" if not item:
+            case "began" | "sealed_view" if not item:  # "began" is the view at the epoch's start
                 pass  # unknown after a restart
             case "reachability":
                 yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
@@ -99,7 +101,7 @@ def routing_rows(routing: Mapping[str, Any]) -> Iterator[Row]:
 
 
 def guard_text(account: Mapping[str, Any]) -> str:
-    """Describe a guarded position's health and the guard's current or planned action."""
+    """Describe a guarded position's health and the guard's pending ("open") and planned actions."""
     health_text = "not read yet" if account["health"] is None else f"health {account['health']}"
     return f"{account['venue']}: {health_text}. " + " ".join(
         sentence(text) for text in (*account["open"], account["says"], account["trouble"]) if text

@@ -2,7 +2,8 @@
 
 In a venue's status, "people" counts the borrowers, "acts" counts the liquidation attempts by
 outcome, and "trouble" is the current error. Bids are for the right to liquidate right after an
-oracle's price update.
+oracle's price update. "uusd" is millionths of a dollar. The scoreboard compares this keeper's
+timing with the liquidations that happened on the chain, and gives each a `Verdict`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -27,7 +28,7 @@ VERDICT_LABELS = {
     Verdict.DECLINED: "declined",
     Verdict.MISSED: "missed",
 }
-SHOWN_SKIPS = 3
+MAX_SHOWN_SKIPS = 3
 """Skipped markets and sales that are named in the text; `keeper status --json` has the rest."""
 
 
@@ -44,7 +45,7 @@ def venue_rows(venue_statuses: Iterable[Mapping[str, Any]]) -> list[dict[str, An
         {
             "id": venue["venue"],
             "name": venue["venue"],
-            "state": Urgency.SOON if venue["trouble"] else Urgency.FINE,
+            "state": Urgency.SOON if venue["trouble"] else Urgency.FINE,  # SOON is a warning
             "standing": "not read" if venue["trouble"] else "read",
             "says": sentence(venue_summary(venue)),
         }
@@ -71,16 +72,20 @@ def _summary_clauses(venue: Mapping[str, Any]) -> Iterator[str]:
     if "scoreboard" in venue:
         yield scoreboard_text(venue["scoreboard"])
     if skipped := venue.get("skipped"):
-        named = [f"{subject} ({reason})" for subject, reason in list(skipped.items())[:SHOWN_SKIPS]]
+        named = [
+            f"{subject} ({reason})" for subject, reason in list(skipped.items())[:MAX_SHOWN_SKIPS]
+        ]
         more = venue["skipped_count"] - len(named)
         yield f"skipped: {', '.join(named)}" + (f" and {more} more" if more else "")
     yield str(venue["notes"])
     yield str(venue["trouble"])
 
 
-def scoreboard_text(summary: Mapping[str, Any], price: float = USD_PER_MILLION_CALLS) -> str:
+def scoreboard_text(
+    summary: Mapping[str, Any], usd_per_million_calls: float = USD_PER_MILLION_CALLS
+) -> str:
     """Return how this keeper compares with the real liquidators, and what its RPC calls cost."""
-    verdicts, month = summary["liquidations"], monthly(summary, price)
+    verdicts, month = summary["liquidations"], monthly(summary, usd_per_million_calls)
     hours = f"{summary['observed_s'] / 3600:.1f} hours"
     parts = [f"{count(sum(verdicts.values()), 'liquidation')} on the chain in {hours}"]
     if verdicts:

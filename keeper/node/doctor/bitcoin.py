@@ -42,7 +42,7 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
                 start = await read("getblockhash", chain.start_block)
         except (RemoteFault, KeyError, TypeError) as error:
             remedy = f"start it, or correct [chains.{chain.id}] in keeper.toml"
-            if isinstance(error, RpcError) and error.refusal is EndpointRefusal.KEY:
+            if isinstance(error, RpcError) and error.refusal is EndpointRefusal.KEY:  # credentials
                 remedy = (
                     f"correct them in [chains.{chain.id}] rpc, or check the daemon's rpcallowip"
                 )

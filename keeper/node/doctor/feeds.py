@@ -16,17 +16,18 @@ async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: ContractRead) -
     findings = []
     for feed in chain.feeds if spec.parameters else ():
         answers = []
-        for function, unknown in (
+        for function, default in (
             ("description", ("",)),
             ("latestRoundData", (0, 0)),
             ("decimals", (PRICE_DECIMALS,)),
         ):
             try:
+                # The mock contract DevFeed has the ABI of a Chainlink feed.
                 answers.append(await read(feed.address, "DevFeed", function))
             except (RemoteFault, DecodingError, UnicodeDecodeError) as error:
                 if isinstance(error, RemoteFault) and error.reason is not Reason.REVERTED:
                     raise
-                answers.append(unknown)
+                answers.append(default)
         (description,), (_, answer, *_), (decimals,) = answers
         margin, price = Parameters.decode(spec.parameters).margin, answer * 10**PRICE_DECIMALS
         if text := wrong_feed(margin, symbol_text(feed.market), description, price // 10**decimals):

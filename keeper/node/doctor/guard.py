@@ -1,6 +1,8 @@
 """`keeper doctor`: report the protection of every guarded account.
 
-An agent wallet is a key that may trade for an exchange account.
+The guard protects the owner's positions from liquidation. It sends from the account of the role
+`SETTLEMENT`, and only in live mode. An agent wallet is a key that may trade for an exchange
+account.
 """
 
 from keeper.common.errors import FlowkeeperError, RemoteFault
@@ -23,7 +25,7 @@ _TOLERABLE = (ProtectionState.DEGRADED, ProtectionState.RESCUING)
 
 
 async def examine(config: Config, keys: Keys | None, running: bool) -> list[Finding]:
-    """Return one finding per guarded account; `running` is whether the home's keeper runs."""
+    """Return one finding per guarded account; `running` is whether the keeper is running now."""
 
     async def findings(guard: Guard) -> list[Finding]:
         address = guard.venues.funding_address
@@ -53,7 +55,9 @@ async def _key_findings(guard: Guard) -> list[Finding]:
         try:
             checks = await venue.check_keys(accounts) if isinstance(venue, MarginVenue) else []
         except RemoteFault as fault:
-            checks = [KeyCheck(f"its keys cannot be checked: {fault}", "check its settings", True)]
+            checks = [
+                KeyCheck(f"its keys cannot be checked: {fault}", "check its settings", fatal=True)
+            ]
         for check in checks:
             grade = Grade.FAILURE if check.fatal else Grade.WARNING if check.remedy else Grade.OK
             findings.append(Finding("exchange", grade, f"{name}: {check.text}", check.remedy))

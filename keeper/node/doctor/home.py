@@ -42,10 +42,10 @@ def settings_of(home: Path) -> tuple[Config | None, Finding]:
 
 
 def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
-    """Read the network descriptor and the parameters inside."""
+    """Read the descriptor and its parameters. A standalone keeper gets a placeholder."""
     if settings.standalone:
         chains = tuple(ChainSpec(chain, ()) for chain in settings.endpoints)
-        spec = NetworkSpec(bytes(32), 0, 1, chains[0].id, chains)
+        spec = NetworkSpec(bytes(32), genesis_time_ms=0, tick_ms=1, hub=chains[0].id, chains=chains)
         return spec, ok("network", f"none: this keeper works alone, on {len(chains)} chains")
     try:
         spec = network.load(settings.network_file)
@@ -69,7 +69,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
 def check_private(
     check: str, path: Path, mask: int = 0o077, report: Callable[[str, str, str], Finding] = failure
 ) -> Finding:
-    """Check the permissions of a file or directory."""
+    """Check that a path has none of the permission bits in `mask`; `report` sets the grade."""
     try:
         mode = path.stat().st_mode
     except OSError as error:
@@ -124,7 +124,7 @@ def database(settings: Config) -> Finding:
 
 
 def policies(settings: Config) -> Finding:
-    """Check that the configured policies are installed, and name their isolation."""
+    """Check that the configured policies are installed, and report their sandbox's isolation."""
     for kind, name in settings.policies.items():
         try:
             spec_of(name)

@@ -1,6 +1,7 @@
 """Compare each light client's settings with its beacon node: chain, trusted root and Gloas.
 
-This is a check of `keeper doctor`. Gloas is a fork of Ethereum's consensus layer.
+This is a check of `keeper doctor`. Gloas is a hard fork of Ethereum's consensus layer, and
+`gloas_epoch` is negative while it is not configured. Epochs and slots are the beacon chain's.
 """
 
 import time
@@ -51,9 +52,9 @@ async def _trust(
     if versions != sorted(versions):
         text = "the versions in forks do not rise with their epochs, so some are another chain's"
         return failure(check, text, f"correct forks in {section}")
-    served, genesis_time, validators = await beacon.identity()
-    if served not in (0, chain):
-        text = f"the beacon node belongs to chain {served}, not {chain}"
+    served_chain, genesis_time, validators = await beacon.identity()
+    if served_chain not in (0, chain):  # 0 if the node does not report its chain
+        text = f"the beacon node belongs to chain {served_chain}, not {chain}"
         return failure(check, text, f"correct beacon in {section}")
     if (genesis_time, validators) != (settings.genesis_time, settings.genesis_validators_root):
         text = (
@@ -69,8 +70,8 @@ async def _trust(
     except (RemoteFault, ForbiddenUpdate) as error:
         return failure(check, f"the light client cannot start from trusted_root: {error}", remedy)
     slot = state.finalized.beacon.slot
-    now = (int(time.time()) - genesis_time) // settings.seconds_per_slot
-    if now - slot > spec.max_age(now):
+    current_slot = (int(time.time()) - genesis_time) // settings.seconds_per_slot
+    if current_slot - slot > spec.max_age(current_slot):
         return failure(
             check, f"the trusted slot {slot:,} is older than the trusting period", remedy
         )

@@ -18,8 +18,8 @@ from keeper.node.doctor.finding import Finding, failure, ok, warning
 FSYNC_SAMPLES = 21
 SLOW_SYNC_S, MAX_SYNC_S = 0.02, 0.2
 """A vote costs one fsync. At 20 ms a view ends within its time step; at 200 ms it does not."""
-MIN_FREE, LOW_FREE = 256 * 2**20, 2 * 2**30
-"""Free bytes for a day and for a month of journals."""
+MIN_FREE_BYTES, LOW_FREE_BYTES = 256 * 2**20, 2 * 2**30
+"""Free bytes for a day and for a month of consensus logs."""
 MAX_CLOCK_SKEW_S = 2
 """A block timestamp further in the future means that the local clock is behind."""
 OLD_HEAD_S = 120
@@ -82,13 +82,13 @@ def disk_sync(durations: Sequence[float]) -> Finding:
 def disk_space(free: int) -> Finding:
     """Grade the free space on the home's disk."""
     text = f"{free / 2**30:.1f} GiB free"
-    if free < MIN_FREE:
+    if free < MIN_FREE_BYTES:
         return failure(
             "disk_space", text, "free some space: a full disk stops the journal and the node"
         )
     return (
         warning("disk_space", text, "free some space soon")
-        if free < LOW_FREE
+        if free < LOW_FREE_BYTES
         else ok("disk_space", text)
     )
 

@@ -1,6 +1,7 @@
 """Check which release deployed a chain's contracts. Deployed contracts cannot be upgraded.
 
-This is a check of `keeper doctor`. Amsterdam is an Ethereum fork that changes gas costs.
+This is a check of `keeper doctor`. Amsterdam is an Ethereum hard fork that changes gas costs. The
+vault is the contract that holds a chain's collateral, and a release from it is a withdrawal.
 """
 
 from collections.abc import Iterator, Mapping
@@ -9,9 +10,9 @@ from keeper.common.units import ChainId
 from keeper.contracts.releases import defects, describe, describe_versions, release_of
 from keeper.node.doctor.finding import Finding, ok, warning
 
-_PAGE = "docs/how-to/upgrade.md"
-_AMSTERDAM_SAFE = 3
-"""The first vault version that reports deposits to the breaker without a gas limit."""
+_UPGRADE_PAGE = "docs/how-to/upgrade.md"
+_FIRST_AMSTERDAM_SAFE_VAULT = 3
+"""The first vault version that reports deposits to the circuit breaker without a gas limit."""
 
 
 def check_releases(
@@ -34,11 +35,11 @@ def check_releases(
         )
     check, version = f"chain_{chain}_release", describe_versions(versions.values())
     if known_defects := defects(versions):
-        yield warning(check, f"{version}: {describe(known_defects)}", f"see {_PAGE}")
+        yield warning(check, f"{version}: {describe(known_defects)}", f"see {_UPGRADE_PAGE}")
     elif versions and not unknown:
         yield ok(check, f"{version}: no known defects, but not audited")
-    vault = versions.get("Vault", _AMSTERDAM_SAFE)
-    if vault < _AMSTERDAM_SAFE:
+    vault = versions.get("Vault", _FIRST_AMSTERDAM_SAFE_VAULT)
+    if vault < _FIRST_AMSTERDAM_SAFE_VAULT:
         when = "since this chain activated" if amsterdam else "once this chain activates"
         remedy = (
             "move the balances to a new vault: keeper vault new, guard, then hand-over (14 days)"
@@ -49,5 +50,5 @@ def check_releases(
             f"chain_{chain}_amsterdam",
             f"{when} the Amsterdam fork, the vault can fail to count deposits of a token that it"
             " does not hold yet, and releases of that token then revert",
-            f"{remedy}; see {_PAGE}",
+            f"{remedy}; see {_UPGRADE_PAGE}",
         )

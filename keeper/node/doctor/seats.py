@@ -41,7 +41,9 @@ async def _rule_set(
         )
         for member in members
     ]
-    committee = registered_committee(spec, Epoch(epoch, 0, config, ()), tuple(seated))
+    committee = registered_committee(
+        spec, Epoch(epoch, group_key=0, config=config, members=()), tuple(seated)
+    )
     return None if committee is None else rule_set_of(spec, committee)
 
 
@@ -80,6 +82,7 @@ async def seat_cost(
     (epoch,) = await read(committee, "Committee", "current")
     (members,) = await read(committee, "Committee", "members", epoch)
     stakes = [(await read(bonds, "Bonds", "stake", member))[0] for member in members]
+    # A stake is (amount, …, status). `can_compete` means that the bond is still at stake.
     statuses = [BondStatus(stake[-1]) for stake in stakes]
     amounts = [
         stake[0] for stake, status in zip(stakes, statuses, strict=True) if status.can_compete

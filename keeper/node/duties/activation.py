@@ -7,6 +7,9 @@
 The call is permissionless: the old committee's seal and the elapsed timelock authorize it. Members
 start only when every chain is ready. The old key expires on a chain soon after the change, and the
 new key works only once all chains have changed, so a halted chain could otherwise block the others.
+
+A `Rotation` is the agreed state of the committee change; its `group_key` is the next threshold key,
+or 0 until that is generated. A watcher indexes a chain's finalized contract events into a table.
 """
 
 import time
@@ -60,7 +63,7 @@ def may_begin(
 
 
 class Activator:
-    """Activates the next committee of one epoch, as member `me` of `size`."""
+    """Activates the next committee, as the member with index `me` in a committee of `size`."""
 
     def __init__(
         self,
@@ -95,10 +98,10 @@ class Activator:
         return may_begin(self._network, newest_blocks, rotation.epoch + 1)
 
     async def _activate_if_due(self, spec: ChainSpec, rotation: Rotation) -> None:
-        newest, number = self._watchers[spec.id].index.newest, rotation.epoch + 1
-        if newest is None or installed(spec, newest.table, number) is not None:
+        newest, next_epoch = self._watchers[spec.id].index.newest, rotation.epoch + 1
+        if newest is None or installed(spec, newest.table, next_epoch) is not None:
             return
-        change = pending(spec, newest.table, number)
+        change = pending(spec, newest.table, next_epoch)
         chain_time = self._network.clock(newest.number, newest.timestamp)
         if change is None or chain_time < change.ready_at:
             return
@@ -113,14 +116,14 @@ class Activator:
         assert contract is not None, f"chain {spec.id} has no committee"
         members = ["0x" + member.address.hex() for member in rotation.selected]
         deadline = self._watchers[spec.id].time + ACTIVATION_PROFILE.lifetime_s
-        place = spec.id.to_bytes(8, "big") + deadline.to_bytes(8, "big")
+        salt = spec.id.to_bytes(8, "big") + deadline.to_bytes(8, "big")
         call = Call(spec.id, contract, encode_call("Committee", "activate", members))
-        key = keccak(b"activate" + place + change.config)
-        intent = ACTIVATION_PROFILE.intent(
-            key, call, deadline, f"activate epoch {rotation.epoch + 1}"
+        idempotency_key = keccak(b"activate" + salt + change.config)
+        request = ACTIVATION_PROFILE.intent(
+            idempotency_key, call, deadline, f"activate epoch {rotation.epoch + 1}"
         )
         try:
-            outcome = await self._executor.submit(intent)
+            outcome = await self._executor.submit(request)
         except RemoteFault as fault:
             log.warning("activation_failed", chain=spec.id, error=str(fault))
             return

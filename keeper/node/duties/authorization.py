@@ -1,11 +1,13 @@
 """Choose the proof that a contract needs for a decision.
 
-A seal is the committee's threshold signature of the decisions of one consensus round (a view). The
-members' individual finality votes are a stronger proof, which a stolen key cannot produce.
+A view's seal is the committee's threshold signature of the Merkle root of its decisions. The votes
+that finalized the view (its quorum certificate) are a stronger proof, because a stolen threshold
+key cannot produce them.
 
-committee change or revocation ────────────────────▶ the finality votes of the deciding view
-the key is revoked, or "seal: needs votes" ────────▶ store the root by votes, then refer to it
-otherwise ─────────────────────────────────────────▶ the seal
+a committee change, or the revocation of a stolen key ─▶ the votes
+the epoch's key is revoked, or the contract reverts ───▶ store the root on the chain with the votes,
+  with "seal: needs votes"                               then submit the decision under that root
+otherwise ─────────────────────────────────────────────▶ the seal
 """
 
 from collections.abc import Mapping
@@ -27,11 +29,14 @@ from p2p.consensus.wal import VoteLog
 
 
 def needs_votes(network: NetworkSpec, decision: Decision) -> bool:
-    """Return whether a decision needs finality votes instead of a seal."""
+    """Return whether a decision needs finality votes instead of a seal.
+
+    Only the second generation of contracts has the functions that take votes for `BY_VOTES` kinds.
+    """
     return network.generation == GENERATION_2 and decision.kind in BY_VOTES
 
 
-def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
+def build_decision_call(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
     """Return the call that submits a decision with a view's seal or votes."""
     proven = view.prove(decision.leaf)
     if view.votes is not None and needs_votes(network, decision):
@@ -39,9 +44,9 @@ def call_of(network: NetworkSpec, decision: Decision, view: SealedView) -> Call:
     return decision_call(decision, proven.seal, proven.proof)
 
 
-def task_key(task: bytes, view: SealedView) -> bytes:
-    """Return a task's id. A submission with votes is a different call, so it gets another id."""
-    return task if view.votes is None else task + b"votes"
+def submission_id(subject: bytes, view: SealedView) -> bytes:
+    """Return an idempotency key. A submission with votes is another call, so it gets its own."""
+    return subject if view.votes is None else subject + b"votes"
 
 
 class Authorizations:
@@ -60,10 +65,10 @@ class Authorizations:
         self._sealed = SealedViews(network.id, archive)
 
     def view(self, number: int) -> SealedView | None:
-        """Return a view, or None while it is not sealed here."""
+        """Return a view, or None while this node has no seal for it."""
         return self._sealed.view(number)
 
-    def for_leaf(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
+    def view_for_leaf(self, chain: ChainId, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with a proof that this chain accepts; or None."""
         view = self._sealed.containing(leaf, from_view)
         revoked_epochs = self._revoked_epochs(chain)
@@ -71,18 +76,18 @@ class Authorizations:
             view is not None and view.archived.header.epoch not in revoked_epochs
         ):
             return view
-        return self.with_votes(leaf, from_view)
+        return self.view_with_votes(leaf, from_view)
 
-    def for_decision(self, decision: Decision) -> SealedView | None:
+    def view_for_decision(self, decision: Decision) -> SealedView | None:
         """Return the view that authorizes a decision, or None while it is not available."""
         if needs_votes(self._network, decision):
-            return self.with_votes(decision.leaf)
-        return self.for_leaf(decision.chain, decision.leaf)
+            return self.view_with_votes(decision.leaf)
+        return self.view_for_leaf(decision.chain, decision.leaf)
 
     async def store_root_if_needed(
         self, decision: Decision, view: SealedView, deadline: int
     ) -> None:
-        """Store a view's root by votes on a chain that does not accept the view's seal.
+        """Store a view's root with its votes on a chain that does not accept the view's seal.
 
         If another member was faster, the simulation fails and nothing is paid.
         """
@@ -91,14 +96,14 @@ class Authorizations:
         if view.votes is None or snapshots is None or needs_votes(self._network, decision):
             return
         data = encode_call("Snapshots", "ensure_votes", *view.votes)
-        place = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # differs per decision
-        key = keccak(b"root" + place + view.archived.root)
-        intent = SETTLEMENT_PROFILE.intent(
-            key, Call(chain, snapshots, data), deadline, "keep a root by votes"
+        salt = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # differs per decision
+        idempotency_key = keccak(b"root" + salt + view.archived.root)
+        request = SETTLEMENT_PROFILE.intent(
+            idempotency_key, Call(chain, snapshots, data), deadline, "keep a root by votes"
         )
-        await self._executor.submit(intent, wait_for_finality=False)
+        await self._executor.submit(request, wait_for_finality=False)
 
-    def with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
+    def view_with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with its finality votes; None if there is none."""
         return voted_view(self._network.id, self._archive, self._votes, leaf, from_view)
 

@@ -8,14 +8,16 @@ Contracts accept it once it is sealed, that is, threshold-signed by the committe
     rank 0   [start, start + exclusive)
     rank i   from start + exclusive + (i − 1) · step to the award's end, if still unexecuted
 
-An award is skipped once a final view has voided it. The account is healthy then, the winner is no
-longer liable, and an execution would race with the void, so that one of them reverts.
+An award is skipped once a finalized view has voided it because the account is healthy again. The
+winner can then no longer be slashed, and an execution would race with the transaction that voids
+the award, so that one of them would revert.
 
 The call names this keeper's own margin account, and the contract checks the sender, so another
 account cannot reuse the calldata.
 
-A sender has at most `MAX_IN_FLIGHT` unmined transactions. Further awards wait here, where the most
-pressing one is chosen next: those that this keeper has won, because a missed window costs its bond.
+A sending account has at most `MAX_IN_FLIGHT` unmined transactions. Further awards wait here, where
+the most pressing one is chosen next: those that this keeper has won, because a missed window costs
+its bond.
 
 `exclusive` is the length of the winner's window, and `step` the delay between later ranks. An
 intent is a request to the transaction executor.
@@ -35,7 +37,7 @@ from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts.calls import execute
-from keeper.node.duties.authorization import Authorizations, task_key
+from keeper.node.duties.authorization import Authorizations, submission_id
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.seals import SealedView
@@ -52,12 +54,12 @@ RETRY_S = 1.0
 """The winner's pause after a simulation that reverted. The cause may pass, like an old price or an
 endpoint in the middle of a new block, and giving up would cost the winner its bond.
 """
-_SIGNED = (Status.SUCCEEDED, Status.REVERTED, Status.SUPERSEDED)
+_REVERSIBLE_STATUSES = (Status.SUCCEEDED, Status.REVERTED, Status.SUPERSEDED)
 """Outcomes that can still change until their block is final."""
 
 
 def window_start(award: OpenAward, rank: int) -> int:
-    """Return the start of a rank's window, on its chain's clock."""
+    """Return the start of a rank's window, in seconds (in blocks for older contracts)."""
     if rank == 0:
         return award.start
     return award.start + award.exclusive + (rank - 1) * award.step
@@ -136,7 +138,9 @@ class AwardRunner:
         return -1 if watcher.head is None else self._clock(watcher.head.number, watcher.time)
 
     def _view(self, award: OpenAward) -> SealedView | None:
-        return self._authorizations.for_leaf(award.task.target.chain, award.leaf, award.task.view)
+        return self._authorizations.view_for_leaf(
+            award.task.target.chain, award.leaf, award.task.view
+        )
 
     async def _execute(self, award: OpenAward, rank: int) -> None:
         try:
@@ -151,12 +155,13 @@ class AwardRunner:
         if outcome is None:
             return
         if rank == 0 and (outcome.status, outcome.reason) == (Status.REFUSED, Reason.REVERTED):
+            # The simulation reverted, so nothing was sent.
             await trio.sleep(RETRY_S)
             if award.task.id in self._open and self._now(award) < window_end(award, rank):
                 log.debug("award_retried", detail=outcome.detail)
                 self._tried.discard(award.task.id)
                 return
-        if outcome.status in _SIGNED:
+        if outcome.status in _REVERSIBLE_STATUSES:
             outcome = await self._executor.wait(outcome.key)
         self._ended.labels(str(rank), outcome.status.value).inc()
         await self._on_outcome(award, rank, outcome)
@@ -170,10 +175,11 @@ class AwardRunner:
         proven = view.prove(award.leaf)
         call = execute(proven.decision, proven.seal, proven.proof, award.task.size, self._account)
         intent = LIQUIDATION_PROFILE.intent(
-            task_key(award.task.id + bytes([rank]), view),
+            submission_id(award.task.id + bytes([rank]), view),
             call,
             window_end(award, rank),
             f"execute award of rank {rank}",
         )
         await self._authorizations.store_root_if_needed(proven.decision, view, intent.deadline)
+        # `exclusive`: other keepers wait for their windows, so the place in the block is irrelevant
         return await self._executor.submit(replace(intent, exclusive=True), wait_for_finality=False)

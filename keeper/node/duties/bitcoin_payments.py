@@ -1,13 +1,15 @@
-"""Sign and broadcast the UTXO payments in the consensus state.
+"""Sign and broadcast the payments on Bitcoin-family chains that consensus has decided.
 
     finalized snapshot ─▶ payments ─▶ durable lock ─▶ threshold signing ─▶ every daemon
                                                       one member leads; the next after TURN_S
 
 Each member derives a payment's bytes from its own finalized snapshot, and signs nothing else.
-Outputs under the previous committee's key are signed by its members that are still in office.
+Outputs under the previous committee's key are signed by those of its members that are also in the
+current committee.
 
-The payments are the network's payouts on Bitcoin-family chains. The lock is a record on disk of the
-outputs that this member has signed for. A frame is one peer-to-peer message.
+A vault is the set of unspent outputs (coins) that the network holds on such a chain. The lock is a
+record on disk of the outputs that this member has signed for, so that it never signs a double
+spend. A frame is one peer-to-peer message, and a table holds one chain's indexed state.
 """
 
 import math
@@ -26,7 +28,8 @@ from keeper.common.round_robin import RoundRobin, turn_of
 from keeper.common.units import ChainId, Instant
 from keeper.settings.network import NetworkSpec
 from keeper.snapshot.derive import Snapshot
-from keeper.snapshot.settlement.bitcoin import NAME, payments_of
+from keeper.snapshot.settlement.bitcoin import NAME as BITCOIN_RULE
+from keeper.snapshot.settlement.bitcoin import payments_of
 from keeper.transactions.bitcoin_lock import BitcoinLock, Claim
 from p2p.frost.batch import BatchSigner, Effect, Refused, Send, Signed, SigningItem, SigningJob
 from p2p.frost.batch_messages import decode, encode
@@ -82,7 +85,7 @@ class BitcoinPayer:
     """Signs and sends a member's payments from the UTXO vaults.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         chains: the UTXO chains.
         lock: the durable record of outputs that this member signed for.
         p2p: carries frames.
@@ -123,7 +126,7 @@ class BitcoinPayer:
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the payments from a final snapshot. New ones lock their inputs before signing."""
-        by_chain = payments_of(snapshot.state.rules.get(NAME, b""))
+        by_chain = payments_of(snapshot.state.rules.get(BITCOIN_RULE, b""))
         tables = {} if snapshot.cache is None else snapshot.cache.sources.tables
         still_open = dict[bytes, _UnconfirmedPayment]()
         for chain, payments in by_chain.items():
@@ -158,7 +161,7 @@ class BitcoinPayer:
         self._wake()
 
     def _unspent(self, tables: Mapping[ChainId, Table]) -> frozenset[bytes]:
-        """Return the unspent outputs of all chains, because the shared lock releases all others."""
+        """Return the unspent outputs of all chains. The lock releases every other output."""
         read = self._chains.keys() & tables.keys()
         return frozenset(
             coin for chain in read for coin in _unspent(self._network, chain, tables[chain])
@@ -211,7 +214,8 @@ class BitcoinPayer:
                 self._perform(group, group.signer.offer(first, spend.transaction.txid))
 
     def _group_of(self, spend: Spend) -> _SigningGroup | None:
-        key = spend.spent[0][0].committee
+        address, _ = spend.spent[0]  # all inputs are under the key of one committee
+        key = address.committee
         return next((group for group in self._groups if group.key == key), None)
 
     # main loop
@@ -324,7 +328,8 @@ def _leader_seed(payment: BitcoinPayment) -> int:
 def _job(spend: Spend) -> SigningJob:
     digests = spend.transaction.sighashes(spend.outputs)
     items = [
-        SigningItem(digest, at.tweaks) for digest, (at, _) in zip(digests, spend.spent, strict=True)
+        SigningItem(digest, address.tweaks)
+        for digest, (address, _) in zip(digests, spend.spent, strict=True)
     ]
     return SigningJob(spend.transaction.txid, tuple(items))
 

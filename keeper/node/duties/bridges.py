@@ -34,7 +34,7 @@ log = structlog.get_logger(__name__)
 
 
 class DeliverySender:
-    """Sends deliveries through the executor, with a separate request for each attempt."""
+    """Sends deliveries through the executor, with a new request (intent) for each attempt."""
 
     def __init__(self, parts: NodeComponents) -> None:
         self._executor: Executor = parts.executor
@@ -69,13 +69,13 @@ class BridgeRelayers:
         config_path = str(config.home / "keeper.toml")
         bridges = bridges_of(config.bridges, parts.network.id, config_path)
         _require_network_chains(
-            [crossing.origin for bridge in bridges for crossing in bridge.crossings()],
+            [lane.origin for bridge in bridges for lane in bridge.crossings()],
             parts,
             config_path,
         )
-        unsigned = [bridge for bridge in bridges if parts.keys.address not in signers_of(bridge)]
-        if unsigned:
-            skipped = f"this keeper signs for {len(bridges) - len(unsigned)} of {len(bridges)}"
+        not_signing = [bridge for bridge in bridges if parts.keys.address not in signers_of(bridge)]
+        if not_signing:
+            skipped = f"this keeper signs for {len(bridges) - len(not_signing)} of {len(bridges)}"
             log.warning("bridge", skipped=skipped, where=config_path)
         self.traffic = LaneTraffic()
         self._relayer = BridgeRelayer(
@@ -90,9 +90,8 @@ class BridgeRelayers:
         """Handle a frame of the messages topic."""
         del peer
         reason = self._relayer.receive_frame(frame)
-        if (
-            reason is Reason.BAD_SIGNATURE
-        ):  # possibly a signer that only other keepers have configured
+        if reason is Reason.BAD_SIGNATURE:
+            # The peer is not penalized, because only other keepers may have configured the signer.
             return Ignore(reason)
         return ACCEPT if reason is None else verdict_of(reason)
 

@@ -21,14 +21,17 @@ RETRY_DELAYS_S = (15, 60, 240, 960, 3_840)
 async def submit_evidence(
     executor: Executor, watcher: Watcher, call: Call, description: str
 ) -> TaskOutcome | None:
-    """Return the outcome of the call, or None if no attempt reached the contract."""
+    """Return the outcome of the call, or None if no attempt reached the contract.
+
+    The executor sends the transaction, and the chain's watcher supplies the latest block time.
+    """
     for delay_s in (0, *RETRY_DELAYS_S):
         await trio.sleep(delay_s)
         deadline = watcher.time + SLASHING_PROFILE.lifetime_s
-        key = keccak(b"evidence" + deadline.to_bytes(8, "big") + call.data)
+        idempotency_key = keccak(b"evidence" + deadline.to_bytes(8, "big") + call.data)
         try:
             outcome = await executor.submit(
-                SLASHING_PROFILE.intent(key, call, deadline, description)
+                SLASHING_PROFILE.intent(idempotency_key, call, deadline, description)
             )
         except RemoteFault as fault:
             cause = str(fault)
@@ -46,6 +49,7 @@ async def submit_evidence(
 
 def _is_conclusive(outcome: TaskOutcome) -> bool:
     """Return whether a retry is pointless. A revert usually means that another keeper was first."""
-    if outcome.status is Status.REFUSED:
+    if outcome.status is Status.REFUSED:  # not sent: its simulation reverted, or for another reason
         return outcome.reason in (Reason.REVERTED, Reason.MODE_OFF)
+    # SUPERSEDED means that another transaction used its nonce.
     return outcome.status not in (Status.DROPPED, Status.SUPERSEDED)

@@ -1,11 +1,12 @@
 """Report members that signed a final block which its chain does not contain.
 
-The evidence goes to `Committee.accuse_head` on that chain, and the penalty rule decides the amount.
-The hub is no exception: `Bonds.slash_head` of older contracts slashes at once, even when the chain
-itself broke finality. One report per member and epoch is enough.
-
 Such a block is a false head. Heads come from observations, the members' signed reports of what they
-see on the chains.
+see on the chains. They are compared with this node's own index, which each chain's watcher keeps.
+
+The evidence goes to `Committee.accuse_head` on that chain, and consensus then decides the penalty.
+This also applies to the hub. Older contracts offer `Bonds.slash_head` there, but it is not used,
+because it slashes at once, even if the chain itself broke finality. One report per member and epoch
+is enough.
 """
 
 from collections.abc import Mapping, Sequence

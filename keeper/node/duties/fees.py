@@ -6,7 +6,8 @@ The call is permissionless and members take turns. The pot is read from the loca
 idle member makes no RPC call for this duty.
 
 The pot holds the prices that auction winners paid to liquidate. It is split among four pools: the
-insurance fund, the committee, the consistency pool and the protocol.
+insurance fund, the committee, the rewards for executed awards, and the protocol. `Perps` is the
+venue's perpetual futures contract.
 """
 
 import time
@@ -33,23 +34,24 @@ from keeper.transactions.profiles import VAULT_UPKEEP_PROFILE
 log = structlog.get_logger(__name__)
 
 POLL_S = 2.0
-TRANSACTIONS = 5
+TRANSACTIONS_PER_SPLIT = 5
 """A split costs its own call, and then one vault transfer for each of the four pools."""
-MAX_DOUBLINGS = 6
+MAX_BACKOFF_DOUBLINGS = 6
 
 
 def min_pot(parameters: Parameters) -> int:
     """Return the smallest pot that is split, µUSD.
 
-    A chain's transfer minimum is about 20 times the gas of a transfer. The transfers that follow a
-    split may be on any chain, so the highest minimum counts.
+    A chain's transfer minimum, the smallest amount that the network pays out there, is about 20
+    times the gas of a transfer. The transfers that follow a split may be on any chain, so the
+    highest minimum counts.
     """
     minimums = (chain.transfer_minimum for chain in parameters.margin.chains)
-    return TRANSACTIONS * max(parameters.clearing.transfer_minimum, *minimums)
+    return TRANSACTIONS_PER_SPLIT * max(parameters.clearing.transfer_minimum, *minimums)
 
 
 class FeeDistributor:
-    """Calls `distribute` at every venue, as member `me` of `size`."""
+    """Calls `distribute` at every venue, as the member with index `me`."""
 
     def __init__(
         self,
@@ -64,8 +66,10 @@ class FeeDistributor:
         self._me, self._size, self._clock = me, len(setting.members), clock
         self._parameters = setting.parameters
         # the pot looks full until the split is final, so a turn lasts that long
-        slowest = max(chain.finality_s for chain in self._parameters.margin.chains)
-        self._turns = RoundRobin[ChainId](self._size, 2 * TURN_S + slowest, MAX_DOUBLINGS)
+        slowest_finality_s = max(chain.finality_s for chain in self._parameters.margin.chains)
+        self._turns = RoundRobin[ChainId](
+            self._size, 2 * TURN_S + slowest_finality_s, MAX_BACKOFF_DOUBLINGS
+        )
 
     def on_final(self, snapshot: Snapshot) -> None:
         """Store the parameters that are in force."""
@@ -98,10 +102,10 @@ class FeeDistributor:
         key = keccak(b"distribute" + chain.to_bytes(8, "big") + deadline.to_bytes(8, "big"))
         call = Call(chain, venue, encode_call("Perps", "distribute"))
         try:
-            intent = VAULT_UPKEEP_PROFILE.intent(
+            request = VAULT_UPKEEP_PROFILE.intent(
                 key, call, deadline, "split the collected auction prices"
             )
-            outcome = await self._executor.submit(intent, wait_for_finality=False)
+            outcome = await self._executor.submit(request, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("fees_not_distributed", chain=chain, error=str(fault))
             return

@@ -4,9 +4,10 @@
                                                           │ yes: our turn? ─▶ Perps.fill
                                                           └ no: no price yet, check again
 
-An order has one price, which was unknown when it was placed, and any account may fill it. Members
-fill promptly, because an order that cannot execute must end before its stale price becomes a free
-option. An order that pays less than the full fee, such as a tiny close, is left to its owner.
+An order executes at an oracle price that was unknown when it was placed and cannot be chosen later.
+Any account may fill it. Members fill promptly, because an order that cannot execute must end before
+its stale price becomes a free option. An order that pays less than the full fee, such as a tiny
+close, is left to its owner.
 
 The reference venues are the network's own perpetual futures contracts (Perps.vy).
 """
@@ -90,7 +91,8 @@ class _VenueOrders:
         if self.fee is None or head.number <= self.last_block:
             return False
         while self.last_block < head.number:
-            with priority(Priority.LIQUIDATION):  # orders wait for these blocks, unlike history
+            # Orders wait for these logs, so the RPC rate limiter serves them before old logs.
+            with priority(Priority.LIQUIDATION):
                 until, logs = await self.watcher.chain.span(
                     [self.address], self.last_block + 1, head, [ORDERED_TOPIC, FILLED_TOPIC]
                 )
@@ -129,7 +131,7 @@ class _VenueOrders:
 
 
 class TradeFiller:
-    """Fills as member `me` of `size`; the fees go to the margin account `fee_account`."""
+    """Fills orders as the member with index `me` of `size`. The fees go to `fee_account`."""
 
     def __init__(
         self,
@@ -195,15 +197,15 @@ class TradeFiller:
     async def _fill(self, venue: _VenueOrders, order: Order) -> None:
         account, number = order
         deadline = venue.watcher.time + TRADE_PROFILE.lifetime_s
-        place = venue.spec.id.to_bytes(8, "big") + venue.address  # chains may share an address
-        key = keccak(b"trade" + place + account + bytes(f"{number} {deadline}", "ascii"))
+        salt = venue.spec.id.to_bytes(8, "big") + venue.address  # chains may share an address
+        key = keccak(b"trade" + salt + account + bytes(f"{number} {deadline}", "ascii"))
         data = encode_call("Perps", "fill", account, self._fee_account)
         call = ContractCall(venue.spec.id, venue.address, data)
-        intent = TRADE_PROFILE.intent(
+        request = TRADE_PROFILE.intent(
             key, call, deadline, f"fill order {number} of 0x{account.hex()[:16]}"
         )
         try:
-            outcome = await self._executor.submit(intent, wait_for_finality=False)
+            outcome = await self._executor.submit(request, wait_for_finality=False)
         except RemoteFault as fault:
             log.warning("order_not_filled", chain=venue.spec.id, error=str(fault))
             return

@@ -16,7 +16,8 @@ After a price shock, hundreds of decisions are outstanding at once. Each sealed 
 read once for all its decisions, an unsealed decision costs one lookup, concurrency is limited, and
 turns grow with the backlog.
 
-A header summarizes one view's snapshot. An intent is a request to the transaction executor.
+A header summarizes one view's snapshot. A void is an `Attestation` decision that cancels an award
+because the account is healthy again. An intent is a request to the transaction executor.
 """
 
 import math
@@ -38,7 +39,7 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.port import Call
-from keeper.node.duties.authorization import Authorizations, call_of, task_key
+from keeper.node.duties.authorization import Authorizations, build_decision_call, submission_id
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.decisions import Decision
@@ -62,13 +63,13 @@ MAX_PAUSE_S = 300.0
 another member relayed stays outstanding until it is final, and every attempt costs RPC calls.
 """
 CLOCK_SLACK_S = 1
-"""A view is final at the winner a little after the view's time, which is also rounded down."""
-FAILED = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
+"""An award's winner finalizes a view a little after the view's time, which is rounded down."""
+FAILED_STATUSES = (Status.REFUSED, Status.REVERTED, Status.DROPPED)
 ALREADY_DONE = (": decision used", "awards: task is done")
-"""These end the revert reason of a decision that another member relayed and that awaits finality,
-and of a void whose award was executed or voided first.
+"""Endings of revert reasons that are not failures: another member has relayed the decision, or the
+award that a void cancels was executed or voided first.
 """
-CAUSES_KEPT = 256
+MAX_LOGGED_CAUSES = 256
 """Failure causes remembered as logged: more than the contracts have revert reasons for decisions.
 """
 RELAYED_KINDS = frozenset(
@@ -78,7 +79,9 @@ RELAYED_KINDS = frozenset(
         *("CommitteeChange", "Revocation"),
     }
 )
-"""The relayed kinds. Awards are executed by their winners (keeper/node/duties/awards.py)."""
+"""The relayed kinds of decision. Awards are executed by their winners
+(keeper/node/duties/awards.py).
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -140,7 +143,7 @@ class DecisionRelayer:
         self._wake = trio.Event()
         self._header_view = 0
         """The latest sealed view whose header this member should post."""
-        self._logged: deque[tuple[ChainId, str, str]] = deque(maxlen=CAUSES_KEPT)
+        self._logged: deque[tuple[ChainId, str, str]] = deque(maxlen=MAX_LOGGED_CAUSES)
         self._headers = headers
         ages = headers.ages() if headers else {}
         self._header_interval_s = HEADER_INTERVAL_S * size
@@ -159,7 +162,7 @@ class DecisionRelayer:
         current = {
             d.leaf: d
             for d in snapshot.state.outstanding
-            if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger
+            if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger  # not Bitcoin
         }
         now = self._clock()
         self._items = {
@@ -178,7 +181,7 @@ class DecisionRelayer:
         the void's simulation fails at no cost. Before the winner's window, a void does not wait.
         """
         if decision.kind != "Attestation" or self._network.generation < GENERATION_2:
-            return 0.0  # generation 1 counts its windows in blocks
+            return 0.0  # the first generation of contracts counts its windows in blocks
         now_s = _time_s(self._network, snapshot.header.tick) + CLOCK_SLACK_S
         awards = decode_awards(snapshot.state.rules["award"]).awards
         begun = (
@@ -209,7 +212,7 @@ class DecisionRelayer:
             leaf, slots = item.decision.leaf, self._slots[item.decision.chain]
             if not slots.available_tokens or leaf not in self._items:
                 continue
-            view = self._authorizations.for_decision(item.decision)
+            view = self._authorizations.view_for_decision(item.decision)
             if view is not None:
                 slots.acquire_on_behalf_of_nowait(item)
                 item.busy = True
@@ -233,8 +236,8 @@ class DecisionRelayer:
         try:
             try:
                 intent, outcome = await self._submit(item.decision, view)
-                if NEEDS_VOTES in outcome.detail:
-                    voted = self._authorizations.with_votes(item.decision.leaf)
+                if NEEDS_VOTES in outcome.detail:  # the contract wants votes instead of the seal
+                    voted = self._authorizations.view_with_votes(item.decision.leaf)
                     if voted is not None:
                         intent, outcome = await self._submit(item.decision, voted)
             finally:
@@ -253,7 +256,7 @@ class DecisionRelayer:
     def _log_refusal(self, item: _PendingDecision, outcome: TaskOutcome) -> None:
         """Log a cause for which a decision failed twice in a row, once per chain and kind."""
         decision, before = item.decision, item.refusal
-        failed = outcome.status in FAILED and outcome.reason is not Reason.MODE_OFF
+        failed = outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF
         item.refusal = (outcome.detail or outcome.reason or outcome.status) if failed else ""
         if not failed or item.refusal != before or item.refusal.endswith(ALREADY_DONE):
             return
@@ -274,9 +277,9 @@ class DecisionRelayer:
         return intent, await self._executor.submit(intent, wait_for_finality=False)
 
     def _intent_for(self, decision: Decision, view: SealedView) -> Intent:
-        call = call_of(self._network, decision, view)
-        # A decision that is sealed again in a later view is a new task.
-        key = keccak(task_key(decision.leaf + view.archived.root, view))
+        call = build_decision_call(self._network, decision, view)
+        # A decision that is sealed again in a later view gets a new idempotency key.
+        key = keccak(submission_id(decision.leaf + view.archived.root, view))
         deadline = decision.expiry or _deadline(self._network, view)
         return SETTLEMENT_PROFILE.intent(key, call, deadline, f"relay {decision.kind}")
 
@@ -315,9 +318,11 @@ class DecisionRelayer:
         except RemoteFault as fault:
             log.warning("header_not_posted", chain=chain, error=str(fault))
             return
-        if outcome.transaction or outcome.status not in FAILED:  # never pay for repeated reverts
+        if (
+            outcome.transaction or outcome.status not in FAILED_STATUSES
+        ):  # never pay for repeated reverts
             self._header_due[chain] = self._clock() + self._header_interval_s
-        if outcome.status in FAILED and outcome.reason is not Reason.MODE_OFF:
+        if outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF:
             cause = outcome.detail or outcome.reason or outcome.status
             log.warning("header_not_posted", chain=chain, error=str(cause))
         if outcome.succeeded and self._headers is not None:
@@ -334,4 +339,5 @@ def _deadline(network: NetworkSpec, view: SealedView) -> int:
 
 
 def _time_s(network: NetworkSpec, tick: int) -> int:
+    """Return the start of a tick, the network's fixed time step, in unix seconds."""
     return (network.genesis_time_ms + tick * network.tick_ms) // 1000

@@ -31,20 +31,20 @@ class Slasher:
     def __init__(self, network: NetworkSpec, executor: Executor, hub: Watcher) -> None:
         self._network, self._executor, self._hub = network, executor, hub
         self._sender, self._receiver = trio.open_memory_channel[Evidence](MAX_QUEUED_EVIDENCE)
-        self._culprits: set[tuple[bytes, int]] = set()
-        """The reported members of the latest committee, as (config hash, member index)."""
+        self._reported: set[tuple[bytes, int]] = set()
+        """The reported members of the latest committee, as (committee hash, member index)."""
 
     def offer(self, evidence: Evidence) -> None:
-        """Queue a verified pair. One per member is enough to slash its bond."""
+        """Queue a verified pair of votes. One per member is enough to slash its bond."""
         culprit = evidence.config, evidence.culprit
-        if culprit in self._culprits:
+        if culprit in self._reported:
             return
         try:
             self._sender.send_nowait(evidence)
         except trio.WouldBlock:
             return
-        self._culprits = {
-            reported for reported in self._culprits if reported[0] == evidence.config
+        self._reported = {
+            reported for reported in self._reported if reported[0] == evidence.config
         } | {culprit}
 
     async def run(self) -> None:
@@ -62,6 +62,6 @@ class Slasher:
         description = f"member {evidence.culprit} equivocated in view {evidence.view}"
         outcome = await submit_evidence(self._executor, self._hub, call, description)
         if outcome is None:
-            self._culprits.discard((evidence.config, evidence.culprit))
+            self._reported.discard((evidence.config, evidence.culprit))
         elif outcome.succeeded:
             log.info("slashed", culprit=evidence.culprit, status=outcome.status.value)

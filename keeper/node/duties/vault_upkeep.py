@@ -1,4 +1,4 @@
-"""Permissionless vault maintenance, which members do in turns and a few calls at a time.
+"""Send the vaults' permissionless maintenance calls, in turns and a few at a time.
 
     Queued(leaf), delay elapsed, decided by consensus ──────▶ Vault.finish
     Successor(vault, ready), `ready` has passed ─▶ balances ─▶ Vault.move
@@ -51,8 +51,8 @@ DELAY_TURNS = 7
 """Extra turns for a balance with a pending payment: half a minute, enough for a sealed decision to
 arrive. Then the balance moves, and the payment is decided again.
 """
-MAX_DOUBLINGS = 6
-"""A call that a breaker or a token keeps rejecting is retried every 15 minutes."""
+MAX_BACKOFF_DOUBLINGS = 6
+"""A call that a circuit breaker or a token keeps rejecting is retried every 15 minutes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class VaultUpkeep:
         self._network, self._parameters, self._executor = network, parameters, executor
         self._watchers, self._clock = watchers, clock
         self._me, self._size = me, size
-        self._turns = RoundRobin[UpkeepCall](size, doublings=MAX_DOUBLINGS)
+        self._turns = RoundRobin[UpkeepCall](size, doublings=MAX_BACKOFF_DOUBLINGS)
         self._busy: set[UpkeepCall] = set()
         self._snapshot: Snapshot | None = None
 
@@ -113,10 +113,11 @@ class VaultUpkeep:
 
     def _needed_calls(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the needed calls, each with whether it should be delayed."""
+        # A queued withdrawal that consensus did not decide was signed with a stolen key.
         legitimate = legitimate_leaves(snapshot.state.rules)
         for spec in self._network.chains:
             newest = self._watchers[spec.id].index.newest
-            if newest is None or spec.ledger:
+            if newest is None or spec.ledger:  # a Bitcoin-family chain has no contracts
                 continue
             records, now = newest.table, self._network.clock(newest.number, newest.timestamp)
             for vault in vaults(spec, records):
@@ -130,7 +131,7 @@ class VaultUpkeep:
         self, snapshot: Snapshot, spec: ChainSpec, records: Table
     ) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the balances to move out of a replaced vault."""
-        paying = {
+        paying = {  # the accounts with a pending withdrawal ("Release") or transfer
             decision.fields[0]
             for decision in snapshot.state.outstanding
             if decision.contract == spec.vault and decision.kind in ("Release", "Transfer")
@@ -151,20 +152,20 @@ class VaultUpkeep:
         price = None if asset is None else snapshot.state.prices.get(asset.asset)
         if asset is None or price is None:
             return False
-        value: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)
+        value: int = amount * price.price_e8 // 10 ** (asset.decimals + 2)  # 10**-8 USD to µUSD
         governed = snapshot.state.rules.get(governance.STATE_KEY, b"")
         return value >= governance.in_force(self._parameters, governed).clearing.transfer_minimum
 
     async def _send(self, job: UpkeepCall) -> None:
         deadline = self._watchers[job.chain].time + VAULT_UPKEEP_PROFILE.lifetime_s
         data = encode_call("Vault", job.function, *job.arguments)
-        place = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")
+        salt = job.chain.to_bytes(8, "big") + job.vault + deadline.to_bytes(8, "big")
         description = f"{job.function} 0x{job.arguments[0].hex()[:16]} in the vault"
-        intent = VAULT_UPKEEP_PROFILE.intent(
-            keccak(place + data), Call(job.chain, job.vault, data), deadline, description
+        request = VAULT_UPKEEP_PROFILE.intent(
+            keccak(salt + data), Call(job.chain, job.vault, data), deadline, description
         )
         try:
-            outcome = await self._executor.submit(intent, wait_for_finality=False)
+            outcome = await self._executor.submit(request, wait_for_finality=False)
             log.debug(
                 "vault_tended", what=description, chain=job.chain, status=outcome.status.value
             )

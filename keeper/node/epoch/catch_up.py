@@ -4,7 +4,8 @@
         Sync(our epoch, our view)  ─▶ its history ─▶ follow it to the epoch's last view
         Sync(later epoch, 0)       ─▶ a verified history ─▶ left behind: switch, fetch its state
 
-If neither returns anything, the epoch has not ended, and it may need this keeper's vote.
+An epoch is registered once its committee is installed on every chain. If neither request returns
+anything, the epoch has not ended, and it may need this keeper's vote.
 
 `Sync` asks a peer for a history: the finalized consensus blocks after a view, with a certificate.
 """
@@ -28,7 +29,7 @@ RESPONSE_TIMEOUT_S = 3.0
 
 
 MAX_IDLE_ROUNDS = 2
-"""Rounds without progress before the active epoch is abandoned."""
+"""Polls without progress before the active epoch is abandoned."""
 
 
 class EpochCatchUp:

@@ -6,7 +6,8 @@
 A ceremony is one run of the DKG for FROST threshold signatures. An epoch is the term of one
 committee and its key, and `committee.config` is the hash that identifies that committee.
 
-A member that has finished keeps answering the others while its epoch runs. A member that missed the
+A frame is one peer-to-peer message. The recovery record is the ceremony's public transcript. A
+member that has finished keeps answering the others while its epoch runs. A member that missed the
 end fetches the record from any member, and decrypts its share from it with its identity key.
 """
 
@@ -81,12 +82,15 @@ class KeyCeremony:
     """One member's part in the ceremony of one committee."""
 
     def __init__(
-        self, committee: Committee, keys: Keys, network: Network, number: int | None = None
+        self, committee: Committee, keys: Keys, network: Network, hello_sequence: int | None = None
     ) -> None:
         self.committee, self._network = committee, network
         self._peers = [member.peer_id for member in committee.members]
         self._machine = Ceremony(
-            terms_of(committee), Secret(keys.identity), random_bytes=os.urandom, hello_number=number
+            terms_of(committee),
+            Secret(keys.identity),
+            random_bytes=os.urandom,
+            hello_number=hello_sequence,
         )
         self._sender, self._receiver = trio.open_memory_channel[tuple[int, CeremonyMessage]](
             MAX_QUEUED_FRAMES
@@ -166,7 +170,7 @@ async def generate_key(
     """Run ceremonies until one succeeds, or until a peer supplies the record of one that did.
 
     Args:
-        spec: the network's descriptor.
+        spec: the contents of network.json.
         committee: the committee that needs a key.
         keys: this member's keys.
         network: connects the members.

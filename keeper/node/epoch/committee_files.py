@@ -51,7 +51,14 @@ def digest_of(text: str, source: str) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """One operator's signed identity and network address."""
+    """One operator's signed identity and network address.
+
+    Args:
+        network: the network's id.
+        address: the operator's Ethereum address.
+        peer_id, listen: the keeper's libp2p id and multiaddress.
+        by_operator, by_identity: the signatures of the Ethereum key and of the libp2p key.
+    """
 
     network: bytes
     address: bytes
@@ -174,11 +181,16 @@ class CeremonyPlan:
         return self.committee.config
 
     def terms(self, old: GroupKey | None = None, dealers: tuple[int, ...] = ()) -> CeremonyTerms:
-        """Return the ceremony's terms: a new key, or a reshare of `old` by the dealers."""
+        """Return the ceremony's terms: a new key, or new shares of the key `old`.
+
+        `dealers` are the indexes of the members that reshare their shares of the old key.
+        """
         hosts = tuple(card.peer_id for card in self.cards)
-        place = (self.network, self.epoch, self.config)
+        context = (self.network, self.epoch, self.config)
         try:
-            return CeremonyTerms(TAPROOT_SUITE, self.committee.quorum, hosts, *place, old, dealers)
+            return CeremonyTerms(
+                TAPROOT_SUITE, self.committee.quorum, hosts, *context, old, dealers
+            )
         except ValueError as error:
             raise ConfigError(str(error), where="--dealers") from error
 
@@ -271,7 +283,7 @@ class KeyFiles:
 
     @classmethod
     def all(cls, folder: Path) -> Iterator["KeyFiles"]:
-        """Iterate over the epochs a home holds shares of, ascending."""
+        """Iterate over the epochs for which a folder has a share, in ascending order."""
         epochs = (path.stem.removeprefix("share-") for path in folder.glob("share-*.key"))
         for epoch in sorted(int(text) for text in epochs if text.isdigit()):
             yield cls(folder, epoch)

@@ -23,7 +23,7 @@ MAX_ENTRIES = 8
 class DerivationThread:
     """Implements `keeper.snapshot.application.DerivationWorker`.
 
-    Derivations share cached data of their parents, so only one runs at a time.
+    A derivation reuses cached data of its parent snapshot, so only one runs at a time.
     """
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class DerivationThread:
                     result = error
                 self._running = b""
                 if isinstance(result, MissingInputs) and result.blocks:
-                    continue  # the request is repeated when the block is indexed
+                    continue  # the caller asks again once the missing chain blocks are indexed
                 self._results[key] = result
                 if len(self._results) > MAX_ENTRIES:
                     del self._results[next(iter(self._results))]

@@ -37,7 +37,7 @@ log = structlog.get_logger(__name__)
 
 TIMEOUT_S = 2.0
 """The timeout for fetching a state from one peer, and the wait before a missing one is fetched."""
-MAX_BACKOFF = 8
+MAX_BACKOFF_FACTOR = 8
 """Largest factor on these timeouts. It doubles after every round without a state: with a fixed
 timeout a busy peer would encode answer after answer, and each would arrive too late."""
 DIGEST_BYTES = 32
@@ -61,7 +61,8 @@ MAX_EARLY_SEALS = 64
 RESTORE_LOG_S = 60.0
 """The least time between two `state_restored` lines. A lagging keeper fetches one every second."""
 
-SealNumbers = tuple[int, int, int]
+SealSignature = tuple[int, int, int]
+"""A Schnorr signature as the contracts take it: the nonce point's x and y, and the scalar."""
 
 
 class ViewGauges:
@@ -109,7 +110,7 @@ class FinalState:
         self.application, self._archive, self._network = application, archive, network
         self._sources, self._on_final, self._on_seal = sources, on_final, on_seal
         self._pending: dict[int, Finalized] = {}
-        self._early_seals: dict[int, SealNumbers] = {}
+        self._early_seals: dict[int, SealSignature] = {}
         self.missing: dict[int, str] = {}
         """Views whose state no queried peer supplied, with a description of their responses."""
         self._unreliable: frozenset[bytes] = frozenset()
@@ -121,6 +122,7 @@ class FinalState:
         self.last: Snapshot | None = None
         """The last snapshot of the epoch, once it is final here."""
         self.closed = trio.Event()
+        """Set together with `last`."""
         self.finals = self.seals = self.sealed_view = 0
         self.final_at: float | None = None
         self.sealed_at: float | None = None
@@ -175,7 +177,7 @@ class FinalState:
             if block is not None:
                 self.on_finalized(block)
 
-    def on_seal(self, view: int, numbers: SealNumbers) -> None:
+    def on_seal(self, view: int, signature: SealSignature) -> None:
         """Store a verified seal of a view that this node has finalized or soon will."""
         self.seals += 1
         self.sealed_view = max(self.sealed_view, view)
@@ -183,11 +185,11 @@ class FinalState:
         self.sealed.set()
         self.sealed = trio.Event()
         if view > self.view:
-            self._early_seals[view] = numbers
+            self._early_seals[view] = signature
             for old in sorted(self._early_seals)[:-MAX_EARLY_SEALS]:
                 del self._early_seals[old]
             return
-        self._archive.add_seal(view, numbers, _now_ms())
+        self._archive.add_seal(view, signature, _now_ms())
         self._on_seal(view)
 
     def _finish(self, digest: bytes, snapshot: Snapshot) -> None:
@@ -222,8 +224,8 @@ class FinalState:
     async def run(self) -> None:
         """Fetch states that stay missing: those of finalized blocks and of possible parents.
 
-        After many nodes restart, a notarized block may no longer be derivable here, although the
-        next block must extend it.
+        After many nodes restart, a notarized block (one with a quorum of first-round votes) may no
+        longer be derivable here, although the next block must extend it.
         """
         waited: frozenset[bytes] = frozenset()
         while True:
@@ -238,7 +240,7 @@ class FinalState:
                     break
                 reasons[views[digest]] = answers
             self.missing = reasons
-            self._backoff = min(2 * self._backoff, MAX_BACKOFF) if reasons else 1
+            self._backoff = min(2 * self._backoff, MAX_BACKOFF_FACTOR) if reasons else 1
             waited = frozenset(self.application.missing)
 
     @property
@@ -276,10 +278,10 @@ class FinalState:
                     peer, StreamProtocol.STATE, view.to_bytes(8, "big")
                 )
             block = self.application.missing.get(digest)
-            if not whole or block is None or keccak(whole) == block.header.book_hash:
+            if not whole or block is None or keccak(whole) == block.header.book_hash:  # state hash
                 return whole
         except RemoteFault as fault:
-            if fault.reason is not Reason.REFUSED:
+            if fault.reason is not Reason.REFUSED:  # the peer refuses a state that is too large
                 raise
         self._unreliable |= {peer}  # until all parts have arrived and are verified
         raw = bytearray()

@@ -1,13 +1,16 @@
-"""A keeper outside the committee: it follows certified views, serves proofs, and bids if bonded.
+"""A keeper outside the committee: it follows finalized views, serves proofs, and bids if bonded.
 
-A view is one round of consensus. Its seal is the committee's threshold signature of its decisions.
+Unlike a follower in Raft, it does not vote.
 
     certificates, histories ─▶ p2p.sync.Follower ─ Finalized ─▶ FinalState ─▶ archive, auction
     seals topic ─▶ BIP340 under the registered group key ─▶ archive, execution of awards
 
-It trusts only quorum certificates and the group key that every chain registered.
+It trusts only quorum certificates and the committee's threshold key (the group key) that every
+chain has registered.
 
-A history is a run of finalized consensus blocks that a peer supplies.
+A history is a run of finalized consensus blocks that a peer supplies, and a frame is one
+peer-to-peer message. The filler bids for cross-chain orders, and the routing runner moves the
+keeper's own funds over bridges.
 """
 
 from typing import Any
@@ -47,6 +50,7 @@ from p2p.types import Committee, History
 from policies.sandbox.discovery import spec_of
 
 SEAL_BYTES = 4 + 8 + 32 + 64
+"""The size of a seal's frame: epoch, view, Merkle root and signature."""
 
 
 class FollowerWork:
@@ -91,10 +95,10 @@ class FollowerWork:
             config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
-        filler = build_filler(parts, config, self.setting, self.auction, None)
-        promised, costs = dict if filler is None else filler.reserved_tokens, self.auction.costs
+        filler = build_filler(parts, config, self.setting, self.auction, me=None)
+        reserved_tokens = dict if filler is None else filler.reserved_tokens
         self.routing = build_routing_runner(
-            parts, config, self.setting, costs, promised, LaneTraffic()
+            parts, config, self.setting, self.auction.costs, reserved_tokens, LaneTraffic()
         )
         share_funds(filler, self.routing)
         self.award_runner: AwardRunner = AwardRunner(
@@ -171,7 +175,7 @@ class FollowerWork:
 
     async def _retry_indexed(self, watcher: Watcher) -> None:
         while True:
-            await watcher.moved.wait()
+            await watcher.moved.wait()  # until the chain's index has a new block
             await self._retry()
 
     async def _retry(self) -> None:

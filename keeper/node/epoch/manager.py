@@ -1,6 +1,8 @@
 """Move from epoch to epoch: find the current one, and run this keeper's role in it.
 
-An epoch is the term of one committee and its threshold key, which a key ceremony generates.
+A ceremony is the distributed generation of a committee's threshold key. Its public record lets a
+member restore its share. An epoch is registered once its key is installed on every chain, and its
+`config` is the hash that identifies its committee. A follower is a keeper that does not vote.
 
 nothing registered ─▶ candidates ─▶ ceremony ─▶ wait for the registration
 archive: latest snapshot ─┬─ none, or left behind ─▶ the latest registered epoch
@@ -59,7 +61,7 @@ from p2p.types import Committee, Member
 log = structlog.get_logger(__name__)
 
 POLL_S = 0.5
-RECORD_TRIES = 20
+MAX_RECORD_ATTEMPTS = 20
 """Rounds of requests for a ceremony's record. Links take a few seconds to connect."""
 
 
@@ -85,6 +87,7 @@ class EpochManager:
         self.committee: Committee | None = None
         self.work: MemberWork | FollowerWork | None = None
         self.generated: dict[str, object] | None = None
+        """The first key and its members, for /status, once this keeper has a share of it."""
         self._first_ceremony: KeyCeremony | None = None
         self._abandoned = 0
         """The latest epoch that the network finished without this keeper."""
@@ -172,13 +175,13 @@ class EpochManager:
         if newest is None or stored is None:
             return newest
         header, agreed = stored[1].header, stored[1].state
-        number = header.epoch + is_closed(header.epoch, agreed)
+        number = header.epoch + 1 if is_closed(header.epoch, agreed) else header.epoch
         return self.registry.epoch(number) if number > self._abandoned else newest
 
     # the first key
 
     def _first_members(self) -> tuple[Member, ...] | None:
-        """Return the members of a first key that this home holds, or else the largest bonds.
+        """Return the members of a first key in this keeper's files, or else the largest bonds.
 
         A key that was made already, by `keeper committee accept` or by the nodes, stays in use as
         long as all of its members are bonded, in whichever order they are seated.
@@ -197,7 +200,7 @@ class EpochManager:
         return candidates(network, tables)
 
     async def _first_key(self) -> None:
-        """Take part in the first ceremony if we are a candidate; wait for the registration."""
+        """Take part in the first ceremony if selected, and wait for the key's registration."""
         network, members = self.parts.network, self._first_members()
         self.phase = "waiting"
         if members is None or Member(self._keys.address, self._keys.peer_id) not in members:
@@ -278,7 +281,7 @@ class EpochManager:
             ConfigError: the share is lost.
         """
         share = await self._load_share(committee)
-        for _ in range(RECORD_TRIES if share is None else 0):
+        for _ in range(MAX_RECORD_ATTEMPTS if share is None else 0):
             generated = await recover_share(committee, self._keys, self.parts.p2p)
             if generated is not None:
                 await self._save_share(committee, generated)
@@ -304,7 +307,7 @@ class EpochManager:
 
     async def _fetch_committee(self, epoch: Epoch) -> Committee | None:
         """Fetch a committee from peers, because a member has changed its peer id since."""
-        for _ in range(RECORD_TRIES):
+        for _ in range(MAX_RECORD_ATTEMPTS):
             peers = sorted(self.registry.bonded_peers())
             committee = await fetch_committee(self.parts.network, epoch, peers, self.parts.p2p)
             if committee is not None:

@@ -2,6 +2,10 @@
 
 Duties are the transactions that a member sends for the network, such as relaying decisions. A
 failed duty is restarted, so that the member keeps voting.
+
+The member also runs its own policies: the auction runner bids for liquidations, the filler for
+cross-chain orders, and the routing runner moves funds over bridges. The deleverage runner reduces
+the keeper's own positions, and the hedger offsets their price risk.
 """
 
 from collections.abc import Sequence
@@ -67,7 +71,9 @@ if TYPE_CHECKING:
 def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
     """Return the decision rules in order: breakers, clearing, competition, settlement, rotation.
 
-    A network with a UTXO chain has one more, which sees the decisions of all others.
+    Each rule derives one kind of decision from a snapshot; a release is a withdrawal, and rotation
+    is the committee change. A network with a UTXO chain has one more, which sees the decisions of
+    all others.
     """
     if network is None or not network.has_bitcoin_chain:
         return _RULES
@@ -168,10 +174,10 @@ class MemberWork:
         self._build_deleverage()
         self._build_hedger()
         self.bridge_relayers = BridgeRelayers(parts, config)
-        promised = dict if self.filler is None else self.filler.reserved_tokens
+        reserved_tokens = dict if self.filler is None else self.filler.reserved_tokens
         traffic = self.bridge_relayers.traffic
         self.routing = build_routing_runner(
-            parts, config, setting, self.auction.costs, promised, traffic
+            parts, config, setting, self.auction.costs, reserved_tokens, traffic
         )
         share_funds(self.filler, self.routing)
         authorizations = Authorizations(
@@ -297,7 +303,7 @@ class MemberWork:
         self.award_runner.on_state(state)
 
     def _unsettled(self, snapshot: Snapshot) -> int:
-        """Count the unsettled venue results that reach the transfer minimum."""
+        """Count the closed positions whose unsettled PnL is large enough to be transferred."""
         minimum = snapshot.parameters(self.session.setting).clearing.transfer_minimum
         return sum(
             leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= minimum
@@ -335,13 +341,13 @@ class MemberWork:
         value: dict[str, Any] = {
             "epoch": session.committee.epoch,
             "rule_set": session.setting.rule_set,
-            "began": session.start.view,
+            "began": session.start.view,  # the previous epoch's last view
             "member": session.me,
             "members": session.committee.size,
             "view": session.core.view,
             "final_view": session.state.view,
             "sealed_view": session.state.sealed_view,
-            "evidence": session.evidence,
+            "evidence": session.evidence,  # the number of proven equivocations
             **self.auction.status(),
             "routing": None if self.routing is None else self.routing.status(),
             "hedging": None if self.hedger is None else self.hedger.status(),

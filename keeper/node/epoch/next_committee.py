@@ -4,13 +4,13 @@
                                        or a peer's record ─┘                      in observations
 
 Both current members and followers can be selected, and the consensus state decides when the
-ceremony ends. A release that lacks the next epoch's rules does not take part and gets no seat.
+ceremony ends. A keeper whose software lacks the next epoch's rule set does not take part and gets
+no seat.
 
 The ceremony is the distributed key generation, and a peer's record of it restores this keeper's
-share. Observations are the signed reports that members send to consensus. A follower is a
-keeper outside the committee. A tick is a fixed time step,
-and `config` is the digest that identifies a committee. An epoch is `closed` once every chain has
-installed the next one.
+share. Observations are the signed reports that members send to consensus. A follower is a keeper
+outside the committee. A tick is a fixed time step, and `config` is the digest that identifies a
+committee. An epoch is `closed` once every chain has installed the next one.
 """
 
 from collections.abc import Callable
@@ -114,7 +114,7 @@ class NextCommitteeKeygen:
             return NextKey(self.selected.config, self._key)
         missing = self._culprits | frozenset(self.missing())
         absent = [m.address for m in self.selected.members if m.peer_id in missing]
-        return NextKey(self.selected.config, 0, tuple(sorted(absent)))
+        return NextKey(self.selected.config, 0, tuple(sorted(absent)))  # 0: no key yet
 
     def _is_selected(self, committee: Committee) -> bool:
         """Return whether this keeper is selected, with this node's peer id."""

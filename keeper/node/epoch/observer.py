@@ -31,7 +31,7 @@ from p2p.types import Committee, SignedObservation
 from p2p.wire import MAX_BODY
 
 BidSource = Callable[[int], tuple[Sequence[SeenCommitment], Sequence[bytes]]]
-"""Returns the received bid commitments and reveal hashes, each up to a given number."""
+"""Returns the received bid commitments and the hashes of revealed bids, each up to a limit."""
 
 
 class ChainObserver:
@@ -49,14 +49,14 @@ class ChainObserver:
         next_rule_set: int = 0,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """`next_rule_set` is a supported rule version that the committee does not use yet."""
+        """`next_rule_set` is a supported rule set that the committee does not use yet, or 0."""
         self._network, self._committee, self._signer = network, committee, signer
         self._watchers, self._bids, self._key_status, self._emit = watchers, bids, key_status, emit
         self._next_rule_set, self._clock = next_rule_set, clock
 
     async def run(self) -> None:
         """Observe at the start of every tick until cancelled."""
-        lead_s = self._network.tick_ms / 3000
+        lead_s = self._network.tick_ms / 3000  # a third of a tick
         while True:
             elapsed = self._clock() * 1000 - self._network.genesis_time_ms
             tick = max(0, int((elapsed + lead_s * 1000) // self._network.tick_ms) + 1)
@@ -92,7 +92,7 @@ class ChainObserver:
             next_key=self._key_status(),
             rule_set=self._next_rule_set,
         )
-        capacity = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES
+        capacity = (MAX_BODY - len(observation.encode(body))) // SEEN_BYTES  # bids that still fit
         commitments, reveals = self._bids(max(0, min(capacity, MAX_SEEN)))
         body = replace(
             body, commitments=tuple(sorted(commitments)), reveals=tuple(sorted(set(reveals)))

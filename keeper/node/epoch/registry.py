@@ -1,11 +1,12 @@
-"""The registered committees, according to this node's own chain index and no other source.
+"""Look up the committees that are registered on the chains, in this node's own index only.
 
 Committee records of every chain ─▶ epochs ─┐
 Bonds records of the hub ─▶ peers ──────────┴─▶ Committee, if its config is the registered one
 journal: committees seen before ────────────┘   (a member may have changed its peer since)
 
 A table holds one chain's latest contract events (records) at a block. A config is the hash that
-identifies a committee, and the journal is this node's consensus diagnostics in its database.
+identifies a committee, and the journal is the part of this node's database that stores consensus
+events and committees.
 """
 
 from collections.abc import Callable, Mapping

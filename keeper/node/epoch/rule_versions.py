@@ -1,4 +1,4 @@
-"""Check that this release supports the network's active and announced rule versions."""
+"""Check that this release supports the network's active and announced rule sets."""
 
 from datetime import UTC, datetime
 
@@ -8,10 +8,11 @@ from keeper.settings.network import RULE_SETS, NetworkSpec
 from keeper.snapshot import governance
 
 REMEDY = "install a newer release"
+NONE_ANNOUNCED = 0
 
 
 def unsupported_rules_text(network: NetworkSpec, epochs: EpochManager) -> str:
-    """Return a message if this release lacks the active rule version; otherwise empty."""
+    """Return a message if this release lacks the active rule set; otherwise empty."""
     if epochs.phase != "outdated" or epochs.committee is None:
         return ""
     rule_set = rule_set_of(network, epochs.committee)
@@ -19,12 +20,12 @@ def unsupported_rules_text(network: NetworkSpec, epochs: EpochManager) -> str:
 
 
 def unsupported_upgrade_text(network: NetworkSpec, epochs: EpochManager) -> str:
-    """Return a message with the date if this release lacks an announced version, or ""."""
+    """Return a message with the date if this release lacks an announced rule set, or ""."""
     newest = None if epochs.snapshots is None else epochs.snapshots.newest
     if newest is None or epochs.committee is None:
         return ""
     announced = governance.decode(newest.state.rules.get(governance.STATE_KEY, b""))
-    if announced.rule_set in (0, *RULE_SETS) or not announced.announces_next(
+    if announced.rule_set in (NONE_ANNOUNCED, *RULE_SETS) or not announced.announces_next(
         rule_set_of(network, epochs.committee)
     ):
         return ""

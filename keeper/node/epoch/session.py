@@ -5,8 +5,8 @@ watchers ─▶ observer ─▶ ConsensusService ─ Finalized ─▶ FinalState
                               └── root of a final view ─▶ SealService ─ seal
 
 A watcher indexes one chain. An observation is a member's signed report of the blocks, prices and
-bids that it sees in one tick, a fixed time step. The journal stores consensus events for `keeper
-explain`.
+bids that it sees in one tick, a fixed time step. A frame is one peer-to-peer message. The journal
+stores consensus events (`Noted`) for `keeper explain`.
 """
 
 import time
@@ -68,9 +68,9 @@ INACTIVE_AFTER_S = 3.5
 """A member counts as inactive once one heartbeat is lost and the next is half a second late."""
 JOURNAL_FLUSH_S = 3.0
 """The interval for flushing the journal. Each flush costs a transaction and a thread switch."""
-HEADS_S = 5.0
-"""The interval for refreshing the heads in heartbeats, which are informational only."""
-LINGER_S = 5.0
+HEADS_REFRESH_S = 5.0
+"""The interval for refreshing the block numbers in heartbeats, which are informational only."""
+LAST_SEAL_TIMEOUT_S = 5.0
 """How long a closed epoch waits for the seal of its last view: signing needs a second at most."""
 MAX_QUEUED_OBSERVATIONS = 8
 """Own observations queued while consensus is busy: four seconds of half-second ticks."""
@@ -182,14 +182,14 @@ class Session:
         self._journal = Journal(parts.store)
         self._journal.store_committee(committee)
         inner = (committee, index, signer, self.application, self._log, timing)
-        begins = self.start = epoch_start(parts.archive, committee.epoch)
+        start = self.start = epoch_start(parts.archive, committee.epoch)
         if parts.record is None:
-            self.core = Consensus(*inner, begins)
+            self.core = Consensus(*inner, start)
         else:
             recorder = FlightRecorder(
-                parts.record(committee.epoch), committee, index, timing, begins
+                parts.record(committee.epoch), committee, index, timing, start
             )
-            self.core = RecordedConsensus(*inner, begins, recorder)
+            self.core = RecordedConsensus(*inner, start, recorder)
         self._seals = self._seal_service(share)
         self.consensus = ConsensusService(
             self.core,
@@ -213,6 +213,7 @@ class Session:
             MAX_QUEUED_OBSERVATIONS
         )
         self.evidence = 0
+        """The number of equivocations that this member has proven."""
         self._own_heads: deque[dict[int, int]] = deque([{}], maxlen=3)
         """This keeper's last published heads. The oldest predates any member's last heartbeat."""
         HistoryServer(self._log, lambda: committee.epoch).attach(parts.p2p)
@@ -282,6 +283,7 @@ class Session:
         """Take part in the epoch until its last view is final and sealed here, or cancelled."""
         restored = self._log.restore(self.committee.epoch, self.committee.config)
         if not restored.opened and restored.final is None and self._never_voted():
+            # This write-ahead log record states that no earlier vote exists, so voting is safe.
             self._log.write((OpenedLog(self.committee.config),))
         self.state.resume(self.committee.epoch)
         # A crash may have occurred after a finalized block was logged and before it was applied.
@@ -310,7 +312,7 @@ class Session:
         view = last.header.view
         await self.consensus.call(lambda: self.core.close(view, time.time()))
         log.info("epoch_closed", epoch=self.committee.epoch, view=view)
-        with trio.move_on_after(LINGER_S):
+        with trio.move_on_after(LAST_SEAL_TIMEOUT_S):
             while self.state.sealed_view < view:
                 await self.state.sealed.wait()
 
@@ -319,7 +321,7 @@ class Session:
         await self.consensus.call(lambda: self.core.jump(history, time.time()))
 
     def _never_voted(self) -> bool:
-        """Return whether no earlier run of this home can have voted in this epoch.
+        """Return whether no earlier run of this keeper can have voted in this epoch.
 
         A marker file beside the keys survives the loss of the database, and so reveals a lost log.
         """
@@ -331,7 +333,7 @@ class Session:
         return True
 
     def _began_before_restoring(self, restored: Path) -> bool:
-        """Return whether the home was restored from a backup after this epoch began."""
+        """Return whether the data was restored from a backup after this epoch began."""
         if not restored.exists():
             return False
         network = self.parts.network
@@ -386,7 +388,7 @@ class Session:
             for chain, watcher in self.parts.watchers.items():
                 watcher.others_reached(participation.indexed_height(chain, self.committee.faults))
             await self.consensus.call(partial(self._set_heads, heads))
-            await aligned_sleep(HEADS_S)
+            await aligned_sleep(HEADS_REFRESH_S)
 
     def _set_heads(self, heads: tuple[tuple[int, int], ...]) -> tuple[Effect, ...]:
         return self.core.set_heads(heads, time.time())
@@ -412,7 +414,7 @@ class Session:
                 self.state.on_finalized(effect)
                 self._gauges.final.set(self.state.view)
                 self._on_observations(effect.observations)
-            case Jumped(_, view, _):
+            case Jumped(_, view, _):  # consensus skipped ahead to a peer's finalized view
                 log.warning("jumped", view=view)
             case Equivocated(evidence):
                 self.evidence += 1
@@ -422,7 +424,7 @@ class Session:
             case Noted(_, event):
                 self._journal.note(self.committee.epoch, effect, time.time())
                 self._noted.labels(event).inc()
-                if event in ("entered", "deadline"):
+                if event in ("entered", "deadline"):  # a view began, or timed out
                     self._note_missing_votes(effect.view, event)
             case _:
                 pass

@@ -1,7 +1,7 @@
 """Find out when this keeper's bond ends unbonding.
 
-The `Bond` event has no such field, so the chain index lacks it. The contract is asked once for each
-time that the keeper leaves.
+The `Bond` event does not contain that time, so the hub's watcher, which indexes events, lacks it.
+The contract is called once each time that the keeper starts to unbond (`LEAVING`).
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ class UnbondingEnd:
     async def run(self) -> None:
         """Follow the bond until cancelled."""
         while True:
-            moved = self._hub.moved
+            new_block = self._hub.moved
             if self._status() is not BondStatus.LEAVING:
                 self.until = None
             elif self.until is None:
@@ -40,7 +40,7 @@ class UnbondingEnd:
                     log.warning("unbonding_end_unread", error=str(fault))
                     await trio.sleep(RETRY_S)
                     continue
-            await moved.wait()
+            await new_block.wait()
 
     async def _read(self) -> int:
         """Read at the head, because providers prune older state. It is 0 after a withdrawal."""

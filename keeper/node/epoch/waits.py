@@ -1,7 +1,9 @@
-"""What a keeper waits for while a network is founded or its committee changes, and until when.
+"""Describe each thing that a keeper waits for while a network starts or its committee changes.
 
 A ceremony is a committee's distributed key generation, and a seat is a place in the committee. A
-tick is the network's fixed time step. Coins are the outputs of a Bitcoin-family vault.
+tick is the network's fixed time step. Coins are the outputs of a Bitcoin-family vault. A table
+holds one chain's indexed contract events. A `Rotation` is the agreed state of the committee change:
+the `selected` members, the tick at which their ceremony `begins`, and the resulting `group_key`.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -129,7 +131,7 @@ class SeatWaits:
         state = self._rotation
         if state is None:
             return []
-        bars = [
+        exclusions = [
             Wait(
                 "barred" if address == self._me else "barred_keeper",
                 f"{self._name(address)} missed a key ceremony and is barred from the next one",
@@ -139,7 +141,7 @@ class SeatWaits:
             if until > self._tick
         ]
         change = self._change(state, missing, links) if state.selected else None
-        return [*bars, *filter(None, (change, self._seat(state), self._successor(state)))]
+        return [*exclusions, *filter(None, (change, self._seat(state), self._successor(state)))]
 
     def _name(self, address: bytes) -> str:
         return "this keeper" if address == self._me else to_checksum_address(address)
@@ -160,14 +162,14 @@ class SeatWaits:
             ends = self._time(state.begins + self._rules.ceremony_ticks)
             return _ceremony(f"{subject} waits in its key ceremony for", missing, links, ends)
         ready = []
-        for spec in [spec for spec in self._network.chains if not spec.ledger]:
+        for spec in [spec for spec in self._network.chains if not spec.ledger]:  # with contracts
             change = pending(spec, self._tables[spec.id], state.epoch + 1)
             if change is None or change.group_key != state.group_key:
                 return Wait(
                     "proposal", f"{subject} waits for its key to be final on chain {spec.id}"
                 )
             ready.append(change.ready_at)
-        if self._network.generation < GENERATION_2:
+        if self._network.generation < GENERATION_2:  # older contracts count in blocks
             return Wait("timelock", f"{subject} waits for its timelock, to block {max(ready):,}")
         return Wait("timelock", f"{subject} waits for its timelock", max(ready))
 

@@ -1,10 +1,10 @@
 """Debounce alerts into raised and resolved events, and derive the overall status.
 
-    absent ── present for its settle time ──▶ raised ── absent for its clear time ─▶ resolved
-                                                └── returns: the clear time doubles ─┘
+    absent ── present for raise_after_s ────▶ raised ── absent for resolve_after_s ─▶ resolved
+                                                └── returns: resolve_after_s doubles ─┘
 
 A flapping alert is announced once. The status worsens immediately and improves only after
-`RESOLVE_AFTER_S` without the alert, so it does not flicker. Pure: time is an argument.
+`RESOLVE_AFTER_S` without the alert, so it does not flicker. The module has no I/O or clock.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,14 +15,14 @@ from keeper.node.monitoring.alerts import BY_URGENCY, Alert, Remedy, Urgency
 
 RESOLVE_AFTER_S = 15.0
 SERIOUS_URGENCIES = (Urgency.ACT, Urgency.SOON)
-"""Urgencies that stay visible for `RESOLVE_AFTER_S`. Others, such as startup, clear immediately."""
+"""Critical alerts and warnings stay visible for `RESOLVE_AFTER_S`. Others clear immediately."""
 MAX_REMEDIES = 3
 """The maximum number of remedies shown; more would not fit on a phone."""
 
 
 @dataclass(frozen=True, slots=True)
 class AlertRaised:
-    """An alert has lasted for its settle time and should be announced."""
+    """An alert has lasted for its `raise_after_s` and should be announced."""
 
     alert: Alert
 
@@ -37,8 +37,8 @@ class AlertResolved:
 @dataclass(slots=True)
 class _TrackedAlert:
     alert: Alert
-    first: float
-    last: float
+    first_seen: float
+    last_seen: float
     announced: bool = False
     absent: bool = False
     resolve_after_s: float = RESOLVE_AFTER_S
@@ -70,18 +70,18 @@ class AlertTracker:
                     tracked.resolve_after_s * 2, alert.definition.max_resolve_delay_s
                 )
                 if not tracked.announced:
-                    tracked.first = now
-            tracked.alert, tracked.last, tracked.absent = alert, now, False
-            if not tracked.announced and now - tracked.first >= alert.definition.raise_after_s:
+                    tracked.first_seen = now
+            tracked.alert, tracked.last_seen, tracked.absent = alert, now, False
+            if not tracked.announced and now - tracked.first_seen >= alert.definition.raise_after_s:
                 tracked.announced = True
                 changes.append(AlertRaised(alert))
         for key in self._tracked.keys() - seen.keys():
             tracked = self._tracked[key]
             tracked.absent = True
-            if tracked.announced and now - tracked.last >= tracked.resolve_after_s:
+            if tracked.announced and now - tracked.last_seen >= tracked.resolve_after_s:
                 tracked.announced = False
                 changes.append(AlertResolved(tracked.alert))
-            elif now - tracked.last >= tracked.alert.definition.max_resolve_delay_s:
+            elif now - tracked.last_seen >= tracked.alert.definition.max_resolve_delay_s:
                 del self._tracked[key]  # a later occurrence counts as a new alert
         return tuple(changes)
 
@@ -93,7 +93,7 @@ class AlertTracker:
             if not entry.absent
             or (
                 entry.alert.definition.urgency in SERIOUS_URGENCIES
-                and now - entry.last < RESOLVE_AFTER_S
+                and now - entry.last_seen < RESOLVE_AFTER_S
             )
         ]
         return sorted(

@@ -2,7 +2,11 @@
 
 A source supplies the kind, subject, cause and remedy. Titles and resolution messages are defined
 here, so that the dashboard, notifications and commands agree. A title has at most 26
-characters, to fit on a phone.
+characters, to fit on a phone. The kinds are released as Prometheus labels.
+
+The group key is the committee's threshold key, and a key ceremony generates it. The guard protects
+the owner's positions: below an account's floor (a health factor) it starts a rescue, such as a
+repayment. A pair is a long and a short that hedge each other, with an open delta if they differ.
 """
 
 import math
@@ -109,7 +113,9 @@ ALERT_KINDS = {
     "stuck": AlertKind(Urgency.SOON, "Your keeper is behind.", "Your keeper keeps up again"),
     "unsealed": AlertKind(Urgency.SOON, "No views are sealed.", "Views are sealed again"),
     "seal_gap": AlertKind(Urgency.SOON, "Sealing falls behind.", "Sealing has caught up"),
+    # Consensus did not include the keeper's bid commitments in their auction rounds.
     "uncertified": AlertKind(Urgency.SOON, "Your bids come too late.", "Bids are certified again"),
+    # The keeper missed a key ceremony and is excluded from the next one.
     "barred": AlertKind(Urgency.SOON, "Your keeper is barred.", "The bar has ended"),
     "ceremony": AlertKind(Urgency.SOON, "A key ceremony is stuck.", "The key ceremony has ended"),
     "address": AlertKind(Urgency.SOON, "Your address has changed.", "The address is right again"),

@@ -56,7 +56,7 @@ class GasBalanceMonitor:
         chains: the chains to poll.
         senders: the sending addresses by role; empty if the keeper sends nothing.
         clock: returns unix seconds.
-        unsigned: returns the accounts that cannot sign now, with the reasons.
+        signer_errors: returns the accounts that cannot sign now, with the reasons.
         every_s: the time between two reads.
         estimates: provides the gas of one transaction.
     """
@@ -66,16 +66,16 @@ class GasBalanceMonitor:
         chains: Mapping[ChainId, Chain],
         senders: Mapping[str, bytes],
         clock: Callable[[], float],
-        unsigned: Callable[[], Mapping[bytes, str]] = dict,
+        signer_errors: Callable[[], Mapping[bytes, str]] = dict,
         every_s: float = MEMBER_POLL_S,
         estimates: GasEstimates | None = None,
     ) -> None:
         self._every_s, self._estimates = every_s, estimates or GasEstimates()
         self._fees: dict[ChainId, tuple[float, Fees]] = {}
         self._chains, self._senders, self._clock = chains, senders, clock
-        self._unsigned = unsigned
+        self._signer_errors = signer_errors
         self.balances: dict[ChainId, dict[str, GasBalance]] = {}
-        self._ahead: dict[ChainId, int] = {}
+        self._clock_skew_s: dict[ChainId, int] = {}
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -91,7 +91,7 @@ class GasBalanceMonitor:
                 balance.affordable < MIN_TRANSACTIONS
                 for balance in self.balances.get(chain.id, {}).values()
             )
-            if answered and not short_of_gas and self._ahead[chain.id] <= MAX_CLOCK_SKEW_S:
+            if answered and not short_of_gas and self._clock_skew_s[chain.id] <= MAX_CLOCK_SKEW_S:
                 await aligned_sleep(self._every_s)
                 healthy_at = trio.current_time()
             else:
@@ -101,7 +101,7 @@ class GasBalanceMonitor:
         """Read one chain and return whether it answered. Its outage has an alert of its own."""
         with trio.move_on_after(TIMEOUT_S), suppress(RemoteFault):
             reading = await read(chain, (), balances=tuple(self._senders.values()))
-            self._ahead[chain.id] = int(reading.timestamp - self._clock())
+            self._clock_skew_s[chain.id] = int(reading.timestamp - self._clock())
             if self._senders:
                 self.balances[chain.id] = await self._balances_of(chain, reading)
             return True
@@ -112,8 +112,8 @@ class GasBalanceMonitor:
         if fees is None or trio.current_time() - read_at > _FEE_REFRESH_S:
             fees = await chain.fees()
             self._fees[chain.id] = trio.current_time(), fees
-            self._estimates.observe(chain.id, fees.amsterdam)
-        units = self._estimates.largest(chain.id)
+            self._estimates.observe(chain.id, fees.amsterdam)  # that hard fork changes gas costs
+        units = self._estimates.largest(chain.id)  # the gas of the most expensive transaction
         cost = max(1, (2 * (reading.base_fee or fees.base) + fees.tip) * units)
         return {
             name: GasBalance(address, wei, wei // cost)
@@ -125,29 +125,29 @@ class GasBalanceMonitor:
         step = Remedy("Check the signer:", "keeper doctor")
         alerts = [
             Alert("signer", short(sender), f"{short(sender)} cannot send; {cause}"[:300], (step,))
-            for sender, cause in self._unsigned().items()
+            for sender, cause in self._signer_errors().items()
         ]
         for chain, accounts in self.balances.items():
             name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
             if lowest.affordable >= MIN_TRANSACTIONS:
                 continue
-            place = chain_name(chain)
+            where = chain_name(chain)
             enough = (
                 count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
             )
             cause = (
-                f"the {name} account has {gas(lowest.wei, chain)} on {place}, enough for {enough}"
+                f"the {name} account has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
             )
-            step = Remedy(f"Send gas on {place} to", "0x" + lowest.address.hex())
+            step = Remedy(f"Send gas on {where} to", "0x" + lowest.address.hex())
             alerts.append(
                 Alert("little_gas" if lowest.affordable else "gas", str(chain), cause, (step,))
             )
-        ahead = {chain: s for chain, s in self._ahead.items() if s > MAX_CLOCK_SKEW_S}
+        ahead = {chain: s for chain, s in self._clock_skew_s.items() if s > MAX_CLOCK_SKEW_S}
         if ahead:
             chain = max(ahead, key=ahead.__getitem__)
-            place = chain_name(chain)
-            cause = f"the local clock is {ahead[chain]} s behind the newest block of {place}"
-            if len(ahead) == 1 < len(self._ahead):
+            where = chain_name(chain)
+            cause = f"the local clock is {ahead[chain]} s behind the newest block of {where}"
+            if len(ahead) == 1 < len(self._clock_skew_s):
                 cause += "; no other chain confirms this, so its timestamps may be wrong instead"
             step = Remedy("Enable time synchronization:", "timedatectl set-ntp true")
             alerts.append(Alert("clock", "", cause, (step,)))

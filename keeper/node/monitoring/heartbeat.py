@@ -23,7 +23,7 @@ from keeper.web.client import request
 log = structlog.get_logger(__name__)
 
 INTERVAL_S, RETRY_S = 60.0, 5.0
-SHUTDOWN_S = 4.0
+SHUTDOWN_TIMEOUT_S = 4.0
 """How long a shutdown waits for its message."""
 
 
@@ -39,7 +39,7 @@ async def report_liveness(settings: Notify, guard: Guard, name: Callable[[], str
             title = f"{name()}: The guard has stopped"
             accounts = count(len(guard.accounts), "account is", "accounts are")
             body = f"{accounts} unprotected until the keeper runs again."
-            with trio.move_on_after(SHUTDOWN_S) as scope, suppress(ConfigError):
+            with trio.move_on_after(SHUTDOWN_TIMEOUT_S) as scope, suppress(ConfigError):
                 scope.shield = True
                 await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
                     send, settings.urls, title, body, "failure", abandon_on_cancel=True

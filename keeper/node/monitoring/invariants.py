@@ -41,7 +41,7 @@ class CallableChain(Protocol):
 
 
 class ConservationMonitor:
-    """Checks the clearing sum of snapshots."""
+    """Checks the clearing sums of snapshots."""
 
     def __init__(
         self, network: NetworkSpec, chains: Mapping[ChainId, CallableChain], metrics: Metrics
@@ -69,8 +69,8 @@ class ConservationMonitor:
         rules = snapshot.state.rules
         sums = await trio.to_thread.run_sync(clearing_sums, self._network, tables, rules)
         token_balances = {
-            place: min(amount, sums.held.get(place, 0))
-            for place, amount in (await self._vault_balances(snapshot, tables)).items()
+            chain_token: min(amount, sums.held.get(chain_token, 0))
+            for chain_token, amount in (await self._vault_balances(snapshot, tables)).items()
         }
         faults = violations(self._network, sums, token_balances)
         for text in faults:

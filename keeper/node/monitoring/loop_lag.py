@@ -27,7 +27,7 @@ CPU_SAMPLE_S = 1.0
 """The time between two reads of the thread's CPU time. Each is a system call, and one per loop
 iteration took a third of an idle keeper's CPU.
 """
-MAX_BLOCKED = 0.5
+MAX_BLOCKED_SHARE = 0.5
 """The share of a minute that may be blocked without an alert, to tolerate a briefly busy machine.
 """
 WORK, MACHINE = "work", "machine"
@@ -37,12 +37,12 @@ class LoopLagMonitor(trio.abc.Instrument):
     """Times the steps of all tasks. Use it in a `with` block inside the event loop."""
 
     def __init__(self, metrics: Metrics) -> None:
-        self._began = self._batch = 0.0
-        self._cpu_s = self._read = self._busy = 0.0
+        self._step_began = self._batch_began = 0.0
+        self._cpu_s = self._cpu_read_at = self._busy_s = 0.0
         """This thread's CPU time at the last read, the time of that read, and how long the loop has
         been busy since then, excluding the current batch of steps.
         """
-        self._worst, self._worst_task, self._times = 0.0, "", 0
+        self._worst_s, self._worst_task, self._slow_steps = 0.0, "", 0
         self._blocked_s = {WORK: 0.0, MACHINE: 0.0}
         self._reported_at = time.perf_counter()
         self.overload_cause = ""
@@ -64,29 +64,32 @@ class LoopLagMonitor(trio.abc.Instrument):
     def after_io_wait(self, timeout: float) -> None:
         """Record the start of a batch of steps. Each step ends when the next begins."""
         del timeout
-        self._busy += self._began - self._batch  # the previous batch, up to its last step
-        self._began = self._batch = now = time.perf_counter()
-        if now >= self._read + CPU_SAMPLE_S:
-            self._cpu_s, self._read, self._busy = time.thread_time(), now, 0.0
+        self._busy_s += (
+            self._step_began - self._batch_began
+        )  # the previous batch, up to its last step
+        self._step_began = self._batch_began = now = time.perf_counter()
+        if now >= self._cpu_read_at + CPU_SAMPLE_S:
+            self._cpu_s, self._cpu_read_at, self._busy_s = time.thread_time(), now, 0.0
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
         """Count the step if it was slow."""
-        began, now = self._began, time.perf_counter()
-        self._began = now
+        began, now = self._step_began, time.perf_counter()
+        self._step_began = now
         if now - began > SLOW_STEP_S:
+            # The cause is WORK if the step certainly used the CPU for over half of its duration.
             # The earlier steps used at most as much CPU time as wall time.
             cpu_s = time.thread_time() - self._cpu_s
-            before = self._busy + began - self._batch
+            before = self._busy_s + began - self._batch_began
             cause = WORK if 2 * (cpu_s - before) > now - began else MACHINE
-            self._batch, self._cpu_s, self._busy = now, self._cpu_s + cpu_s, 0.0
+            self._batch_began, self._cpu_s, self._busy_s = now, self._cpu_s + cpu_s, 0.0
             self._count(now, now - began, task.name.rpartition(".")[2], cause)
 
     def _count(self, now: float, blocked_s: float, name: str, cause: str) -> None:
         self._steps.labels(name, cause).observe(blocked_s)
-        self._times += 1
+        self._slow_steps += 1
         self._blocked_s[cause] += blocked_s
-        if blocked_s > self._worst:
-            self._worst, self._worst_task = blocked_s, f"{name} ({cause})"
+        if blocked_s > self._worst_s:
+            self._worst_s, self._worst_task = blocked_s, f"{name} ({cause})"
         if now >= self._reported_at + REPORT_INTERVAL_S:
             self._report(now)
 
@@ -96,18 +99,22 @@ class LoopLagMonitor(trio.abc.Instrument):
             now - self._reported_at,
             max(self._blocked_s, key=self._blocked_s.__getitem__),
         )
-        if self._times:
-            worst_ms = round(self._worst * 1000)
-            log.warning("loop_held", times=self._times, worst_ms=worst_ms, task=self._worst_task)
+        if self._slow_steps:
+            worst_ms = round(self._worst_s * 1000)
+            log.warning(
+                "loop_held", times=self._slow_steps, worst_ms=worst_ms, task=self._worst_task
+            )
         explanations = {
             WORK: "its own work saturates one CPU core",
             MACHINE: "other programs or a slow disk delay it",
         }
         share = sum(self._blocked_s.values()) / elapsed
         self.overload_cause = (
-            f"{explanations[cause]}: {share:.0%} of the last minute" if share > MAX_BLOCKED else ""
+            f"{explanations[cause]}: {share:.0%} of the last minute"
+            if share > MAX_BLOCKED_SHARE
+            else ""
         )
-        self._worst, self._worst_task, self._times, self._reported_at = 0.0, "", 0, now
+        self._worst_s, self._worst_task, self._slow_steps, self._reported_at = 0.0, "", 0, now
         self._blocked_s = dict.fromkeys(self._blocked_s, 0.0)
 
     # dashboard source

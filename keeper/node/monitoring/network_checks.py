@@ -1,7 +1,8 @@
 """Derive a network node's alerts from its running components.
 
 A commitment is the hash of this keeper's bids in one auction round. It is certified when consensus
-includes it in that round.
+includes it in that round. The group key is the committee's threshold key, and a ceremony generates
+it. `epochs.work` runs the active epoch. The home is the keeper's data directory.
 """
 
 import re
@@ -18,7 +19,7 @@ from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.status import STALE_VIEWS_S
 from keeper.node.components import NodeComponents
 from keeper.node.dashboard.formatting import chain_name, count
-from keeper.node.doctor.machine import LOW_FREE, MIN_FREE
+from keeper.node.doctor.machine import LOW_FREE_BYTES, MIN_FREE_BYTES
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
 from keeper.node.epoch.rule_versions import unsupported_rules_text, unsupported_upgrade_text
@@ -38,7 +39,7 @@ CATCH_UP_S = 20.0
 """Grace period for catching up after a start, or after too few peers were reachable."""
 SEAL_GAP = 20
 """Alert threshold for final views without a seal. A healthy committee has one or two."""
-MISSED_BIDS = 5
+MISSED_BIDS_THRESHOLD = 5
 """Alert threshold for uncertified commitments among the last ten. A busy machine misses a few."""
 FAULT_S = 60.0
 """How long a policy counts as failing after its last fault."""
@@ -63,7 +64,9 @@ class NetworkAlerts:
     ) -> None:
         self._parts, self._epochs, self._status, self._member = parts, epochs, status, member
         self._faults = (0, -FAULT_S)
+        """The number of policy faults in this epoch, and the time of the last one."""
         self._began = (0, 0.0)
+        """The active epoch, and the time at which this node first saw it."""
         self._no_quorum_at = -CATCH_UP_S
         """The last time at which too few members were reachable."""
 
@@ -99,7 +102,7 @@ class NetworkAlerts:
         if work is None:
             return
         missed = work.auction.recent.count(False)
-        if missed >= MISSED_BIDS:
+        if missed >= MISSED_BIDS_THRESHOLD:
             cause = (
                 f"{missed} of its last {len(work.auction.recent)} commitments were not certified"
             )
@@ -221,7 +224,7 @@ class NetworkAlerts:
         return None if snapshots is None or snapshots.newest is None else snapshots.newest.state
 
     def tripped_breakers(self) -> Board:
-        """Return the tripped breakers in the consensus state."""
+        """Return the tripped circuit breakers in the consensus state."""
         return self._status.tripped_breakers()
 
     def _stolen_key_alerts(self) -> Iterator[Alert]:
@@ -258,10 +261,10 @@ def disk_alerts(home: Path) -> Iterator[Alert]:
     except OSError as error:
         yield Alert("unwritten", "", str(error))
         return
-    if free < LOW_FREE:
+    if free < LOW_FREE_BYTES:
         cause = f"{free // 2**20:,} MiB are free on the disk of the keeper's home"
         step = Remedy("Free some space on the disk of", str(home))
-        yield Alert("disk" if free < MIN_FREE else "little_disk", "", cause, (step,))
+        yield Alert("disk" if free < MIN_FREE_BYTES else "little_disk", "", cause, (step,))
 
 
 def venue_alerts(venue_statuses: Iterable[Mapping[str, Any]]) -> Iterator[Alert]:

@@ -30,6 +30,7 @@ MAX_ATTEMPTS = 8
 FIRST_RETRY_S = 5.0
 """The first retry delay. It doubles, so the last attempt comes ten minutes after the first."""
 LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
+"""Apprise's notification type for critical alerts and for warnings."""
 
 
 def text_of(name: str, change: AlertRaised | AlertResolved) -> tuple[str, str]:

@@ -2,6 +2,8 @@
 
 ALERT_KINDS ─▶ keeper_trouble{kind, about} ─▶ rules(): one rule per alert kind, with its title
 PANELS ─▶ dashboard(): one query per panel
+
+The gauge `keeper_trouble` is 1 for each active alert, and `about` is its chain, account or keeper.
 """
 
 from typing import Any

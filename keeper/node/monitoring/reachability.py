@@ -17,12 +17,12 @@ log = structlog.get_logger(__name__)
 
 PEERS_ASKED = 3
 """Peers asked to dial back. Two of them must agree before a new address is announced."""
-CHECK_S, RECHECK_S, FIRST_S = 300.0, 15.0, 2.0
+CHECK_S, RECHECK_S, FIRST_CHECK_S = 300.0, 15.0, 2.0
 """Time between checks: normally, while a member has no link, and until a peer has answered."""
 
 
 class Reach(StrEnum):
-    """The result of a dial-back."""
+    """The result of a dial-back. `MOVED`: peers reached this keeper only at another address."""
 
     UNKNOWN = "unknown"
     REACHABLE = "reachable"
@@ -72,7 +72,7 @@ async def check(network: Network, peers: Sequence[bytes], announced: Sequence[st
         if port not in answers:
             replies = [await dialback.ask(network, peer, port) for peer in peers[:PEERS_ASKED]]
             answers[port] = [reply for reply in replies if reply is not None]
-        hosts = [canonical_ip(endpoint(place)[0]) for place in await resolve(address)]
+        hosts = [canonical_ip(endpoint(resolved)[0]) for resolved in await resolve(address)]
         results.append(evaluate(address, hosts, answers[port]))
     order = (Reach.REACHABLE, Reach.MOVED, Reach.UNREACHABLE, Reach.UNKNOWN)
     return min(results, key=lambda result: order.index(result.state))
@@ -89,7 +89,7 @@ class ReachabilityMonitor:
         """Check until cancelled; return at once if no address is announced."""
         due = 0.0
         while self._announced:
-            await trio.sleep(FIRST_S if not due else RECHECK_S)
+            await trio.sleep(FIRST_CHECK_S if not due else RECHECK_S)
             keepers = [row for row in self._host.peers() if row.role is not Role.FOLLOWER]
             linked = [row.peer for row in keepers if row.connected]
             missing = any(row.role is Role.COMMITTEE and not row.connected for row in keepers)

@@ -1,4 +1,4 @@
-"""Keep a bug in one component from ending consensus or the guard, and report it as an alert.
+"""Keep a bug in one component from ending the whole keeper: restart it, and raise an alert.
 
 A `LocalError`, such as a full disk or a bad setting, still ends the node, because the supervisor or
 the operator must resolve it.
@@ -39,7 +39,7 @@ class Restarter:
         Args:
             name: the component's name in logs and alerts.
             run: runs the component.
-            rebuild: replaces a component whose memory is invalid once its tasks were cancelled.
+            rebuild: replaces a component whose state is invalid once its tasks were cancelled.
         """
         while True:
             try:

@@ -2,10 +2,11 @@
 
 latest finalized snapshot ─ periodically ─┬▶ positions, marks ─▶ report (in a thread) ─▶ gauges
                                           │           └──▶ HOME/tick (replaced atomically)
-                                          └▶ the clearing sum (invariants.py)
+                                          └▶ the clearing sums (invariants.py)
 
 The tick file holds one snapshot's positions, marks (prices, funding indices and state ages) and
-tripped circuit breakers. HOME is the keeper's data directory.
+tripped circuit breakers. The clearing sums check that every token is conserved. HOME is the
+keeper's data directory.
 """
 
 from collections.abc import Callable, Mapping
@@ -101,7 +102,7 @@ class RiskReporter:
 
     def _report(self, snapshot: Snapshot, tables: Mapping[ChainId, Table]) -> None:
         tick = tick_of(self._parts, snapshot, tables)
-        if self.tick is None or not is_same(tick, self.tick):
+        if self.tick is None or not gives_same_report(tick, self.tick):
             try:
                 risk_report = report(tick.book, tick.marks, tick.parameters.breakers, engine=ENGINE)
             except Unpriced:
@@ -123,7 +124,7 @@ def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, 
     marks = marks_of(
         network, parameters.margin, snapshot.state.prices, tables, snapshot.cut, now_ms
     )
-    rows = [
+    rows = [  # (account, sequence number, flags, legs)
         (account, entry.sequence, 0, snapshot.legs.get(account, ()))
         for account, entry in sorted(
             snapshot.state.registry.items(), key=lambda item: item[1].index
@@ -133,7 +134,7 @@ def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, 
     return TickFile(parameters, marks, positions.build(rows), board)
 
 
-def is_same(tick: TickFile, other: TickFile) -> bool:
+def gives_same_report(tick: TickFile, other: TickFile) -> bool:
     """Return whether two ticks would give the same report."""
     ages, before = tick.marks.ages, other.marks.ages
     return _report_inputs(tick) == _report_inputs(other) and all(
@@ -145,6 +146,7 @@ def is_same(tick: TickFile, other: TickFile) -> bool:
 def _report_inputs(tick: TickFile) -> tuple[object, ...]:
     """Return all inputs of a report except the state ages."""
     marks = tick.marks
+    # `book` holds the positions, and `board` the tripped circuit breakers.
     return tick.parameters, marks.prices, marks.funding, positions.dump(tick.book), tick.board
 
 

@@ -24,7 +24,7 @@ class StorageOutage:
     """Sends the alerts of a keeper that is waiting for its database.
 
     Args:
-        config: the home's settings.
+        config: the keeper's settings.
         name: the keeper's name in messages.
         error: why the database cannot be written.
     """
@@ -50,7 +50,7 @@ class StorageOutage:
         await self._notifier.run()
 
     def poll(self) -> None:
-        """Announce the alert once it has lasted for its settle time."""
+        """Announce the alert once it has lasted long enough not to be a brief fault."""
         full = [alert for alert in disk_alerts(self._home) if alert.kind == "disk"]
         for change in self._tracker.step(trio.current_time(), full or [self._alert]):
             if isinstance(change, AlertRaised):

@@ -25,7 +25,7 @@ from keeper.margin.marks import Marks
 from keeper.margin.plot import dollars, svg
 from keeper.margin.readings import ScopePaused
 from keeper.margin.report import Report, cascade_reading, export, report
-from keeper.node.monitoring.risk import AGE_TOLERANCE_S, is_same
+from keeper.node.monitoring.risk import AGE_TOLERANCE_S, gives_same_report
 from keeper.settings.parameters import Parameters
 
 A = ChainId(31337)
@@ -58,10 +58,10 @@ def sample_report(count: int = 200) -> Report:
 
 def test_a_report_is_recomputed_when_its_inputs_change() -> None:
     sample = tick()
-    assert is_same(tick(age=5 + AGE_TOLERANCE_S - 1), sample)
+    assert gives_same_report(tick(age=5 + AGE_TOLERANCE_S - 1), sample)
     dearer = replace(sample, marks=Marks({ETH: 1, USDC: 10**8}, {}, PARAMETERS.margin, {A: 5}))
     for other in (tick(age=5 + AGE_TOLERANCE_S), tick(199), dearer):
-        assert not is_same(other, sample)
+        assert not gives_same_report(other, sample)
 
 
 @pytest.mark.parametrize("falling", [True, False])

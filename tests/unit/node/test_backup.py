@@ -212,8 +212,8 @@ def test_a_backup_packs_known_files_only_and_names_the_others(home, tmp_path):
     ids=range(6),
 )
 def test_a_refused_restore_leaves_a_new_volume_as_it_was(tmp_path, monkeypatch, name, content, why):
-    monkeypatch.setattr(backup, "MAX_FILE", 1_000)
-    monkeypatch.setattr(backup, "MAX_TOTAL", 10_000)
+    monkeypatch.setattr(backup, "MAX_FILE_BYTES", 1_000)
+    monkeypatch.setattr(backup, "MAX_TOTAL_BYTES", 10_000)
     with tarfile.open(tmp_path / "file", "w:gz") as archive:
         archive.addfile(tarfile.TarInfo("keeper.toml"))
         member = tarfile.TarInfo(name)

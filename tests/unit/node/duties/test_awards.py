@@ -39,7 +39,7 @@ def runner_of(submit, wait, watcher):
     reported = AsyncMock()
     runner = awards.AwardRunner(
         SPEC,
-        Mock(for_leaf=lambda *_: Mock(votes=None), store_root_if_needed=AsyncMock()),
+        Mock(view_for_leaf=lambda *_: Mock(votes=None), store_root_if_needed=AsyncMock()),
         SimpleNamespace(submit=submit, wait=wait),
         {CHAIN: watcher},
         ME,
