@@ -15,7 +15,8 @@ the same bytes. Adjacent fields marked `Grouped` with the same name share a nest
 large value that is usually the same object as `CacheEncoding`, so that it is encoded only once.
 
 Every view encodes the whole state. For speed, a codec is therefore compiled to a Python expression,
-as `dataclasses` does for its methods. The expression contains only names of types and fields.
+as `dataclasses` does for its methods. The expression contains only names of types and fields, so
+`eval` never sees decoded data. In it, `v` is the value that is converted.
 """
 
 import dataclasses
@@ -72,7 +73,7 @@ class Codec(Generic[T]):
 
         Args:
             kind: the type.
-            blank: the value that is encoded as zero bytes.
+            blank: the value that is encoded as an empty byte string.
         """
         self._name, self._blank = getattr(kind, "__name__", str(kind)), blank
         self._pack, self._read, shape = _Compiler().functions(kind)
@@ -157,14 +158,14 @@ def _field_specs(kind: Any) -> list[_FieldSpec]:
 
 
 class _Leaf(NamedTuple):
-    """An item of an encoded list: its accessor path, and the name of its `Grouped` group."""
+    """An item of an encoded list: its accessor path, wire form, and `Grouped` name."""
 
     path: str
     form: _WireForm
     group: str
 
 
-def _listed(items: Sequence[str]) -> str:
+def _list_expression(items: Sequence[str]) -> str:
     return f"[{', '.join(items)}]" if len(items) > 1 else items[0]
 
 
@@ -293,7 +294,9 @@ class _Compiler:
         is_plain = all(leaf.form.is_plain for leaf in leaves) and len(cells) == len(get_args(kind))
 
         def pack(v: str) -> str:
-            rows = [_listed([leaf.form.pack(v + leaf.path) for leaf in cell]) for cell in cells]
+            rows = [
+                _list_expression([leaf.form.pack(v + leaf.path) for leaf in cell]) for cell in cells
+            ]
             return v if is_plain else f"[{', '.join(rows)}]"
 
         def read(v: str) -> str:

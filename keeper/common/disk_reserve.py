@@ -11,7 +11,7 @@ from pathlib import Path
 
 NAME = "disk.reserve"
 SIZE = 16 << 20
-"""A transaction adds about 100 KiB to the write-ahead log, which SQLite reuses after 4 MiB."""
+"""Bytes. Sending a transaction adds about 100 KiB to SQLite's log, which is reused after 4 MiB."""
 STEP = 256 << 10
 
 
@@ -21,7 +21,7 @@ def fill(folder: Path) -> str:
     try:
         if path.exists() and path.stat().st_blocks * 512 >= SIZE:  # a copy may be sparse
             return ""
-        if (free := _free(folder)) < 4 * SIZE:
+        if (free := _free_bytes(folder)) < 4 * SIZE:
             return f"only {free >> 20} MiB are free, and it needs {4 * SIZE >> 20} MiB"
         with path.open("ab") as file:
             if hasattr(os, "posix_fallocate"):
@@ -36,11 +36,11 @@ def fill(folder: Path) -> str:
 def free_space(folder: Path) -> None:
     """Release a part of the reserve if the disk is nearly full and the folder has a reserve."""
     with suppress(OSError):
-        if _free(folder) < STEP:
+        if _free_bytes(folder) < STEP:
             path = folder / NAME
             os.truncate(path, max(0, path.stat().st_size - STEP))
 
 
-def _free(folder: Path) -> int:
+def _free_bytes(folder: Path) -> int:
     disk = os.statvfs(folder)
     return disk.f_bavail * disk.f_frsize

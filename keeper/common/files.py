@@ -55,7 +55,7 @@ def read_file(path: Path, max_bytes: int = MAX_BYTES) -> bytes:
     """
     with path.open("rb") as file:
         if path.stat().st_size <= max_bytes:
-            # `read(most)` would allocate the whole limit even for a small file.
+            # `read(max_bytes)` would allocate the whole limit even for a small file.
             parts, size = [], 0
             while size <= max_bytes and (part := file.read(1 << 20)):
                 parts.append(part)
@@ -182,10 +182,8 @@ def _explain(error: json.JSONDecodeError) -> str:
         return f"line {error.lineno} has a comment, which JSON does not allow"
     if after.startswith("```"):
         return f"line {error.lineno} is a Markdown code fence; remove it"
-    closes_container = after.removeprefix(",").lstrip()[:1] in (
-        "]",
-        "}",
-    )  # Python 3.13 points at the comma
+    # Python 3.13 reports the position of the comma, and older versions that of the bracket.
+    closes_container = after.removeprefix(",").lstrip()[:1] in ("]", "}")
     if closes_container and (after.startswith(",") or before.endswith(",")):
         return f"line {before.count(chr(10)) + 1} has a trailing comma after the last value"
     return str(error)

@@ -10,7 +10,9 @@ from collections.abc import Callable, Sequence
 
 from eth_abi.abi import encode
 
-_EMPTY = bytes.fromhex("c5d2460186f7233c927e7db2dcc703c0e500b653ca82273b7bfad8045d85a470")
+_EMPTY_INPUT_HASH = bytes.fromhex(
+    "c5d2460186f7233c927e7db2dcc703c0e500b653ca82273b7bfad8045d85a470"
+)
 
 
 def _tiny() -> Callable[[bytes], bytes]:
@@ -41,7 +43,7 @@ def _choose() -> tuple[str, Callable[[bytes], bytes]]:
             function = load()
         except ImportError:
             continue
-        if function(b"") == _EMPTY:
+        if function(b"") == _EMPTY_INPUT_HASH:
             return name, function
     raise ImportError("no working keccak-256: install tiny-keccak, safe-pysha3 or pycryptodome")
 

@@ -4,9 +4,12 @@ When an item becomes ready, the first keeper submits it immediately, and each fu
 one more turn. After a failed attempt, a keeper waits a full round, with optional exponential
 backoff. One honest keeper with gas funds is enough, and usually only one pays.
 
-An item's turns can grow with the backlog that it joins. With fixed turns, every keeper would repeat
-the work of the others as soon as a backlog takes longer than one turn, and make that backlog
-longer.
+With `batch`, an item's turns are longer if many items are ready when it arrives:
+
+    turn length = turn_s · (1 + ready items // (size · batch))
+
+With fixed turns, every keeper would repeat the work of the others as soon as a backlog takes longer
+than one turn, and make that backlog longer.
 """
 
 from collections.abc import Hashable, Iterable

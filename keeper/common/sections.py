@@ -78,7 +78,7 @@ def readable_error(text: str) -> str:
         )
     if message.startswith("Object missing required field"):
         return f"{location + '.' if location else ''}{named} is missing"
-    if in_key and location.endswith(".forks"):
+    if in_key and location.endswith(".forks"):  # a light client's forks, by beacon chain epoch
         return f'each key of {location} must be an epoch in digits, like "411392"'
     if in_key:
         return f"a section of [{location}] must be named by a numeric chain id"

@@ -1,13 +1,13 @@
 """One SQLite database per node: write-ahead log, one writer, explicit durability.
 
     with store.durable() as rows:  ...     synchronous=FULL: on disk before the block ends
-    with store.cached() as rows:   ...     synchronous=NORMAL: power loss may undo the latest
+    with store.cached() as rows:   ...     synchronous=NORMAL: power loss may undo the last commits
 
 Votes, the sign lock (which prevents conflicting signatures) and the log of transactions use
 `durable`; everything that can be fetched again uses `cached`. Each component creates its own tables
 through `Store.table`, with a schema version and the migrations from older versions:
 
-    table("agreement", 3, *statements, steps={(1, 2): change, (2, 3): other})
+    table("agreement", 3, *statements, migrations={(1, 2): change, (2, 3): other})
 
 Every schema version that was ever released must have a migration.
 """
@@ -23,11 +23,13 @@ from urllib.parse import quote
 from keeper.common import disk_reserve
 from keeper.common.errors import StoreBlockedError, StoreError
 
-_META = "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
+_SCHEMA_TABLE = (
+    "CREATE TABLE IF NOT EXISTS schema (name TEXT PRIMARY KEY, version INTEGER NOT NULL)"
+)
 
 Migrations = Mapping[tuple[int, int], Callable[[sqlite3.Connection], object]]
 """Migrations, keyed by (from version, to version)."""
-_Level = Literal["FULL", "NORMAL"]
+_SyncLevel = Literal["FULL", "NORMAL"]
 
 
 class Store:
@@ -58,13 +60,12 @@ class Store:
         self._folder = None if self.path in ("", ":memory:") or read_only else Path(path).parent
         self._free_space()
         self._holds_write_lock = False
-        self._idle_level: _Level | None = None
+        self._idle_level: _SyncLevel | None = None
         """The level of the idle transaction that holds the write lock, if there is one."""
-        closed_cleanly = (
-            not read_only and not Path(f"{self.path}-wal").exists()
-        )  # a clean shutdown removes the WAL file
+        # A clean shutdown removes the WAL file.
+        closed_cleanly = not read_only and not Path(f"{self.path}-wal").exists()
         with self._translate_errors():
-            self._rows = sqlite3.connect(
+            self._connection = sqlite3.connect(
                 f"file:{quote(self.path)}?mode=ro" if read_only else self.path,
                 uri=read_only,
                 isolation_level=None,
@@ -72,12 +73,12 @@ class Store:
                 timeout=5.0,
             )
             if not read_only:
-                self._rows.execute("PRAGMA journal_mode=WAL")
-                self._rows.execute("PRAGMA foreign_keys=ON")
-                self._rows.execute(_META)
+                self._connection.execute("PRAGMA journal_mode=WAL")
+                self._connection.execute("PRAGMA foreign_keys=ON")
+                self._connection.execute(_SCHEMA_TABLE)
             damage = "ok"
             if not closed_cleanly:
-                (damage,) = self._rows.execute("PRAGMA quick_check(1)").fetchone()
+                (damage,) = self._connection.execute("PRAGMA quick_check(1)").fetchone()
         if damage != "ok":
             raise StoreError(
                 f"the database is damaged: {damage}",
@@ -96,7 +97,7 @@ class Store:
             yield
         except sqlite3.DatabaseError as error:
             code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            remedy = _BLOCKED.get(code)
+            remedy = _TEMPORARY_ERRORS.get(code)
             if remedy is not None:
                 raise StoreBlockedError(str(error), where=self.path, remedy=remedy) from error
             if code in _PROGRAMMING_ERRORS:
@@ -130,19 +131,24 @@ class Store:
             if not stored:
                 raise StoreError(f"there are no tables of {name!r} yet", where=self.path)
             self._continue_in_a_copy()
-        with self._transaction("FULL") as rows:
-            version_row = rows.execute(
+        with self._transaction("FULL") as connection:
+            version_row = connection.execute(
                 "SELECT version FROM schema WHERE name = ?", (name,)
             ).fetchone()
             if version_row is None:
                 for statement in statements:
-                    rows.execute(statement)
-                rows.execute("INSERT INTO schema VALUES (?, ?)", (name, version))
+                    connection.execute(statement)
+                connection.execute("INSERT INTO schema VALUES (?, ?)", (name, version))
             elif version_row[0] != version:
-                self._migrate(rows, name, version_row[0], version, migrations or {})
+                self._migrate(connection, name, version_row[0], version, migrations or {})
 
     def _migrate(
-        self, rows: sqlite3.Connection, name: str, stored: int, version: int, steps: Migrations
+        self,
+        connection: sqlite3.Connection,
+        name: str,
+        stored: int,
+        version: int,
+        steps: Migrations,
     ) -> None:
         while stored != version:
             step = next((step for step in sorted(steps) if step[0] == stored), None)
@@ -152,16 +158,16 @@ class Store:
                     where=self.path,
                     remedy="a newer release wrote them: run that one or a later one",
                 )
-            steps[step](rows)
+            steps[step](connection)
             stored = step[1]
-        rows.execute("UPDATE schema SET version = ? WHERE name = ?", (version, name))
+        connection.execute("UPDATE schema SET version = ? WHERE name = ?", (version, name))
 
     def _continue_in_a_copy(self) -> None:
         with self._lock, self._translate_errors():
             copy = sqlite3.connect("", isolation_level=None, check_same_thread=False)
-            self._rows.backup(copy)
-            self._rows.close()
-            self._rows, self._read_only = copy, False
+            self._connection.backup(copy)
+            self._connection.close()
+            self._connection, self._read_only = copy, False
 
     def hold_write_lock(self) -> None:
         """Hold the write lock until `close`. Other programs can still read.
@@ -179,71 +185,70 @@ class Store:
     @contextmanager
     def durable(self) -> Iterator[sqlite3.Connection]:
         """Open a transaction that is on disk when the block ends."""
-        with self._transaction("FULL") as rows:
-            yield rows
+        with self._transaction("FULL") as connection:
+            yield connection
 
     @contextmanager
     def cached(self) -> Iterator[sqlite3.Connection]:
         """Open an atomic transaction that a power loss may roll back."""
-        with self._transaction("NORMAL") as rows:
-            yield rows
+        with self._transaction("NORMAL") as connection:
+            yield connection
 
     @contextmanager
-    def _transaction(self, level: _Level) -> Iterator[sqlite3.Connection]:
+    def _transaction(self, level: _SyncLevel) -> Iterator[sqlite3.Connection]:
         with self._lock, self._translate_errors():
             self._free_space()
             self._begin(level)
             try:
-                yield self._rows
-                self._rows.execute("COMMIT")
+                yield self._connection
+                self._connection.execute("COMMIT")
             except BaseException:
-                if self._rows.in_transaction:  # a full disk has already rolled it back
-                    self._rows.execute("ROLLBACK")
+                if self._connection.in_transaction:  # a full disk has already rolled it back
+                    self._connection.execute("ROLLBACK")
                 raise
             finally:
                 if self._holds_write_lock:
-                    with suppress(
-                        sqlite3.OperationalError
-                    ):  # the next transaction retries and waits
+                    # If this fails, the next transaction retries and waits.
+                    with suppress(sqlite3.OperationalError):
                         self._begin(level)
                         self._idle_level = level
 
-    def _begin(self, level: _Level) -> None:
+    def _begin(self, level: _SyncLevel) -> None:
         idle_level, self._idle_level = self._idle_level, None
         if idle_level == level:
             return
         if idle_level is not None:
-            self._rows.execute("COMMIT")
-        self._rows.execute(f"PRAGMA synchronous={level}")
-        self._rows.execute("BEGIN IMMEDIATE")
+            self._connection.execute("COMMIT")
+        self._connection.execute(f"PRAGMA synchronous={level}")
+        self._connection.execute("BEGIN IMMEDIATE")
 
     def read(self, query: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:
         """Return all rows of a query."""
         with self._lock, self._translate_errors():
-            return self._rows.execute(query, arguments).fetchall()
+            return self._connection.execute(query, arguments).fetchall()
 
     def version(self) -> tuple[int, int]:
         """Return a value that changes whenever this program or another one writes."""
         with self._lock, self._translate_errors():
-            (data_version,) = self._rows.execute("PRAGMA data_version").fetchone()
-            return data_version, self._rows.total_changes
+            (data_version,) = self._connection.execute("PRAGMA data_version").fetchone()
+            return data_version, self._connection.total_changes
 
     def __del__(self) -> None:
         """Close the connection, which from Python 3.13 on must be closed explicitly."""
-        if rows := getattr(self, "_rows", None):  # missing if opening failed
-            rows.close()
+        if connection := getattr(self, "_connection", None):  # missing if opening failed
+            connection.close()
 
     def close(self) -> None:
         """Close the database; a second call does nothing."""
         with self._lock:
             self._holds_write_lock = False
-            self._rows.close()
+            self._connection.close()
 
 
-_BLOCKED = {
+_TEMPORARY_ERRORS = {
     sqlite3.SQLITE_FULL: "free some disk space",
     sqlite3.SQLITE_IOERR: "check the disk, and whether it is full",
-    sqlite3.SQLITE_BUSY: "stop the program that writes to it: an editor, or a keeper of this home",
+    sqlite3.SQLITE_BUSY: "stop the program that writes to it: an editor, or another keeper",
 }
 """Temporary errors, with the remedy for each."""
 _PROGRAMMING_ERRORS = {0, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISUSE}

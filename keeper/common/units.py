@@ -2,9 +2,11 @@
 
 Money, ratios and digests are Python integers everywhere:
 
-    quote, equity   µUSD    10**-6 dollars      price    10**-8 dollars
-    size            10**-decimals of a market   rate     ppm, 10**-6
-    funding index   10**-12
+    dollar amounts (quote, equity)   µUSD, 10**-6 dollars
+    price                            10**-8 dollars
+    size                             10**-decimals of its market or token
+    rate                             ppm, 10**-6
+    funding index of a perpetual     10**-12
 
 Assets are rounded down (towards minus infinity) and liabilities up, so rounding never favours the
 account.
@@ -27,7 +29,7 @@ PPM = 1_000_000
 PRICE_DECIMALS = 8
 QUOTE_DECIMALS = 6
 WEI_PRICE_PER_MICRO_USD = 10**20
-"""Wei times a price in 10**-8 USD, per µUSD: 10**18 · 10**8 / 10**6."""
+"""µUSD = wei · price in 10**-8 USD / this constant, which is 10**18 · 10**8 / 10**6."""
 
 
 def ceil_div(numerator: int, denominator: int) -> int:

@@ -12,7 +12,7 @@ def test_a_write_on_a_full_disk_first_releases_a_part_of_the_reserve(tmp_path, m
     with closing(Store(tmp_path / "keeper.db")) as store:
         store.table("test", 1, "CREATE TABLE test (a)")
         assert reserve.stat().st_size == disk_reserve.SIZE
-        monkeypatch.setattr(disk_reserve, "_free", lambda _: 0)
+        monkeypatch.setattr(disk_reserve, "_free_bytes", lambda _: 0)
         with store.durable():
             assert reserve.stat().st_size == disk_reserve.SIZE - disk_reserve.STEP
     assert disk_reserve.fill(tmp_path).startswith("only 0 MiB are free")

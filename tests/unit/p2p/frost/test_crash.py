@@ -60,7 +60,7 @@ def run_child(database: Path, at: int, talk: Callable[[SealSigner], list[bytes]]
     killer = Killer(at)
     store = Store(database)
     lock = SqliteSignLock(store)
-    store._rows.set_trace_callback(killer.step)
+    store._connection.set_trace_callback(killer.step)
     locks = lock.load(1)
     setup = SealSignerSetup(
         SHARES[Identifier(ME + 1)], NETWORK, 1, lambda view: [COORDINATOR], SigningTiming()
