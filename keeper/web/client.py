@@ -172,7 +172,7 @@ async def read_body(response: "httpx.Response", on_chunk: Callable[[bytes], None
 
 
 async def get_json(host: str, port: int, path: str) -> Any:
-    """Return the JSON that a node serves at a path, or None if it does not answer in time."""
+    """Return the JSON that a keeper serves at a path, or None if it does not answer in time."""
     try:
         url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
         return (await request("GET", url, path=path, timeout_s=_NODE_TIMEOUT_S)).json()

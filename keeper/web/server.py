@@ -96,7 +96,7 @@ class Server:
             raise ConfigError(
                 f"cannot listen: {error.strerror or error}",
                 where=f"{self.host}:{self.port}",
-                remedy="stop the program that uses the port (another keeper of this home?), "
+                remedy="stop the program that uses the port (perhaps another keeper), "
                 "or choose another [http] port",
             ) from error
         task_status.started()

@@ -1,4 +1,4 @@
-// Asks the browser's wallet for one signature of typed data and hands it to the program on this machine.
+// Asks the browser wallet to sign a solvency claim (EIP-712), and passes the signature to the local command.
 "use strict";
 
 const say = (text) => { document.getElementById("say").textContent = text; };
