@@ -1,6 +1,8 @@
 """The account and signer of each sender role, with a local or a remote key.
 
-A keeper sends from three accounts, one per role, so that a stuck transaction delays only its role.
+A keeper has three accounts, one per role, so that a stuck transaction delays only its role.
+`URGENT` liquidates and hedges. `SETTLEMENT` relays sealed decisions and acts for the guard.
+`HOUSEKEEPING` is for work that can wait.
 """
 
 from collections.abc import Callable, Iterable

@@ -37,15 +37,17 @@ RECEIPT_TIMEOUT_S = 30.0
 """The default timeout, which suits a local chain."""
 MIN_MINED_PER_S = 50
 """A lower bound on the transactions that a local chain mines per second; it extends the timeout."""
-_RESEND_S = 2.0
+_FIRST_RESEND_S = 2.0
 """Unmined transactions are sent again after this time, and then each time it has doubled."""
-_ERROR = keccak(b"Error(string)")[:4]
+_ERROR_SELECTOR = keccak(b"Error(string)")[:4]
 """The selector of a revert with a message."""
+_FALLBACK_TIP_WEI = 10**9
+"""The tip at an endpoint that does not suggest one."""
 
 
 @dataclass(frozen=True, slots=True)
 class MinedCall:
-    """One mined transaction."""
+    """One mined transaction: its hash, its result, and the contract that it created, if any."""
 
     transaction: str
     succeeded: bool
@@ -64,7 +66,7 @@ class BatchCall:
         value: native token sent along.
         gas: a fixed gas limit for `BatchSender`; 0 means that it is estimated. `CliSender`
             (cli_sender.py) always estimates.
-        min_gas: the minimum gas limit, for a call that other people's transactions can make dearer.
+        min_gas: the minimum gas limit, for a call whose gas other transactions can increase.
     """
 
     to: bytes | None
@@ -157,7 +159,7 @@ class BatchSender:
                     raise
                 description = f"a transaction reverted in simulation: {error.message}"
                 raise LocalError(description, where=self.rpc.name) from error
-            # The unmined transactions before a call may make it dearer. Unused gas costs nothing.
+            # The unmined transactions before a call may increase its gas. Unused gas is free.
             gas = max(call.min_gas, 2 * estimate if ready and call.to else estimate * 5 // 4)
             gas = gas_limit(estimate, gas)
             ready.append(replace(call, gas=max(estimate, min(gas, int(block["gasLimit"], 16)))))
@@ -169,7 +171,7 @@ class BatchSender:
         price, tip = await self.rpc.batch(requests)
         if isinstance(price, RpcError):
             raise price
-        tip = 10**9 if isinstance(tip, RpcError) else max(1, int(tip, 16))
+        tip = _FALLBACK_TIP_WEI if isinstance(tip, RpcError) else max(1, int(tip, 16))
         fees = 2 * int(price, 16) + tip, tip
         return [self._sign(first + at, call, fees) for at, call in enumerate(calls)]
 
@@ -218,7 +220,7 @@ async def broadcast(
             raise LocalError(f"a transaction was refused: {answer}", where=rpc.name)
     mined: dict[str, MinedCall] = {}
     wait_s += len(raws) / MIN_MINED_PER_S
-    began, resend_s = trio.current_time(), _RESEND_S
+    began, resend_s = trio.current_time(), _FIRST_RESEND_S
     with trio.move_on_after(wait_s):
         while len(mined) < len(hashes):
             missing = [hash_ for hash_ in hashes if hash_ not in mined]
@@ -239,7 +241,7 @@ async def broadcast(
         raise LocalError(
             f"{len(hashes) - len(mined)} transactions were not mined in {wait_s:g} s",
             where=rpc.name,
-            remedy="is the chain running?",
+            remedy="check that the chain produces blocks",
         )
     for sent in mined.values():
         if must_succeed and not sent.succeeded:
@@ -278,7 +280,7 @@ async def revert_reason(rpc: Rpc, transaction: str) -> str:
         output = bytes.fromhex((trace.get("output") or "0x")[2:])
     except (RemoteFault, ValueError, AttributeError) as error:
         return f"cannot be traced: {error}"
-    if output[:4] == _ERROR:
+    if output[:4] == _ERROR_SELECTOR:
         (text,) = decode(("string",), output[4:])
         return printable(str(text))
     return str(trace.get("error") or f"0x{output.hex()}")

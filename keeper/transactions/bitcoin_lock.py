@@ -1,7 +1,7 @@
 """Lock UTXOs to decisions, so that no decision is paid twice, even after a crash.
 
 The committee pays withdrawals and transfers on Bitcoin-family chains with threshold signatures.
-Each member checks this lock before it signs.
+Each member checks this lock before it signs. Tables and fields call a UTXO a `coin`.
 
     acquire((decision, UTXOs, payout), …)
         UTXO → decision             a UTXO serves one decision until its spend is deeply confirmed
@@ -65,7 +65,7 @@ class BitcoinLock:
 
         Args:
             claims: the payments of one view, which are stored in one disk write.
-            unspent: all UTXOs in the agreed state, on any ledger.
+            unspent: all UTXOs in the agreed state, on any Bitcoin-family chain.
         """
         if not self._initialized:
             self._begin(unspent)
@@ -80,7 +80,7 @@ class BitcoinLock:
                 "these keys have signed payments of coins; keep this keeper's database with them\n"
             )
         with self._store.durable() as rows:
-            if lost:
+            if lost:  # an empty decision matches no claim
                 rows.executemany(
                     "INSERT OR REPLACE INTO coin_lock VALUES (?, X'')",
                     [(coin,) for coin in sorted(unspent)],
@@ -92,7 +92,7 @@ class BitcoinLock:
         """Delete the locks of UTXOs whose spend is deeply confirmed, and their related locks.
 
         Args:
-            unspent: all UTXOs in the agreed state, on any ledger.
+            unspent: all UTXOs in the agreed state, on any Bitcoin-family chain.
         """
         locks = self._store.read("SELECT coin, decision FROM coin_lock")
         spent = {coin: decision for coin, decision in locks if coin not in unspent}
@@ -108,6 +108,7 @@ class BitcoinLock:
 
 
 def _lock(rows: sqlite3.Connection, claim: Claim, unspent: Collection[bytes]) -> bool:
+    """Store a claim's locks, or return False if they conflict with stored ones."""
     digest = keccak(b"".join(claim.coins) + b"|" + claim.payout)
     stored = rows.execute(
         "SELECT what FROM coin_payment WHERE decision = ?", (claim.decision,)

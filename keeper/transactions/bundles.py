@@ -1,6 +1,6 @@
-"""Backrun bids: transactions that are mined directly after a target transaction, or not at all.
+"""Store and bundle backrun bids, which are mined directly after a target transaction or not at all.
 
-The liquidator uses them to bid for the place after an oracle's price update.
+The liquidator uses them to bid for the position in a block after an oracle's price update.
 
     call ─▶ signed with the account's next nonce ─▶ on disk ─▶ relay: [target's hash, our bid]
     mined: won        its last block has passed: lost, and the nonce is still free
@@ -79,14 +79,14 @@ def relay_of(url: str, signer: Signer) -> HttpRpc:
         ConfigError: the URL is not http(s).
     """
 
-    def seal(body: bytes) -> tuple[str, str]:
+    def signature_header(body: bytes) -> tuple[str, str]:
         """Return the HTTP header that authenticates a request."""
         signature = signer.sign_text("0x" + keccak(body).hex())
         address = to_checksum_address(signer.address)
         return "X-Flashbots-Signature", f"{address}:0x{signature.hex()}"
 
     relay = HttpRpc(url)
-    relay.sign_request = seal
+    relay.sign_request = signature_header
     return relay
 
 

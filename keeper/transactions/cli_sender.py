@@ -3,9 +3,10 @@
     calls ─▶ noted by an earlier run? ─────── yes ─▶ the same bytes again ──┐
                     └ no ─▶ estimate ─▶ nonce ─▶ sign ─▶ note on disk ──────┴▶ endpoints ─▶ mined
 
-A keeper's own transactions go through the executor. A command may end before a slow chain has
-mined its transaction, so it leaves a note in a file beside the keeper's keys. The note is removed
-when the transaction is seen mined or all endpoints refuse it; without an answer, it may be pending.
+A running keeper sends through the executor instead. A command may end before a slow chain has mined
+its transaction, so it stores the signed bytes, called a note, in a file beside the keeper's keys.
+The note is removed when the transaction is seen mined or all endpoints refuse it. It is kept if an
+endpoint does not answer, because the transaction may then be pending.
 A user who interrupted a command may repeat it to learn the result, or may want the same action
 again weeks later. So a note counts while its transaction can be mined, and for an hour afterwards.
 """
@@ -37,7 +38,7 @@ WAIT_S = 90.0
 POLL_S = 1.0
 REPORT_S = 3600
 """For this long after a transaction was mined, repeating its command only reports it."""
-_TAKEN_S = 20.0
+_NONCE_TAKEN_AFTER_S = 20.0
 """A nonce that is used for this long without our receipt was taken by another transaction."""
 _NONCE_TRIES = 3
 """A running keeper may use the same account, and take the nonce just before the command."""
@@ -135,7 +136,8 @@ class CliSender:
         if len(mined) < len(receipts):
             return True
         head = await self.chain.head()
-        if self.notes.find(names[-1]) is None:  # an approval, which another command may have used
+        if self.notes.find(names[-1]) is None:
+            # Only earlier calls were mined. Another command may have used up their approval since.
             is_resumed = (await self._simulate(sends[-1], head)).ok
         else:
             block = await self.chain.block(mined[-1].block.hash)
@@ -175,7 +177,9 @@ class CliSender:
             await self._submit(raw, name)
         except RemoteFault as fault:
             if fault.reason is Reason.TX_REFUSED:
-                self.report("the earlier transaction is refused; repeat for another one")
+                self.report(
+                    "the earlier transaction was refused; repeat the command to send a new one"
+                )
             raise
         self.report(f"already pending: 0x{keccak(raw).hex()}")
 
@@ -189,7 +193,7 @@ class CliSender:
             head = await self.chain.head()
             simulation = await self._simulate(send, head)
         if not simulation.ok:
-            raise LocalError(f"it would revert: {simulation.reason}")
+            raise LocalError(f"the transaction would revert: {simulation.reason}")
         gas = fees.gas_limit(
             simulation.gas, max(send.min_gas, ppm_ceil(simulation.gas, _FEE_SCHEDULE.gas_ppm))
         )
@@ -200,10 +204,10 @@ class CliSender:
         while True:
             nonce = await self.chain.pending_nonce(self.signer.address)
             nonce = max([nonce, *(nonce_of(raw) + 1 for raw in earlier)])
-            envelope = UnsignedTransaction(
+            unsigned = UnsignedTransaction(
                 self.chain.id, nonce, send.to, send.data, send.value, gas, offer
             )
-            transaction, raw = await self.signer.signed(envelope)
+            transaction, raw = await self.signer.signed(unsigned)
             try:
                 await self._submit(raw, name)
             except RemoteFault as fault:
@@ -240,7 +244,7 @@ class CliSender:
         prefix = f"{self.chain.id}|{send.value}|".encode() + self.signer.address
         return keccak(prefix + (send.to or b"") + send.data).hex()
 
-    def _check_not_taken(self, displaced: Sequence[bytes]) -> None:
+    def _raise_if_nonce_taken(self, displaced: Sequence[bytes]) -> None:
         if displaced:
             for name in self.notes.names(displaced):
                 self.notes.drop(name)
@@ -272,7 +276,7 @@ class CliSender:
 
     async def _wait_for_receipts(self, raws: Sequence[bytes]) -> list[Receipt]:
         hashes = [keccak(raw) for raw in raws]
-        displaced, check_at = set[bytes](), trio.current_time() + _TAKEN_S
+        displaced, check_at = set[bytes](), trio.current_time() + _NONCE_TAKEN_AFTER_S
         with trio.move_on_after(WAIT_S):
             while True:
                 with suppress(RemoteFault):  # a new block reaches the endpoints at different times
@@ -283,10 +287,10 @@ class CliSender:
                     if not unmined:
                         return [receipt for receipt in receipts if receipt is not None]
                     if trio.current_time() >= check_at:
-                        self._check_not_taken([raw for raw in unmined if raw in displaced])
+                        self._raise_if_nonce_taken([raw for raw in unmined if raw in displaced])
                         nonce = await self.chain.nonce(self.signer.address)
                         displaced = {raw for raw in unmined if nonce_of(raw) < nonce}
-                        check_at = trio.current_time() + _TAKEN_S
+                        check_at = trio.current_time() + _NONCE_TAKEN_AFTER_S
                 await trio.sleep(POLL_S)
         raise LocalError(
             f"sent, and not mined in {WAIT_S:g} s",

@@ -1,7 +1,8 @@
 """Execute intents at most once: check the mode, simulate, store, and wait for the outcome.
 
 An intent is a request for one transaction. Once stored in the ledger, a database, it is a task. A
-sender is one account on one chain. The mode decides whether anything is sent (modes.py).
+sender is one account on one chain, and each `SenderRole` has its own. The mode decides whether an
+intent is refused (off), logged (shadow), simulated (dry) or sent (live).
 
 submit ─▶ mode ─▶ simulation, fees and nonce at once ─▶ ledger ─▶ sender (`worker.py`)
 wait   ◀───────────────────────────────────────────── task closed, or mined if that is enough
@@ -38,6 +39,7 @@ FEE_SCHEDULES: Mapping[SenderRole, Schedule] = {
     SenderRole.SETTLEMENT: Schedule(replace_after=3),
     SenderRole.HOUSEKEEPING: Schedule(replace_after=10),
 }
+"""Fees by role. `URGENT`, which liquidates, tips twice the median. `replace_after` is in blocks."""
 
 
 class Executor:
@@ -142,8 +144,8 @@ class Executor:
             intent: what to do.
             certified: the block on which the plan was made. The intent is then simulated there
                 first, and again at the head before it is signed.
-            wait_for_finality: if False, return as soon as the transaction is mined or has
-                released its nonce; both can still change.
+            wait_for_finality: if False, return as soon as the transaction is mined, or has
+                offered its nonce to the next task because it would revert. Both can still change.
             on_simulated: called with the first simulation and the current fees.
 
         Raises:
@@ -208,7 +210,7 @@ class Executor:
         for index, (submitted, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if submitted.urgent else worker.schedule
-                if submitted.exclusive:
+                if submitted.exclusive:  # no other keeper competes for a position in the block
                     schedule = replace(schedule, races=False)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 worker.hints[submitted.key] = (
@@ -216,17 +218,17 @@ class Executor:
                     if index
                     else Hints(schedule, prepared)
                 )
-        await self._journal.write(*map(self._planned, intents))
+        await self._journal.write(*map(self._new_task, intents))
         worker.start_new_tasks()
         return [
             await self.wait(intent.key, wait_for_finality=wait_for_finality) for intent in intents
         ]
 
-    def _planned(self, intent: Intent) -> NewTask:
+    def _new_task(self, intent: Intent) -> NewTask:
         label = self.gas.label(intent.chain, intent.kind, intent.bridge, intent.data)
-        return NewTask(self._capped(intent), label)
+        return NewTask(self._with_fee_cap_in_wei(intent), label)
 
-    def _capped(self, intent: Intent) -> Intent:
+    def _with_fee_cap_in_wei(self, intent: Intent) -> Intent:
         """Return the intent with its dollar fee cap converted to the native token."""
         price = self._native_price(intent.chain)
         if not intent.cap_usd or price <= 0:
@@ -252,7 +254,7 @@ class Executor:
     async def wait(self, key: bytes, *, wait_for_finality: bool = True) -> TaskOutcome:
         """Return the outcome of a task once it is closed, or mined if that is enough."""
 
-        def ended(task: LedgerTask) -> bool:
+        def ended(task: LedgerTask) -> bool:  # RECORDED means stored and not mined yet
             return not task.open or (
                 not wait_for_finality and task.outcome.status is not Status.RECORDED
             )

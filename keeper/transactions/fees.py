@@ -1,8 +1,8 @@
 """Compute EIP-1559 fee offers for new and replacement transactions.
 
-    first     max fee = base · headroom + tip        tip = market · sender's factor, at least 1 wei
-    bump      both fields ≥ old · 113 %, and ≥ the current `first_offer` offer
-    cap       gas · max fee ≤ the task's fee cap, at every attempt
+    first     max fee = base fee · headroom + tip    tip = median tip · `tip_ppm`, at least 1 wei
+    bump      both fields ≥ old · 113 %, and ≥ the current `first_offer`
+    cap       gas · max fee ≤ the request's fee cap, at every attempt
 
 Nodes replace a pending transaction only if both fields rise by 10 %. A rise of 13 % allows for
 rounding and for clients that require 12.5 %.
@@ -35,7 +35,8 @@ class Schedule:
         tip_floor: the minimum tip in wei per gas; nodes drop transactions without a tip.
         headroom_ppm: multiplier of the base fee; 2,000,000 covers six full blocks in a row.
         bump_ppm: the fee increase of each replacement.
-        replace_after: an attempt is replaced after this many blocks, and seconds, without progress.
+        replace_after: an unmined transaction is replaced once this many blocks and this many
+            seconds have passed.
         gas_ppm: gas limit as a share of the estimate.
         races: whether the position within a block matters. If not, a tip above the median is
             offered only while blocks are full. On a quiet chain the median is another member's tip,

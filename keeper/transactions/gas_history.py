@@ -1,7 +1,7 @@
 """The ledger's table of the gas that recent successful transactions used, by chain and label.
 
-The ledger is the database of this keeper's transactions. A label names a kind of call, and the
-figures give its gas estimate.
+The ledger is the database of this keeper's transactions, and a task is one request to send one. A
+label names a kind of call. The gas that it recently used is the basis of its gas estimate.
 """
 
 import sqlite3
@@ -48,7 +48,7 @@ def update(rows: sqlite3.Connection, key: bytes, used: int | None, closed: bool)
 
 
 def recent(store: Store) -> Receipts:
-    """Return all stored figures."""
+    """Return (chain, label) → the (unix seconds, gas used) of its stored receipts."""
     receipts: dict[tuple[ChainId, str], list[tuple[int, int]]] = {}
     for chain, label, at, used in store.read(
         "SELECT chain, label, at, used FROM tx_gas WHERE used"

@@ -3,7 +3,7 @@
 The ledger is the database of this keeper's transactions, and a task is one request to send one.
 
     write(changes) ─┐
-    write(changes) ─┼─▶ queue ─▶ Ledger.apply, one thread ─▶ on disk ─▶ each writer resumes
+    write(changes) ─┼─▶ queue ─▶ ledger.apply, one thread ─▶ on disk ─▶ each writer resumes
     write(changes) ─┘                                               └─▶ waiters are woken
 
 `write` returns only after its changes are on disk. A rejected change fails only its own writer.
@@ -88,7 +88,7 @@ class GroupCommit:
                     write.changed_tasks += [task] if task else []
 
     async def write(self, *changes: Change) -> list[LedgerTask]:
-        """Write changes to disk, and return the tasks that they moved or whose nonce they released.
+        """Write changes to disk, and return the tasks whose state changed or nonce was released.
 
         Raises:
             LocalError: the ledger refuses them.
@@ -113,7 +113,7 @@ class GroupCommit:
             and not task.open
             and self._clock() - task.updated_at >= LOOKUP_INTERVAL_S
         ):
-            await self.write(NewTask(task.intent))
+            await self.write(NewTask(task.intent))  # for a known key, this only records the lookup
         return task
 
     async def until(self, key: bytes, predicate: Callable[[LedgerTask], bool]) -> LedgerTask:
@@ -127,7 +127,9 @@ class GroupCommit:
         try:
             task = await self.task(key)
             if task is None:
-                raise LocalError("no such task", where=key.hex())
+                raise LocalError(
+                    "the transaction ledger has no task with this key", where=key.hex()
+                )
             if not predicate(task):
                 await waiter.done.wait()
             return waiter.task or task

@@ -1,10 +1,10 @@
 """Derive each sender role's key from the operator's key, so that one backup covers all.
 
-A keeper sends from three accounts, one per role:
+A keeper has three accounts, one per role. "Lane" is the name of a role in the derivation label.
 
 urgent        the operator's own account, which awards refer to
 settlement    keccak("flowkeeper lane settlement" ‖ operator secret)
-housekeeping  likewise
+housekeeping  keccak("flowkeeper lane housekeeping" ‖ operator secret)
 """
 
 from keeper.common.hashing import keccak

@@ -9,8 +9,9 @@
 A task is one stored request to send a transaction (an intent), and owns at most one nonce. All
 transactions signed for it are its attempts (`tx_attempt`), and at most one of them can be mined. A
 transition that is not in the diagram raises, so a bug stops the keeper before it sends anything
-twice. A task that has released its nonce has no `sender`, so that another task can use the nonce.
-It stays open, because its transaction may still be mined.
+twice. A task releases its nonce if a private relay holds its transaction and that would now revert.
+It then has no `sender`, so that another task can use the nonce. It stays open, because its
+transaction may still be mined.
 
 A closed task is pruned after two days if its deadline has passed, since a repeat of its intent
 would then be dropped. A task is kept while callers still look it up, because later steps depend on
@@ -44,7 +45,7 @@ from keeper.transactions.request import (
 )
 
 _VERSION = 3
-_PAID = """CREATE TABLE tx_paid (
+_PRUNED_FEES_TABLE = """CREATE TABLE tx_paid (
     chain INTEGER PRIMARY KEY, times INTEGER NOT NULL, gwei INTEGER NOT NULL)"""
 """The gas fees of pruned tasks."""
 _TABLES = (
@@ -67,9 +68,11 @@ _TABLES = (
         id INTEGER PRIMARY KEY, key BLOB NOT NULL, at INTEGER NOT NULL, state TEXT NOT NULL,
         text TEXT NOT NULL)""",
     "CREATE INDEX tx_story ON tx_event (key)",
-    _PAID,
+    _PRUNED_FEES_TABLE,
     gas_history.TABLE,
 )
+"""`lane` is the sender's role. `effect_*` is a view call and the result that it returns once the
+intent has taken effect."""
 
 RETENTION_S = 2 * 24 * 3600
 """How long a closed task can be looked up: long enough to investigate after a weekend."""
@@ -91,6 +94,8 @@ _PRUNABLE = """
         AND CASE WHEN task.deadline < :first_time
             THEN later.block > task.deadline ELSE task.deadline < :before END))
     ORDER BY old.id LIMIT :most"""
+"""Closed tasks without an event since `before`, which were never signed or whose deadline passed,
+except the one with an account's newest nonce. A deadline below `first_time` is a block number."""
 _GWEI = "(CAST(fee AS INTEGER) + 999999999) / 1000000000"
 """A task's fee in gwei, rounded up."""
 
@@ -217,7 +222,7 @@ class TransactionLedger:
         self._first_write_at: int | None = None
         """The time of this process's first write."""
         steps: Migrations = {
-            (1, 2): lambda rows: rows.execute(_PAID),
+            (1, 2): lambda rows: rows.execute(_PRUNED_FEES_TABLE),
             (2, 3): lambda rows: rows.execute(gas_history.TABLE),
         }
         store.table("execution", _VERSION, *_TABLES, migrations=steps)
@@ -243,7 +248,7 @@ class TransactionLedger:
                     case SignedTransaction():
                         self._sign(rows, change, at)
                     case StateChange():
-                        self._move(rows, change, at)
+                        self._change_state(rows, change, at)
                     case NonceReleased():
                         self._release(rows, change, at)
         if self._gas_changed:
@@ -251,7 +256,7 @@ class TransactionLedger:
 
     def _plan(self, rows: sqlite3.Connection, change: NewTask, at: int) -> None:
         intent, effect = change.intent, change.intent.effect
-        probe = (None,) * 3 if effect is None else (effect.to, effect.data, effect.expect)
+        effect_columns = (None,) * 3 if effect is None else (effect.to, effect.data, effect.expect)
         added = rows.execute(
             "INSERT INTO tx_task (key, digest, chain, lane, recipient, data, value, deadline,"
             " fee_cap, why, effect_to, effect_data, effect_expect, state)"
@@ -259,7 +264,7 @@ class TransactionLedger:
             (
                 *(intent.key, intent.digest, intent.chain, intent.role.value, intent.to),
                 *(intent.data, str(intent.value), intent.deadline, str(intent.fee_cap)),
-                *(intent.why, *probe, TaskState.PLANNED.value),
+                *(intent.why, *effect_columns, TaskState.PLANNED.value),
             ),
         )
         if added.rowcount == 1:
@@ -298,7 +303,7 @@ class TransactionLedger:
             rows.executemany(f"DELETE FROM {table} WHERE key = ?", keys)  # noqa: S608 - our own table names
 
     def _sign(self, rows: sqlite3.Connection, change: SignedTransaction, at: int) -> None:
-        self._check(rows, change.key, TaskState.SIGNED)
+        self._check_transition(rows, change.key, TaskState.SIGNED)
         attempt = change.attempt
         updated = rows.execute(
             "UPDATE tx_task SET state = ?, sender = ?, nonce = ? WHERE key = ?"
@@ -323,11 +328,13 @@ class TransactionLedger:
 
     def _release(self, rows: sqlite3.Connection, change: NonceReleased, at: int) -> None:
         detail = f"it would now revert, and its nonce is released: {change.detail}"
-        self._move(rows, StateChange(change.key, TaskState.SENT, Reason.REVERTED, detail), at)
+        self._change_state(
+            rows, StateChange(change.key, TaskState.SENT, Reason.REVERTED, detail), at
+        )
         rows.execute("UPDATE tx_task SET sender = NULL WHERE key = ?", (change.key,))
 
-    def _move(self, rows: sqlite3.Connection, change: StateChange, at: int) -> None:
-        self._check(rows, change.key, change.state)
+    def _change_state(self, rows: sqlite3.Connection, change: StateChange, at: int) -> None:
+        self._check_transition(rows, change.key, change.state)
         receipt = change.receipt
         if change.state in (TaskState.MINED, TaskState.FINAL) or receipt is not None:
             assert receipt is not None, "mined and final come with their receipt"
@@ -358,7 +365,7 @@ class TransactionLedger:
         self._record_event(rows, change.key, at, change.state, text)
 
     @staticmethod
-    def _check(rows: sqlite3.Connection, key: bytes, state: TaskState) -> None:
+    def _check_transition(rows: sqlite3.Connection, key: bytes, state: TaskState) -> None:
         row = rows.execute("SELECT state FROM tx_task WHERE key = ?", (key,)).fetchone()
         if row is None or state not in _TRANSITIONS[TaskState(row[0])]:
             raise LocalError(
@@ -451,7 +458,7 @@ class TransactionLedger:
     def _task(self, row: tuple[object, ...]) -> LedgerTask:
         values: list[object] = list(row)
         key, chain, role, to, data, value, deadline, cap, why = values[:9]
-        probe, state = values[9:12], TaskState(str(values[12]))
+        effect_columns, state = values[9:12], TaskState(str(values[12]))
         sender, nonce, reason, detail, transaction, block, block_hash, success, fee = values[13:22]
         intent = Intent(
             key,  # type: ignore[arg-type]  # columns have these types, here and below
@@ -463,7 +470,7 @@ class TransactionLedger:
             Wei(int(str(cap))),
             int(str(value)),
             str(why),
-            None if probe[0] is None else Effect(*probe),  # type: ignore[arg-type]
+            None if effect_columns[0] is None else Effect(*effect_columns),  # type: ignore[arg-type]
         )
         outcome = TaskOutcome(
             intent.key,

@@ -44,7 +44,7 @@ class ChainObservation:
         accepted: whether the last broadcast of the newest attempt was accepted. An endpoint may not
             show pending transactions: it may balance several nodes, and rollups have no mempool.
         would_revert: why it would now revert, if a private relay holds it; otherwise empty.
-        held_nonces: the nonces of the account's open tasks, except released ones.
+        held_nonces: the nonces of the account's open tasks, except those offered to other tasks.
     """
 
     head: int
@@ -110,7 +110,7 @@ def decide(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> 
     if observed.nonce_final > task.nonce:
         return RecordChange(StateChange(task.intent.key, TaskState.SUPERSEDED, Reason.NONCE_TAKEN))
     if observed.nonce > task.nonce:
-        return NoAction()
+        return NoAction()  # the nonce is used: wait for our receipt, or for finality
     if task.released:
         return _released(task, task.nonce, observed, schedule)
     if observed.would_revert:
@@ -121,7 +121,11 @@ def decide(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -> 
 def _released(
     task: LedgerTask, nonce: int, observed: ChainObservation, schedule: Schedule
 ) -> Action:
-    """Cancel only if no task has taken the nonce, and it blocks later ones or has expired."""
+    """Return the action for a task that has released its nonce.
+
+    It is cancelled only if no other task has taken the nonce, and either the gap blocks later
+    nonces or the deadline has passed.
+    """
     blocks_others = any(other > nonce for other in observed.held_nonces)
     expired = deadline_passed(task.intent.deadline, observed.head, observed.time)
     if nonce not in observed.held_nonces and (blocks_others or expired):
@@ -152,6 +156,7 @@ def _pending(task: LedgerTask, observed: ChainObservation, schedule: Schedule) -
         return Cancel(bump(schedule, observed.market, last.offer))
     if not (observed.known or observed.accepted) and last.offer.max_fee >= observed.market.base:
         return Resend(last)
+    # The setting is a minimum both in blocks and in seconds.
     replace_after = max(schedule.replace_after, schedule.replace_after * 1000 // observed.block_ms)
     if age >= replace_after and (is_next or last.offer.max_fee < observed.market.base):
         outbid = _outbid_cancel if last.cancels else _outbid

@@ -1,15 +1,13 @@
 """The capabilities of each execution mode.
 
-             takes intents   simulates   signs and sends
+           accepts intents   simulates   signs and sends
     off             –             –              –
     shadow          ✓             –              –
     dry             ✓             ✓              –
     live            ✓             ✓              ✓
 
 `capabilities_for` is the only function that interprets a mode, and the only one that creates a
-signer.
-
-An intent is a request for one transaction. `simulates` is the column "simulates".
+signer. An intent is a request for one transaction. A keeper has one account per `SenderRole`.
 """
 
 from collections.abc import Callable, Mapping

@@ -19,7 +19,8 @@ _LAG_S = 3
 """How far a node behind an endpoint's load balancer may lag behind the others."""
 _SLOW_FINALITY_S, _SLOW_FINALITY_BLOCKS = 60, 30
 """If the final block is at least this far behind the head, it is not read in every round."""
-_FINAL_AGAIN_S = 30.0
+_FINAL_REREAD_S = 30.0
+"""The interval at which it is read then."""
 
 
 class SenderObserver:
@@ -30,14 +31,14 @@ class SenderObserver:
         self.slow_finality = False
         self._final: Header | None = None
         self._final_at = -math.inf
-        self._first: Header | None = None
-        self._used: dict[bytes, Header] = {}
+        self._first_head: Header | None = None
+        self._nonce_used_at: dict[bytes, Header] = {}
         """Task → the head at which its nonce was first found used by another transaction."""
 
     async def heads(self) -> tuple[Header, Header]:
         """Return the newest block and the final one."""
         now = trio.current_time()
-        if self._final is None or not self.slow_finality or now - self._final_at >= _FINAL_AGAIN_S:
+        if self._final is None or not self.slow_finality or now - self._final_at >= _FINAL_REREAD_S:
             self._final, self._final_at = await self._chain.head(Level.FINAL), now
         head, final = await self._chain.head(), self._final
         self.slow_finality = (
@@ -66,7 +67,7 @@ class SenderObserver:
         unmined = [task for task, receipt in zip(tasks, receipts, strict=True) if receipt is None]
         nonce = await chain.nonce(self._address, head.ref) if unmined else 0
         used = [task.intent.key for task in unmined if (task.nonce or 0) < nonce]
-        displaced = await self._taken(used, head, final)
+        displaced = await self._displaced_tasks(used, head, final)
         pending = [task for task in unmined if task.intent.key not in used]
         known, market = set[bytes](), Fees(head.base_fee, Wei(0))
         if pending:
@@ -77,27 +78,28 @@ class SenderObserver:
                 if is_known
             }
             market = fees.cautious_fees(await chain.fees(), head.base_fee)
-        failing = await self._failing(pending, nonce, head)
+        revert_reasons = await self._revert_reasons(pending, nonce, head)
+        # A released task would revert, and has offered its nonce to other tasks.
         held_nonces = {task.nonce or 0 for task in tasks if not task.released}
         return [
             ChainObservation(
-                head.ref.number,
-                head.timestamp,
-                final.ref.number,
-                nonce,
-                nonce if task.intent.key in displaced else 0,
-                receipt,
-                task.attempts[-1].hash in known,
-                market,
-                self._block_ms(head),
-                task.attempts[-1].hash in accepted,
-                failing.get(task.intent.key, ""),
-                frozenset(held_nonces),
+                head=head.ref.number,
+                time=head.timestamp,
+                final=final.ref.number,
+                nonce=nonce,
+                nonce_final=nonce if task.intent.key in displaced else 0,
+                receipt=receipt,
+                known=task.attempts[-1].hash in known,
+                market=market,
+                block_ms=self._block_ms(head),
+                accepted=task.attempts[-1].hash in accepted,
+                would_revert=revert_reasons.get(task.intent.key, ""),
+                held_nonces=frozenset(held_nonces),
             )
             for task, receipt in zip(tasks, receipts, strict=True)
         ]
 
-    async def _failing(
+    async def _revert_reasons(
         self, pending: Sequence[LedgerTask], nonce: int, head: Header
     ) -> dict[bytes, str]:
         """Return why the next transaction would now revert, if a private relay holds it.
@@ -115,17 +117,19 @@ class SenderObserver:
                     return {intent.key: simulation.reason or "execution reverted"}
         return {}
 
-    async def _taken(self, used: Sequence[bytes], head: Header, final: Header) -> set[bytes]:
+    async def _displaced_tasks(
+        self, used: Sequence[bytes], head: Header, final: Header
+    ) -> set[bytes]:
         """Return the tasks whose nonce was irreversibly used by another transaction.
 
         That is the case once the block at which it was found used is final and no receipt has
         appeared. The state of the final block itself is not read: on a rollup it lies thousands of
         blocks below the head, where many endpoints have pruned it.
         """
-        self._used = {key: self._used.get(key, head) for key in used}
+        self._nonce_used_at = {key: self._nonce_used_at.get(key, head) for key in used}
         due = {
             key: header.ref
-            for key, header in self._used.items()
+            for key, header in self._nonce_used_at.items()
             if header.ref.number <= final.ref.number and header.timestamp + _LAG_S <= head.timestamp
         }
         if not due:
@@ -133,12 +137,14 @@ class SenderObserver:
         numbers = sorted({ref.number for ref in due.values()})
         canonical = {header.ref for header in await self._chain.by_number(numbers)}
         displaced = {key for key, ref in due.items() if ref in canonical}
-        self._used |= dict.fromkeys(due.keys() - displaced, head)  # a reorg has replaced that block
+        self._nonce_used_at |= dict.fromkeys(
+            due.keys() - displaced, head
+        )  # a reorg has replaced that block
         return displaced
 
     def _block_ms(self, head: Header) -> int:
         """Return the mean block time since the first block seen."""
-        first = self._first = self._first or head
+        first = self._first_head = self._first_head or head
         blocks = head.ref.number - first.ref.number
         return max(1, 1000 * (head.timestamp - first.timestamp) // blocks) if blocks > 0 else 1000
 

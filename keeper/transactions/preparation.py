@@ -15,7 +15,7 @@ from keeper.common.errors import RemoteFault
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Intent
 
-_CONCURRENT = 2
+_MAX_CONCURRENT_PREFLIGHTS = 2
 """The limit on one account's concurrent preflights. Later callers queue and share the next one."""
 
 
@@ -26,7 +26,7 @@ class PreparedTransaction:
     Args:
         state: the head, the fees and the nonce.
         simulation: the intent's simulation, or the fault that prevented it.
-        done: the intent's `effect` is already on the chain.
+        done: the view call in the intent's `effect` shows that it has already been executed.
         at: the trio time at which this was read.
         sequence_gas: the estimate for the intent and its dependent calls together; 0 if it has
             none, or if they could not be estimated.
@@ -53,12 +53,14 @@ class Preparer:
     def __init__(self, chain: Chain, sender: bytes) -> None:
         self._chain, self._sender = chain, sender
         self._queue: list[_PreparationRequest] = []
-        self._slots = trio.Semaphore(_CONCURRENT)
+        self._slots = trio.Semaphore(_MAX_CONCURRENT_PREFLIGHTS)
 
     async def prepare_batch(
         self, intents: Sequence[Intent], dependents: Mapping[bytes, Sequence[Intent]] | None = None
     ) -> tuple[Preflight, dict[bytes, PreparedTransaction]]:
-        """Prepare these intents with one preflight. `dependents` follow the intent with their key.
+        """Prepare these intents with one preflight.
+
+        `dependents` maps an intent's key to the calls that are sent directly after it.
 
         Raises:
             RemoteFault: the chain cannot be read.
@@ -72,7 +74,7 @@ class Preparer:
         effects = {intent.key: intent.effect for intent in intents if intent.effect is not None}
         views = [Call(effect.to, effect.data) for effect in effects.values()]
         state = await preflight(self._chain, self._sender, calls, views)
-        gas = {
+        gas = {  # a sequence's output is empty if the endpoint ignores state overrides
             key: estimate.gas
             for key, estimate in zip(sequences, state.simulations[len(intents) :], strict=True)
             if isinstance(estimate, Simulation) and estimate.ok and any(estimate.output)

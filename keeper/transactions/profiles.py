@@ -3,6 +3,8 @@
 Lifetimes are measured in block time. The fee cap keeps a bug or a gas price spike from emptying an
 account. It is in dollars, because native tokens are worth between a cent and thousands of dollars.
 If an action has a value of its own, the cap is derived from that value instead.
+
+A `SenderRole` selects one of the keeper's accounts. `URGENT` offers a higher tip than `SETTLEMENT`.
 """
 
 from dataclasses import dataclass
@@ -61,15 +63,15 @@ class TransactionProfile:
         value: int = 0,
         bridge: bytes = b"",
     ) -> Intent:
-        """Return the intent for the executor.
+        """Return the transaction request (intent) for the executor.
 
         Args:
-            key: the task's id.
+            key: the idempotency key.
             call: the contract call.
-            deadline: in block time; `now + life_s` unless the action has its own expiry.
+            deadline: in block time; `now + lifetime_s` unless the action has its own expiry.
             why: one sentence for the operator.
             value: native token sent along.
-            bridge: a transfer's contract on its origin, which has a gas estimate of its own.
+            bridge: a transfer's bridge contract on the origin chain; each has its own gas estimate.
         """
         return Intent(
             key,
@@ -87,27 +89,33 @@ class TransactionProfile:
         )
 
 
-SETTLEMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150)
+SETTLEMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=150)
 """Submits a sealed decision. The lifetime applies only to decisions without an expiry."""
-LIQUIDATION_PROFILE = TransactionProfile(SenderRole.URGENT, 60, 150, CallKind.AWARD)
+LIQUIDATION_PROFILE = TransactionProfile(
+    SenderRole.URGENT, lifetime_s=60, cap_usd=150, kind=CallKind.AWARD
+)
 """Liquidates. An award expires with its window instead, and then passes to another keeper."""
-ACTIVATION_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 300)
+ACTIVATION_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=300)
 """Activates a new committee after its timelock, which writes every member's seat."""
-SLASHING_PROFILE = TransactionProfile(SenderRole.URGENT, 3_600, 150)
+SLASHING_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=3_600, cap_usd=150)
 """Reports misbehaviour. The reward is a tenth of the bond, and the evidence stays valid."""
 BRIDGE_DELIVERY_PROFILE = TransactionProfile(
-    SenderRole.SETTLEMENT, 600, 300, CallKind.BRIDGE_DELIVERY
+    SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=300, kind=CallKind.BRIDGE_DELIVERY
 )
 """Delivers a bridge message: 140,000 gas, or 250,000 for CCIP tokens. Costly at 400 gwei."""
-ORDER_FILL_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 150, CallKind.FILL_ORDER)
+ORDER_FILL_PROFILE = TransactionProfile(
+    SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=150, kind=CallKind.FILL_ORDER
+)
 """Delivers an order."""
-TRADE_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 120, 20)
+TRADE_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=120, cap_usd=20)
 """Fills a trader's order at a venue, for its fee."""
-VAULT_UPKEEP_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 600, 50)
+VAULT_UPKEEP_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=50)
 """Completes a large payment after its delay, or moves a balance to the next vault: 110,000 gas."""
-SHIPMENT_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, 1_200, 150, CallKind.BRIDGE_SEND)
+SHIPMENT_PROFILE = TransactionProfile(
+    SenderRole.SETTLEMENT, lifetime_s=1_200, cap_usd=150, kind=CallKind.BRIDGE_SEND
+)
 """Bridges the keeper's own funds. The lifetime is a hundred blocks of the slowest chain."""
-DELEVERAGE_PROFILE = TransactionProfile(SenderRole.URGENT, 300, 150)
+DELEVERAGE_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=300, cap_usd=150)
 """Reduces one of the keeper's positions. If it expires, the next view requests it again."""
-HEDGE_PROFILE = TransactionProfile(SenderRole.URGENT, 120, 20)
+HEDGE_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=120, cap_usd=20)
 """Opens or closes a hedge. The lifetime is short because the required trade changes."""

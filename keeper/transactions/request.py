@@ -1,6 +1,6 @@
 """Transaction requests (intents) and their outcomes.
 
-    Intent ──▶ ledger ──▶ sender ──▶ chain ──▶ Outcome
+    Intent ──▶ ledger ──▶ sender ──▶ chain ──▶ TaskOutcome
 
 An intent has no nonce, fee offer or private key; its sender, one of the keeper's accounts, supplies
 those. Once stored in the ledger, a database, it is a task, and its `key` is the task's id.
@@ -30,12 +30,15 @@ class SenderRole(StrEnum):
     """Each role has its own account, so that a stuck transaction delays only that role."""
 
     URGENT = "urgent"
+    """The operator's own account. It liquidates and hedges, with the highest fees."""
     SETTLEMENT = "settlement"
+    """Relays sealed decisions, fills orders, and sends the guard's transactions."""
     HOUSEKEEPING = "housekeeping"
+    """For work that can wait; its fees rise most slowly."""
 
 
 class Mode(StrEnum):
-    """The execution mode; `modes.capabilities_for` defines the capabilities of each."""
+    """Whether intents are refused (off), logged (shadow), simulated (dry) or sent (live)."""
 
     OFF = "off"
     SHADOW = "shadow"
@@ -77,9 +80,10 @@ class Intent:
         cap_usd: replaces `fee_cap` when the native token's price is known; 0 for none.
         sender: the account to simulate from, in a mode that loads no key.
         code: a code override for `to` in such a mode, if the contract is not deployed yet.
-        kind, bridge: name the gas estimate that its receipt updates; see `GasEstimates.units`.
+        kind, bridge: the kind of call and its bridge contract, if any. Its receipt updates the gas
+            estimate for these.
         urgent: offer the fees of the urgent sender, whichever account sends it.
-        exclusive: other senders wait for their turn, so its position within a block is irrelevant.
+        exclusive: no other keeper may send it now, so its position within a block is irrelevant.
     """
 
     key: bytes
@@ -124,7 +128,9 @@ class TaskState(StrEnum):
     MINED = "mined"
     FINAL = "final"
     DROPPED = "dropped"
+    """Closed before anything was signed."""
     SUPERSEDED = "superseded"
+    """A cancellation or another transaction used its nonce, or its effect was already on chain."""
 
 
 CLOSED_STATES = frozenset({TaskState.FINAL, TaskState.DROPPED, TaskState.SUPERSEDED})
@@ -140,8 +146,9 @@ class Status(StrEnum):
     REHEARSED = "rehearsed"
     """Simulated and not sent, as in dry mode."""
     RECORDED = "recorded"
-    """Accepted and not sent. In shadow mode this is the final status."""
+    """Accepted and not mined yet. In shadow mode this is the final status."""
     REFUSED = "refused"
+    """Not stored, because the mode is off or the first simulation reverted."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,8 +2,8 @@
 
     0x02 ‖ rlp([chain, nonce, tip, max fee, gas, to, value, data, access list]) ─▶ keccak ─▶ v, r, s
 
-Callers decide when to sign. The equivalent libraries would add a second to every start. The key is
-in memory (`Signer`) or held by a signing service (`web3signer.py`).
+The module encodes transactions itself, because importing a library for it would add a second to
+every start. The key is in memory (`Signer`) or held by a signing service (`web3signer.py`).
 """
 
 from dataclasses import dataclass
@@ -46,7 +46,7 @@ class Sender:
     async def run(self) -> None:
         """Run background checks until cancelled; a key in memory needs none."""
 
-    async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
+    async def signed(self, transaction: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
 
         Raises:
@@ -62,13 +62,13 @@ class Signer(Sender):
         super().__init__(address_of(key))
         self._key = key
 
-    async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
+    async def signed(self, transaction: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction)."""
-        return self.sign(envelope)
+        return self.sign(transaction)
 
-    def sign(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
+    def sign(self, transaction: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction)."""
-        return with_signature(envelope, ecdsa.sign(self._key, keccak(preimage(envelope))))
+        return with_signature(transaction, ecdsa.sign(self._key, keccak(preimage(transaction))))
 
     def sign_text(self, text: str) -> bytes:
         """Return the EIP-191 signature of a text, which is never valid for a transaction."""
@@ -86,16 +86,16 @@ def text_preimage(text: str) -> bytes:
     return f"\x19Ethereum Signed Message:\n{len(encoded)}".encode() + encoded
 
 
-def preimage(envelope: UnsignedTransaction) -> bytes:
+def preimage(transaction: UnsignedTransaction) -> bytes:
     """Return the signing preimage of a transaction."""
-    return TYPE + rlp.encode(_fields(envelope))
+    return TYPE + rlp.encode(_fields(transaction))
 
 
-def with_signature(envelope: UnsignedTransaction, signature: bytes) -> tuple[bytes, bytes]:
+def with_signature(transaction: UnsignedTransaction, signature: bytes) -> tuple[bytes, bytes]:
     """Return (hash, bytes) of a transaction with its signature r ‖ s ‖ v."""
     halves = (int.from_bytes(half, "big") for half in (signature[:32], signature[32:64]))
     signature_fields = (rlp.integer(number) for number in (signature[64] - 27, *halves))
-    raw = TYPE + rlp.encode([*_fields(envelope), *signature_fields])
+    raw = TYPE + rlp.encode([*_fields(transaction), *signature_fields])
     return keccak(raw), raw
 
 
@@ -115,10 +115,10 @@ def call_of(raw: bytes) -> tuple[bytes, bytes]:
     return target, data
 
 
-def _fields(envelope: UnsignedTransaction) -> list[rlp.Item]:
-    offer = envelope.offer
-    numbers = (envelope.chain, envelope.nonce, offer.tip, offer.max_fee, envelope.gas)
+def _fields(transaction: UnsignedTransaction) -> list[rlp.Item]:
+    offer = transaction.offer
+    numbers = (transaction.chain, transaction.nonce, offer.tip, offer.max_fee, transaction.gas)
     return [
         *(rlp.integer(number) for number in numbers),
-        *(envelope.to, rlp.integer(envelope.value), envelope.data, []),
+        *(transaction.to, rlp.integer(transaction.value), transaction.data, []),
     ]

@@ -39,7 +39,7 @@ TEST_MESSAGE = "Flowkeeper asks whether this key signs."
 _MAX_LISTED_ACCOUNTS = 3
 """The maximum number of other accounts listed in an error."""
 _MAX_ERROR_CHARS = 200
-"""The maximum bytes of the service's response quoted in an error."""
+"""The maximum number of characters of the service's response quoted in an error."""
 _MISSING_KEY_REMEDY = (
     "load that key there, or name an account that it has in [signer] of keeper.toml"
 )
@@ -94,13 +94,13 @@ class RemoteSigner(Sender):
         """
         await self._sign_message(text_preimage(TEST_MESSAGE))
 
-    async def signed(self, envelope: UnsignedTransaction) -> tuple[bytes, bytes]:
+    async def signed(self, transaction: UnsignedTransaction) -> tuple[bytes, bytes]:
         """Return (transaction hash, raw transaction).
 
         Raises:
             NotSigned: the service does not sign.
         """
-        return with_signature(envelope, await self._sign_message(preimage(envelope)))
+        return with_signature(transaction, await self._sign_message(preimage(transaction)))
 
     async def _sign_message(self, message: bytes) -> bytes:
         """Return the verified ECDSA signature r ‖ s ‖ v of a message's hash."""
@@ -115,7 +115,7 @@ class RemoteSigner(Sender):
                 )
             if status != 200:
                 raise self._refusal(status, answer)
-            signature = _canonical(answer)
+            signature = _canonical_signature(answer)
             if signer_of(keccak(message), signature) != self.address:
                 raise self._fault(
                     f"its signature is not that of {self._address_hex}",
@@ -130,7 +130,7 @@ class RemoteSigner(Sender):
             status, answer = await self._request("GET", KEYS)
             if status in (401, 403):
                 raise self._refusal(status, answer)
-            names = _names(answer) if status == 200 else None
+            names = _key_ids(answer) if status == 200 else None
             if names is None:
                 raise self._fault(
                     "the service is not web3signer in eth1 mode",
@@ -185,7 +185,7 @@ class RemoteSigner(Sender):
         )
 
 
-def _names(answer: bytes) -> dict[bytes, str] | None:
+def _key_ids(answer: bytes) -> dict[bytes, str] | None:
     """Return key identifiers by address, or None if the response is not a list of keys."""
     try:
         raws = [bytes.fromhex(name.removeprefix("0x"))[-64:] for name in json.loads(answer)]
@@ -194,7 +194,7 @@ def _names(answer: bytes) -> dict[bytes, str] | None:
     return {keccak(raw)[12:]: "0x" + raw.hex() for raw in raws}
 
 
-def _canonical(answer: bytes) -> bytes:
+def _canonical_signature(answer: bytes) -> bytes:
     """Return canonical r ‖ s ‖ v, or empty bytes. A KMS may return a high s, or v as 0 or 1."""
     try:
         raw = read_bytes(answer.decode().strip().strip('"'), 65)

@@ -2,7 +2,8 @@
 
 A task is one request to send a transaction (an intent), as stored in the ledger, a database. The
 preflight simulates it and reads the fees and the nonce. Logs and metrics call a sender's role
-`lane`.
+`lane`. A task's attempts are the transactions signed for it. If a private relay holds the newest
+and it would now revert, the task is released: the next task may use its nonce.
 
     planned task ─▶ preflight ─▶ sign ─▶ ledger ─▶ broadcast
     signed task  ─▶ receipts and nonce (`observer.py`) ─▶ `lifecycle.decide` ─▶ ledger ─▶ broadcast
@@ -52,13 +53,13 @@ from keeper.transactions.signer import Sender, UnsignedTransaction
 
 log = structlog.get_logger(__name__)
 
-_PLAIN_GAS = 21_000
-_FRESH_S = 2.0
+_PLAIN_TRANSFER_GAS = 21_000
+_MAX_SIMULATION_AGE_S = 2.0
 """A simulation that is older than this is repeated before signing."""
-_FOREIGN_BLOCKS = 2
+_FOREIGN_WAIT_BLOCKS = 2
 """How long signing waits for a pending transaction that a command sent from the same account.
 Using the nonce after it instead would leave a gap for good if that transaction were dropped."""
-_MAX_POLL_S, _MAX_SETTLING_POLL_S = 2.0, 60.0
+_MAX_POLL_S, _MAX_FINALITY_POLL_S = 2.0, 60.0
 """Polling slows down while nothing changes. The first limit applies while a transaction is
 pending, and the second while all of them only wait for a slow chain's finality.
 """
@@ -82,7 +83,7 @@ class SenderMetrics:
 
 @dataclass(frozen=True, slots=True)
 class Hints:
-    """The submitter's data about a task that is not in the ledger. A restart may safely lose it.
+    """Data from a task's submitter that the ledger does not store. A restart may safely lose it.
 
     Args:
         schedule: its fee schedule.
@@ -113,21 +114,22 @@ class SenderWorker:
         schedule: Schedule,
         ledger: TransactionLedger,
         journal: GroupCommit,
-        tally: SenderMetrics,
+        metrics: SenderMetrics,
         poll_s: float,
     ) -> None:
         self.chain, self.role, self.signer, self.schedule = chain, role, signer, schedule
-        self.ledger, self.journal, self.metrics, self.poll_s = ledger, journal, tally, poll_s
+        self.ledger, self.journal, self.metrics, self.poll_s = ledger, journal, metrics, poll_s
         self.preparer = Preparer(chain, signer.address)
         self.hints: dict[bytes, Hints] = {}
         self.wake, self.rounds, self.last_error = trio.Event(), 0, ""
         self._has_faulted = False
         self._observer = SenderObserver(chain, signer.address)
         self._reading: trio.CancelScope | None = None
-        self._interrupted, self._busy, self._settling = False, True, False
+        self._interrupted, self._busy, self._awaits_finality = False, True, False
         self._states: Mapping[bytes, TaskState] = {}
         self._changed_at = 0.0
-        self._seen: tuple[BlockRef, BlockRef, Mapping[bytes, TaskState]] | None = None
+        self._last_handled: tuple[BlockRef, BlockRef, Mapping[bytes, TaskState]] | None = None
+        """The head, final block and task states of the last complete round."""
         self._accepted: set[bytes] = set()
         """Transactions whose last broadcast succeeded and that are not mined."""
         self._refusal = ""
@@ -160,9 +162,9 @@ class SenderWorker:
     def _poll_delay(self) -> float:
         if not self._busy:
             return math.inf
-        slow = self._settling and self._observer.slow_finality
+        slow = self._awaits_finality and self._observer.slow_finality
         unchanged_s = trio.current_time() - self._changed_at
-        return max(self.poll_s, min(unchanged_s / 8, _MAX_SETTLING_POLL_S if slow else _MAX_POLL_S))
+        return max(self.poll_s, min(unchanged_s / 8, _MAX_FINALITY_POLL_S if slow else _MAX_POLL_S))
 
     def _fault(self, fault: RemoteFault) -> None:
         """Count every fault, and log it unless it repeats the previous one."""
@@ -187,7 +189,7 @@ class SenderWorker:
         states = {task.intent.key: task.state for task in tasks}
         if states != self._states:
             self._states, self._changed_at = states, trio.current_time()
-            self._settling = False
+            self._awaits_finality = False
         self._busy = bool(tasks)
         return tasks
 
@@ -205,7 +207,7 @@ class SenderWorker:
         with trio.CancelScope() as self._reading:
             head, final = await self._observer.heads()
             now = head.ref, final.ref, self._states
-            if now == self._seen:
+            if now == self._last_handled:
                 self._interrupted = False
                 return
             observations = await self._observer.observe(signed, head, final, self._accepted)
@@ -217,7 +219,7 @@ class SenderWorker:
         if any(observation.would_revert for observation in observations):
             self.wake.set()  # a nonce that no task has taken may have to be cancelled
         elif complete:
-            self._seen = now
+            self._last_handled = now
 
     # signed tasks ----------------------------------------------------------------------------
 
@@ -234,7 +236,7 @@ class SenderWorker:
             if observation.receipt is None and observation.nonce <= (task.nonce or 0)
         }
         self._accepted &= pending
-        self._settling = not pending and len(tasks) == len(self._states)
+        self._awaits_finality = not pending and len(tasks) == len(self._states)
         reclaimed = frozenset[int]()
         actions = []
         for task, observation in pairs:
@@ -271,8 +273,8 @@ class SenderWorker:
         )
         if not simulation.ok:
             raise RemoteFault(f"chain {self.chain.id}", Reason.REVERTED, "a plain self-transfer")
-        if simulation.gas <= _PLAIN_GAS:
-            return _PLAIN_GAS
+        if simulation.gas <= _PLAIN_TRANSFER_GAS:
+            return _PLAIN_TRANSFER_GAS
         return ppm_ceil(simulation.gas, self.schedule.gas_ppm)
 
     async def _write_changes(self, *changes: StateChange | NonceReleased) -> None:
@@ -304,7 +306,10 @@ class SenderWorker:
         await self._send(task, signed.attempt, fresh=True)
 
     async def _send(self, task: LedgerTask, attempt: Attempt, fresh: bool) -> None:
-        """Broadcast a transaction. After a refusal, a later round tries again."""
+        """Broadcast a transaction; after a refusal, a later round tries again.
+
+        `fresh` means that the ledger does not list it as sent yet.
+        """
         try:
             # A private relay treats a self-transfer as a withdrawal, and does not get it mined.
             if attempt.cancels and isinstance(self.chain, RelayingChain) and self.chain.has_relays:
@@ -337,7 +342,10 @@ class SenderWorker:
             key, hints = task.intent.key, self._hints(task)
             if hints.prepared is not None:
                 self.hints[key] = replace(hints, prepared=None)
-                if not task.attempts and trio.current_time() - hints.prepared.at < _FRESH_S:
+                if (
+                    not task.attempts
+                    and trio.current_time() - hints.prepared.at < _MAX_SIMULATION_AGE_S
+                ):
                     fresh[key] = hints.prepared
         return fresh
 
@@ -390,7 +398,7 @@ class SenderWorker:
             gas = 0
             if simulation is not None and simulation.ok:
                 gas = hints.gas or ppm_ceil(simulation.gas, hints.schedule.gas_ppm)
-                # An estimate is one endpoint's claim, and exceeds MAX_GAS only under Amsterdam.
+                # An estimate is untrusted. Only since the Amsterdam fork may it exceed MAX_GAS.
                 estimate = simulation.gas if state.fees.amsterdam else 0
                 gas = min(fees.gas_limit(estimate, gas), head.gas_limit)
             offer = _offer(hints.schedule, market, gas, intent, released.get(nonce))
@@ -407,13 +415,13 @@ class SenderWorker:
                 if task.intent.key in signed:
                     nursery.start_soon(self._send, task, signed[task.intent.key].attempt, True)
 
-    def _foreign_pending(self, state: Preflight, own: int) -> bool:
+    def _foreign_pending(self, state: Preflight, own_nonce: int) -> bool:
         """Return whether to wait for a transaction that another program sent from this account."""
-        if state.pending_nonce <= own:
+        if state.pending_nonce <= own_nonce:
             return False
-        if self._foreign[0] != own:
-            self._foreign = own, state.head.ref.number
-        return state.head.ref.number < self._foreign[1] + _FOREIGN_BLOCKS
+        if self._foreign[0] != own_nonce:
+            self._foreign = own_nonce, state.head.ref.number
+        return state.head.ref.number < self._foreign[1] + _FOREIGN_WAIT_BLOCKS
 
     async def _simulation(
         self,
@@ -425,14 +433,14 @@ class SenderWorker:
         if hints.after and hints.after not in signed:
             before = await self.journal.task(hints.after)
             if before is not None and not before.outcome.succeeded:
-                if before.outcome.status is not Status.RECORDED:
+                if before.outcome.status is not Status.RECORDED:  # RECORDED: not mined yet
                     return Simulation(
-                        False, b"", 0, "the transaction that it depends on has failed"
+                        ok=False, output=b"", reason="the transaction that it depends on has failed"
                     )
                 if not before.attempts:
                     return None
         if hints.gas:
-            return Simulation(True, b"")
+            return Simulation(ok=True, output=b"")
         simulation = prepared and prepared.simulation
         return simulation if isinstance(simulation, Simulation) else None
 
@@ -449,8 +457,8 @@ class SenderWorker:
         to, data, value = (intent.to, intent.data, intent.value)
         if cancels:
             to, data, value = self.signer.address, b"", 0
-        envelope = UnsignedTransaction(self.chain.id, nonce, to, data, value, gas, offer)
-        transaction, raw = await self.signer.signed(envelope)
+        unsigned = UnsignedTransaction(self.chain.id, nonce, to, data, value, gas, offer)
+        transaction, raw = await self.signer.signed(unsigned)
         attempt = Attempt(transaction, raw, offer, gas, head.ref.number, cancels)
         return SignedTransaction(intent.key, self.signer.address, nonce, attempt)
 
@@ -492,7 +500,10 @@ def _closing_change(
     preflight: PreparedTransaction | None,
     head: Header,
 ) -> StateChange | None:
-    """Return the change that closes a task unsigned, or None. High fees wait for the deadline."""
+    """Return the change that closes an unsigned task, or None.
+
+    A task whose fee would exceed its cap stays open until its deadline.
+    """
     if deadline_passed(intent.deadline, head.ref.number, head.timestamp):
         too_expensive = simulation is not None and simulation.ok and offer is None
         reason = Reason.OVER_CAP if too_expensive else Reason.PAST_DEADLINE
