@@ -1,4 +1,4 @@
-"""Merge the reads of concurrent tasks at one block into one aggregated call."""
+"""Merge the contract reads of concurrent trio tasks at one block into one aggregated call."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field

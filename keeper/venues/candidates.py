@@ -5,7 +5,7 @@ collateral has no buyer. They must neither cost a read in every block nor hide a
 
 - A position is active for `ACTIVE_S` after it becomes liquidatable or its health factor moves.
   Afterwards it is chosen only in a review, every `REVIEW_S`.
-- Half of the places go to the highest profit. The other half go to the positions that have waited
+- Of the `MAX_CANDIDATES` that are chosen, half have the highest profit. The other half have waited
   longest, new ones first, so every position is reached.
 
 A row is a position's index in the table of all borrowers (position_book.py).
@@ -25,11 +25,12 @@ CANDIDATE_HEALTH_FACTOR = 1.00001
 MIN_HEALTH_CHANGE = 0.005
 """The change of a health factor that makes a position active again."""
 _STATE = np.dtype([("since", "f8"), ("health", "f8"), ("chosen", "i8")])
+"""By row: when it became active, its health factor then, and the last turn that chose it, or 0."""
 
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The chosen rows by falling profit, those of them that are new, and the rows left as dust."""
+    """The chosen rows by falling profit, the new ones among them, and the number of dust rows."""
 
     rows: list[int]
     new: list[int]
@@ -64,10 +65,10 @@ class CandidateSelector:
             self._review_s = now_s + REVIEW_S
         else:
             rows = rows[(state["since"][rows] + ACTIVE_S > now_s) | (state["chosen"][rows] == 0)]
-        richest = top_rows(rows, scores.profit, MAX_CANDIDATES // 2)
-        others = np.setdiff1d(rows, richest, assume_unique=True)
+        most_profitable = top_rows(rows, scores.profit, MAX_CANDIDATES // 2)
+        others = np.setdiff1d(rows, most_profitable, assume_unique=True)
         waiting = others[np.lexsort((-scores.profit[others], state["chosen"][others]))]
-        chosen = np.concatenate((richest, waiting[: MAX_CANDIDATES - len(richest)]))
+        chosen = np.concatenate((most_profitable, waiting[: MAX_CANDIDATES - len(most_profitable)]))
         chosen = top_rows(chosen, scores.profit, MAX_CANDIDATES)
         new = chosen[state["chosen"][chosen] == 0]
         self._turn += 1

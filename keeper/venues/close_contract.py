@@ -5,7 +5,8 @@ created through the deterministic deployment proxy, at an address derived from i
 that address is therefore known without trusting the deployer.
 
 A sale that is not a plain Uniswap path runs in a sandbox, a separate contract that holds only the
-collateral to sell.
+collateral to sell. A pre-liquidation is Morpho's opt-in partial liquidation at a lower LTV. A
+`Read` is an `eth_call`, and a `Call` is a transaction.
 """
 
 from collections.abc import Sequence
@@ -32,7 +33,8 @@ V1_ADDRESS = bytes.fromhex("259aae6edb1b288a1c4493138327e0ff99988411")
 """Where version 1 is. It sells along Uniswap paths only and has no pre-liquidations."""
 MAX_SWAPS, MAX_SWAP_DATA = 3, 12_288
 """Limits of `with_swaps`: calls of one sale, and bytes of one call."""
-_PROXY = "602d3d8160093d39f3363d3d373d3d3d363d73{}5af43d82803e903d91602b57fd5bf3"
+_MINIMAL_PROXY_CODE = "602d3d8160093d39f3363d3d373d3d3d363d73{}5af43d82803e903d91602b57fd5bf3"
+"""The creation code of a sandbox: an EIP-1167 minimal proxy of the given address."""
 MISSING = (
     "this chain has no helper contract yet;"
     " to send without own funds, create it first: `keeper venue deploy-helper`"
@@ -47,13 +49,16 @@ class FlashLoanSource(IntEnum):
     """The source of the funds that repay the debt, numbered as in `Close`."""
 
     OWN = 0
-    POOL = 1
+    AAVE_POOL = 1
     MORPHO = 2
 
 
 @dataclass(frozen=True, slots=True)
 class LiquidationJob:
-    """One liquidation at a pool of Aave v3: `cover` is the most to repay, in the debt's unit."""
+    """The contract's `Job` struct. At Aave, `cover` is `debtToCover`.
+
+    `redeem` and `pre_liquidate` reuse the struct, and state what its fields mean there.
+    """
 
     pool: bytes
     borrower: bytes
@@ -92,12 +97,15 @@ def helper_read() -> Read:
 def sandbox_address(caller: bytes, helper: bytes = b"") -> bytes:
     """Return the contract in which a caller's swaps run at a helper, by default at `Close`."""
     helper = helper or helper_address()
-    code = bytes.fromhex(_PROXY.format(helper.hex()))
+    code = bytes.fromhex(_MINIMAL_PROXY_CODE.format(helper.hex()))
     return create2_address(code, helper, caller.rjust(32, b"\0"))
 
 
 def with_swaps(swaps: Sequence[Swap], action: bytes) -> bytes:
-    """Return call data that runs `action` and sells in the sandbox, at `Close` or `UnwindV2`.
+    """Return call data that runs `action` and sells in the sandbox.
+
+    `Close` accepts it, and so does `UnwindV2`, with which the guard repays a loan from collateral.
+    A swap's `amount_at` is the offset in its data at which the contract writes the amount to sell.
 
     Raises:
         ValueError: the swaps exceed the contract's limits.
@@ -143,7 +151,7 @@ class Helper:
         return V1_ADDRESS if self.outdated else helper_address()
 
     @property
-    def override(self) -> bytes:
+    def state_override_code(self) -> bytes:
         """The code that a simulation must place at `address`; empty if it is deployed."""
         return b"" if self else helper_code()
 
@@ -169,7 +177,7 @@ def _swap_route(dex: Dex, path: bytes) -> tuple[bytes, bool, bytes]:
     return dex.router, dex.is_router02, path
 
 
-def close(
+def liquidate_aave(
     job: LiquidationJob,
     dex: Dex,
     path: bytes,
@@ -203,7 +211,10 @@ def close_morpho(
     route: tuple[Dex, bytes],
     min_out: int,
 ) -> Call:
-    """Return the call that liquidates at Morpho Blue; one of (collateral, shares) is 0."""
+    """Return the call that liquidates at Morpho Blue.
+
+    `amounts` is (collateral to seize, debt shares to repay), and one of the two is 0.
+    """
     data = encode_call(
         NAME, "close_morpho", morpho, market, borrower, *amounts, _swap_route(*route), min_out
     )
@@ -211,7 +222,7 @@ def close_morpho(
 
 
 def pre_liquidate(job: LiquidationJob, dex: Dex, path: bytes, min_out: int) -> Call:
-    """Return the call that pre-liquidates `cover` debt shares through the contract `pool`."""
+    """Return the call that repays `job.cover` debt shares at the PreLiquidation `job.pool`."""
     fields = (job.pool, job.borrower, job.debt, job.collateral, job.cover)
     data = encode_call(NAME, "close_pre_liquidation", fields, _swap_route(dex, path), min_out)
     return Call(dex.chain, helper_address(), data)

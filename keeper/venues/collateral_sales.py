@@ -1,7 +1,8 @@
 """Choose a sale route for each pair of tokens, and quote its depth curve.
 
 The tokens are seized collateral and the debt that its sale repays. A depth curve gives the price
-impact by size. Routes other than a Uniswap path run in a sandbox contract (routes/port.py).
+impact by size. Routes other than a Uniswap path run in a sandbox, a contract that holds only the
+collateral to sell.
 
 A search quotes every likely route, and the result is kept for an hour. Sources from the venue's
 `routes` table use outside services, so they are searched only if the on-chain routes are poor. A
@@ -37,7 +38,7 @@ Pair = tuple[bytes, bytes]
 
 DEPTH_DIVISORS = (1024, 256, 64, 16, 8, 4, 2, 1)
 """A depth curve has a point at each of these fractions of its largest size."""
-ROUTE_S, NO_ROUTE_S = 3600, 300
+ROUTE_TTL_S, NO_ROUTE_TTL_S = 3600, 300
 """How long the result of a search is kept: with a route, and without one."""
 MAX_CURVE_AGE_S = 150
 """The maximum age of a curve that is used without a new quote: two refreshes and a margin."""
@@ -50,7 +51,7 @@ PLUGIN_TIMEOUT_S = 3.0
 MAX_FAILURES = 2
 """Failed simulations after which a sandbox route is dropped until the next search."""
 FIRST_LOSS_PPM, MAX_LOSS_PPM = 5_000, 50_000
-"""A separate sale accepts this loss, doubled after each failure up to the maximum."""
+"""The slippage limit of a sale that is its own transaction. It doubles after each failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +79,9 @@ class Sales:
 
     Args:
         dex: the Uniswap deployment.
-        hubs: tokens that most pools have on one side: the wrapped native token and a stablecoin.
+        hubs: the intermediate tokens of paths: the wrapped native token and a stablecoin.
         pinned: Uniswap paths that the operator chose.
-        optional: more sources, by name.
+        optional: more sources of routes, such as the 0x API or plug-ins, by name.
     """
 
     def __init__(
@@ -136,7 +137,7 @@ class Sales:
         if route and not isinstance(route, UniswapRoute) and self._failures[pair] >= MAX_FAILURES:
             self._routes[pair].remove(route)
             curve = self._curves.pop(pair, None)
-            self._search_due[pair] = curve.time_s + NO_ROUTE_S if curve else 0
+            self._search_due[pair] = curve.time_s + NO_ROUTE_TTL_S if curve else 0
             self._failures[pair] = 0
 
     def cached(self, largest: Mapping[Pair, int], now_s: int) -> tuple[api.Depth, ...] | None:
@@ -227,7 +228,7 @@ class Sales:
             await gather([partial(add, source, name) for name, source in self._optional.items()])
         quoted.sort(key=lambda route_quotes: -route_quotes[1][probe])
         self._routes[pair] = [route for route, _ in quoted]
-        self._search_due[pair] = reader.head.timestamp + (ROUTE_S if quoted else NO_ROUTE_S)
+        self._search_due[pair] = reader.head.timestamp + (ROUTE_TTL_S if quoted else NO_ROUTE_TTL_S)
         chosen = self.route(pair)
         return next((proceeds for route, proceeds in quoted if route is chosen), [0] * len(sizes))
 
@@ -262,7 +263,8 @@ class Sales:
             proceeds = await route.quote(sizes, reader)
             return [max(0, int(amount)) for amount, _ in zip(proceeds, sizes, strict=True)]
 
-        if type(route).__module__ == UniswapRoute.__module__:  # an RPC fault is not the route's
+        # The built-in on-chain routes fail only by RPC faults, which must reach the caller.
+        if type(route).__module__ == UniswapRoute.__module__:
             return await checked()
         return await self.call_plugin(route.name, checked) or [0] * len(sizes)
 

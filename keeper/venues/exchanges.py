@@ -1,4 +1,4 @@
-"""Linear perpetuals on Binance, Bybit and OKX, through the optional package ccxt.
+"""Read accounts of linear perpetuals on Binance, Bybit and OKX, with the optional package ccxt.
 
 ccxt unifies positions and orders. The equity of a cross-margin account and a key's permissions come
 from each exchange's raw answers. ccxt gets API keys only and never a wallet key, because it signs
@@ -166,7 +166,7 @@ def _currency_of(symbol: str) -> str:
 
 
 def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> MarginHolding:
-    underlying, multiple = underlying_of(market["base"])
+    underlying, multiple = underlying_of(market["base"])  # 1000PEPE is (PEPE, 1000)
     unit = decimal_of(market["contractSize"] or 1) * multiple
     size = decimal_of(position["contracts"]) * unit * (ONE if position["side"] == "long" else -ONE)
     price = decimal_of(position["markPrice"]) / multiple
@@ -254,4 +254,5 @@ def accounts_of(
                 venue, name, tuple(holdings), equity, other_margin, free, unsupported=reason
             )
         )
+    # Where our liquidation price differs from the exchange's, `reconciled` follows the exchange.
     return [account.reconciled() for account in accounts]

@@ -29,12 +29,14 @@ MAX_POSITIONS = 100
 READ_ONLY = "GMX is read only; add collateral or reduce the position yourself"
 _GAS_LIMIT, _USD_DECIMALS = 20_000_000, 30
 MARKET = "(address,address,address,address)"
+"""The market token, the index token, the long token and the short token."""
 POSITIONS = f"((address,address,address),(uint256,uint256,uint256,int256{',uint256' * 6}),(bool))[]"
 GET_POSITIONS = "getAccountPositions(address,address,uint256,uint256)"
 GET_MARKET = "getMarket(address,address)"
 _PRICES = "((uint256,uint256),(uint256,uint256),(uint256,uint256))"
 IS_LIQUIDATABLE = f"isPositionLiquidatable(address,address,bytes32,{MARKET},{_PRICES},bool,bool)"
 IS_LIQUIDATABLE_OUTPUT = ("bool", "string", "(int256,int256,int256)")
+"""The verdict, its reason, and the remaining collateral followed by two required minimums."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,12 +154,16 @@ async def read_positions(
 
 
 def _account(
-    venue: str, position: Any, market: Any, figures: Sequence[int], tokens: Mapping[str, _Token]
+    venue: str,
+    position: Any,
+    market: Any,
+    collateral_usd: Sequence[int],
+    tokens: Mapping[str, _Token],
 ) -> MarginAccount:
-    (_, _, pledged), (_, size, amount, *_), (long,) = position
+    (_, _, collateral_token), (_, size, amount, *_), (long,) = position
     perp = tokens[market[1].lower()].holding(size if long else -size, "perp")
-    collateral = tokens[pledged.lower()].holding(amount, "collateral")
-    remaining, *required = (Decimal(figure).scaleb(-_USD_DECIMALS) for figure in figures)
+    collateral = tokens[collateral_token.lower()].holding(amount, "collateral")
+    remaining, *required = (Decimal(usd).scaleb(-_USD_DECIMALS) for usd in collateral_usd)
     name = (
         f"{perp.symbol}-{'long' if long else 'short'}-{collateral.symbol}-{market[0][2:6].lower()}"
     )

@@ -9,7 +9,8 @@ The position book holds every borrower's balances in memory. A view is the marke
 that the liquidation policy receives, and an act is the policy's decision to liquidate.
 
 The runner is the liquidator's loop (keeper/policy_runtime/venue). The helper is the contract that
-liquidates and sells in one call (close_contract.py).
+liquidates and sells in one call (close_contract.py). Terms are the slowly changing inputs of a
+liquidation, such as risk parameters and liquidity. Depth is the price impact of a sale by its size.
 """
 
 from abc import ABC, abstractmethod
@@ -31,14 +32,14 @@ from keeper.venues.block_reader import BlockReader
 from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR, CandidateSelector, top_rows
 from keeper.venues.close_contract import Helper
 from keeper.venues.collateral_sales import Pair, Sales
-from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, counted, named, urgent_price
+from keeper.venues.port import WATCH_PPM, Near, OpenTasks, Whole, bytes_arg, int_arg, urgent_price
 from keeper.venues.position_book import HealthScores, PositionBook, UnitValue
 from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Asset
 from policies import api
 from policies.api import MarketView
 
-MAINTAIN_S = 60
+MAINTENANCE_INTERVAL_S = 60
 """How often slowly changing terms, the tip and the quotes of positions at risk are refreshed."""
 MAX_AT_RISK, AT_RISK_HEALTH, AT_RISK_PAIRS = 256, 2.0, 16
 """Quotes are prepared for this many positions below this health factor, and this many pairs."""
@@ -62,6 +63,7 @@ class IndexedVenue(ABC):
     ) -> None:
         self.chain, self.book, self._sales = chain, book, sales
         self.shadow, self.lacks, self.refused = False, "", ""
+        """Whether nothing is sent; what live mode still needs; why liquidations are refused."""
         self.near: tuple[Near, ...] = ()
         self.near_count = self.debtor_count = 0
         self.guarded: Collection[bytes] = frozenset()
@@ -73,6 +75,7 @@ class IndexedVenue(ABC):
         self.separate_gas_units = 0
         """The gas of the last liquidation and sale that were mined separately; 0 if none was."""
         self._amsterdam = False
+        """Whether the chain has the gas prices of Amsterdam, the Ethereum fork after Osaka."""
         self.gas_cost_uusd = 0
         self.helper = Helper()
         self._tasks = OpenTasks(place)
@@ -146,7 +149,7 @@ class IndexedVenue(ABC):
     @property
     @abstractmethod
     def coins(self) -> Mapping[Coin, Price]:
-        """See `Venue`."""
+        """The prices of the tokens that a liquidation can move, by (chain, token)."""
 
     @abstractmethod
     def whole(
@@ -156,7 +159,7 @@ class IndexedVenue(ABC):
 
     @abstractmethod
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
-        """See `Venue`."""
+        """Return the call of one step, given the earlier steps' receipts and its failed tries."""
 
     def why_skipped(self, key: bytes) -> str:
         """Return why a position is never shown to the policy, or an empty text."""
@@ -301,17 +304,18 @@ class IndexedVenue(ABC):
     async def maintain(self, head: Header) -> None:
         """Refresh slow terms, and quote the collateral of the positions most at risk.
 
-        It does nothing until `MAINTAIN_S` has passed or the book has doubled.
+        It does nothing until `MAINTENANCE_INTERVAL_S` has passed or the book has doubled.
         """
         last_s, size = self._maintained
         health, profit = self._scores.health, self._scores.profit
-        if 0 <= head.timestamp - last_s < MAINTAIN_S and len(health) <= 2 * size:
+        if 0 <= head.timestamp - last_s < MAINTENANCE_INTERVAL_S and len(health) <= 2 * size:
             return
         reader = BlockReader(self.chain, head)
         await self._read_fees_and_terms(reader)
         rows = np.flatnonzero((health >= 1) & (health < AT_RISK_HEALTH))
         with np.errstate(all="ignore"):
-            urgency = np.log1p(profit) / (health - 0.9)  # size counts little, so loops do not win
+            # Size has little weight, so that large leveraged loops do not displace all others.
+            urgency = np.log1p(profit) / (health - 0.9)
         self._at_risk = [self.book.keys[row] for row in top_rows(rows, urgency, MAX_AT_RISK)]
         if self._sales is not None and not self.shadow:
             largest, assets = self._needed_sales(self._at_risk)
@@ -322,14 +326,14 @@ class IndexedVenue(ABC):
     # Acts.
 
     async def sale_swaps(self, steps: Sequence[Step], sender: bytes) -> list[Swap]:
-        """Return the sandbox calls of an act's sale; none if it follows a Uniswap path.
+        """Return the calls that the helper's swap sandbox makes for a sale; none for Uniswap.
 
         Raises:
             ValueError: the route's source failed.
         """
         if self._sales is None or len(steps) < 2:
             return []
-        sandbox, amount = close_contract.sandbox_address(sender), counted(steps[1], "amount")
+        sandbox, amount = close_contract.sandbox_address(sender), int_arg(steps[1], "amount")
         return await self._sales.swaps(_pair(steps[1]), amount, sandbox, sender)
 
     def gas_for_fork(self, osaka_gas: int) -> int:
@@ -359,7 +363,7 @@ class IndexedVenue(ABC):
         self._tasks.acted(task)
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
-        """Return 0, because lending venues pay in tokens."""
+        """Return the µUSD earned inside the venue: 0, because lending venues pay in tokens."""
         return 0
 
     def skipped(self) -> dict[str, str]:
@@ -371,4 +375,4 @@ class IndexedVenue(ABC):
 
 
 def _pair(sale: Step) -> Pair:
-    return named(sale, "asset_in"), named(sale, "asset_out")
+    return bytes_arg(sale, "asset_in"), bytes_arg(sale, "asset_out")

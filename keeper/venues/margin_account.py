@@ -1,4 +1,4 @@
-"""One model for every account that can be liquidated. Pure.
+"""One model for every account that can be liquidated. No I/O.
 
 The guard uses it for loans and perpetuals alike. An underlying is the asset whose price a holding
 follows, such as ETH for WETH.
@@ -97,7 +97,7 @@ class MarginAccount:
         holdings: its positions.
         equity: its value at the mark prices.
         other_margin: maintenance margin that does not depend on the holdings' prices.
-        withdrawable: what the venue would let leave.
+        withdrawable: the amount that the venue allows to be withdrawn.
         mismatch: how our liquidation price differed from the venue's. `other_margin` is then
             adjusted, so that all figures follow the venue's price.
         unsupported: why the guard does not act on it.

@@ -1,7 +1,8 @@
-"""An owner's accounts on a Flowkeeper network, as one of its keepers reports them.
+"""Read an owner's accounts on a Flowkeeper network from one of its keepers.
 
-The network's margin model uses scenarios. Its maintenance margin is spread evenly over the
-holdings here, so liquidation prices are estimates. The answer is not verified against a seal.
+The network computes margin for a whole account, from price scenarios. This module spreads the
+maintenance margin (`mmr`) over the holdings by value, so liquidation prices are estimates. The
+answer is not verified against a seal.
 """
 
 from decimal import Decimal
@@ -46,7 +47,7 @@ def _account(venue: str, row: Any) -> MarginAccount:
     equity, margin = (Decimal(row[key]).scaleb(-6) for key in ("equity_uusd", "mmr_uusd"))
     exposure = sum(abs(size * price) for _, underlying, size, price, _ in legs if underlying)
     rate = margin / exposure if exposure else ZERO
-    holdings = tuple(MarginHolding(*leg, ((rate if leg[1] else ZERO, ZERO),)) for leg in legs)
+    holdings = tuple(MarginHolding(*leg, tiers=((rate if leg[1] else ZERO, ZERO),)) for leg in legs)
     at_risk = any(holding.kind != "collateral" for holding in holdings)
     return MarginAccount(
         venue, f"account {row['number']}", holdings, equity, can_be_liquidated=at_risk

@@ -3,8 +3,8 @@
     events -> borrowers        reads at one block -> MarketView        step, receipts -> Call
 
 These venues pay the first valid liquidation, so nothing here is agreed with other keepers. A
-plug-in implements `Venue`, and the runner passes it a rotating share of its borrowers in each
-block.
+plug-in implements `Venue`. In each block, the runner asks it to check the next part of its
+borrowers.
 
 A venue is a third-party market. A task is a position that can be liquidated, and an act is a
 policy's decision on a task: a list of steps, such as a liquidation and a sale. A view is the market
@@ -37,12 +37,12 @@ READS = 512
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """An act as one call, which does all of it or nothing.
+    """All steps of an act as one atomic call.
 
     Args:
         call: the call.
         coin: the price of the token in which the call returns its profit.
-        returned_ppm: share of its gas that the chain gives back for storage it clears.
+        returned_ppm: the share of its gas that is refunded for cleared storage.
         code: the contract's code for simulations, if it is not deployed yet.
     """
 
@@ -110,7 +110,7 @@ class Venue(Protocol):
 
     @property
     def coins(self) -> Mapping[Coin, Price]:
-        """Prices of what receipts can move, as of the last view."""
+        """The prices of the tokens that its transactions can move, as of the last view."""
         ...
 
     @property
@@ -141,7 +141,7 @@ class Venue(Protocol):
         Args:
             step: the step.
             before: receipts of the steps before it.
-            tries: how often this step failed; a sale then asks for less.
+            tries: how often this step failed; a sale then accepts more slippage.
         """
         ...
 
@@ -197,7 +197,7 @@ def user_of(step: Step) -> bytes:
     return account[12:]
 
 
-def named(step: Step, name: str) -> bytes:
+def bytes_arg(step: Step, name: str) -> bytes:
     """Return an argument of a step that is bytes.
 
     Raises:
@@ -209,7 +209,7 @@ def named(step: Step, name: str) -> bytes:
     return value
 
 
-def counted(step: Step, name: str) -> int:
+def int_arg(step: Step, name: str) -> int:
     """Return an argument of a step that is a number.
 
     Raises:
@@ -219,6 +219,10 @@ def counted(step: Step, name: str) -> int:
     if not isinstance(value, int):
         raise ValueError(f"step {step.id!r}: {name} is not a number")
     return value
+
+
+named, counted = bytes_arg, int_arg
+"""Released names, which venue plug-ins may import."""
 
 
 async def outputs(chain: Chain, reads: Sequence[Read], at: BlockRef) -> list[bytes]:

@@ -1,8 +1,8 @@
 """Every borrower's balances in arrays, so that all health factors are computed in one pass.
 
-A position is a few (slot, amount) legs. Even slots are collateral and odd slots are debt. The venue
-defines what a slot means, and gives the dollar value of one unit of each. Amounts are scaled
-balances or shares, so interest changes the weights and not the book.
+A position is a few (slot, amount) legs. A slot is a number that the venue assigns to an asset: even
+for collateral, and odd for debt. The venue gives the dollar value of one unit of each. Amounts are
+scaled balances or shares, so interest changes those unit values and not the book.
 
 The arrays hold floats and only select candidates. Exact amounts are kept beside them.
 """
@@ -73,7 +73,7 @@ class PositionBook:
         self._packed: list[bytes] = []
         self._table = np.zeros(0, _ROW)
         self._cell = np.zeros(0, np.intp)
-        """By leg: 2 + 2 * row + side. Replaced legs point at cell 0 until they are compacted."""
+        """By leg: 2 + 2 * row + is debt. Replaced legs point at cell 0 until they are compacted."""
         self._column = np.zeros(0, np.intp)
         self._amount = np.zeros(0)
         self._used: int = 0

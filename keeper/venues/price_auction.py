@@ -18,8 +18,7 @@ from typing import Annotated, Any
 import msgspec
 
 from keeper.common import endpoint_url
-from keeper.common.abi import address as plain
-from keeper.common.abi import decode_output
+from keeper.common.abi import address, decode_output
 from keeper.common.hashing import keccak
 from keeper.common.sections import Section, about
 from keeper.common.units import PPM, symbol
@@ -41,8 +40,8 @@ class Auction:
     """Where a venue's prices are auctioned.
 
     Args:
-        stream: announces updates before they are mined.
-        relay: takes bundles.
+        stream: the URL that announces updates before they are mined.
+        relay: the URL that accepts bundles.
         feeds: reserve → the SVR feed whose answer is its price.
         share_ppm: the share of the expected profit that is paid to the block builder.
         key: file of the key that bids; needed in live mode only.
@@ -120,7 +119,7 @@ def _prices_of(text: str, feeds: Container[bytes]) -> dict[bytes, int]:
     if len(text) > 2 * MAX_CALL or not text.startswith("0x" + FORWARD.hex()):
         return {}
     to, inner = decode_output(("address", "bytes"), bytes.fromhex(text[10:]))
-    feed = plain(to)
+    feed = address(to)
     if feed not in feeds or inner[:4] != TRANSMIT:
         return {}
     report: Any = decode_output(_TRANSMIT_TYPES, inner[4:])[1]

@@ -44,7 +44,7 @@ async def usd_prices(
         chain: where to read.
         oracle: an AaveOracle.
         dex: the Uniswap deployment.
-        hubs: tokens that the oracle lists and that most pools have on one side.
+        hubs: the intermediate tokens of paths, such as WETH; the oracle must list them.
         tokens: what to price.
         at: the block.
 

@@ -96,7 +96,7 @@ def _venue(name: str, row: Mapping[str, Any]) -> VenueSpec:
 
 
 async def open_venue(spec: VenueSpec, chain: Chain, keeper: bytes) -> Venue:
-    """Return the venue, its fixed terms read from its contracts.
+    """Return the venue, with its fixed parameters read from its contracts.
 
     Raises:
         RemoteFault: the chain cannot be read.

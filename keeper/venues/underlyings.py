@@ -1,6 +1,6 @@
-"""Map the symbols of venues to the assets whose price they follow. Pure.
+"""Map the symbols of venues to the assets whose price they follow. No I/O.
 
-Staked tokens, such as wstETH, are assets of their own, because they can trade below their peer.
+Staked tokens, such as wstETH, are separate assets, because they can trade below the unstaked one.
 """
 
 import re
@@ -18,7 +18,8 @@ _DOLLARS = frozenset(
     }
 )  # fmt: skip
 _ON_EVERY_DEX = frozenset({"BTC", "ETH", "SOL", "HYPE"})
-"""Other names on a HIP-3 dex keep their prefix, because a stock and a token can share a ticker."""
+"""Hyperliquid's third-party exchanges (HIP-3) name a market DEX:NAME. Names outside this set keep
+that prefix, because a stock and a token can share a ticker."""
 _MULTIPLES = (
     (re.compile(r"k(?P<name>[A-Z]{2,})"), 1_000),
     (re.compile(r"1000000(?P<name>[A-Z]+)"), 1_000_000),

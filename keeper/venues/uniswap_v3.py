@@ -18,8 +18,6 @@ FEES = (100, 500, 3_000, 10_000)
 _QUOTE = "quoteExactInput(bytes,uint256)"
 _SWAP = "exactInput((bytes,address,uint256,uint256,uint256))"
 _SWAP02 = "exactInput((bytes,address,uint256,uint256))"
-_HOP_BYTES = 23
-"""Bytes that each pool adds to a path: a fee and a token."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +54,14 @@ def encode_path(tokens: Sequence[bytes], fees: Sequence[int]) -> bytes:
 
 def candidate_paths(sold: bytes, bought: bytes, between: Iterable[bytes]) -> list[bytes]:
     """Return the paths worth quoting: one pool, or two or three through the `between` tokens."""
-    hubs = [token for token in dict.fromkeys(between) if token not in (sold, bought)]
+    intermediates = [token for token in dict.fromkeys(between) if token not in (sold, bought)]
     paths = [encode_path((sold, bought), (fee,)) for fee in FEES]
-    for hub in hubs:
-        paths += [encode_path((sold, hub, bought), fees) for fees in product(FEES[:3], repeat=2)]
-    for pair in permutations(hubs, 2):
-        tiers = product(FEES[:3], (500,), FEES[:3])  # the hubs' own deepest pool is at 0.05 %
+    for intermediate in intermediates:
+        paths += [
+            encode_path((sold, intermediate, bought), fees) for fees in product(FEES[:3], repeat=2)
+        ]
+    for pair in permutations(intermediates, 2):
+        tiers = product(FEES[:3], (500,), FEES[:3])  # their own deepest pool is at 0.05 %
         paths += [encode_path((sold, *pair, bought), fees) for fees in tiers]
     return paths
 

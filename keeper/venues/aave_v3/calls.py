@@ -1,7 +1,8 @@
 """Contract calls of unmodified Aave v3 and its forks, and the decoding of their results.
 
-Each `*_read` function builds a call, and the matching `decode_*` function decodes its output. The
-limits of a liquidation are in `rules.py`.
+Each `*_read` function builds an `eth_call` (a `Read`), and the matching `decode_*` function decodes
+its output. A `Call` is a transaction. A `market` is a whole pool, but a leg's `market` is the
+symbol of its asset. The limits of a liquidation are in `rules.py`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -34,20 +35,20 @@ GRACE = "is in its grace period after a pause"
 
 @dataclass(frozen=True, slots=True)
 class AaveReserve:
-    """One listed token, with its terms as collateral.
+    """One listed token, with its risk parameters.
 
     Args:
         asset: 32-byte symbol.
         token: address.
         decimals: of the token.
-        threshold_ppm, bonus_ppm: outside of an eMode.
+        threshold_ppm, bonus_ppm: the liquidation threshold and bonus outside of an eMode.
         fee_ppm: the protocol's share of the bonus.
         reserve_id: its reserve id.
         a_token: its aToken.
         blocked_reason: why it cannot be repaid or seized now, or an empty text.
-        cash: the pool's balance.
+        cash: the available liquidity.
         flash_loans_enabled: whether flash loans are enabled.
-        category: the eMode it belongs to, where reserves name it.
+        category: its eMode, in pools before 3.2.
         has_ltv: whether new debt may be taken on it (its loan to value is not 0).
     """
 
@@ -68,7 +69,7 @@ class AaveReserve:
 
 @dataclass(frozen=True, slots=True)
 class EModeCategory:
-    """An eMode: its terms, and a bitmap of its collateral's reserve ids."""
+    """An eMode: its liquidation threshold and bonus, and a bitmap of its collateral reserves."""
 
     threshold_ppm: int
     bonus_ppm: int
@@ -168,7 +169,7 @@ STATE_READS = 3
 
 
 def state_reads(market: AaveDeployment) -> tuple[Read, ...]:
-    """Return three reads per reserve of its terms, its grace period and its cash."""
+    """Return three reads per reserve: its configuration, grace period and available liquidity."""
     reads: list[Read] = []
     for reserve in market.reserves:
         reads += [
@@ -317,7 +318,7 @@ def decode_emode_category(
     """Return an eMode from the answers to `category_reads`."""
     terms = outputs[0]
     if not market.rules.has_liquid_emodes:
-        start = first_word(terms)  # of the struct, which holds a text
+        start = first_word(terms)  # the struct's offset; its label makes it dynamic
         terms, reserve_ids = terms[start:], 0
         for reserve in market.reserves:
             reserve_ids |= (reserve.category == category) << reserve.reserve_id
@@ -337,7 +338,7 @@ def backs_new_debt(
 ) -> bool:
     """Return whether a collateral backs new debt, for a user in an eMode or in none.
 
-    While a user pledges one that does not, the pool releases no other collateral
+    While a user has one enabled that does not, the pool allows no other collateral to be withdrawn
     (ValidationLogic.sol, `validateHFAndLtvzero`).
     """
     if category is not None and category.collateral >> reserve.reserve_id & 1:
@@ -400,7 +401,7 @@ def borrowers(logs: Iterable[Log]) -> tuple[bytes, ...]:
 
 
 def liquidate(market: AaveDeployment, step: Step, user: bytes, *, as_a_token: bool = False) -> Call:
-    """Return the call of a LIQUIDATE step.
+    """Return the call of a LIQUIDATE step of a policy's plan.
 
     Raises:
         ValueError: the step is of another kind or another venue.
@@ -425,7 +426,7 @@ def liquidation_call(
 ) -> Call:
     """Return the call that repays `size` of one asset of a user's debt for one collateral.
 
-    With `as_a_token`, the collateral is paid in aTokens, to be redeemed once the pool has cash.
+    With `as_a_token`, the collateral is paid in aTokens, to be redeemed once there is liquidity.
     """
     return Call(
         market.chain,

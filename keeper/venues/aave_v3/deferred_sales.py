@@ -1,8 +1,8 @@
-"""Sales of seized collateral that wait for a swap route, or for a reserve whose cash is lent out.
+"""Track sales of seized collateral that wait for a swap route or for liquidity in their reserve.
 
-If all of a borrower's collateral is lent out, the keeper can repay from its own funds and take
-aTokens. Once the pool has the cash again, `redeem` of the keeper's helper contract (Close.vy)
-withdraws and sells it in one call.
+If the reserves of all of a borrower's collateral are at full utilisation, the keeper can repay from
+its own funds and take aTokens. Once a reserve has available liquidity (`cash`) again, `redeem` of
+the keeper's helper contract (Close.vy) withdraws and sells the collateral in one call.
 """
 
 from collections.abc import Mapping
@@ -19,15 +19,17 @@ from keeper.venues.collateral_sales import Pair, Sales
 from keeper.venues.tokens import balance_read
 
 ASSUMED_FAILURES = 2
-"""Redeemed aTokens are sold like a sale that failed twice: at most 2 % below the current price."""
+"""A sale's slippage limit is 0.5 % · 2**failures, so redeemed aTokens are sold with at most 2 %."""
+NO_BORROWER = bytes(20)
 
 
 class DeferredSales:
     """The sales of one venue that cannot be made yet.
 
     Args:
-        sales: the routes; with None, nothing is sold.
-        min_bonus_ppm: the net bonus for which aTokens are taken; None takes none.
+        sales: finds swap routes and builds swaps; with None, nothing is sold.
+        min_bonus_ppm: the minimum bonus, after the protocol fee, for which aTokens are accepted.
+            With None they never are.
     """
 
     def __init__(self, sales: Sales | None, min_bonus_ppm: int | None) -> None:
@@ -35,7 +37,7 @@ class DeferredSales:
         self._unrouted: dict[Pair, int] = {}
         """Amounts without a route. A waiting sale adds itself again on each attempt."""
         self._requested: dict[bytes, int] = {}
-        """Amounts of aTokens to redeem, likewise."""
+        """Amounts of aTokens to redeem, which are also added again on each attempt."""
         self._a_tokens: Mapping[bytes, int] = {}
         self._cash: Mapping[bytes, int] = {}
 
@@ -45,8 +47,8 @@ class DeferredSales:
             return False
         lent_out = [
             (cash := state.market.reserve(asset).cash) < borrower.size(LegKind.COLLATERAL, asset)
-            and state.value(asset, cash) < MIN_LEFTOVER
-            for asset in borrower.terms
+            and state.value(asset, cash) < MIN_LEFTOVER  # below Aave's dust limit
+            for asset in borrower.collateral_terms
         ]
         has_funds = any(
             leg.kind is LegKind.DEBT and state.funds.get(leg.market) for leg in borrower.legs
@@ -58,7 +60,7 @@ class DeferredSales:
         return bonus_ppm * (PPM - fee_ppm) // PPM >= (self._min_bonus_ppm or 0)
 
     async def prepare(self, state: PoolState, reader: BlockReader) -> None:
-        """Read what the waiting sales need: a route, and the reserve's cash.
+        """Read what the waiting sales need: a route, and the reserve's available liquidity.
 
         Raises:
             RemoteFault: the chain cannot be read.
@@ -66,7 +68,7 @@ class DeferredSales:
         unrouted, self._unrouted = self._unrouted, {}
         if unrouted and self._sales is not None:
             assets = {name: state.asset(name) for pair in unrouted for name in pair}
-            await self._sales.depth(unrouted, assets, reader)
+            await self._sales.depth(unrouted, assets, reader)  # quoting also searches for routes
         if self._requested:
             self._a_tokens, self._requested = self._requested, {}
             sold = [state.market.reserve(asset) for asset in self._a_tokens]
@@ -76,7 +78,7 @@ class DeferredSales:
             self._cash = {r.asset: first_word(data) for r, data in zip(sold, balances, strict=True)}
 
     def allowances(self, state: PoolState, helper: bytes) -> list[tuple[bytes, bytes, int]]:
-        """Return the aTokens that the helper contract must be allowed to take."""
+        """Return the (aToken, spender, amount) allowances that the helper contract needs."""
         return [
             (state.market.reserve(a).a_token, helper, size) for a, size in self._a_tokens.items()
         ]
@@ -99,7 +101,7 @@ class DeferredSales:
         """Return the call that turns aTokens into the repaid token.
 
         Raises:
-            ValueError: the pool does not have the cash yet, or there is no path.
+            ValueError: the reserve lacks the liquidity, or there is no path.
         """
         asset, debt = pair
         self._requested[asset] = max(amount, self._requested.get(asset, 0))
@@ -111,7 +113,7 @@ class DeferredSales:
         sold, bought, market = state.asset(asset), state.asset(debt), state.market
         min_out = self._sales.min_proceeds(amount, sold, bought, ASSUMED_FAILURES)
         job = close_contract.LiquidationJob(
-            market.pool, bytes(20), bought.token, sold.token, amount
+            market.pool, NO_BORROWER, debt=bought.token, collateral=sold.token, cover=amount
         )
         a_token = market.reserve(asset).a_token
         return close_contract.redeem(job, a_token, self._sales.dex, path, min_out, market.chain)

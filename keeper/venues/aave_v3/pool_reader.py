@@ -1,9 +1,10 @@
-"""Read an Aave v3 pool: prices and interest indexes, terms, and borrowers' scaled balances.
+"""Read an Aave v3 pool: prices, interest indexes, risk parameters and borrowers' scaled balances.
 
-Terms are liquidation thresholds and bonuses. The position book is the in-memory table of all
-borrowers. Its slot (column) for a balance is `eMode << 8 | reserve id << 1 | is debt`, and its
-amount is a scaled balance. Collateral that the user has not enabled is left out, and so is a user
-without debt.
+The position book is the in-memory table of all borrowers' scaled balances:
+
+    balance key = reserve id << 1 | is debt          column = eMode << 8 | balance key
+
+Collateral that the user has not enabled is left out, and so is a user without debt.
 """
 
 import math
@@ -56,13 +57,13 @@ def _decode_indexes(data: bytes, now_s: int) -> _Indexes:
     )
     elapsed = max(0, now_s - updated)
     supply += supply * supply_rate * elapsed // (YEAR_S * RAY)
-    x = debt_rate * elapsed // YEAR_S  # compounded by three terms of the series, as in the pool
+    x = debt_rate * elapsed // YEAR_S  # e**x to third order, as in the pool
     debt += debt * (x + x * x // (2 * RAY) + x**3 // (6 * RAY * RAY)) // RAY
     return _Indexes(bits, data[10 * 32 + 12 : 11 * 32], (supply, debt))
 
 
-def _sides(configuration: int) -> Iterator[int]:
-    """Yield `reserve id << 1 | is debt` for each set bit. The pool's low bit means debt."""
+def _balance_keys(configuration: int) -> Iterator[int]:
+    """Yield the balance key of each set bit. In the pool's bit pairs, the low bit means debt."""
     while configuration:
         bit = (configuration & -configuration).bit_length() - 1
         configuration &= configuration - 1
@@ -75,7 +76,7 @@ class PoolReader:
     Args:
         market: the pool with its reserves.
         keeper: the account whose funds are read.
-        morpho: Morpho Blue, or empty.
+        morpho: the address of Morpho Blue, whose flash loans are free, or empty.
     """
 
     def __init__(self, market: aave_v3.AaveDeployment, keeper: bytes, morpho: bytes) -> None:
@@ -85,8 +86,8 @@ class PoolReader:
         """By reserve id."""
         self._categories: dict[int, aave_v3.EModeCategory] = {}
         self._priced_at: BlockRef | None = None
-        self._exact: dict[bytes, tuple[BlockRef, aave_v3.UserAccountData, tuple[Leg, ...]]] = {}
-        """The pool's own numbers of the users that were last verified."""
+        self._verified: dict[bytes, tuple[BlockRef, aave_v3.UserAccountData, tuple[Leg, ...]]] = {}
+        """By user, the `getUserAccountData` result and exact legs from the last verification."""
 
     async def read_prices(self, reader: BlockReader) -> None:
         """Read prices, indexes and the eModes in use.
@@ -122,7 +123,7 @@ class PoolReader:
         self.state, self._priced_at = replace(self.state, prices=prices), head.ref
 
     async def read_terms(self, reader: BlockReader) -> None:
-        """Read the reserves' configuration and cash, own funds, and what can be borrowed."""
+        """Read the reserves' parameters and liquidity, own funds, and the flash loans on offer."""
         market = self.state.market
         terms = aave_v3.state_reads(market)
         owners = [self._keeper, *filter(None, [self._morpho])]
@@ -131,9 +132,14 @@ class PoolReader:
         if len(self.state.market.reserves) != len(market.reserves):
             return  # a reserve was listed meanwhile, and `_reload_reserves` reads the terms again
         market = aave_v3.decode_state(market, [next(outputs) for _ in terms], reader.head.timestamp)
-        own, *free = [{r.asset: first_word(next(outputs)) for r in market.reserves} for _ in owners]
-        premium = aave_v3.decode_flash_loan_premium(next(outputs))
-        self.state = PoolState(market, self.state.prices, own, free[0] if free else {}, premium)
+        balances = [{r.asset: first_word(next(outputs)) for r in market.reserves} for _ in owners]
+        self.state = PoolState(
+            market,
+            self.state.prices,
+            funds=balances[0],
+            morpho_liquidity=balances[1] if self._morpho else {},
+            premium_ppm=aave_v3.decode_flash_loan_premium(next(outputs)),
+        )
 
     async def _reload_reserves(self, reader: BlockReader) -> None:
         market = self.state.market
@@ -156,7 +162,7 @@ class PoolReader:
         if not self._indexes:
             await self._reload_reserves(reader)
         pool = self.state.market.pool
-        expected = {user: [slot & 255 for slot in self.book.legs(user)] for user in users}
+        cached_keys = {user: [column & 255 for column in self.book.legs(user)] for user in users}
         outputs: dict[Read, bytes] = {}
 
         async def fetch(reads: Sequence[Read]) -> None:
@@ -164,75 +170,81 @@ class PoolReader:
             outputs.update(zip(missing, await reader(missing), strict=True))
 
         configuration_reads = {user: Read(pool, _CONFIGURATION + word(user)) for user in users}
-        guessed = [read for user in users for read in self._position_reads(user, expected[user])]
-        checks = {user: self._check_reads(user, expected[user]) for user in users if verify}
+        prefetch_reads = [
+            read for user in users for read in self._position_reads(user, cached_keys[user])
+        ]
+        checks = {user: self._check_reads(user, cached_keys[user]) for user in users if verify}
         await fetch(
             [
                 *configuration_reads.values(),
-                *guessed,
+                *prefetch_reads,
                 *(r for reads in checks.values() for r in reads),
             ]
         )
         bits = {user: first_word(outputs[read]) for user, read in configuration_reads.items()}
-        sides = {user: list(_sides(b)) if b & _DEBT_BITS else [] for user, b in bits.items()}
-        if any(
-            side >> 1 not in self._indexes for user_sides in sides.values() for side in user_sides
-        ):
+        balance_keys = {
+            user: list(_balance_keys(b)) if b & _DEBT_BITS else [] for user, b in bits.items()
+        }
+        if any(key >> 1 not in self._indexes for keys in balance_keys.values() for key in keys):
             await self._reload_reserves(reader)
-            sides = {
-                u: [s for s in user_sides if s >> 1 in self._indexes]
-                for u, user_sides in sides.items()
+            balance_keys = {
+                u: [k for k in keys if k >> 1 in self._indexes] for u, keys in balance_keys.items()
             }
-        needed = {user: self._position_reads(user, sides[user]) for user in users}
+        needed = {user: self._position_reads(user, balance_keys[user]) for user in users}
         await fetch([read for reads in needed.values() for read in reads])
         positions = {}
         for user in users:
             if not all(outputs[read] for read in (configuration_reads[user], *needed[user])):
                 raise ValueError(f"the pool did not return the position of 0x{user.hex()}")
             mode, *amounts = [first_word(outputs[read]) for read in needed[user]] or [0]
-            legs = zip(sides[user], amounts, strict=True)
-            positions[user] = [
-                ((mode & 255) << 8 | side, amount) for side, amount in legs if amount
-            ]
+            legs = zip(balance_keys[user], amounts, strict=True)
+            positions[user] = [((mode & 255) << 8 | key, amount) for key, amount in legs if amount]
         self.book.update(positions, reader.head.ref)
         if verify:
-            self._exact = {u: row for u, row in self._exact.items() if row[0] == reader.head.ref}
+            self._verified = {
+                u: row for u, row in self._verified.items() if row[0] == reader.head.ref
+            }
         for user, reads in checks.items():
             responses = [outputs[read] for read in reads]
-            if responses and all(responses) and set(sides[user]) == set(expected[user]):
-                self._verify(user, sides[user], responses, reader.head.ref)
+            if responses and all(responses) and set(balance_keys[user]) == set(cached_keys[user]):
+                self._verify(user, balance_keys[user], responses, reader.head.ref)
 
-    def _position_reads(self, user: bytes, sides: Sequence[int]) -> list[Read]:
+    def _position_reads(self, user: bytes, balance_keys: Sequence[int]) -> list[Read]:
         """Return the reads of a user's eMode and of each scaled balance."""
-        if not sides or any(side >> 1 not in self._indexes for side in sides):
+        if not balance_keys or any(key >> 1 not in self._indexes for key in balance_keys):
             return []
         market, argument = self.state.market, word(user)
         a_tokens = {reserve.reserve_id: reserve.a_token for reserve in market.reserves}
-        tokens = [self._indexes[s >> 1].debt_token if s & 1 else a_tokens[s >> 1] for s in sides]
+        tokens = [
+            self._indexes[k >> 1].debt_token if k & 1 else a_tokens[k >> 1] for k in balance_keys
+        ]
         balances = [Read(token, _SCALED_BALANCE + argument) for token in tokens]
         return [Read(market.pool, _EMODE + argument), *balances]
 
-    def _used_reserves(self, sides: Sequence[int]) -> aave_v3.AaveDeployment:
-        return self.state.market.with_reserves(sum({1 << (side >> 1) for side in sides}))
+    def _used_reserves(self, balance_keys: Sequence[int]) -> aave_v3.AaveDeployment:
+        return self.state.market.with_reserves(sum({1 << (key >> 1) for key in balance_keys}))
 
-    def _check_reads(self, user: bytes, sides: Sequence[int]) -> list[Read]:
-        if not sides:
+    def _check_reads(self, user: bytes, balance_keys: Sequence[int]) -> list[Read]:
+        if not balance_keys:
             return []
-        part = self._used_reserves(sides)
-        return [aave_v3.account_data_read(part, user), *aave_v3.account_reads(part, user)]
+        used_reserves = self._used_reserves(balance_keys)
+        return [
+            aave_v3.account_data_read(used_reserves, user),
+            *aave_v3.account_reads(used_reserves, user),
+        ]
 
     def _verify(
-        self, user: bytes, sides: Sequence[int], responses: Sequence[bytes], at: BlockRef
+        self, user: bytes, balance_keys: Sequence[int], responses: Sequence[bytes], at: BlockRef
     ) -> None:
-        """Keep the pool's own numbers, and correct a local health factor that differs from them.
+        """Store the pool's account data, and correct a local health factor that differs from it.
 
-        Forks can differ from the local formula, for example by stable-rate debt.
+        Forks of Aave can differ from the local formula, for example by stable-rate debt.
         """
         account_data = aave_v3.decode_account_data(responses[0])
-        legs = aave_v3.decode_legs(self._used_reserves(sides), responses[1:])
-        self._exact.pop(user, None)
+        legs = aave_v3.decode_legs(self._used_reserves(balance_keys), responses[1:])
+        self._verified.pop(user, None)
         local = self.borrower(user, self.state)
-        self._exact[user] = at, account_data, tuple(sorted(legs, key=lambda leg: leg.key))
+        self._verified[user] = at, account_data, tuple(sorted(legs, key=lambda leg: leg.key))
         if local is None or at != self._priced_at or local.account_data.debt < 10**8:
             return  # below a dollar, rounding alone exceeds the tolerance
         local_health_ppm, row = local.account_data.health_ppm, self.book.row(user)
@@ -244,26 +256,26 @@ class PoolReader:
             self.book.corrections.pop(row, None)
 
     def borrower(self, user: bytes, state: PoolState) -> Borrower | None:
-        """Return a user's position, with the pool's own numbers if they are of this block.
+        """Return a user's position, with the pool's account data if that is of this block.
 
         It is None if the user has no debt, or an asset of the position has no price.
         """
         market, stored = state.market, self.book.legs(user)
         reserves = {reserve.reserve_id: reserve for reserve in market.reserves}
         mode, legs = next(iter(stored), 0) >> 8, []
-        for slot, scaled in stored.items():
-            reserve = reserves.get((slot & 255) >> 1)
+        for column, scaled in stored.items():
+            reserve = reserves.get((column & 255) >> 1)
             if reserve is None or not state.prices.get(reserve.asset):
                 return None
-            amount = scaled * self._indexes[reserve.reserve_id].indexes[slot & 1]
+            amount = scaled * self._indexes[reserve.reserve_id].indexes[column & 1]
             kind, size = (LegKind.COLLATERAL, amount // RAY)
-            if slot & 1:
+            if column & 1:
                 kind, size = LegKind.DEBT, ceil_div(amount, RAY)
             legs.append(Leg(market.chain, market.pool, reserve.asset, kind, size))
         if not legs or (mode and mode not in self._categories):
             return None
-        at, account_data, exact = self._exact.get(user, (None, None, ()))
-        if at != self._priced_at or state.onchain_prices:
+        at, account_data, exact = self._verified.get(user, (None, None, ()))
+        if at != self._priced_at or state.has_forecast_prices:
             account_data, exact = None, tuple(sorted(legs, key=lambda leg: leg.key))
         terms = aave_v3.thresholds_and_bonuses(market, exact, self._categories.get(mode))
         return Borrower(user, account_data or state.account_data(exact, terms), exact, terms)

@@ -9,6 +9,7 @@ from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.uniswap_v3 import Asset
 
 NO_DEBT = 2**62
+"""The health factor, in ppm, of a user without debt."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +19,7 @@ class Borrower:
     user: bytes
     account_data: aave_v3.UserAccountData
     legs: tuple[Leg, ...]
-    terms: Mapping[bytes, tuple[int, int]]
+    collateral_terms: Mapping[bytes, tuple[int, int]]
     """Collateral → (liquidation threshold, bonus) in ppm, with the user's eMode applied."""
 
     @property
@@ -36,12 +37,13 @@ class PoolState:
     """The state of the pool that a liquidation depends on, besides the borrower.
 
     Args:
-        market: the reserves.
+        market: the pool's contracts and reserves. A leg's `market` is an asset's symbol instead.
         prices: asset → 10**-8 USD; 0 if the oracle has none.
         funds: asset → the keeper's balance.
         morpho_liquidity: asset → the amount that Morpho lends without a fee.
         premium_ppm: the pool's flash loan fee.
-        onchain_prices: the on-chain prices of the assets whose entry in `prices` is a forecast.
+        onchain_prices: the on-chain prices of the assets whose entry in `prices` is a forecast,
+            taken from an oracle update that is not mined yet.
     """
 
     market: aave_v3.AaveDeployment
@@ -50,6 +52,11 @@ class PoolState:
     morpho_liquidity: Mapping[bytes, int] = field(default_factory=dict)
     premium_ppm: int = 0
     onchain_prices: Mapping[bytes, int] = field(default_factory=dict)
+
+    @property
+    def has_forecast_prices(self) -> bool:
+        """Whether some of `prices` are forecasts."""
+        return bool(self.onchain_prices)
 
     def lower_price(self, name: bytes) -> int:
         """Return the lower of an asset's forecast and on-chain price."""

@@ -1,4 +1,4 @@
-"""Read all reserves of a pool, named by the operator or by their own symbols."""
+"""Read all reserves of an Aave v3 pool. Each is named by the operator or by its token's symbol."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -13,7 +13,7 @@ from keeper.venues.tokens import decode_symbol, symbol_read
 async def read_reserves(
     chain: Chain, market: aave_v3.AaveDeployment, tokens: Sequence[tuple[bytes, bytes]] = ()
 ) -> aave_v3.AaveDeployment:
-    """Return a market with all its reserves, sorted by asset, and its version's rules.
+    """Return a market with all its reserves, sorted by asset, and its version's liquidation rules.
 
     Args:
         chain: the pool's chain.

@@ -1,4 +1,4 @@
-"""How much a liquidation may repay, by the version of the pool.
+"""Compute how much a liquidation may repay, by the version of the Aave v3 pool.
 
     3.0  half of one debt, or all of it at a health factor of 0.95 or less
     3.1  a reserve has a grace period after a pause
@@ -14,11 +14,12 @@ from dataclasses import dataclass
 from keeper.common.units import PPM
 
 FULL_CLOSE_HEALTH_PPM = 950_000
-HALF = PPM // 2
+DEFAULT_CLOSE_FACTOR_PPM = PPM // 2
 SMALL_POSITION = 2_000 * 10**8
 """A debt or a collateral below this may be closed completely at any health factor below 1."""
 MIN_LEFTOVER = 1_010 * 10**8
-"""The pool requires $1,000 of both to remain. The margin covers price moves until mining."""
+"""A partial liquidation must leave $1,000 of both debt and collateral. The other $10 cover price
+moves until it is mined."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +43,7 @@ NEWEST_RULES = Rules()
 
 def close_factor_ppm(health_ppm: int) -> int:
     """Return the largest share that one call may repay."""
-    return PPM if health_ppm <= FULL_CLOSE_HEALTH_PPM else HALF
+    return PPM if health_ppm <= FULL_CLOSE_HEALTH_PPM else DEFAULT_CLOSE_FACTOR_PPM
 
 
 def max_repay_value(rules: Rules, health_ppm: int, total: int, debt: int, collateral: int) -> int:

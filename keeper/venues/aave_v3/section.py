@@ -35,8 +35,8 @@ class AaveSpec:
         morpho: Morpho Blue, for free flash loans, or empty.
         auction: where its oracle updates are auctioned; None does not bid.
         shares_ppm: the minimum liquidation bonus, in ppm, for which the keeper accepts aTokens if
-            the collateral reserve has no cash; with None it skips that collateral.
-        routes: the table of optional sale routes.
+            the collateral's reserve has no liquidity; with None it skips that collateral.
+        routes: the settings of optional sale routes, such as the 0x API.
     """
 
     market: aave_v3.AaveDeployment
@@ -108,7 +108,7 @@ def parse(chain: ChainId, section: AaveSection) -> AaveSpec:
         if section.router is None or section.quoter is None:
             raise ValueError(f"{'router' if section.router is None else 'quoter'} is missing")
         dex = uniswap_v3.Dex(chain, address_of(section.router), address_of(section.quoter))
-        sources_of(dex, routes)
+        sources_of(dex, routes)  # validates the routes
     morpho = address_of(section.morpho) if section.morpho else b""
     auction = None if section.auction is None else price_auction.parse(section.auction)
     if auction is not None and dex is None:

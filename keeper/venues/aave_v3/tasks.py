@@ -1,4 +1,7 @@
-"""Turn a liquidatable Aave borrower into a task: which debt, how much, and with whose funds."""
+"""Turn a liquidatable Aave borrower into a task: which debt, how much, and with whose funds.
+
+The task goes to the policy, with one `Term` per collateral. `Wide` marks a 128-bit integer.
+"""
 
 from dataclasses import dataclass
 
@@ -12,10 +15,10 @@ from keeper.venues.port import account_of
 from policies.api import Task, Term, Wide
 
 UNLIMITED = 2**120
-MARGIN_PPM = 2_000
+INTEREST_BUFFER_PPM = 2_000
 """Added when a whole debt is repaid, for the interest until the call is mined."""
 TWO_STEP_GAS = 410_000
-"""The gas of a liquidation and a separate sale (Osaka fork), used until receipts measure it."""
+"""The gas of a liquidation and a separate sale at the Osaka fork, until receipts measure it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,8 +27,8 @@ class TaskBuilder:
 
     Args:
         state: the pool.
-        deferred: decides when aTokens are taken.
-        atomic: whether liquidation and sale are one call of the helper contract.
+        deferred: decides when aTokens are accepted because a reserve has no liquidity.
+        atomic: whether liquidation and sale are one call of the keeper's helper contract, Close.vy.
         gas_units: the gas of that call.
         separate_gas_units: the measured gas of a liquidation and a separate sale, or 0.
     """
@@ -49,7 +52,7 @@ class TaskBuilder:
         if not self.uses_flash_loan(borrower):
             return 0, 0
         free = self.state.morpho_liquidity.get(debt.asset, 0)
-        if free > amount * (PPM + MARGIN_PPM) // PPM:
+        if free > amount * (PPM + INTEREST_BUFFER_PPM) // PPM:
             return min(free, UNLIMITED), 0
         return (
             (min(debt.cash, UNLIMITED), self.state.premium_ppm)
@@ -86,22 +89,22 @@ class TaskBuilder:
         market, owed = self.state.market, borrower.size(LegKind.DEBT, debt.asset)
         flash_loan, premium = self.flash_loan(borrower, debt, owed)
         uses_loan = self.uses_flash_loan(borrower)
-        terms = [self._term(borrower, debt, asset, owed) for asset in borrower.terms]
+        terms = [self._term(borrower, debt, asset, owed) for asset in borrower.collateral_terms]
         if [term.asset for term in terms] == [debt.asset]:
             other = next(r.asset for r in market.reserves if r.asset != debt.asset)
-            terms.append(Term(other, 0, 0))  # policies take a task of one asset for a perpetual
+            # A policy would mistake a task whose only term is its own asset for a perpetual.
+            terms.append(Term(other, bonus_ppm=0, threshold_ppm=0))
         return Task(
-            task_id,
-            account_of(borrower.user),
-            market.chain,
-            market.pool,
-            debt.asset,
-            Wide(flash_loan * PPM // (PPM + MARGIN_PPM) if uses_loan else 2**100),
-            tuple(terms),
-            0,
-            0,
-            self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
-            Wide(self._min_leftover(debt)),
+            task=task_id,
+            account=account_of(borrower.user),
+            chain=market.chain,
+            venue=market.pool,
+            market=debt.asset,
+            max_size=Wide(flash_loan * PPM // (PPM + INTEREST_BUFFER_PPM) if uses_loan else 2**100),
+            terms=tuple(terms),
+            reserve=0,
+            gas_units=self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
+            min_left=Wide(self._min_leftover(debt)),
             loan=Wide(flash_loan),
             loan_ppm=premium,
         )
@@ -109,7 +112,7 @@ class TaskBuilder:
     def _term(self, borrower: Borrower, debt: AaveReserve, asset: bytes, owed: int) -> Term:
         """Return a collateral's bonus, and how much of the debt may be repaid against it."""
         state, account_data = self.state, borrower.account_data
-        reserve, (threshold, bonus) = state.market.reserve(asset), borrower.terms[asset]
+        reserve, (threshold, bonus) = state.market.reserve(asset), borrower.collateral_terms[asset]
         value = state.value(debt.asset, owed)
         collateral_value = state.value(asset, borrower.size(LegKind.COLLATERAL, asset))
         limit = max_repay_value(
@@ -123,7 +126,13 @@ class TaskBuilder:
             available = 0
         min_leftover = Wide(self._min_leftover(reserve))
         return Term(
-            asset, bonus, threshold, reserve.fee_ppm, min_leftover, Wide(available), Wide(cover)
+            asset,
+            bonus,
+            threshold,
+            reserve.fee_ppm,
+            min_leftover,
+            room=Wide(available),
+            cover=Wide(cover),
         )
 
     def _min_leftover(self, reserve: AaveReserve) -> int:
@@ -134,11 +143,11 @@ class TaskBuilder:
         return int(MIN_LEFTOVER * 10**reserve.decimals // price)
 
     def debt_to_cover(self, borrower: Borrower, debt: bytes, collateral: bytes, size: int) -> int:
-        """Return the amount to pass to the pool: a little more than all, if all is meant."""
+        """Return `debtToCover`: `size`, plus a buffer if it is within 0.01 % of the maximum."""
         state = self.state
-        bonus = borrower.terms.get(collateral, (0, 0))[1]
+        bonus = borrower.collateral_terms.get(collateral, (0, 0))[1]
         collateral_value = state.value(collateral, borrower.size(LegKind.COLLATERAL, collateral))
         owed = state.value(debt, borrower.size(LegKind.DEBT, debt))
-        max_repay_value = min(owed, collateral_value * PPM // (PPM + bonus))
-        is_partial = state.value(debt, size) * PPM < max_repay_value * (PPM - 100)
-        return size if is_partial else size * (PPM + MARGIN_PPM) // PPM + 1
+        repayable_value = min(owed, collateral_value * PPM // (PPM + bonus))
+        is_partial = state.value(debt, size) * PPM < repayable_value * (PPM - 100)
+        return size if is_partial else size * (PPM + INTEREST_BUFFER_PPM) // PPM + 1

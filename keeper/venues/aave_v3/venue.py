@@ -40,8 +40,8 @@ from keeper.venues.port import (
     OpenTasks,
     Whole,
     account_of,
-    counted,
-    named,
+    bytes_arg,
+    int_arg,
     seed_of,
     user_of,
 )
@@ -53,7 +53,7 @@ from policies.api import Account, MarketView, Wide
 
 ASSUMED_GAS = round(CallKind.LIQUIDATION.measured(amsterdam=False) + 5_000, -4)
 """The measured gas of a liquidation before the Amsterdam fork, rounded up to ten thousand."""
-SWAP_SECONDS = 600
+SWAP_DEADLINE_S = 600
 BASE_FEEDS_REFRESH_S = 3600
 """How often the feeds behind derived prices are read again; governance changes them rarely."""
 
@@ -68,7 +68,8 @@ class AaveVenue(IndexedVenue):
         keeper: the account that pays and is paid.
         native_asset: the asset that has the native token's price.
         morpho: Morpho Blue, whose flash loans are free, or empty.
-        shares_ppm: the minimum bonus for which aTokens are taken; None takes none.
+        shares_ppm: the minimum bonus for which aTokens are accepted if the collateral's reserve has
+            no liquidity. With None they never are.
     """
 
     topics = (aave_v3.BORROW_TOPIC,)
@@ -111,7 +112,7 @@ class AaveVenue(IndexedVenue):
 
     @property
     def _native_price(self) -> int:
-        """With a forecast, gas counts at the higher price, so a false one cannot hide a cost."""
+        """The higher of the forecast and on-chain price, so that a false forecast hides no cost."""
         return max(
             self._state.prices.get(self._native_asset, 0),
             self._state.onchain_prices.get(self._native_asset, 0),
@@ -184,7 +185,7 @@ class AaveVenue(IndexedVenue):
         largest: dict[Pair, int] = {}
         for borrower in self._borrowers_of(keys):
             for debt in (leg.market for leg in borrower.legs if leg.kind is LegKind.DEBT):
-                for asset in borrower.terms:
+                for asset in borrower.collateral_terms:
                     size = _rounded_up(borrower.size(LegKind.COLLATERAL, asset))
                     largest[asset, debt] = max(largest.get((asset, debt), 0), size)
         return largest, {name: self._state.asset(name) for pair in largest for name in pair}
@@ -217,29 +218,32 @@ class AaveVenue(IndexedVenue):
             else:
                 self._refusals[borrower.user] = builder.refusal_reason(borrower)
         refusals = list(self._refusals.items())[:3]
+        # The status shows `refused` (why nothing can be repaid) and `lacks` (missing setup).
         self.refused = "; ".join(f"0x{user.hex()}: {reason}" for user, reason in refusals)
         self.lacks = self._helper_note()
         if self.refused and not (self.helper or self.shadow) and self.lacks:
             self.refused, self.lacks = f"{self.refused}; {self.lacks}", ""
         chain = state.market.chain
         return MarketView(
-            head.ref.number,
-            head.timestamp * 1000,
-            seed_of(head.ref),
-            tuple(_account_row(borrower) for borrower in near),
-            tuple(
-                api.Price(reserve.asset, state.prices.get(reserve.asset, 0), reserve.decimals, 0)
-                for reserve in state.market.reserves
+            view=head.ref.number,
+            now_ms=head.timestamp * 1000,
+            seed=seed_of(head.ref),
+            accounts=tuple(_account_row(borrower) for borrower in near),
+            prices=tuple(
+                api.Price(r.asset, state.prices.get(r.asset, 0), r.decimals, age_ms=0)
+                for r in state.market.reserves
             ),
-            tuple(depth),
-            (self.gas_at(head),),
-            tuple(api.Holding(chain, a, Wide(min(n, UNLIMITED))) for a, n in state.funds.items()),
-            tuple(tasks),
+            depth=tuple(depth),
+            gas=(self.gas_at(head),),
+            inventory=tuple(
+                api.Holding(chain, a, Wide(min(n, UNLIMITED))) for a, n in state.funds.items()
+            ),
+            tasks=tuple(tasks),
             heads=((chain, head.ref.number),),
         )
 
     def skipped(self) -> dict[str, str]:
-        """Add reserves without a price, borrowers that cannot be repaid, and corrections."""
+        """Also list unpriced reserves, unrepayable borrowers and corrected health factors."""
         reasons = super().skipped()
         for asset, price in self._state.prices.items():
             if not price:
@@ -252,7 +256,7 @@ class AaveVenue(IndexedVenue):
         return reasons
 
     def why_skipped(self, key: bytes) -> str:
-        """Add the reason why a borrower's debts could not be repaid."""
+        """Return why a borrower is skipped, which includes debts that cannot be repaid."""
         return super().why_skipped(key) or self._refusals.get(key, "")
 
     async def read_base_feeds(self) -> None:
@@ -265,6 +269,7 @@ class AaveVenue(IndexedVenue):
     async def forecast(self, prices: Mapping[bytes, int]) -> "tuple[AaveVenue, MarketView] | None":
         """Return a copy of this venue and its view at new prices, or None if it is empty.
 
+        The prices come from an oracle update that is not mined yet, which the keeper may backrun.
         The view holds only borrowers that the new prices make liquidatable. Prices that are derived
         from a changed feed, such as wstETH's from ETH's, move in proportion.
 
@@ -306,7 +311,7 @@ class AaveVenue(IndexedVenue):
 
     @property
     def allowances(self) -> tuple[tuple[bytes, bytes, int], ...]:
-        """Own funds for the pool, and collateral for the router; flash loans need neither."""
+        """The (token, spender, amount) approvals that are needed without a flash loan."""
         state, builder = self._state, self._builder
         needed = self._deferred.allowances(state, self.helper.address)
         borrowers = list(self._borrowers.values())
@@ -346,8 +351,8 @@ class AaveVenue(IndexedVenue):
     ) -> Whole | None:
         """Return a liquidation and its sale as one call, or None if they are sent separately.
 
-        The call reverts unless it keeps what the policy asked of the sale, and at least its gas
-        and a tip in wei.
+        The call reverts unless its profit meets the minimum of the policy's sale, and covers its
+        gas and `tip`, the wei paid to the block builder.
 
         Raises:
             ValueError: the steps are not the liquidation of a borrower in the view.
@@ -356,16 +361,20 @@ class AaveVenue(IndexedVenue):
         if self._sales is None or not builder.atomic:
             return None
         first, *sales = steps
-        user, debt, collateral = user_of(first), named(first, "market"), named(first, "collateral")
+        user, debt, collateral = (
+            user_of(first),
+            bytes_arg(first, "market"),
+            bytes_arg(first, "collateral"),
+        )
         borrower = self._borrowers.get(user)
         if borrower is None or self._head is None:
             raise ValueError(f"step {first.id!r} does not liquidate a borrower of the view")
         if builder.takes_a_tokens(borrower):
             return None
-        paid, size = state.market.reserve(debt), counted(first, "size")
+        paid, size = state.market.reserve(debt), int_arg(first, "size")
         cover = builder.debt_to_cover(borrower, debt, collateral, size)
         _, premium = builder.flash_loan(borrower, paid, cover)
-        lender = FlashLoanSource.POOL, state.market.pool
+        lender = FlashLoanSource.AAVE_POOL, state.market.pool
         if not premium and state.morpho_liquidity.get(debt, 0) >= cover:
             lender = FlashLoanSource.MORPHO, self._morpho
         gas = self.gas_at(self._head)
@@ -373,13 +382,17 @@ class AaveVenue(IndexedVenue):
         min_out = cost * 10 ** (paid.decimals + 2) // state.lower_price(debt)
         if sales:
             owed = size + cover * premium // PPM + 1
-            min_out = max(min_out, counted(sales[0], "least_out") - owed)
+            min_out = max(min_out, int_arg(sales[0], "least_out") - owed)
         token = state.market.reserve(collateral).token
         job = close_contract.LiquidationJob(state.market.pool, user, paid.token, token, cover)
         path = self._sales.path((collateral, debt))
-        call = close_contract.close(job, self._sales.dex, path, lender, min_out, state.market.chain)
+        call = close_contract.liquidate_aave(
+            job, self._sales.dex, path, lender, min_out, state.market.chain
+        )
         price, refund = Price(state.prices[debt], paid.decimals), close_contract.GAS_REFUND_PPM
-        return Whole(self.helper.addressed_call(call, swaps), price, refund, self.helper.override)
+        return Whole(
+            self.helper.addressed_call(call, swaps), price, refund, self.helper.state_override_code
+        )
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Return the call of one step. A sale sells what the liquidation before it seized.
@@ -392,26 +405,26 @@ class AaveVenue(IndexedVenue):
             user = user_of(step)
             borrower = self._borrowers.get(user)
             if borrower is not None:
-                names = named(step, "market"), named(step, "collateral")
-                size = builder.debt_to_cover(borrower, *names, counted(step, "size"))
+                names = bytes_arg(step, "market"), bytes_arg(step, "collateral")
+                size = builder.debt_to_cover(borrower, *names, int_arg(step, "size"))
                 step = replace(step, args=tuple(sorted({**dict(step.args), "size": size}.items())))
             as_a_token = borrower is not None and builder.takes_a_tokens(borrower)
             return aave_v3.liquidate(state.market, step, user, as_a_token=as_a_token)
         if self._sales is None or step.venue != self._sales.dex.router:
             raise ValueError(f"step {step.id!r} sells through no pool of this venue")
-        pair = named(step, "asset_in"), named(step, "asset_out")
-        amount, min_out = counted(step, "amount"), counted(step, "least_out")
+        pair = bytes_arg(step, "asset_in"), bytes_arg(step, "asset_out")
+        amount, min_out = int_arg(step, "amount"), int_arg(step, "least_out")
         liquidation = aave_v3.decode_liquidation(state.market, before[-1].logs) if before else None
         if liquidation is not None:
             amount, min_out = liquidation.seized, min_out * liquidation.seized // max(1, amount)
             if liquidation.as_a_token:
                 return self.helper.addressed_call(self._deferred.redeem(state, pair, amount))
-        self._deferred.path(pair, amount)
+        self._deferred.path(pair, amount)  # raises, and requests a search, if no route is known
         if tries:
             min_out = self._sales.min_proceeds(
                 amount, state.asset(pair[0]), state.asset(pair[1]), tries
             )
-        until_s = (0 if self._head is None else self._head.timestamp) + SWAP_SECONDS
+        until_s = (0 if self._head is None else self._head.timestamp) + SWAP_DEADLINE_S
         return self._sales.swap(pair, amount, min_out, self._keeper, until_s)
 
 
@@ -424,4 +437,12 @@ def _rounded_up(size: int) -> int:
 def _account_row(borrower: Borrower) -> Account:
     health = borrower.account_data.health_ppm
     packed = b"".join(leg.pack() for leg in borrower.legs)
-    return Account(account_of(borrower.user), health - PPM, 0, 0, 0, health, packed)
+    return Account(
+        account_of(borrower.user),
+        equity=health - PPM,
+        imr=0,
+        mmr=0,
+        requirement=0,
+        health_ppm=health,
+        legs=packed,
+    )

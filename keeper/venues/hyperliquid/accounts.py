@@ -75,8 +75,8 @@ def dexes_sharing(dex: str, mode: str, markets: PerpMarkets) -> list[str]:
 
 
 def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> MarginHolding:
-    coin, size = position["coin"], decimal_of(position["szi"])
-    underlying, multiple = underlying_of(coin)
+    coin, size = position["coin"], decimal_of(position["szi"])  # szi: the signed size
+    underlying, multiple = underlying_of(coin)  # kPEPE is (PEPE, 1000)
     market = markets.by_coin.get(coin)
     return MarginHolding(
         coin, underlying, size * multiple,
@@ -99,7 +99,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
         unsupported += f". The venue's margin ratio is {ratio:.1%}, and it liquidates above 95%"
     accounts = []
     for group in dict.fromkeys(tuple(dexes_sharing(dex, user.mode, markets)) for dex in user.dexes):
-        holdings, set_aside = [], ZERO
+        holdings, isolated_margin = [], ZERO
         for row in (row for dex in group for row in user.dexes[dex]["assetPositions"]):
             position = row["position"]
             if not decimal_of(position["szi"]) or not decimal_of(position["positionValue"]):
@@ -109,7 +109,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
                 holdings.append(holding)
                 continue
             margin = decimal_of(position["marginUsed"])
-            set_aside += margin
+            isolated_margin += margin
             accounts.append(
                 MarginAccount(
                     venue,
@@ -122,7 +122,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
             )
         if user.mode in (UNIFIED, PORTFOLIO):
             total, free = user.balance(markets.collateral[group[0]])
-            equity = total - set_aside
+            equity = total - isolated_margin
         else:
             state = user.dexes[group[0]]
             equity = decimal_of(state["crossMarginSummary"]["accountValue"])
@@ -133,6 +133,7 @@ def margin_accounts(venue: str, user: UserState, markets: PerpMarkets) -> list[M
                 unsupported=unsupported,
             )
         )  # fmt: skip
+    # Where our liquidation price differs from the venue's, `reconciled` follows the venue.
     return [account.reconciled() for account in accounts]
 
 
@@ -228,7 +229,7 @@ async def read_all(client: HyperliquidClient, venue: str, owner: str) -> list[Ma
         for user_account in part
     ]
     if not all_accounts:
-        await master_of(client, owner)
+        await master_of(client, owner)  # raises for an agent wallet
     return all_accounts
 
 

@@ -1,4 +1,7 @@
-"""Hyperliquid's HTTP API, within its limit of 1,200 weight per minute and IP address.
+"""Call Hyperliquid's HTTP API within its rate limit.
+
+Each request has a weight, and one IP address may use 1,200 per minute. An info request reads, and
+an action is a signed request, such as an order.
 
 Source: "Rate limits and user limits" and "Info endpoint" in the venue's documentation.
 """

@@ -1,4 +1,4 @@
-"""Hyperliquid's perpetual markets: asset ids, margin tiers and rounding. Pure.
+"""Hyperliquid's perpetual markets: asset ids, margin tiers and rounding. No I/O.
 
 A dex is one of the perpetual exchanges within Hyperliquid, and an action is a signed request.
 
@@ -13,8 +13,9 @@ from typing import Any
 from keeper.venues.margin_account import ONE, ZERO, Tiers, decimal_of
 
 USDC = 0
-"""The index of the spot token."""
+"""The index of USDC among the spot tokens."""
 MIN_ORDER = Decimal(10)
+"""The minimum value of an order, in dollars."""
 _PRICE_DIGITS, _PRICE_PLACES = 5, 6
 
 
@@ -52,7 +53,10 @@ def wire(number: Decimal) -> str:
 
 
 def tiers_of(bounds: Sequence[tuple[Decimal, int]]) -> Tiers:
-    """Convert (lower bound, maximum leverage) to rates, with deductions that join them."""
+    """Convert (lower bound, maximum leverage) to (maintenance rate, deduction).
+
+    Margin = notional · rate − deduction, and the deductions make it continuous across the tiers.
+    """
     tiers: list[tuple[Decimal, Decimal]] = []
     for bound, leverage in bounds:
         rate = ONE / (2 * leverage)
@@ -62,7 +66,7 @@ def tiers_of(bounds: Sequence[tuple[Decimal, int]]) -> Tiers:
 
 
 def markets_of(metas: Sequence[Any]) -> PerpMarkets:
-    """Parse the answer to `allPerpMetas`. An entry is a meta, or a meta with its asset contexts."""
+    """Parse `allPerpMetas`. An entry is a dex's metadata, alone or first in a list."""
     markets, collateral = {}, {}
     for dex_index, entry in enumerate(metas):
         meta = entry[0] if isinstance(entry, list) else entry

@@ -1,4 +1,4 @@
-"""Hyperliquid's two signature schemes, and signers that refuse what the guard must never do. Pure.
+"""Sign Hyperliquid actions, with signers that refuse anything that the guard must never do.
 
 Orders and margin changes are signed as a hash of their MessagePack form, so the order of an
 action's keys matters. Transfers and approvals are plain EIP-712 messages, which an agent wallet
@@ -59,6 +59,7 @@ def agent_digest(
     packed += b"\x01" + bytes.fromhex(vault[2:]) if vault else b"\x00"
     packed += b"" if expires is None else b"\x00" + expires.to_bytes(8, "big")
     kind = keccak(b"Agent(string source,bytes32 connectionId)")
+    # The venue fixes the chain id 1337, and the source "a" for mainnet or "b" for testnet.
     return _digest("Exchange", 1337, kind + keccak(b"a" if mainnet else b"b") + keccak(packed))
 
 
@@ -105,7 +106,7 @@ def user_action(kind: str, *, mainnet: bool, **fields: object) -> Action:
 
 def reduce_order(asset: int, size: Decimal, price: Decimal, client_id: str, *, buy: bool) -> Action:
     """Return a reduce-only, immediate-or-cancel order."""
-    order = {
+    order = {  # asset, is buy, price, size, reduce only, type, client order id
         "a": asset, "b": buy, "p": wire(price), "s": wire(size), "r": True,
         "t": {"limit": {"tif": "Ioc"}}, "c": client_id,
     }  # fmt: skip

@@ -1,10 +1,11 @@
 """Contract calls of unmodified Morpho Blue, and its arithmetic.
 
-    health = collateral · price · lltv / debt        bonus = min(1.15, 1 / (1 − 0.3 · (1 − lltv)))
+    health = collateral · price · lltv / debt    1 + bonus = min(1.15, 1 / (1 − 0.3 · (1 − lltv)))
 
-A market is an immutable tuple of loan token, collateral token, oracle, rate model and LLTV, and its
-id is their hash. Morpho adds interest only when a market is used, so the current debt is the stored
-total plus the interest since then. Source: Morpho.sol, SharesMathLib.sol and MathLib.sol of 1.0.0.
+A market is an immutable tuple of loan token, collateral token, oracle, rate model and liquidation
+LTV (`lltv`), and its id is their hash. Morpho adds interest only when a market is used, so the
+current debt is the stored total plus the interest since then.
+Source: Morpho.sol, SharesMathLib.sol and MathLib.sol of 1.0.0.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,7 +20,9 @@ from keeper.common.units import PPM, ceil_div
 WAD = 10**18
 PRICE_SCALE = 10**36
 VIRTUAL_SHARES, VIRTUAL_ASSETS = 10**6, 1
+"""Morpho adds these to a market's totals when it converts between shares and assets."""
 CURSOR, MAX_BONUS = 3 * 10**17, 115 * 10**16
+"""The 0.3 and the 1.15 of the bonus formula, in wad."""
 BORROW_TOPIC = type_hash("Borrow(bytes32,address,address,address,uint256,uint256)")
 _PARAMS = ("address", "address", "address", "address", "uint256")
 _STATE = ("uint128",) * 6
@@ -126,14 +129,15 @@ def decode_market_state(outputs: Sequence[bytes], now_s: int) -> MorphoMarketSta
     """Return a market's state now, from its totals, its price and its rate."""
     state, price, rate = outputs
     _, _, borrowed, shares, updated, _ = decode_output(_STATE, state)
-    first = int.from_bytes(rate[:32], "big") * max(0, now_s - updated)
-    grown = first + first * first // (2 * WAD) + first**3 // (6 * WAD * WAD)
+    x = int.from_bytes(rate[:32], "big") * max(0, now_s - updated)
+    # e**x − 1 to third order, as in Morpho.
+    grown = x + x * x // (2 * WAD) + x**3 // (6 * WAD * WAD)
     owed = borrowed + borrowed * grown // WAD
     return MorphoMarketState(owed, shares, int.from_bytes(price[:32], "big"))
 
 
 def position_read(morpho: bytes, market: bytes, user: bytes) -> Read:
-    """Return the read of what a user owes and pledged in a market."""
+    """Return the read of what a user owes and has as collateral in a market."""
     return Read(morpho, calldata("position(bytes32,address)", market, user))
 
 

@@ -2,9 +2,11 @@
 
 Any account can create a market with any tokens and any oracle. Each read of such a contract
 therefore has a gas limit, and each number has a bound. A market that fails is quarantined with a
-reason and is read again at the next slow refresh. The other markets are not affected.
+reason and is read again at the next slow refresh (`read_all`). Other markets are not affected.
 
-A pre-liquidation contract is listed as a market of its own, under its address.
+A pre-liquidation contract lets borrowers opt in to partial liquidation at a lower LTV. It is listed
+as a market of its own, under its address. A position's key is its market's id or address, followed
+by the borrower's address.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -33,10 +35,10 @@ MAX_AMOUNT, MAX_DEBT_USD = 2**120, 10**11
 """Bounds that keep amounts within 128 bits and µUSD within 64 bits in the data for a policy."""
 DORMANT_USD = 10
 """The oracle of a market with less debt is read only at the slow refresh."""
-QUOTE_S, QUOTED_TOKENS = 1800, 8
+QUOTE_TTL_S, MAX_QUOTED_TOKENS = 1800, 8
 """How long a price from Uniswap is kept, and how many tokens are priced in one refresh."""
 MAX_VAULT_MARKETS = 30
-"""The maximum length of a MetaMorpho vault's withdraw queue."""
+"""The maximum length of a MetaMorpho vault's withdraw queue, which lists all of its markets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +49,7 @@ class MorphoContracts:
         blue: Morpho Blue.
         oracle: an AaveOracle for dollar prices.
         coin: the wrapped native token.
-        dollar: a stablecoin that most pools have on one side, or empty.
+        dollar: a stablecoin that serves as an intermediate token of Uniswap paths, or empty.
         dex: where collateral is sold.
         markets, vaults: the allowlist; if both are empty, every market is served.
         factory: the PreLiquidationFactory, or empty.
@@ -150,7 +152,7 @@ class MarketTable:
     async def read_prices(self, reader: BlockReader, extra: Sequence[Read] = ()) -> list[bytes]:
         """Read the oracles of the watched markets, and everything about markets that are new.
 
-        The views in `extra` share the oracles' billed call. Their first words are returned.
+        The reads in `extra` share the oracles' RPC call. The first 32 bytes of each are returned.
         """
         await self.load_new(self.offsets, reader)
         if new := [market_id for market_id in self.offsets if self._is_unread(market_id)]:
@@ -239,13 +241,13 @@ class MarketTable:
         self.token_prices |= {token: price for token, price in prices.items() if price}
         now, contracts = reader.head.timestamp, self._contracts
         due = [t for t, price in prices.items() if not price and self._quote_due.get(t, 0) <= now]
-        due = sorted(due, key=lambda token: self._quote_due.get(token, 0))[:QUOTED_TOKENS]
+        due = sorted(due, key=lambda token: self._quote_due.get(token, 0))[:MAX_QUOTED_TOKENS]
         if due:
             hubs, at = (contracts.dollar, contracts.coin), reader.head.ref
             self.token_prices |= await usd_prices(
                 reader.chain, contracts.oracle, contracts.dex, hubs, due, at
             )
-            self._quote_due |= dict.fromkeys(due, now + QUOTE_S)
+            self._quote_due |= dict.fromkeys(due, now + QUOTE_TTL_S)
 
     def _update_state(self, market: TrackedMarket, now_s: int) -> None:
         """Compute the market's state from its responses, or quarantine it."""
@@ -308,7 +310,7 @@ class MarketTable:
 
 
 async def _read_untrusted(reader: BlockReader, reads: Sequence[Read]) -> list[bytes]:
-    """Read views with a tight gas limit; a failure gives an empty response."""
+    """Call view functions with a tight gas limit; a failure gives an empty response."""
     if not reads:
         return []
     reading = await read(reader.chain, reads, reader.head.ref, gas=ORACLE_GAS)

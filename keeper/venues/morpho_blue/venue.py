@@ -1,8 +1,9 @@
 """The liquidator's adapter for all markets of Morpho Blue on one chain.
 
-A position's key is the market's id, or a pre-liquidation contract, followed by the borrower's
-address. Morpho sends the collateral before it takes the debt, so a liquidation needs no funds and
-no flash loan. It does need the helper contract, Close.vy.
+A position's key is the market's id followed by the borrower's address. If the borrower has opted in
+to partial liquidation at a lower LTV, a second key starts with that pre-liquidation contract
+(`pre`) instead. Morpho sends the collateral before it takes the debt, so a liquidation needs no
+funds and no flash loan. It does need the keeper's helper contract, Close.vy.
 
 The book holds all borrowers' balances in memory, and a view is the market data of one block that
 the policy receives.
@@ -32,7 +33,7 @@ from keeper.venues.morpho_blue.markets import (
     MorphoContracts,
     TrackedMarket,
 )
-from keeper.venues.port import WATCH_PPM, Near, Whole, counted, named, seed_of
+from keeper.venues.port import WATCH_PPM, Near, Whole, bytes_arg, int_arg, seed_of
 from keeper.venues.position_book import PositionBook, UnitValue
 from keeper.venues.routes.port import Swap
 from keeper.venues.tokens import TokenMetadata
@@ -164,13 +165,13 @@ class MorphoVenue(IndexedVenue):
         return keccak(key)
 
     def why_skipped(self, key: bytes) -> str:
-        """Add the reason why the position's market is skipped."""
+        """Return why a position is skipped, which includes a quarantined market."""
         market = self._table.markets.get(key[:-20])
         problem = f"its market is skipped: {market.problem}" if market and market.problem else ""
         return super().why_skipped(key) or problem
 
     def skipped(self) -> dict[str, str]:
-        """Add quarantined markets by name, and the number of markets outside the allowlist."""
+        """Also list quarantined markets, and the number of markets outside the allowlist."""
         table = self._table
         markets = {
             market_id: table.markets[market_id]
@@ -275,6 +276,7 @@ class MorphoVenue(IndexedVenue):
             for borrower in near
             if (terms := borrower.terms) and not (borrower.market.pre and self.helper.outdated)
         ]
+        # The status shows `lacks` (missing setup) and `refused` (why nothing is liquidated).
         self.lacks, self.refused = self._helper_note(), ""
         if not self.helper and not self.shadow:
             tasks = []
@@ -285,15 +287,16 @@ class MorphoVenue(IndexedVenue):
                     f" {close_contract.MISSING}"
                 )
         return MarketView(
-            head.ref.number,
-            head.timestamp * 1000,
-            seed_of(head.ref),
-            tuple(self._account_row(borrower) for borrower in near),
-            tuple(api.Price(name, a.price, a.decimals, 0) for name, a in _assets(near).items()),
-            tuple(depth),
-            (self.gas_at(head),),
-            (),
-            tuple(tasks),
+            view=head.ref.number,
+            now_ms=head.timestamp * 1000,
+            seed=seed_of(head.ref),
+            accounts=tuple(self._account_row(borrower) for borrower in near),
+            prices=tuple(
+                api.Price(name, a.price, a.decimals, age_ms=0) for name, a in _assets(near).items()
+            ),
+            depth=tuple(depth),
+            gas=(self.gas_at(head),),
+            tasks=tuple(tasks),
             heads=((self.chain.id, head.ref.number),),
         )
 
@@ -305,21 +308,28 @@ class MorphoVenue(IndexedVenue):
         ]
         packed = b"".join(leg.pack() for leg in sorted(legs, key=lambda leg: leg.key) if leg.size)
         health = borrower.health_ppm
-        return Account(self.account(borrower.key), health - PPM, 0, 0, 0, health, packed)
+        return Account(
+            self.account(borrower.key),
+            equity=health - PPM,
+            imr=0,
+            mmr=0,
+            requirement=0,
+            health_ppm=health,
+            legs=packed,
+        )
 
     def _task(self, borrower: _Borrower, close_factor: int, bonus_ppm: int, head: Header) -> Task:
         collateral, loan = borrower.names
         return Task(
-            self._task_id(borrower.key, head.ref),
-            self.account(borrower.key),
-            self.chain.id,
-            self._contracts.blue,
-            loan,
-            Wide(borrower.owed * close_factor // WAD),
-            (Term(collateral, bonus_ppm, borrower.market.lltv * PPM // WAD),),
-            0,
-            0,
-            self.gas_units,
+            task=self._task_id(borrower.key, head.ref),
+            account=self.account(borrower.key),
+            chain=self.chain.id,
+            venue=self._contracts.blue,
+            market=loan,
+            max_size=Wide(borrower.owed * close_factor // WAD),
+            terms=(Term(collateral, bonus_ppm, threshold_ppm=borrower.market.lltv * PPM // WAD),),
+            reserve=0,
+            gas_units=self.gas_units,
             loan=Wide(borrower.owed),
         )
 
@@ -333,17 +343,17 @@ class MorphoVenue(IndexedVenue):
         Raises:
             ValueError: the steps are not the liquidation of a position in the view.
         """
-        borrower = self._borrowers.get(named(steps[0], "account"))
+        borrower = self._borrowers.get(bytes_arg(steps[0], "account"))
         if borrower is None or self._head is None or (terms := borrower.terms) is None:
             raise ValueError(f"step {steps[0].id!r} does not liquidate a position of the view")
-        size, loan, position = counted(steps[0], "size"), borrower.assets[0], borrower.position
+        size, loan, position = int_arg(steps[0], "size"), borrower.assets[0], borrower.position
         shares = position.shares if size >= borrower.owed else borrower.pool.shares_of(size)
         shares = min(shares, position.shares * terms[0] // WAD)
         gas = self.gas_at(self._head)
         cost = (self.gas_units * gas.price_wei + tip) * gas.coin_price // WEI_PRICE_PER_MICRO_USD
         min_out = cost * 10 ** (loan.decimals + 2) // loan.price
         if len(steps) > 1:
-            min_out = max(min_out, counted(steps[1], "least_out") - size)
+            min_out = max(min_out, int_arg(steps[1], "least_out") - size)
         params, user = borrower.market.params, borrower.key[-20:]
         route = self._routes.dex, self._routes.path(borrower.names)
         if borrower.market.pre:
@@ -354,6 +364,7 @@ class MorphoVenue(IndexedVenue):
             call = close_contract.pre_liquidate(job, *route, min_out)
         else:
             factor, value = PPM + terms[1], borrower.value
+            # Seize all collateral if it cannot cover the debt and `size` claims 99.9 % of it.
             takes_all = borrower.owed * factor >= value * PPM and size * factor >= value * (
                 PPM - 1_000
             )
@@ -361,7 +372,9 @@ class MorphoVenue(IndexedVenue):
             blue = self._contracts.blue
             call = close_contract.close_morpho(blue, params.params, user, amounts, route, min_out)
         price, refund = Price(loan.price, loan.decimals), close_contract.GAS_REFUND_PPM
-        return Whole(self.helper.addressed_call(call, swaps), price, refund, self.helper.override)
+        return Whole(
+            self.helper.addressed_call(call, swaps), price, refund, self.helper.state_override_code
+        )
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Refuse a separate step.

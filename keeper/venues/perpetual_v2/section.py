@@ -13,7 +13,7 @@ from keeper.venues.perpetual_v2 import calls as perp_v2
 from keeper.venues.perpetual_v2.venue import PerpVenue
 from keeper.venues.port import outputs
 
-DECIMALS = 8
+FEED_DECIMALS = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ async def open_perp(spec: PerpSpec, chain: Chain, keeper: bytes) -> PerpVenue:
     """
     reads = [Read(spec.coin_feed, calldata("decimals()"))]
     (decimals,) = await outputs(chain, reads, (await chain.head()).ref)
-    if int.from_bytes(decimals, "big") != DECIMALS:
+    if int.from_bytes(decimals, "big") != FEED_DECIMALS:
         raise ValueError(
             f"coin_feed 0x{spec.coin_feed.hex()} is not a USD price feed with 8 decimals"
         )

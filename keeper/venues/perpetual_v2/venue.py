@@ -32,8 +32,8 @@ from keeper.venues.port import (
 from policies import api
 from policies.api import Account, MarketView, Task, Term, Wide
 
-MAX_READS = 64
-"""Traders read in full per block; liquidatable ones with the largest requirement come first."""
+MAX_TRADERS_IN_VIEW = 64
+"""Liquidatable traders come first, and among them those with the largest margin requirement."""
 
 
 class PerpVenue:
@@ -104,6 +104,7 @@ class PerpVenue:
         self._sizes.clear()
         self.refused = ""
         width = perp_v2.ACCOUNT_READS
+        # The first three items of an entry are its sort key.
         near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
         for index, user in enumerate(users):
             start = count + width * index
@@ -123,21 +124,21 @@ class PerpVenue:
         self.near = tuple(
             Near(health, user, trader.requirement) for _, _, user, trader, health in near
         )
-        for _, _, user, trader, health in sorted(near, key=lambda entry: entry[:3])[:MAX_READS]:
+        for _, _, user, trader, health in sorted(near, key=lambda entry: entry[:3])[
+            :MAX_TRADERS_IN_VIEW
+        ]:
             rows.append(self._row(user, trader, health))
             if trader.is_liquidatable:
                 task = await self._task(user, trader, ratios, at)
                 tasks += [task] if task is not None else []
         return MarketView(
-            at.number,
-            head.timestamp * 1000,
-            seed_of(at),
-            tuple(rows),
-            (api.Price(market.asset, mark, perp_v2.DECIMALS, 0),),
-            (),
-            (await gas_of(self.chain, self._native_price),),
-            (),
-            tuple(tasks),
+            view=at.number,
+            now_ms=head.timestamp * 1000,
+            seed=seed_of(at),
+            accounts=tuple(rows),
+            prices=(api.Price(market.asset, mark, perp_v2.DECIMALS, age_ms=0),),
+            gas=(await gas_of(self.chain, self._native_price),),
+            tasks=tuple(tasks),
             heads=((market.chain, at.number),),
         )
 
@@ -147,12 +148,12 @@ class PerpVenue:
         requirement = trader.requirement
         return Account(
             account_of(user),
-            trader.value,
-            requirement,
-            requirement,
-            requirement,
-            health,
-            leg.pack(),
+            equity=trader.value,
+            imr=requirement,
+            mmr=requirement,
+            requirement=requirement,
+            health_ppm=health,
+            legs=leg.pack(),
         )
 
     async def _task(
@@ -168,20 +169,19 @@ class PerpVenue:
             self.refused = perp_v2.refusal_text("" if simulation.ok else simulation.reason)
             return None
         return Task(
-            self._tasks.id_of(user, at),
-            account_of(user),
-            market.chain,
-            market.clearing,
-            market.asset,
-            Wide(abs(size)),
-            (Term(market.asset, ratios.bonus_ppm, ratios.margin_ppm),),
-            0,
-            0,
-            simulation.gas or perp_v2.LIQUIDATION_GAS,
+            task=self._tasks.id_of(user, at),
+            account=account_of(user),
+            chain=market.chain,
+            venue=market.clearing,
+            market=market.asset,
+            max_size=Wide(abs(size)),
+            terms=(Term(market.asset, ratios.bonus_ppm, threshold_ppm=ratios.margin_ppm),),
+            reserve=0,
+            gas_units=simulation.gas or perp_v2.LIQUIDATION_GAS,
         )
 
     def whole(self, steps: Sequence[Step]) -> Whole | None:
-        """Return None: a liquidation here is a single step, and its call returns no profit."""
+        """Return None, because there is no sale to combine with the liquidation in one call."""
         return None
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:

@@ -15,7 +15,7 @@ from keeper.venues.routes.port import Route, Swap
 from keeper.venues.uniswap_v3 import Dex
 
 _NO_DEADLINE = 2**40
-_SELECTOR, _WORD = 4, 32
+_SELECTOR_BYTES, _WORD_BYTES = 4, 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,15 +34,15 @@ class UniswapRoute:
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
         """Return one swap of the whole balance."""
         call = uniswap_v3.swap(self.dex, self.path, amount, 0, sandbox, _NO_DEADLINE)
-        amount_word = (
-            3 if self.dex.is_router02 else 4
-        )  # two offsets, the recipient, and the deadline if any
-        return [Swap(self.path[:20], call.to, call.data, _SELECTOR + amount_word * _WORD)]
+        # The sandbox writes its balance over the amount, which follows two offsets, the recipient,
+        # and the deadline if there is one.
+        amount_at = _SELECTOR_BYTES + (3 if self.dex.is_router02 else 4) * _WORD_BYTES
+        return [Swap(self.path[:20], call.to, call.data, amount_at)]
 
 
 @dataclass(frozen=True, slots=True)
 class UniswapSource:
-    """Finds the best path; `hubs` are the tokens that most pools have on one side."""
+    """Finds the best path; `hubs` are its possible intermediate tokens, such as WETH."""
 
     dex: Dex
     hubs: tuple[bytes, ...]
@@ -80,9 +80,15 @@ class UnwrapRoute:
     async def swaps(self, amount: int, sandbox: bytes, sender: bytes) -> Sequence[Swap]:
         """Return the redemption of the whole balance, and the sale after it."""
         if self.is_vault:
-            data, at = calldata("redeem(uint256,address,address)", 0, sandbox, sandbox), _SELECTOR
+            data, at = (
+                calldata("redeem(uint256,address,address)", 0, sandbox, sandbox),
+                _SELECTOR_BYTES,
+            )
         else:
-            data, at = calldata("withdrawTo(address,uint256)", sandbox, 0), _SELECTOR + _WORD
+            data, at = (
+                calldata("withdrawTo(address,uint256)", sandbox, 0),
+                _SELECTOR_BYTES + _WORD_BYTES,
+            )
         rest = [] if self.then is None else await self.then.swaps(0, sandbox, sender)
         return [Swap(self.token, self.token, data, at), *rest]
 
@@ -100,7 +106,7 @@ class UnwrapSource:
         asset, underlying = await reader(
             [Read(sold, calldata("asset()")), Read(sold, calldata("underlying()"))]
         )
-        is_vault = len(asset) == _WORD
+        is_vault = len(asset) == _WORD_BYTES
         inner = (asset if is_vault else underlying)[12:]
         if len(inner) != 20 or not any(inner):
             return []

@@ -1,4 +1,4 @@
-"""Create the optional route sources that a venue's `routes` table names."""
+"""Create the optional sources of swap routes, such as 0x, that `routes` in keeper.toml names."""
 
 from collections.abc import Mapping
 from importlib.metadata import entry_points

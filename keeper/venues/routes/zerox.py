@@ -27,7 +27,7 @@ MAX_BYTES = 1 << 18
 SOLD_PPM = 998_000
 """The API's call data sells a fixed amount, so it is kept a little below the expected one."""
 SMALL_SIZE_DIVISOR = 16
-"""A depth curve takes two requests: its largest size, and this fraction of it."""
+"""Quoting a list of sizes takes two requests: the largest size, and that size divided by this."""
 
 
 class ZeroExSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

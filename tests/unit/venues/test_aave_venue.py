@@ -109,7 +109,7 @@ async def test_the_local_health_factor_follows_the_users_emode(aave, mode, terms
     pool, alice = await read(aave)
     health = 20_000 * terms[0] // 16_500
     assert alice.account_data == calls.UserAccountData(20_000 * DOLLAR, 16_500 * DOLLAR, health)
-    assert alice.terms == {WETH: terms}
+    assert alice.collateral_terms == {WETH: terms}
     scores = pool.book.scores(pool.unit_values(pool.state), [])
     assert scores.health[0] == pytest.approx(health / 1e6, abs=1e-6)
     assert pool.borrower(BOB, pool.state) is None

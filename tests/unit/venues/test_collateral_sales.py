@@ -33,8 +33,8 @@ def test_every_call_carries_its_minimum_profit():
     job, exit_ = "(address,address,address,address,uint256)", "(address,bool,bytes)"
     market = (JOB.pool, JOB.pool, JOB.pool, JOB.pool, 1)
     calls = {
-        (job, exit_, "address", "uint256"): close_contract.close(
-            JOB, DEX, b"", (FlashLoanSource.POOL, JOB.pool), 77, 1
+        (job, exit_, "address", "uint256"): close_contract.liquidate_aave(
+            JOB, DEX, b"", (FlashLoanSource.AAVE_POOL, JOB.pool), 77, 1
         ),
         ("address", job, "address", "uint256", "uint256", exit_): close_contract.close_morpho(
             JOB.pool, market, JOB.borrower, (0, 1), (DEX, b""), 77
@@ -49,7 +49,10 @@ def test_every_call_carries_its_minimum_profit():
 def test_the_first_helper_is_used_until_the_current_one_is_deployed():
     call = close_contract.pre_liquidate(JOB, DEX, b"", 0)
     first, both = Helper.decode([b"", b"\x01"]), Helper.decode([b"\x02", b"\x01"])
-    assert (first.addressed_call(call).to, first.override) == (close_contract.V1_ADDRESS, b"")
+    assert (first.addressed_call(call).to, first.state_override_code) == (
+        close_contract.V1_ADDRESS,
+        b"",
+    )
     assert (
         both.addressed_call(call).to == close_contract.helper_address() != close_contract.V1_ADDRESS
     )
