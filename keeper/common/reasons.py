@@ -184,7 +184,7 @@ TEXTS: dict[Reason, tuple[str, str]] = {
         "The newest proven header is older than the trusting period; set a recent trusted root.",
     ),
     Reason.MODE_OFF: ("not live", "The execution mode does not send transactions."),
-    Reason.PAST_DEADLINE: ("past deadline", "The transaction was not mined by its deadline block."),
+    Reason.PAST_DEADLINE: ("past deadline", "The transaction was not mined by its deadline."),
     Reason.OVER_CAP: ("over cap", "The fee needed now is more than the task allows."),
     Reason.NONCE_TAKEN: (
         "nonce taken",
