@@ -45,7 +45,7 @@ class IncrementalTree:
         """Return a copy of the tree with the leaves at the given indices replaced."""
         tree = IncrementalTree(())
         tree._nodes = nodes = list(self._nodes)
-        # Node indices are negated, so that the min-heap returns the deepest node first.
+        # Negated, so that the min-heap returns the deepest node first.
         dirty = [index + 1 - len(nodes) for index in leaves]
         for index, leaf in leaves.items():
             nodes[len(nodes) - 1 - index] = leaf

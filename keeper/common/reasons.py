@@ -3,8 +3,8 @@
 Every dropped message, observation or plan is counted under one code. Each code has a short text for
 tables and a long text that explains its meaning and remedy to an operator.
 
-In the texts, a tick is the fixed time step in which each member signs one observation: the final
-blocks and prices that it sees. A follower is a peer without a bond, which does not vote.
+In the texts, a tick is the fixed time step in which each member signs one observation of final
+blocks and prices. A follower is a peer without a bond.
 """
 
 from enum import StrEnum

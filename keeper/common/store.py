@@ -250,6 +250,6 @@ _TEMPORARY_ERRORS = {
     sqlite3.SQLITE_IOERR: "check the disk, and whether it is full",
     sqlite3.SQLITE_BUSY: "stop the program that writes to it: an editor, or another keeper",
 }
-"""Temporary errors, with the remedy for each."""
+"""The remedy for each."""
 _PROGRAMMING_ERRORS = {0, sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_MISUSE}
 """Errors that indicate a bug in this program's SQL, which an operator cannot fix."""

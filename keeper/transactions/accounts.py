@@ -2,7 +2,6 @@
 
 A keeper has three accounts, one per role, so that a stuck transaction delays only its role.
 `URGENT` liquidates and hedges. `SETTLEMENT` relays sealed decisions and acts for the guard.
-`HOUSEKEEPING` is for work that can wait.
 """
 
 from collections.abc import Callable, Iterable

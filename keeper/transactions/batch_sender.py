@@ -40,9 +40,7 @@ MIN_MINED_PER_S = 50
 _FIRST_RESEND_S = 2.0
 """Unmined transactions are sent again after this time, and then each time it has doubled."""
 _ERROR_SELECTOR = keccak(b"Error(string)")[:4]
-"""The selector of a revert with a message."""
 _FALLBACK_TIP_WEI = 10**9
-"""The tip at an endpoint that does not suggest one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -210,7 +210,7 @@ class Executor:
         for index, (submitted, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if submitted.urgent else worker.schedule
-                if submitted.exclusive:  # no other keeper competes for a position in the block
+                if submitted.exclusive:  # no other keeper competes for it
                     schedule = replace(schedule, races=False)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
                 worker.hints[submitted.key] = (

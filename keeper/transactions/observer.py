@@ -20,7 +20,6 @@ _LAG_S = 3
 _SLOW_FINALITY_S, _SLOW_FINALITY_BLOCKS = 60, 30
 """If the final block is at least this far behind the head, it is not read in every round."""
 _FINAL_REREAD_S = 30.0
-"""The interval at which it is read then."""
 
 
 class SenderObserver:

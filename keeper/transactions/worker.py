@@ -55,7 +55,7 @@ log = structlog.get_logger(__name__)
 
 _PLAIN_TRANSFER_GAS = 21_000
 _MAX_SIMULATION_AGE_S = 2.0
-"""A simulation that is older than this is repeated before signing."""
+"""An older simulation is repeated before signing."""
 _FOREIGN_WAIT_BLOCKS = 2
 """How long signing waits for a pending transaction that a command sent from the same account.
 Using the nonce after it instead would leave a gap for good if that transaction were dropped."""

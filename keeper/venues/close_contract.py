@@ -6,7 +6,7 @@ that address is therefore known without trusting the deployer.
 
 A sale that is not a plain Uniswap path runs in a sandbox, a separate contract that holds only the
 collateral to sell. A pre-liquidation is Morpho's opt-in partial liquidation at a lower LTV. A
-`Read` is an `eth_call`, and a `Call` is a transaction.
+`Read` is an `eth_call`.
 """
 
 from collections.abc import Sequence

@@ -1,6 +1,5 @@
 """Known deployments: the `keeper.toml` section of each `KIND@PLACE`, such as `aave_v3@base`.
 
-KIND is the protocol, and PLACE is the chain or the name of a market, such as `spark`.
 The table is `places.toml`, with its date and sources. A venue checks the contracts when it opens.
 """
 

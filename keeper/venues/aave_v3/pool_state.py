@@ -55,7 +55,7 @@ class PoolState:
 
     @property
     def has_forecast_prices(self) -> bool:
-        """Whether some of `prices` are forecasts."""
+        """Whether any price is a forecast."""
         return bool(self.onchain_prices)
 
     def lower_price(self, name: bytes) -> int:

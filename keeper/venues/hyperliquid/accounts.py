@@ -76,7 +76,7 @@ def dexes_sharing(dex: str, mode: str, markets: PerpMarkets) -> list[str]:
 
 def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> MarginHolding:
     coin, size = position["coin"], decimal_of(position["szi"])  # szi: the signed size
-    underlying, multiple = underlying_of(coin)  # kPEPE is (PEPE, 1000)
+    underlying, multiple = underlying_of(coin)  # kPEPE: 1000
     market = markets.by_coin.get(coin)
     return MarginHolding(
         coin, underlying, size * multiple,

@@ -20,7 +20,6 @@ from keeper.common.units import PPM, ceil_div
 WAD = 10**18
 PRICE_SCALE = 10**36
 VIRTUAL_SHARES, VIRTUAL_ASSETS = 10**6, 1
-"""Morpho adds these to a market's totals when it converts between shares and assets."""
 CURSOR, MAX_BONUS = 3 * 10**17, 115 * 10**16
 """The 0.3 and the 1.15 of the bonus formula, in wad."""
 BORROW_TOPIC = type_hash("Borrow(bytes32,address,address,address,uint256,uint256)")

@@ -94,7 +94,7 @@ async def open_morpho(spec: MorphoSpec, chain: Chain, keeper: bytes) -> MorphoVe
         ValueError: a contract is something else, or the oracle does not price the native token.
     """
     reads = [
-        Read(spec.blue, calldata("isIrmEnabled(address)", bytes(20))),  # only Morpho answers this
+        Read(spec.blue, calldata("isIrmEnabled(address)", bytes(20))),
         price_read(spec.oracle, spec.coin),
     ]
     enabled, price = await outputs(chain, reads, (await chain.head()).ref)

@@ -104,7 +104,6 @@ class PerpVenue:
         self._sizes.clear()
         self.refused = ""
         width = perp_v2.ACCOUNT_READS
-        # The first three items of an entry are its sort key.
         near: list[tuple[bool, int, bytes, perp_v2.PerpTrader, int]] = []
         for index, user in enumerate(users):
             start = count + width * index

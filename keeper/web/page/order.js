@@ -1,5 +1,5 @@
 // Asks the browser wallet to sign an unwind order, and passes the signatures to the local command.
-// The order lets a keeper sell the owner's collateral to repay the owner's debt.
+// The order lets a keeper sell collateral to repay debt.
 "use strict";
 
 const show = (text) => { document.getElementById("say").textContent = text; };
