@@ -44,6 +44,14 @@ def stopped(context: Context, action: RestrictedAction, chain: ChainId, *scopes:
     return level(context, action, chain, *scopes) >= BreakerLevel.STOP
 
 
+def finality_broken(context: Context, chain: ChainId) -> bool:
+    """Return whether a chain is halted because it reverted a final block.
+
+    Only that breaker (the curse) restricts the action `SIGN`.
+    """
+    return stopped(context, RestrictedAction.SIGN, chain)
+
+
 def slowed(context: Context, action: RestrictedAction, chain: ChainId, *scopes: bytes) -> bool:
     """Return whether an action is allowed but slowed."""
     return level(context, action, chain, *scopes) == BreakerLevel.SLOW
@@ -78,7 +86,7 @@ def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tupl
     unreliable = {
         chain
         for chain in context.cut
-        if age_s(context, chain) > hard_age_s or stopped(context, RestrictedAction.SIGN, chain)
+        if age_s(context, chain) > hard_age_s or finality_broken(context, chain)
     }
     reliable = []
     for leg in legs:

@@ -32,13 +32,12 @@ from keeper.contracts.records.positions import (
     unsettled,
 )
 from keeper.margin.adl import pro_rata
-from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import GENERATION_2, ChainSpec
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
-from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.clearing import pool_credit, write_off
 from keeper.snapshot.clearing.balances import (
     VaultBalance,
@@ -90,7 +89,7 @@ class TransferRule(DecisionRule):
         window = context.tick // context.parameters.clearing.netting_ticks
         if window <= ledger.window:
             return ledger, []
-        if any(stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut):
+        if any(finality_broken(context, chain) for chain in context.cut):
             return ledger, pool_credit.zero_credits(context)  # balances there are unreliable
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         balances = available_balances(context, reserved_tokens(context, context.outstanding))

@@ -27,8 +27,7 @@ from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import bonds, is_slashed
 from keeper.contracts.records.committee import FALSE_HEAD
 from keeper.contracts.records.events import address, rows, unsigned
-from keeper.margin.breaker import RestrictedAction
-from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.competition.state import Charge, Excused
 from keeper.snapshot.decisions import Context
 from p2p.types import SignedObservation
@@ -125,7 +124,7 @@ def _excused(
     for chain, block in context.cut.items() if context.rule_set >= 2 else ():
         signers = Counter(head for _, head, signed_chain, _ in proven if signed_chain == chain)
         is_fork = max(signers.values(), default=0) > context.faults
-        if is_fork or stopped(context, RestrictedAction.SIGN, chain):
+        if is_fork or finality_broken(context, chain):
             excused[chain, _ALL_MEMBERS] = block.number + FORK_BLOCKS
     return excused
 

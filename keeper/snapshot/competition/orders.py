@@ -22,12 +22,11 @@ from keeper.common.abi import word
 from keeper.common.hashing import keccak
 from keeper.common.units import PRICE_DECIMALS, QUOTE_DECIMALS, ChainId, ceil_div
 from keeper.contracts.records.intents import OpenOrder, fills, orders
-from keeper.margin.breaker import RestrictedAction
 from keeper.settings.network import GENERATION_2
 from keeper.settings.parameters import Parameters
 from keeper.snapshot import clock
 from keeper.snapshot.bitcoin import age_s
-from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.competition.auction import EligibleBid, settle
 from keeper.snapshot.competition.bids import MAX_PRICE, BidVector
 from keeper.snapshot.competition.bond import FreeBonds
@@ -152,7 +151,7 @@ class OrderStep:
 
     def _broke_finality(self, order: OpenOrder) -> bool:
         chains = (order.origin, order.destination)
-        return any(stopped(self.context, RestrictedAction.SIGN, chain) for chain in chains)
+        return any(finality_broken(self.context, chain) for chain in chains)
 
     def _was_stalled(self, award: OrderAward) -> bool:
         """Return whether consensus or the destination chain stalled during the window."""

@@ -14,10 +14,9 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from keeper.contracts.leaves import TRANSFER_LEAF
-from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
-from keeper.snapshot.breaker_levels import reliable_legs, stopped
+from keeper.snapshot.breaker_levels import finality_broken, reliable_legs
 from keeper.snapshot.clearing.balances import (
     VaultBalance,
     VaultBalances,
@@ -73,8 +72,7 @@ class RebatePayer:
         return [
             balance
             for balance in self._balances.spendable(account, self.context.network.hub)
-            if balance.rank < settlement
-            and not stopped(self.context, RestrictedAction.SIGN, balance.chain)
+            if balance.rank < settlement and not finality_broken(self.context, balance.chain)
         ]
 
     def _free_collateral(self, account: bytes) -> int | None:
@@ -106,9 +104,7 @@ class RebatePayer:
         if len(self.transfers) >= free_slots(context, "Transfer", MAX_PER_VIEW):
             return rebate
         free = self._free_collateral(account)
-        if free is None or any(
-            stopped(context, RestrictedAction.SIGN, chain) for chain in context.cut
-        ):
+        if free is None or any(finality_broken(context, chain) for chain in context.cut):
             return replace(rebate, due=now + GRACE_S)  # this is not the keeper's fault
         sources = [balance for balance in self._sources(account) if paying_value(balance) >= value]
         if free < value or not sources:

@@ -27,10 +27,9 @@ from keeper.contracts.leaves import ATTESTATION_LEAF
 from keeper.contracts.order import filled_event, unfilled_event
 from keeper.contracts.records.events import address
 from keeper.contracts.records.intents import OpenOrder, fills, orders
-from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
-from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 32
@@ -65,8 +64,8 @@ def _due(context: Context) -> Iterator[Decision]:
     """Yield the attestation of every open order that has an outcome, in shuffled order."""
     delivered: dict[ChainId, Fills] = {}
     for spec in context.network.chains:
-        cursed = stopped(context, RestrictedAction.SIGN, spec.id)
-        if spec.id in context.tables and spec.id in context.cut and not cursed:
+        halted = finality_broken(context, spec.id)
+        if spec.id in context.tables and spec.id in context.cut and not halted:
             delivered[spec.id] = fills(spec, context.tables[spec.id])
     waiting = [
         order

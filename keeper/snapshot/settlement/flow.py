@@ -42,10 +42,9 @@ from keeper.contracts.records.escrow import (
     escrowed_legs,
     outcomes,
 )
-from keeper.margin.breaker import RestrictedAction
 from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots, shuffled
-from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 from keeper.snapshot.settlement.reductions import (
     Windows,
@@ -187,11 +186,11 @@ def apply_limits(
     It waits while one of its chains is cursed, or while governance's limit is used up.
     """
     chains = {leg.chain for leg in records.known_legs}
-    cursed = any(stopped(context, RestrictedAction.SIGN, chain) for chain in chains)
+    halted = any(finality_broken(context, chain) for chain in chains)
     if (
         row.outcome == ABORT
         or records.settled
-        or (not cursed and reserve_capacity(context, windows, records.known_legs))
+        or (not halted and reserve_capacity(context, windows, records.known_legs))
     ):
         return row
     stalled = context.now_ms > (records.terms.lock_by + STALL_S) * 1000
