@@ -1,7 +1,7 @@
 """Compute the margin of all accounts, with a choice of engines that give identical results.
 
     python   the reference, account by account
-    numpy    vectorized over columns          ┐ accounts outside their overflow guards
+    numpy    vectorized over columns          ┐ accounts that could overflow 64 bits
     numba    one compiled loop                ┘ fall back to the reference
 
 A snapshot needs exact totals, but an exact health factor only for accounts that may be below the
@@ -44,7 +44,11 @@ def rows(book: Positions, marks: Marks, index: int) -> list[Row]:
 
 
 def exposures(legs: Iterable[Row]) -> tuple[int, int]:
-    """Return Σ notional of perps and debts, and the equity lost if non-stable prices fell to 0."""
+    """Return an account's gross notional and its net exposure to prices, in µUSD.
+
+    The first sums its perps and debts. The second is the equity that it would lose if all prices
+    except those of stablecoins fell to zero.
+    """
     gross = direction = 0
     for rate, size, _, _ in legs:
         signed = -size if rate.kind == LegKind.DEBT else size
@@ -70,9 +74,7 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
     """
     if engine == PYTHON:
         return _with_reference(book, marks, Margins.empty(len(book)), range(len(book)))
-    if (
-        engine != NUMPY and engine not in available_engines()
-    ):  # `available` imports numba, which is slow
+    if engine != NUMPY and engine not in available_engines():  # the call imports numba: slow
         raise ValueError(f"engine {engine!r} is not one of {', '.join(available_engines())}")
     run: Callable[..., tuple[Margins, np.ndarray]] = numpy_engine.margins
     if engine == NUMBA:
@@ -87,6 +89,6 @@ def _with_reference(book: Positions, marks: Marks, out: Margins, indices: Iterab
     engine = Engine(marks)
     rates = [marks.rate_of(key) for key in book.keys]
     for index in indices:
-        legs = [(rates[k], size, quote, paid) for k, size, quote, paid in book.entries(index)]
+        legs = [(rates[k], size, quote, funding) for k, size, quote, funding in book.entries(index)]
         out.put(index, engine.margin(legs), *exposures(legs))
     return out

@@ -1,17 +1,17 @@
 """Circuit breakers: their trip conditions, the actions they restrict, and when they reset.
 
-    agreed readings ──▶ next_board(board, readings, now) ──▶ Board of trips ──▶ changes ──▶ leaves
+    agreed readings ──▶ next_board(board, readings, now) ──▶ Board of trips ──▶ levels_on_chain
                                                                  └──▶ allowed(action, scopes)
 
 The board is the set of tripped breakers. It is part of the replicated state, so every keeper
-derives the same one, and `Breaker.vy` enforces it. Each action has a level (grade): 0 closed, 1
-throttled, 2 stopped, 3 cursed. Only governance lifts a curse. If trips overlap, the strictest level
-applies. Only a curse stops reductions, so traders are otherwise never locked into a position.
+derives the same one, and `Breaker.vy` enforces it. Each action has a level: 0 closed (allowed),
+1 throttled, 2 stopped, 3 cursed. A curse halts a chain that reverted a final block. If trips
+overlap, the strictest level applies. Only a curse stops traders from reducing their positions.
 
-A curse halts a chain whose finality failed. A reading is one input of a breaker (readings.py), and
-a tick is one time step of consensus. A scope is what a trip applies to, such as a chain, a market
-or a bridge class (a bridge's trust model). LaR′/depth measures whether liquidations cause further
-liquidations (stress.py), and the probe drop is a simulated price fall.
+A reading is one input of a breaker (readings.py), and a tick is one time step of consensus. A scope
+is what a trip applies to, such as a chain, a market or a bridge class (a bridge's trust model). The
+cascade multiplier is the further price fall that liquidations cause, per unit of fall (stress.py).
+`hold_s` and `negative_gate_blocks` are durations that governance sets.
 
     rule       trips when                                      resets when
     oracle     a price is ≤ 0, stale, far from its 5-minute    readings are normal for hold_s
@@ -19,9 +19,9 @@ liquidations (stress.py), and the probe drop is a simulated price fall.
     state_age  the agreed state of a chain is stale            it is fresh for hold_s
     curse      a chain violated its finality                   governance lifts it
     negative   traders owe more than insurance can pay         negative_gate_blocks have passed
-    cascade    LaR′/depth > 1, or bad debt at the probe drop   readings are normal for hold_s
-               exceeds the insurance fund's share
-    outflow    less than the retained share is left            the window has passed
+    cascade    the multiplier is above 1, or insurance covers  readings are normal for hold_s
+               too little of a simulated fall's bad debt
+    outflow    too much of an asset left within a time window  the window has passed
     exposure   too much value depends on one bridge class      it is within the cap for hold_s
     pause      governance paused                               unpaused, after the grace period
 """
@@ -60,7 +60,7 @@ class RestrictedAction(IntEnum):
     WITHDRAW = 2
     REDUCE = 3
     LIQUIDATE = 4
-    SIGN = 5
+    SIGN = 5  # the committee's decisions that rely on the chain's data; only a curse stops them
 
 
 class BreakerLevel(IntEnum):
@@ -142,6 +142,7 @@ class Trip:
 
     Args:
         scope: the 32-byte ID of what it applies to; zero means everywhere.
+        grades: the level of each action that it restricts.
         since: the agreed time of the trip, in seconds.
         until: the agreed time or block at which it expires, or 0 for never. For a rule in
             `WITH_HYSTERESIS`, the earliest time at which it can reset.
@@ -186,7 +187,7 @@ def scope_text(scope: bytes) -> str:
         return scope.hex()
 
 
-# --- the step -------------------------------------------------------------------------------------
+# --- updates --------------------------------------------------------------------------------------
 
 
 def next_board(
@@ -278,16 +279,16 @@ def _evaluate(
             return [trip(TripRule.NEGATIVE, scope, reason, until)]
         case ClockReading(chain, chain_time):
             existing = state.get((TripRule.NEGATIVE.value, chain_scope(chain)))
-            over = existing is not None and chain_time >= existing.until
-            return [(TripRule.NEGATIVE, chain_scope(chain), None)] if over else []
+            has_ended = existing is not None and chain_time >= existing.until
+            return [(TripRule.NEGATIVE, chain_scope(chain), None)] if has_ended else []
         case CascadeReading():
             fault = _cascade_fault(reading, limits)
             if fault is None:
                 return [(TripRule.CASCADE, GLOBAL_SCOPE, None)]
             return [trip(TripRule.CASCADE, GLOBAL_SCOPE, fault)]
         case OutflowReading(scope, before, left, ends):
-            over = before >= limits.outflow_begin
-            if over and left * PPM < before * limits.outflow_retained_ppm:
+            is_material = before >= limits.outflow_begin
+            if is_material and left * PPM < before * limits.outflow_retained_ppm:
                 share = _percent(limits.outflow_retained_ppm)
                 reason = f"{left} µUSD of {before} are left, below {share}"
                 return [trip(TripRule.OUTFLOW, scope, reason, ends)]
@@ -369,9 +370,9 @@ def allowed(
     relevant = {GLOBAL_SCOPE, *scopes}
     level, reasons = BreakerLevel.CLOSED, []
     for trip in board:
-        grade = dict(trip.grades).get(action, BreakerLevel.CLOSED)
-        if trip.scope in relevant and grade > BreakerLevel.CLOSED:
-            level = max(level, grade)
+        trip_level = dict(trip.grades).get(action, BreakerLevel.CLOSED)
+        if trip.scope in relevant and trip_level > BreakerLevel.CLOSED:
+            level = max(level, trip_level)
             reasons.append(f"{trip.rule.value} ({scope_text(trip.scope)}): {trip.why}")
     return level, tuple(reasons)
 

@@ -1,7 +1,7 @@
 """Compute the cascade breaker's reading: whether liquidations would trigger more liquidations.
 
     depth_u   agreed parameter: µUSD of forced trades that move underlying u by a factor e
-    G_u       notional of all positions in u, from the agreed legs
+    G_u       notional of all positions in the underlying u, and G = Σ G_u
 
     liquidating a share f moves u by f·G_u/depth_u, and the market, weighted by G_u, by
         f · Σ G_u²/depth_u / G  =  f·G / depth        depth = G² / Σ (G_u²/depth_u) ≤ Σ depth_u
@@ -10,8 +10,8 @@
 
 LaR(x) is the notional that a price move x liquidates, and LaR′ its slope (stress.py). The probe
 drop is a simulated price fall. A leg is one balance, debt or position of an account.
-The book holds the legs of all accounts.
-The marks are the agreed prices, funding and state ages of one consensus time step (tick).
+The book holds the legs of all accounts. The marks are the agreed prices and funding indices. A key
+is a leg's (kind, chain, venue, market).
 
 Depths are governance parameters and not live data, because a flash loan can inflate a pool for one
 block. By the Cauchy-Schwarz inequality, opening positions cannot raise the combined depth above the
@@ -51,7 +51,7 @@ def sizes(legs: Iterable[Leg]) -> dict[RateKey, int]:
 def book_sizes(book: Positions) -> dict[RateKey, int]:
     """Return Σ |size| of perps per key of a book."""
     totals = sum_by_key(book, np.abs(np.frombuffer(book.size, np.int64)))
-    for leg, (size, _, _) in book.wide.items():
+    for leg, (size, _, _) in book.wide.items():  # legs that do not fit the 64-bit columns
         totals[book.key[leg]] += abs(size)
     pairs = zip(book.keys, totals, strict=True)
     return {key: total for key, total in pairs if key[0] == LegKind.PERP and total}
@@ -62,7 +62,7 @@ def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
 
     Args:
         open_sizes: Σ |size| per key of a perp.
-        marks: the tick.
+        marks: the prices, and the parameters with each underlying's depth.
 
     Raises:
         Unpriced: a key has no price or parameters.
@@ -86,7 +86,7 @@ def sum_of_depths(parameters: MarginParameters) -> int:
 
 
 def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
-    """Convert margins, each with its `batch.exposures`, to the arrays of a curve."""
+    """Convert margins, each with its gross notional and net price exposure, to arrays."""
     count = len(accounts)
     rows = [
         (
@@ -95,7 +95,7 @@ def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
         )
         for m, gross, direction in accounts
     ]
-    if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in rows for value in row):
+    if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in rows for value in row):  # fits int64
         values = np.array(rows, np.int64).reshape(count, 9).T
         local = np.array([margin.healthy_local for margin, _, _ in accounts], np.bool_)
         return Margins.of(np.ascontiguousarray(values), local)
@@ -106,7 +106,7 @@ def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
 
 
 def curves(margins: Margins) -> tuple[Curve, Curve]:
-    """Return the curves of falling and of rising prices."""
+    """Return the liquidated notional and bad debt by price move, for falls and for rises."""
     return stress.curve(margins), stress.curve(margins, falling=False)
 
 

@@ -1,7 +1,8 @@
-"""Close part of a perp position at the mark, with its funding settled first.
+"""Compute a perpetual position after a partial close at the agreed price (the mark).
 
-The mark is the agreed price. A row is a position with its valuation constants (engine.py). Its
-quote is the µUSD paid in so far, negative for a long. The bonus is the cost of closing, in ppm.
+Its funding is settled first. A row is (rate, size, quote, funding index at the last settlement).
+The rate holds the market's price and current funding index. The quote is the position's cash
+balance in µUSD, negative for a long. The bonus is the cost of closing, in ppm.
 """
 
 from keeper.common.units import ceil_div, ppm_ceil

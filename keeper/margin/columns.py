@@ -2,11 +2,12 @@
 
 A leg is one balance, debt or position of an account. The book holds the legs of all accounts.
 A key is a leg's (kind, chain, venue, market), and its rate holds the constants that value it
-(marks.py). IMR, MMR and R are margin requirements (engine.py).
+(marks.py). IMR and MMR are the initial and maintenance margin requirements, and R is the MMR after
+hedges are netted.
 
-The product of a size and a price needs 128 bits. A floating-point estimate of the quotient is off
-by at most a few units, so the remainder a·p − q·d is small and wrapping 64-bit arithmetic computes
-it exactly:
+The product of a size a and a price p needs 128 bits before it is divided by d. A floating-point
+estimate of the quotient q is off by at most a few units, so the remainder r is small and wrapping
+64-bit arithmetic computes it exactly:
 
     q ≈ a·p / d (float)      r = a·p − q·d (mod 2^64)      q += ⌊r / d⌋
 
@@ -36,6 +37,8 @@ DIVISOR_LIMIT = 10**17
 CONCENTRATION_LIMIT = 2**30
 CHAINS_LIMIT = 60
 
+# The columns of `BookColumns.rates`: the fields of `Rate`, the size's scale and the chain's index.
+
 (
     KIND,
     PRICE,
@@ -63,10 +66,13 @@ class BookColumns:
     Args:
         rates: one row per key, columns as named above.
         usable: per key, whether it is within the guards.
-        shocks: distinct scenarios, ppm per risk group.
-        basis: ppm per underlying.
-        classes: surcharge ppm per chain.
-        local: local fraction ppm per venue of `Marks.venues`.
+        shocks: the distinct stress scenarios, each a price move in ppm per group of assets.
+        basis: per underlying, the assumed price gap between venues, in ppm.
+        classes: per chain, the surcharge in ppm on a hedge that depends on its bridge.
+        local: per venue, the share in ppm of its MMR that an account must hold at that venue.
+        leg_cost: the µUSD that a keeper spends to close one leg.
+        positive_pnl_ppm, initial_scenario_ppm: for initial margin, the weights of unrealised
+            profit and of the worst scenario's loss.
     """
 
     rates: Ints
@@ -125,7 +131,7 @@ class Margins:
     """The margin of every account as arrays; see `AccountMargin` for the fields.
 
     Args:
-        local: whether every venue meets its local requirement.
+        local: whether the account holds the required share of each venue's MMR at that venue.
         gross: Σ notional of perps and debts, µUSD.
         direction: the equity lost if all prices except those of stablecoins fell to zero, µUSD.
         exact: accounts beyond the guards, by index; their array entries are clamped.
@@ -216,7 +222,7 @@ def _total(column: Ints) -> int:
 
 
 def int_columns(book: Positions) -> tuple[Ints, Ints, Ints, Ints, Ints]:
-    """Return starts, key, size, quote and funding without copying."""
+    """Return, without copying, each account's first leg index and the four per-leg columns."""
     columns = (book.starts, book.key, book.size, book.quote, book.funding)
     starts, key, size, quote, funding = (np.frombuffer(c, np.int64) for c in columns)
     return starts, key, size, quote, funding
@@ -231,7 +237,7 @@ def excluded(book: Positions, usable: npt.NDArray[np.bool_]) -> npt.NDArray[np.b
     if len(key):
         legs = legs | ((size < 0) & ~perp[key])
     bad = np.flatnonzero(legs)
-    if book.wide:
+    if book.wide:  # legs that do not fit 64 bits
         bad = np.concatenate([bad, np.fromiter(book.wide, np.int64)])
     out[np.searchsorted(starts, bad, side="right") - 1] = True
     return out

@@ -1,4 +1,4 @@
-"""The tick file, which holds all that `keeper risk` and `keeper breaker` need to work offline.
+"""Write and read the tick file, from which `keeper risk` and `keeper breaker` work offline.
 
 msgpack [magic, version, parameters, prices, funding, ages, book, board]
 

@@ -2,8 +2,9 @@
 
 A leg is one collateral balance, debt or perpetual position (perp). IMR and MMR are the initial and
 maintenance margin requirements, h is a haircut, and λ the latency haircut (latency.py). R is the
-maintenance requirement after hedges are netted (portfolio.py). A perp's quote is the µUSD paid in
-so far, ΔF the change of its funding index, and conc a surcharge for large positions.
+maintenance requirement after hedges are netted (portfolio.py). A perp's quote is its cash balance
+in µUSD (negative for a long), ΔF the change of its funding index, and conc a surcharge for large
+positions. V is a leg's value, N its notional, and dec the decimals of its size.
 The marks are the agreed prices, funding and state ages of one consensus time step (tick).
 A `Rate` holds one leg's price and risk parameters; it is not an interest rate. The leg cost is what
 a keeper spends to close a leg. A venue's local fraction is the share of its MMR that the account
@@ -129,7 +130,7 @@ class RiskRankable(Protocol):
 
 
 def compare_risk(a: RiskRankable, b: RiskRankable) -> int:
-    """Return −1 when `a` is riskier, 1 when `b` is, 0 at a tie.
+    """Return −1 if account `a` is riskier, 1 if `b` is, and 0 at a tie.
 
     Health is compared by cross-multiplying; without a requirement it is plus or minus infinity by
     the sign of equity, and two such accounts compare by equity. Ties: larger MMR first.
@@ -147,12 +148,12 @@ def compare_risk(a: RiskRankable, b: RiskRankable) -> int:
 def ratios(rate: Rate, size: int) -> tuple[int, int]:
     """Return a perp's maintenance and initial ratios in ppm, including concentration and λ."""
     added = -(-rate.concentration * sqrt_ceil(abs(size)) // CONCENTRATION_UNIT)
-    keep = max(rate.maintenance, rate.maintenance_floor + added)
-    open_ = max(rate.initial, rate.initial_floor + added)
-    return keep + rate.latency, open_ + rate.latency
+    maintenance_ratio = max(rate.maintenance, rate.maintenance_floor + added)
+    initial_ratio = max(rate.initial, rate.initial_floor + added)
+    return maintenance_ratio + rate.latency, initial_ratio + rate.latency
 
 
-_scenarios = memoize_by_identity(Scenarios, 8)
+_scenarios = memoize_by_identity(Scenarios, maxsize=8)
 
 
 class Engine:
@@ -183,17 +184,17 @@ class Engine:
             ValueError: a collateral or a debt has a negative size.
         """
         cost, positive_pnl_ppm = self.parameters.leg_cost, self.parameters.positive_pnl_ppm
-        venues: dict[int, list[int]] = {}
-        hedges: dict[int, list[int]] = {}
-        deltas = [0] * GROUP_COUNT
-        initial_equity = premium = costs = 0
-        for rate, size, quote, settled in rows:
+        venues: dict[int, list[int]] = {}  # venue → [equity, IMR, MMR]
+        hedges: dict[int, list[int]] = {}  # underlying → [long, short, both ratios, chain bits]
+        deltas = [0] * GROUP_COUNT  # signed value of perps and debts per risk group
+        initial_equity = debt_haircut = costs = 0
+        for rate, size, quote, last_funding in rows:
             sums = venues.get(rate.venue)
             if sums is None:
                 sums = venues[rate.venue] = [0, 0, 0]
             value = size * rate.price // rate.divisor
             if rate.kind == LegKind.PERP:
-                pnl = value + quote + -size * (rate.funding - settled) // FUNDING_UNIT
+                pnl = value + quote + -size * (rate.funding - last_funding) // FUNDING_UNIT
                 sums[0] += pnl
                 initial_equity += pnl * positive_pnl_ppm // PPM if pnl > 0 else pnl
                 if size == 0:
@@ -201,51 +202,50 @@ class Engine:
                 notional = value if size > 0 else -value
                 if size > 0 and value * rate.divisor != size * rate.price:
                     notional += 1
-                keep, open_ = ratios(rate, size)
-                sums[1] += cost - (-notional * open_ // PPM)
-                sums[2] += cost - (-notional * keep // PPM)
+                maintenance_ratio, initial_ratio = ratios(rate, size)
+                sums[1] += cost - (-notional * initial_ratio // PPM)
+                sums[2] += cost - (-notional * maintenance_ratio // PPM)
                 costs += cost
                 deltas[rate.group] += value
                 hedge = hedges.get(rate.underlying)
                 if hedge is None:
                     hedge = hedges[rate.underlying] = [0, 0, 0, 0, 0]
                 hedge[0 if size > 0 else 1] += notional
-                hedge[2] = max(hedge[2], keep)
-                hedge[3] = max(hedge[3], open_)
+                hedge[2] = max(hedge[2], maintenance_ratio)
+                hedge[3] = max(hedge[3], initial_ratio)
                 hedge[4] |= self._chain_bit[self.marks.venues[rate.venue][0]]
             elif size < 0:
                 raise ValueError(f"a collateral or a debt has a negative size {size}")
             elif rate.kind == LegKind.COLLATERAL:
-                owned = value * rate.weight // PPM
-                sums[0] += owned
-                initial_equity += owned
+                collateral_value = value * rate.weight // PPM
+                sums[0] += collateral_value
+                initial_equity += collateral_value
             elif size:
                 notional = -(-size * rate.price // rate.divisor)
                 owed = -(-notional * rate.weight // PPM)
                 sums[0] -= owed
                 initial_equity -= owed
-                premium += owed - notional
+                debt_haircut += owed - notional
                 sums[1] += cost
                 sums[2] += cost
                 costs += cost
                 deltas[rate.group] -= notional
-        keep, open_ = self._netted_requirements(hedges, deltas, premium)
-        return self._account(venues, initial_equity, keep + costs, open_ + costs)
+        maintenance, initial = self._netted_requirements(hedges, deltas, debt_haircut)
+        return self._account(venues, initial_equity, maintenance + costs, initial + costs)
 
     def _netted_requirements(
-        self, hedges: Mapping[int, list[int]], deltas: Sequence[int], premium: int
+        self, hedges: Mapping[int, list[int]], deltas: Sequence[int], debt_haircut: int
     ) -> tuple[int, int]:
         """Return the maintenance and initial requirements, without leg costs.
 
-        `premium` is the haircut on debts. Equity already excludes it, so it is subtracted from the
-        worst scenario's loss.
+        Equity is already net of `debt_haircut`, so it is subtracted from the worst scenario's loss.
         """
         if not hedges and not any(deltas):
             return 0, 0  # fast path for collateral-only accounts, which can be spammed
         loss = self.scenarios.worst_loss(deltas)
-        worst = loss - premium
-        worst_open = -(-loss * self.parameters.initial_scenario_ppm // PPM) - premium
-        maintenance_total = open_ = 0
+        worst = loss - debt_haircut
+        worst_initial = -(-loss * self.parameters.initial_scenario_ppm // PPM) - debt_haircut
+        maintenance_total = initial_total = 0
         for underlying, sums in hedges.items():
             hedge = Hedge(*sums)
             surcharge = self._surcharge.get(hedge.chains)
@@ -254,24 +254,24 @@ class Engine:
                 self._surcharge[hedge.chains] = surcharge
             divergence = self.parameters.underlyings[underlying].basis_ppm + surcharge
             maintenance_total += hedge_requirement(hedge, hedge.maintenance, divergence)
-            open_ += hedge_requirement(hedge, hedge.initial, divergence)
-        return max(maintenance_total, worst, 0), max(open_, worst_open, 0)
+            initial_total += hedge_requirement(hedge, hedge.initial, divergence)
+        return max(maintenance_total, worst, 0), max(initial_total, worst_initial, 0)
 
     def _account(
         self,
         venues: Mapping[int, list[int]],
         initial_equity: int,
         maintenance_total: int,
-        open_: int,
+        initial_total: int,
     ) -> AccountMargin:
         parts = []
         equity = imr = mmr = 0
-        for index, (own, initial, maintenance) in venues.items():
+        for index, (venue_equity, initial, maintenance) in venues.items():
             chain, venue = self.marks.venues[index]
             local = self.parameters.local_of.get((chain, venue), self.parameters.local_ppm)
-            is_healthy = local == 0 or own * PPM >= maintenance * local
-            parts.append(VenueMargin(chain, venue, own, initial, maintenance, is_healthy))
-            equity += own
+            is_healthy = local == 0 or venue_equity * PPM >= maintenance * local
+            parts.append(VenueMargin(chain, venue, venue_equity, initial, maintenance, is_healthy))
+            equity += venue_equity
             imr += initial
             mmr += maintenance
         parts.sort(key=lambda part: (part.chain, part.venue))
@@ -281,7 +281,7 @@ class Engine:
             imr=imr,
             mmr=mmr,
             requirement=maintenance_total,
-            initial_requirement=open_,
+            initial_requirement=initial_total,
             healthy_global=equity >= maintenance_total,
             healthy_local=all(part.healthy for part in parts),
             health_ppm=health_ppm(equity, maintenance_total),
@@ -301,8 +301,8 @@ def evaluate(
     Args:
         legs: at most one per chain, venue, market and kind.
         prices: 10**-8 USD per market and per asset.
-        funding: the index now per (chain, venue, market).
-        parameters: the epoch's.
+        funding: the current funding index per (chain, venue, market).
+        parameters: the margin parameters in force.
         ages: seconds since the agreed state of each chain.
 
     Raises:

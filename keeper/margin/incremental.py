@@ -50,9 +50,11 @@ class IncrementalMargins:
             self._accounts_by_rate: _AccountsByRate = _index_by_rate({}, legs, {}, legs)
             self.margins = _margins(engine, legs, {}, legs)
             return
-        fresh = _differing(before.legs, legs)
-        self._accounts_by_rate = _index_by_rate(before._accounts_by_rate, fresh, before.legs, legs)
-        self.changed = frozenset(fresh).union(
+        differing = _differing(before.legs, legs)
+        self._accounts_by_rate = _index_by_rate(
+            before._accounts_by_rate, differing, before.legs, legs
+        )
+        self.changed = frozenset(differing).union(
             *(self._accounts_by_rate.get(key, ()) for key in changed_rates)
         )
         if self.changed:
@@ -140,10 +142,10 @@ def _same(cached_inputs: tuple[object, ...], inputs: tuple[object, ...]) -> bool
 def _changed_rates(
     before: Marks, now: Marks, accounts_by_rate: _AccountsByRate
 ) -> frozenset[RateKey] | None:
-    """Return the keys whose rate changed, or None if the parameters differ.
+    """Return the (kind, chain, venue, market) keys whose rate changed.
 
-    Rates are resolved in their previous order, so that venues keep their indices. A key that was
-    unpriced counts as changed, because it may have a rate now.
+    The result is None if the parameters differ. Rates are resolved in their previous order, so that
+    venues keep their indices. A key that was unpriced counts as changed: it may have a rate now.
     """
     if before.parameters is not now.parameters:
         return None
@@ -161,10 +163,10 @@ def _differing(before: Legs, now: Legs) -> set[bytes]:
     """Return the accounts whose legs differ."""
     if before is now:
         return set()
-    fresh = [
+    differing = [
         account for account, account_legs in now.items() if before.get(account) is not account_legs
     ]
-    return {account for account in fresh if before.get(account) != now[account]} | (
+    return {account for account in differing if before.get(account) != now[account]} | (
         before.keys() - now.keys()
     )
 

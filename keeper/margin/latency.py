@@ -1,6 +1,7 @@
-"""λ(asset, L): the haircut for price risk during the time L that it takes to reach the funds.
+"""Compute the latency haircut λ, for price risk during the time L that it takes to reach funds.
 
-    L = age of the agreed state + finality + bridge p95 + execution, rounded up to a bucket
+    L = age of the chain's agreed block + time to finality + the bridge's p95 latency
+        + time to execute, rounded up to one of a few fixed durations (buckets)
     λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L
 
 σ_ewma and σ_long are the recent and the long-run volatility per minute, and k is a parameter.

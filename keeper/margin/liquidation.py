@@ -1,16 +1,16 @@
-"""The size and the bonus of a liquidation of a network's margin account.
+"""Compute the size and the bonus of a liquidation of a network's margin account.
 
     health ≥ 1 ─▶ nothing      below ─▶ partial, to the target (1.02)
                                at or below the toxic bound ─▶ full close, insurance, ADL
 
-For a position of notional N whose closing costs bonus b per unit and frees m of requirement, the
-minimum x with E − b·x ≥ h·(R − m·x) is (h·R − E) / (h·m − b); toxic once h·m ≤ b.
-Sizes are rounded up (enough to reach the target), a seizure is rounded down by the venue.
+E is the equity, R the margin requirement and h the target health factor. Closing one unit of
+notional costs the bonus b and frees m of the requirement. The notional x to close must satisfy
 
-E is the equity, R the margin requirement, h the target health factor and m the requirement per unit
-of notional. Toxic means that a partial close cannot reach the target. ADL (auto-deleveraging) takes
-the remaining loss from profitable accounts. A market's window limits the value that is liquidated
-per period.
+    E − b·x ≥ h·(R − m·x)        so        x ≥ (h·R − E) / (h·m − b)
+
+If h·m ≤ b, no partial close can reach the target, and the liquidation is called toxic. ADL
+(auto-deleveraging) takes a remaining loss from profitable accounts. Sizes are rounded up, so that
+they reach the target. The venue rounds a seizure down.
 """
 
 from dataclasses import dataclass
@@ -25,10 +25,10 @@ class Bound(StrEnum):
 
     TARGET = "target"
     CLOSE_FACTOR = "close_factor"
-    WINDOW = "window"
-    SMALL = "small"
+    WINDOW = "window"  # the market's limit on the value liquidated per period
+    SMALL = "small"  # the remainder would be dust, so it is closed too
     TOXIC = "toxic"
-    WHOLE = "whole"
+    WHOLE = "whole"  # the target needs the whole position or more
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Size:
 
 
 def bonus_ppm(equity: int, requirement: int, parameters: LiquidationParameters) -> int:
-    """Return the bonus: it grows with the violation 1 − health, up to its cap."""
+    """Return the bonus: it grows with 1 − health factor, up to its cap."""
     if requirement <= 0 or equity >= requirement:
         return parameters.bonus_ppm
     shortfall = requirement - equity
@@ -60,8 +60,8 @@ def close_limit(
 ) -> int:
     """Return the largest part of a position's value that may be closed at once."""
     small = value <= parameters.full_value
-    deep = equity * PPM <= requirement * parameters.full_health_ppm
-    return value if small or deep else ppm_ceil(value, parameters.close_factor_ppm)
+    far_below_margin = equity * PPM <= requirement * parameters.full_health_ppm
+    return value if small or far_below_margin else ppm_ceil(value, parameters.close_factor_ppm)
 
 
 def close_to_target(
@@ -99,8 +99,8 @@ def size_position(
         equity: the account's, µUSD.
         requirement: the account's R, µUSD.
         freed_ppm: requirement one unit of its notional frees.
-        parameters: the epoch's.
-        window_left: what the market's window still allows, µUSD.
+        parameters: the liquidation parameters in force.
+        window_left: the µUSD that may still be liquidated in this market in the current period.
     """
     bonus = bonus_ppm(equity, requirement, parameters)
     needed = close_to_target(equity, requirement, freed_ppm, bonus, parameters.target_health_ppm)

@@ -2,7 +2,8 @@
 
 Marks are the prices and other market inputs at one moment (a tick). A rate holds the constants that
 value one kind of leg: a collateral balance, a debt or a position. Ages are the seconds since each
-chain's agreed block. h is an asset's haircut, and λ the latency haircut (latency.py).
+chain's agreed block. h is an asset's haircut, and λ a further haircut for the time that it takes to
+reach funds on that chain (latency.py).
 
     prices, funding, ages ─┐
     MarginParameters ──────┴─▶ Marks ─▶ Rate (plain integers) ─▶ engine.py, batch.py
@@ -26,19 +27,20 @@ class Unpriced(ValueError):
 
 
 class Rate(NamedTuple):
-    """Everything one leg's arithmetic needs besides its own size, quote and funding.
+    """The price and risk parameters that value one kind of leg. It is not an interest rate.
 
     Args:
-        divisor: 10**(decimals + 2): size · price over it is µUSD.
-        weight: collateral: PPM − h − λ, at least 0; debt: PPM + h + λ; perp: PPM.
-        maintenance, initial: perp ratios without concentration and λ.
-        maintenance_floor, initial_floor: the share of them that concentration is added to.
-        concentration: 10**-6 ppm per root of a size unit.
-        latency: λ, added to both ratios.
-        funding: the index now.
-        underlying: position in `MarginParameters.underlyings`.
-        group: its risk group.
-        venue: position in `Marks.venues`.
+        divisor: 10**(decimals + 2): size · price / divisor is µUSD.
+        weight: in ppm, max(0, 1 − h − λ) for collateral, 1 + h + λ for a debt, and 1 for a perp.
+        maintenance, initial: a perp's flat margin ratios, in ppm.
+        concentration: the surcharge on a large position, in 10**-6 ppm per √size.
+        maintenance_floor, initial_floor: the base of that surcharge. The ratio that applies is
+            max(flat ratio, floor + concentration · √size) + λ.
+        latency: λ.
+        funding: the market's current funding index.
+        underlying: the index in `MarginParameters.underlyings`.
+        group: the underlying's risk group (major, alt or stable).
+        venue: the index in `Marks.venues`.
     """
 
     kind: int
@@ -101,7 +103,7 @@ class Marks:
         return latency_haircut(parameters.latency, parameters.underlying_of[underlying], time_s)
 
     def venue_index(self, chain: ChainId, venue: bytes) -> int:
-        """Return the venue's position, giving it one at first use."""
+        """Return the venue's index in `venues`, and append the venue at first use."""
         index = self._venue_of.get((chain, venue))
         if index is None:
             index = self._venue_of[chain, venue] = len(self.venues)

@@ -3,8 +3,9 @@
 It uses the overflow guards and wrapping remainder described in columns.py, and processes one
 account at a time without allocating. All values except the estimates are 64-bit integers.
 
-engine.py defines the model and its terms. `keep` and `open_` are the maintenance and initial
-ratios. `kind` is a `LegKind`: 0 for collateral, 1 for a debt and 2 for a perpetual position.
+It computes the same results as engine.py, which has the formulas. A leg is one collateral balance
+(`kind` 0), debt (1) or perpetual position (2). `keep` and `open_` are the maintenance and initial
+margin ratios. The guards are the limits within which 64-bit arithmetic is exact.
 """
 
 import numba as nb
@@ -88,20 +89,20 @@ def _health(equity, requirement):  # type: ignore[no-untyped-def]  # numba compi
 
 @nb.njit(cache=True, boundscheck=False)
 def _run(  # type: ignore[no-untyped-def]  # numba compiles it
-    starts,
-    key,
+    starts,  # account i has the legs starts[i] to starts[i + 1]
+    key,  # per leg, its row in `rates`
     size,
-    quote,
-    funding,
-    rates,
-    shocks,
-    basis,
-    classes,
-    local,
+    quote,  # a perp's cash balance, or the low digits of a scaled size
+    funding,  # the funding index at a perp's last settlement
+    rates,  # the price and risk parameters of each kind of leg
+    shocks,  # per stress scenario, the price moves of majors, alts and stablecoins
+    basis,  # per underlying, the assumed price gap between venues
+    classes,  # per chain, the surcharge on a hedge that depends on its bridge
+    local,  # per venue, the share of its maintenance margin that must be held there
     scalars,
-    bad,
+    outside_guards,
     out,
-    holds,
+    meets_local,
 ):
     cost, positive_pnl_ppm, scenario_ppm = scalars[0], scalars[1], scalars[2]
     width, venues = basis.size, local.size
@@ -110,13 +111,13 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
     max_keep = np.zeros(width, np.int64)
     max_open = np.zeros(width, np.int64)
     chains = np.zeros(width, np.int64)
-    own = np.zeros(venues, np.int64)
-    need = np.zeros(venues, np.int64)
+    venue_equity = np.zeros(venues, np.int64)
+    venue_mmr = np.zeros(venues, np.int64)
     any_local = False
     for v in range(venues):
         any_local = any_local or local[v] != 0
     for i in range(starts.size - 1):
-        if bad[i]:
+        if outside_guards[i]:
             continue
         equity = np.int64(0)
         initial = np.int64(0)
@@ -124,19 +125,19 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
         mmr = np.int64(0)
         gross = np.int64(0)
         costs = np.int64(0)
-        premium = np.int64(0)
-        d0 = np.int64(0)
-        d1 = np.int64(0)
-        d2 = np.int64(0)
-        moving = np.int64(0)
-        used = np.int64(0)
+        debt_haircut = np.int64(0)
+        major_delta = np.int64(0)
+        alt_delta = np.int64(0)
+        stable_delta = np.int64(0)
+        direction = np.int64(0)
+        underlying_bits = np.int64(0)
         fits = True
         for j in range(starts[i], starts[i + 1]):
             k = key[j]
             s = size[j]
             kind = rates[k, _KIND]
             delta = np.int64(0)
-            term = np.int64(0)
+            leg_equity = np.int64(0)
             leg_mmr = np.int64(0)
             if kind == 2:
                 if (
@@ -146,17 +147,19 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     fits = False
                     break
                 value, rest, ok = _mul_floor(s, rates[k, _PRICE], rates[k, _DIVISOR], 0)
-                moved = np.int64(0)
+                funding_pnl = np.int64(0)
                 if rates[k, _FUNDING] != funding[j]:
-                    moved, _, in_range = _mul_floor(
+                    funding_pnl, _, in_range = _mul_floor(
                         -s, rates[k, _FUNDING] - funding[j], _FUNDING_UNIT, 0
                     )
                     ok = ok and in_range
                 if not ok:
                     fits = False
                     break
-                term = value + quote[j] + moved
-                initial += _ppm_floor(term, positive_pnl_ppm) if term > 0 else term
+                leg_equity = value + quote[j] + funding_pnl
+                initial += (
+                    _ppm_floor(leg_equity, positive_pnl_ppm) if leg_equity > 0 else leg_equity
+                )
                 if s != 0:
                     notional = -value
                     if s > 0:
@@ -181,8 +184,8 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     gross += notional
                     delta = value
                     u = rates[k, _UNDERLYING]
-                    if used >> u & 1 == 0:
-                        used |= np.int64(1) << u
+                    if underlying_bits >> u & 1 == 0:
+                        underlying_bits |= np.int64(1) << u
                         long[u] = 0
                         short[u] = 0
                         max_keep[u] = 0
@@ -209,52 +212,52 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                 if not (ok and in_range):
                     fits = False
                     break
-                term = _ppm_floor(value, rates[k, _WEIGHT])
-                initial += term
+                leg_equity = _ppm_floor(value, rates[k, _WEIGHT])
+                initial += leg_equity
                 if kind == 1:
-                    premium += value - term
+                    debt_haircut += value - leg_equity
                     delta = value
                     gross -= value
                     if s != 0 or low != 0:
                         leg_mmr = cost
                         imr += cost
                         costs += cost
-            equity += term
+            equity += leg_equity
             mmr += leg_mmr
             g = rates[k, _GROUP]
             if g != _STABLE:
-                moving += value if kind == 2 else term
+                direction += value if kind == 2 else leg_equity
             if g == 0:
-                d0 += delta
+                major_delta += delta
             elif g == 1:
-                d1 += delta
+                alt_delta += delta
             else:
-                d2 += delta
+                stable_delta += delta
             if any_local:
-                own[rates[k, _VENUE]] += term
-                need[rates[k, _VENUE]] += leg_mmr
+                venue_equity[rates[k, _VENUE]] += leg_equity
+                venue_mmr[rates[k, _VENUE]] += leg_mmr
         if any_local:
             healthy = True
             for j in range(starts[i], starts[i + 1]):
                 v = rates[key[j], _VENUE]
-                if local[v] != 0 and own[v] < -_ppm_floor(-need[v], local[v]):
+                if local[v] != 0 and venue_equity[v] < -_ppm_floor(-venue_mmr[v], local[v]):
                     healthy = False
             for j in range(starts[i], starts[i + 1]):
                 v = rates[key[j], _VENUE]
-                own[v] = 0
-                need[v] = 0
-            holds[i] = healthy
+                venue_equity[v] = 0
+                venue_mmr[v] = 0
+            meets_local[i] = healthy
         if not fits:
-            bad[i] = True
+            outside_guards[i] = True
             continue
         loss = np.int64(0)
-        if d0 != 0 or d1 != 0 or d2 != 0:
-            q0 = d0 // _PPM
-            q1 = d1 // _PPM
-            q2 = d2 // _PPM
-            r0 = d0 - q0 * _PPM
-            r1 = d1 - q1 * _PPM
-            r2 = d2 - q2 * _PPM
+        if major_delta != 0 or alt_delta != 0 or stable_delta != 0:
+            q0 = major_delta // _PPM
+            q1 = alt_delta // _PPM
+            q2 = stable_delta // _PPM
+            r0 = major_delta - q0 * _PPM
+            r1 = alt_delta - q1 * _PPM
+            r2 = stable_delta - q2 * _PPM
             gain = np.int64(_HEALTH_LIMIT)
             for x in range(shocks.shape[0]):
                 a, b, c = shocks[x, 0], shocks[x, 1], shocks[x, 2]
@@ -264,10 +267,10 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
         net_keep = np.int64(0)
         net_open = np.int64(0)
         u = 0
-        while used >> u != 0:
-            if used >> u & 1:
+        while underlying_bits >> u != 0:
+            if underlying_bits >> u & 1:
                 divergence = basis[u]
-                if chains[u] & (chains[u] - 1):
+                if chains[u] & (chains[u] - 1):  # more than one chain
                     worst = np.int64(0)
                     for c in range(classes.size):
                         if chains[u] >> c & 1:
@@ -278,26 +281,26 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                 net_keep += hedged - _ppm_floor(-net, max_keep[u])
                 net_open += hedged - _ppm_floor(-net, max_open[u])
             u += 1
-        loss_open = -_ppm_floor(-loss, scenario_ppm) - premium
-        keep_all = costs + max(net_keep, max(loss - premium, np.int64(0)))
+        loss_open = -_ppm_floor(-loss, scenario_ppm) - debt_haircut
+        requirement = costs + max(net_keep, max(loss - debt_haircut, np.int64(0)))
         out[0, i] = equity
         out[1, i] = initial
         out[2, i] = imr
         out[3, i] = mmr
-        out[4, i] = keep_all
+        out[4, i] = requirement
         out[5, i] = costs + max(net_open, max(loss_open, np.int64(0)))
-        out[6, i] = _health(equity, keep_all)
+        out[6, i] = _health(equity, requirement)
         out[7, i] = gross
-        out[8, i] = moving
+        out[8, i] = direction
 
 
 def margins(book: Positions, table: BookColumns) -> tuple[Margins, npt.NDArray[np.bool_]]:
     """Return the margins and a mask of accounts outside the guards, whose entries are invalid."""
-    bad = excluded(book, table.usable)
-    if len(table.basis) > 62:  # one bit of `used` per underlying
-        bad[:] = True
+    outside_guards = excluded(book, table.usable)
+    if len(table.basis) > 62:  # `underlying_bits` has one bit per underlying
+        outside_guards[:] = True
     values = np.zeros((9, len(book)), np.int64)
-    holds = np.ones(len(book), np.bool_)
+    meets_local = np.ones(len(book), np.bool_)
     scalars = np.array(
         [table.leg_cost, table.positive_pnl_ppm, table.initial_scenario_ppm], np.int64
     )
@@ -310,8 +313,8 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, npt.NDArray[n
         table.classes,
         table.local,
         scalars,
-        bad,
+        outside_guards,
         values,
-        holds,
+        meets_local,
     )
-    return Margins.of(values, holds), bad
+    return Margins.of(values, meets_local), outside_guards

@@ -2,8 +2,9 @@
 
 Per-account sums are differences of one cumulative sum, which are exact even if that sum overflows.
 
-engine.py defines the model and its terms. `keep` and `open_` are the maintenance and initial
-ratios. The guards are the limits within which 64-bit arithmetic is exact.
+It computes the same results as engine.py, which has the formulas. The book holds all accounts'
+balances, debts and perpetual positions (legs), one per array entry. `keep` and `open_` are the
+maintenance and initial margin ratios. The guards are the limits within which 64 bits are exact.
 """
 
 import numpy as np
@@ -52,7 +53,7 @@ def sqrt_ceil(value: Ints) -> Ints:
 
 
 def health(equity: Ints, requirement: Ints) -> Ints:
-    """Return health in ppm as `engine.health_ppm`."""
+    """Return equity / requirement in ppm, rounded down and clamped to ± `HEALTH_LIMIT`."""
     safe = np.maximum(requirement, 1)
     quotient = equity // safe
     rest = equity - quotient * safe
@@ -73,7 +74,7 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     """Return the margins and a mask of accounts outside the guards, whose entries are invalid."""
     starts, key, size, quote, funding = int_columns(book)
     count = len(book)
-    bad = excluded(book, table.usable)
+    outside_guards = excluded(book, table.usable)
     owner = np.repeat(np.arange(count), np.diff(starts))
     rate = table.rates[key] if len(key) else np.zeros((0, 16), np.int64)
     field = rate.T
@@ -87,28 +88,30 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
         return out
 
     signed = np.where(debt, -size, size)
-    scale = field[col.SCALE]
+    scale = field[col.SCALE]  # above 1 for a huge balance, whose low digits are in `quote`
     low = np.where(perp | (scale == 1), 0, np.where(debt, -quote, quote))
     extra, _, wrong = mul_floor(low, price, np.maximum(scale, 1))
-    value, rest, off = mul_floor(signed, price, divisor, extra)
-    wrong |= off
-    moved, _, off = mul_floor(-size, field[col.FUNDING] - funding, np.full_like(size, FUNDING_UNIT))
+    value, rest, out_of_range = mul_floor(signed, price, divisor, extra)
+    wrong |= out_of_range
+    funding_pnl, _, out_of_range = mul_floor(
+        -size, field[col.FUNDING] - funding, np.full_like(size, FUNDING_UNIT)
+    )
     wrong |= perp & (
-        off | (np.abs(quote) >= col.VALUE_LIMIT) | (np.abs(funding) >= col.VALUE_LIMIT)
+        out_of_range | (np.abs(quote) >= col.VALUE_LIMIT) | (np.abs(funding) >= col.VALUE_LIMIT)
     )
     notional = np.where(perp & (size > 0), value + (rest > 0), -value)
-    pnl = value + quote + moved
-    weighed = ppm_floor(value, field[col.WEIGHT])
-    equity = np.where(perp, pnl, weighed)
+    pnl = value + quote + funding_pnl
+    weighted = ppm_floor(value, field[col.WEIGHT])
+    equity = np.where(perp, pnl, weighted)
     profit = np.where(pnl > 0, ppm_floor(pnl, table.positive_pnl_ppm), pnl)
-    initial_equity = np.where(perp, profit, weighed)
+    initial_equity = np.where(perp, profit, weighted)
 
     added = -(-field[col.CONCENTRATION] * sqrt_ceil(np.where(perp, np.abs(size), 0)))
     added = -(-added // CONCENTRATION_UNIT)
     keep = np.maximum(field[col.MAINTENANCE], field[col.MAINTENANCE_FLOOR] + added)
     open_ = np.maximum(field[col.INITIAL], field[col.INITIAL_FLOOR] + added)
     keep, open_ = keep + field[col.LATENCY], open_ + field[col.LATENCY]
-    live = perp & (size != 0)
+    live = perp & (size != 0)  # open positions
     wrong |= live & ((keep >= col.RATIO_LIMIT) | (open_ >= col.RATIO_LIMIT))
     owed = debt & ((size != 0) | (low != 0))
     keep, open_ = np.where(live & ~wrong, keep, 0), np.where(live & ~wrong, open_, 0)
@@ -119,20 +122,20 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     out = Margins.empty(count)
     out.equity, out.initial_equity = per_account(equity), per_account(initial_equity)
     out.imr, out.mmr, out.gross = per_account(imr), per_account(mmr), gross
-    moving = field[col.GROUP] != RiskGroup.STABLE
-    out.direction = per_account(np.where(moving, np.where(perp, value, weighed), 0))
+    is_volatile = field[col.GROUP] != RiskGroup.STABLE
+    out.direction = per_account(np.where(is_volatile, np.where(perp, value, weighted), 0))
     costs = per_account(cost)
-    premium = per_account(np.where(debt, -weighed + value, 0))
+    debt_haircut = per_account(np.where(debt, -weighted + value, 0))
     groups = [np.where(field[col.GROUP] == g, np.where(collateral, 0, value), 0) for g in range(3)]
     loss = _worst_scenario_loss([per_account(g) for g in groups], table)
     nets = _hedges(owner, field, live, np.where(live, notional, 0), keep, open_, size, count, table)
-    worst_open = ppm_ceil(loss, table.initial_scenario_ppm) - premium
-    out.requirement = np.maximum(np.maximum(nets[0], loss - premium), 0) + costs
+    worst_open = ppm_ceil(loss, table.initial_scenario_ppm) - debt_haircut
+    out.requirement = np.maximum(np.maximum(nets[0], loss - debt_haircut), 0) + costs
     out.initial_requirement = np.maximum(np.maximum(nets[1], worst_open), 0) + costs
     out.health = health(out.equity, out.requirement)
     out.local = _meets_local_requirements(owner, field, equity, mmr, count, table)
-    bad[owner[wrong]] = True
-    return out, bad
+    outside_guards[owner[wrong]] = True
+    return out, outside_guards
 
 
 def _worst_scenario_loss(deltas: list[Ints], table: BookColumns) -> Ints:
@@ -158,13 +161,13 @@ def _hedges(
     count: int,
     table: BookColumns,
 ) -> tuple[Ints, Ints]:
-    """Return the maintenance and initial Σ R_u of each account."""
+    """Return each account's maintenance and initial requirement, netted per underlying."""
     width = max(1, len(table.basis))
     at = (owner * width + field[col.UNDERLYING])[live]
     long, short, max_keep, max_open, chains = (np.zeros(count * width, np.int64) for _ in range(5))
-    up = size[live] > 0
-    np.add.at(long, at[up], notional[live][up])
-    np.add.at(short, at[~up], notional[live][~up])
+    is_long = size[live] > 0
+    np.add.at(long, at[is_long], notional[live][is_long])
+    np.add.at(short, at[~is_long], notional[live][~is_long])
     np.maximum.at(max_keep, at, keep[live])
     np.maximum.at(max_open, at, open_[live])
     np.bitwise_or.at(chains, at, np.int64(1) << field[col.CHAIN][live])
@@ -185,14 +188,14 @@ def _hedges(
 def _meets_local_requirements(
     owner: Ints, field: Ints, equity: Ints, mmr: Ints, count: int, table: BookColumns
 ) -> Bools:
-    """Return whether every venue of an account holds its local fraction."""
-    holds = np.ones(count, np.bool_)
+    """Return whether each account holds, at every venue, the required share of its MMR there."""
+    meets_local = np.ones(count, np.bool_)
     for venue in np.flatnonzero(table.local):
         here = field[col.VENUE] == venue
-        own, need = np.zeros(count, np.int64), np.zeros(count, np.int64)
-        np.add.at(own, owner[here], equity[here])
-        np.add.at(need, owner[here], mmr[here])
+        venue_equity, venue_mmr = np.zeros(count, np.int64), np.zeros(count, np.int64)
+        np.add.at(venue_equity, owner[here], equity[here])
+        np.add.at(venue_mmr, owner[here], mmr[here])
         present = np.zeros(count, np.bool_)
         present[owner[here]] = True
-        holds &= ~present | (own >= ppm_ceil(need, int(table.local[venue])))
-    return holds
+        meets_local &= ~present | (venue_equity >= ppm_ceil(venue_mmr, int(table.local[venue])))
+    return meets_local

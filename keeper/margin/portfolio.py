@@ -1,14 +1,15 @@
-"""Portfolio margin: the requirement of all perps and debts of an account, netted across venues.
+"""Compute portfolio margin: the requirement R of an account's perps and debts over all venues.
 
     R_u = ⌈|net_u| · r_u⌉ + ⌈min(long_u, short_u) · (basis_u + bridge class)⌉   per underlying
     R   = max( Σ R_u, worst of 16 scenarios ) + leg costs
 
-A leg is one position or debt. Basis is the assumed price gap between venues, and the bridge class
-adds a surcharge for a hedge across chains. A risk group is a set of assets that move together.
+A leg is one position or debt, and its cost is what a keeper spends to close it. Basis is the
+assumed price gap between venues. A hedge across chains pays a surcharge by the trust model (class)
+of their bridges. A risk group is a set of assets that move together.
 
-net is computed from notionals that are rounded up, and r is the largest ratio of the underlying's
-legs. A scenario moves whole risk groups. Its loss is that of perps and debts, less the premium that
-equity already deducts for the debts. The haircut covers the risk of collateral, so collateral never
+net is computed from notionals that are rounded up, and r is the largest margin ratio of the
+underlying's legs. A scenario moves whole risk groups. Its loss is that of perps and debts, less the
+haircut that equity already deducts for debts. Collateral has its own haircut, so it never
 raises a requirement. For initial margin, r is the initial ratio and the loss is weighted by
 `initial_scenario_ppm`.
 
@@ -30,7 +31,7 @@ class Hedge:
     """One underlying's positions over all venues of an account.
 
     Args:
-        long, short: Σ ceiled notional per side, µUSD.
+        long, short: the notional of each side in µUSD, rounded up per leg.
         maintenance, initial: the largest ratios of the legs, with size and latency add-ons, ppm.
         chains: bit set of chains, by position in `MarginParameters.chains`.
     """

@@ -1,12 +1,13 @@
-"""The positions of all accounts (the book) as columns, stored as msgpack blobs for fast loading.
+"""Hold the positions of all accounts (the book) as columns, and store them for fast loading.
 
     keys    (kind, chain, venue, market)…          the distinct ones, once
     starts  0 ─ 6 ─ 11 ─ …                         legs of account i: starts[i] … starts[i+1]
     key, size, quote, funding                      one entry per leg, 8 bytes each
     accounts, hashes (32 bytes each), seqs, flags  one entry per account
 
-A leg is one balance, debt or position of an account. `seqs` counts the changes of each
-account's legs, and `hashes` holds the hash of those legs.
+A leg is one balance, debt or position of an account. For a perpetual position, `quote` is its
+cash balance in µUSD and `funding` the funding index at its last settlement. `seqs` counts the
+changes of each account's legs, and `hashes` holds the hash of those legs.
 
 A leg of a token with many decimals does not fit 64 bits: its key gets the scale 10**9, `size` holds
 the high part and `quote`, which only perps need, the low digits. A leg that still overflows is

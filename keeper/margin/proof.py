@@ -1,4 +1,4 @@
-"""A JSON proof of one fact in a sealed snapshot, which a third party can verify offline.
+"""Write, read and verify the JSON proof of one fact in a sealed snapshot, without a network.
 
     fact (type, values) ─ proof ─▶ state | watch | price root ∈ header (type, values)
                                                                     │ keccak
@@ -23,7 +23,7 @@ from keeper.common.hashing import abi_hash, leaf_hash, type_hash
 from keeper.common.merkle import verify_proof
 
 VERSION = 1
-MAX_PROOF = 64
+MAX_PROOF_NODES = 64
 ROOT_FIELDS = {"state": "state", "watch": "watch", "price": "prices"}
 """Tree → the field of the header that must be its root."""
 HEADER_LEAF = "Header"
@@ -88,9 +88,10 @@ class SealedFact:
         fact: the leaf's struct.
         proof: siblings from the fact up to its tree's root.
         header, header_leaf, header_proof: absent for a decision.
-        network: 32 bytes.
-        rx, s: the seal, which is the group signature over the decision root.
-        group_key: x coordinate of the key it is checked against.
+        network: the network's 32-byte id.
+        root: the decision root, the Merkle root of the view's header and decisions.
+        rx, s: the seal, a Schnorr signature of `root`: its nonce point's x, and its scalar.
+        group_key: the x coordinate of the committee's threshold public key.
     """
 
     tree: str
@@ -220,6 +221,6 @@ def _bytes(item: object) -> bytes:
 
 
 def _siblings(items: object) -> tuple[bytes, ...]:
-    if not isinstance(items, list) or len(items) > MAX_PROOF:
-        raise TypeError(f"a proof is an array of at most {MAX_PROOF} nodes")
+    if not isinstance(items, list) or len(items) > MAX_PROOF_NODES:
+        raise TypeError(f"a proof is an array of at most {MAX_PROOF_NODES} nodes")
     return tuple(_bytes(item) for item in items)

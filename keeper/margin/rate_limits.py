@@ -1,4 +1,4 @@
-"""The outflow rate limit: an asset's net outflow over a window, as immutable agreed state."""
+"""Track an asset's net outflow over a time window, for the circuit breaker on withdrawals."""
 
 from dataclasses import dataclass, replace
 
@@ -11,6 +11,8 @@ class NetOutflow:
     """One asset of one venue over a window. The first flow after a window ends starts the next.
 
     Args:
+        scope: the id of the token, under which the breaker would trip.
+        began: the start of the window, in unix seconds.
         before: the balance at the start of the window, in the caller's unit.
         left: the current balance.
     """

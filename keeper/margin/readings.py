@@ -11,7 +11,7 @@ from keeper.common.units import ChainId
 
 @dataclass(frozen=True, slots=True)
 class OracleReading:
-    """A market's price now: 10**-8 USD, its age, its 5-minute mean, its confidence."""
+    """A market's price and 5-minute mean in 10**-8 USD, its age, and the spread of its reports."""
 
     market: bytes
     price: int

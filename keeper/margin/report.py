@@ -1,4 +1,4 @@
-"""A risk report over all positions, for the table, the plot and the metrics.
+"""Compute a risk report over all positions, for `keeper risk` and the metrics.
 
     Book + Marks ─▶ report(…) ─▶ Report ─┬─ keeper risk (table, JSON, SVG)
                                          └─ export(report, metrics)
@@ -6,8 +6,7 @@
 The report is for monitoring only. It shares the `cascade` module with the circuit breakers.
 
 The book is all accounts' positions. The marks are the agreed prices, funding and state ages of one
-consensus time step (tick). LaR is the notional that a price fall liquidates (stress.py), and a
-probe is a fall that a breaker simulates. VaR is value at risk, and ES is expected shortfall.
+consensus time step (tick). VaR is value at risk, and ES is expected shortfall.
 """
 
 from collections.abc import Sequence
@@ -76,13 +75,15 @@ class Report:
     """All figures; money is µUSD, ratios ppm.
 
     Args:
+        imr, mmr, gross: the sums of initial margin, of maintenance margin and of notional.
+        watched: the number of accounts near liquidation.
         histogram: accounts per bin of `HEALTH_EDGES`, one more than edges.
-        points: of `FALLS_PPM`.
-        multiplier_ppm: largest LaR′/depth up to the probed fall.
-        probe_bad_debt: bad debt at the insurance probe's fall.
+        points, rising: one point per move of `FALLS_PPM`, for falling and for rising prices.
+        multiplier_ppm: the largest further fall that liquidations cause, per unit of fall.
+        probe_bad_debt: bad debt after the fall that the breaker tests the insurance fund with.
         var, shortfall: of bad debt, over the given returns at 99 %; 0 without returns.
         hhi: concentration of notional over accounts, 10,000 for one.
-        exposure: collateral by bridge class.
+        exposure: collateral by the trust model of its chain's bridge.
         ages: state age per chain, s.
     """
 
@@ -119,8 +120,8 @@ def report(
 
     Args:
         book: the accounts.
-        marks: the tick.
-        limits: the breakers' probes.
+        marks: the prices and margin parameters.
+        limits: the breakers' parameters, which give the price falls to simulate.
         depth: µUSD that moves the price by a factor e; 0: that of the parameters (cascade.py).
         returns: price moves to take VaR and ES over (−0.1 is a fall of a tenth).
         engine: one of `batch.available_engines()`, or the best.
@@ -135,8 +136,9 @@ def report(
     chosen = engine or available_engines()[0]
     margins = evaluate_book(book, marks, chosen)
     falling, rising = cascade.curves(margins)
+    # `local` is false if an account holds too little at a venue that requires its own margin.
     liquidatable = (margins.equity < margins.requirement) | ~margins.local
-    reading = cascade.reading((falling, rising), depth, limits, 0)
+    reading = cascade.reading((falling, rising), depth, limits, insurance=0)
     var, shortfall = _tail(falling, rising, returns)
     equity, imr, mmr = margins.totals()
     edges = np.array(HEALTH_EDGES)

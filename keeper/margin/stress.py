@@ -1,4 +1,4 @@
-"""Liquidation-at-Risk (LaR): the notional liquidated by a price drop x, and its feedback on prices.
+"""Compute the notional that a price drop x liquidates, LaR(x), and its feedback on prices.
 
     account i is liquidated above a drop of   x_i = (E − R) / (D − R)    D: exposure to prices
     account i is insolvent above a drop of    y_i = E / D
@@ -6,12 +6,12 @@
     cascade:                                  x = 1 − (1 − s) · exp(−LaR(x) / depth)
     multiplier:                               LaR′(x) / depth, stable while below one
 
-E is an account's equity, R its margin requirement, and s the initial drop. Depth is the value of
-forced trades that moves the price by a factor e.
+LaR stands for Liquidation-at-Risk. E is an account's equity, R its margin requirement, and s the
+initial drop. Depth is the value of forced trades that moves the price by a factor e.
 
 One factor moves all prices except those of stablecoins. For rising prices, D changes sign and R
-grows, so the slope is −D + R. Thresholds, sums and the multiplier are integers because the breakers
-need consensus on them. Cascades, VaR and ES are floats, and are used for monitoring only.
+grows, so D − R becomes −D + R. Thresholds, sums and the multiplier are integers because the
+circuit breakers need consensus on them. Cascades and value at risk are floats, for monitoring only.
 """
 
 from collections.abc import Mapping
@@ -25,7 +25,7 @@ from keeper.common.units import PPM
 from keeper.margin.columns import Ints, Margins
 from keeper.margin.engine import HEALTH_LIMIT
 from keeper.margin.marks import Marks
-from keeper.margin.numpy_engine import health
+from keeper.margin.numpy_engine import health as ratio_ppm
 
 Floats = npt.NDArray[np.float64]
 MAX_CASCADE_STEPS = 64
@@ -39,26 +39,25 @@ class Curve:
     """Prefix sums over accounts sorted by threshold; one direction of the market.
 
     Args:
-        at: ppm of fall above which the next account is liquidated, ascending.
-        notional: Σ gross notional of the accounts up to there, µUSD, one longer.
-        zero: ppm of fall above which the next account is below zero, ascending.
-        directions: Σ D of the accounts up to there, one longer.
-        equities: Σ E of the accounts up to there, one longer.
+        liquidation_ppm: the drops x_i at which accounts are liquidated, ascending.
+        notional: entry k is the gross notional of the first k of those accounts, in µUSD.
+        insolvency_ppm: the drops y_i at which accounts become insolvent, ascending.
+        directions, equities: entry k is Σ D, and Σ E, of the first k of those accounts.
     """
 
-    at: Ints
+    liquidation_ppm: Ints
     notional: Ints
-    zero: Ints
+    insolvency_ppm: Ints
     directions: Ints
     equities: Ints
 
     def liquidated(self, fall_ppm: int) -> int:
         """Return LaR: the notional liquidated by a fall, µUSD."""
-        return int(self.notional[np.searchsorted(self.at, fall_ppm, side="right")])
+        return int(self.notional[np.searchsorted(self.liquidation_ppm, fall_ppm, side="right")])
 
     def bad_debt(self, fall_ppm: int) -> int:
         """Return the total negative equity after a price drop, in µUSD."""
-        count = np.searchsorted(self.zero, fall_ppm, side="right")
+        count = np.searchsorted(self.insolvency_ppm, fall_ppm, side="right")
         lost = int(self.directions[count]) * fall_ppm // PPM
         return max(0, lost - int(self.equities[count]))
 
@@ -91,16 +90,16 @@ def curve(margins: Margins, falling: bool = True) -> Curve:
     slack = equity - requirement
     slope = directions - requirement if falling else directions + requirement
     liquidatable = slack < 0
-    at = np.where(liquidatable, 0, health(slack, np.maximum(slope, 1)))
-    reached = np.flatnonzero((gross > 0) & (liquidatable | ((slope > 0) & (at < PPM))))
-    reached = reached[np.argsort(at[reached])]
-    zero = np.where(equity < 0, 0, health(equity, np.maximum(directions, 1)))
-    insolvent = np.flatnonzero((equity < 0) | ((directions > 0) & (zero < PPM)))
-    insolvent = insolvent[np.argsort(zero[insolvent])]
+    liquidation_ppm = np.where(liquidatable, 0, ratio_ppm(slack, np.maximum(slope, 1)))
+    reached = np.flatnonzero((gross > 0) & (liquidatable | ((slope > 0) & (liquidation_ppm < PPM))))
+    reached = reached[np.argsort(liquidation_ppm[reached])]
+    insolvency_ppm = np.where(equity < 0, 0, ratio_ppm(equity, np.maximum(directions, 1)))
+    insolvent = np.flatnonzero((equity < 0) | ((directions > 0) & (insolvency_ppm < PPM)))
+    insolvent = insolvent[np.argsort(insolvency_ppm[insolvent])]
     return Curve(
-        at=at[reached],
+        liquidation_ppm=liquidation_ppm[reached],
         notional=_sums(gross[reached]),
-        zero=zero[insolvent],
+        insolvency_ppm=insolvency_ppm[insolvent],
         directions=_sums(np.maximum(directions[insolvent], 0)),
         equities=_sums(equity[insolvent]),
     )
@@ -117,7 +116,8 @@ def worst_multiplier_ppm(lar_curve: Curve, depth: int, to_ppm: int, steps: int =
     """Return the largest `multiplier_ppm` over `steps` evenly spaced drops up to `to_ppm`."""
     falls = np.array([to_ppm * i // steps for i in range(steps)], np.int64)
     low, high = (
-        lar_curve.at.searchsorted(falls + more, side="right") for more in (0, SLOPE_WIDTH_PPM)
+        lar_curve.liquidation_ppm.searchsorted(falls + more, side="right")
+        for more in (0, SLOPE_WIDTH_PPM)
     )
     largest = int((lar_curve.notional[high] - lar_curve.notional[low]).max())
     return largest * PPM * PPM // (SLOPE_WIDTH_PPM * depth)

@@ -4,13 +4,15 @@
 
 A tick is one fixed time step of consensus. The book holds all accounts' balances, debts and
 positions (legs), and the marks are the agreed prices. The watch threshold is the health factor
-below which an account counts as near liquidation. IMR, MMR and R are margin requirements
-(engine.py).
+below which an account counts as near liquidation. IMR and MMR are the initial and maintenance
+margin requirements, and R is the MMR after hedges are netted. A bridge class is the trust model of
+a chain's bridge.
 
 Every engine gives the same Tick. The Python engine first screens each account with an upper bound
 on its requirement, computed from sums that it needs anyway:
 
-    R ≤ gross · max(largest ratio, half the largest divergence, largest shock) + costs + rounding
+    R ≤ gross notional · max(largest margin ratio, half the largest margin on a hedged pair,
+                             largest price move in a stress scenario) + closing costs + rounding
 
 It evaluates the full model only if equity / bound is below the watch threshold.
 """
@@ -39,14 +41,14 @@ from keeper.margin.marks import Marks, Rate
 from keeper.margin.positions import Positions
 from keeper.settings.parameters import MarginParameters
 
-ROUNDING = 4 * LEGS_LIMIT
+MAX_ROUNDING_UUSD = 4 * LEGS_LIMIT
 """An upper bound, in µUSD, on what rounding adds to R for up to `LEGS_LIMIT` legs."""
-NEVER = 1 << 256
+NO_SIZE_LIMIT = 1 << 256
 
 
 @dataclass(frozen=True, slots=True)
 class WatchedAccount:
-    """An account below the watch threshold, or one that fails a venue's local requirement."""
+    """An account below the watch threshold, or below a venue's own margin requirement."""
 
     index: int
     account: bytes
@@ -114,14 +116,16 @@ def by_risk(accounts: Iterable[WatchedAccount]) -> list[WatchedAccount]:
 def exposure(book: Positions, marks: Marks) -> tuple[int, ...]:
     """Return collateral before haircuts per bridge class: the sum of sizes of each key, once."""
     parameters = marks.parameters
-    sizes, digits = (sum_by_key(book, np.frombuffer(c, np.int64)) for c in (book.size, book.quote))
-    for leg, (size, _, _) in book.wide.items():
+    sizes, low_digits = (
+        sum_by_key(book, np.frombuffer(c, np.int64)) for c in (book.size, book.quote)
+    )
+    for leg, (size, _, _) in book.wide.items():  # legs that do not fit the 64-bit columns
         sizes[book.key[leg]] += size * (book.scales[book.key[leg]] == 1)
-        digits[book.key[leg]] += size * (book.scales[book.key[leg]] != 1)
+        low_digits[book.key[leg]] += size * (book.scales[book.key[leg]] != 1)
     classes = [0] * len(parameters.bridge_class_ppm)
     for k, (key, scale) in enumerate(zip(book.keys, book.scales, strict=True)):
         if key[0] == LegKind.COLLATERAL:
-            size = sizes[k] if scale == 1 else sizes[k] * scale + digits[k]
+            size = sizes[k] if scale == 1 else sizes[k] * scale + low_digits[k]
             rate = marks.rate_of(key)
             bridge_class = parameters.chain_of[key[1]].bridge_class
             classes[bridge_class] += size * rate.price // rate.divisor
@@ -167,16 +171,19 @@ def watched_of(index: int, account: bytes, margin: AccountMargin) -> WatchedAcco
 
 
 class _ScreenRate(NamedTuple):
-    """The rate fields that screening needs. Concentration applies to sizes outside ± `quiet`."""
+    """The constants that screening needs to value one kind of leg.
+
+    A position larger than `flat_size` pays a concentration surcharge on the two margin ratios.
+    """
 
     kind: int
     price: int
     divisor: int
-    factor: int  # perp: the funding index; else: the weight
-    quiet: int  # else: the scale of the key
-    negative_quiet: int  # -quiet
-    keep: int
-    open: int
+    factor: int  # a perp's funding index, or the weight of a balance or debt after haircuts
+    flat_size: int  # for a balance or debt, the factor by which its stored size is scaled
+    negative_flat_size: int
+    maintenance: int
+    initial: int
 
 
 def _screen_rate(rate: Rate, scale: int) -> _ScreenRate:
@@ -184,10 +191,17 @@ def _screen_rate(rate: Rate, scale: int) -> _ScreenRate:
         return _ScreenRate(rate.kind, rate.price, rate.divisor, rate.weight, scale, 0, 0, 0)
     headroom = min(rate.maintenance - rate.maintenance_floor, rate.initial - rate.initial_floor)
     root = headroom * CONCENTRATION_UNIT // max(1, rate.concentration)
-    quiet = root * root if rate.concentration else NEVER
-    keep, open_ = rate.maintenance + rate.latency, rate.initial + rate.latency
+    flat_size = root * root if rate.concentration else NO_SIZE_LIMIT
+    maintenance, initial = rate.maintenance + rate.latency, rate.initial + rate.latency
     return _ScreenRate(
-        rate.kind, rate.price, rate.divisor, rate.funding, quiet, -quiet, keep, open_
+        rate.kind,
+        rate.price,
+        rate.divisor,
+        rate.funding,
+        flat_size,
+        -flat_size,
+        maintenance,
+        initial,
     )
 
 
@@ -221,7 +235,7 @@ def _screened(
         ):
             entries = book.entries(index)
             margin = engine.margin(
-                [(rates[k], size, quote, paid) for k, size, quote, paid in entries]
+                [(rates[k], size, quote, last_funding) for k, size, quote, last_funding in entries]
             )
             equity, imr, mmr = margin.equity, margin.imr, margin.mmr
             if margin.health_ppm < threshold or not margin.healthy_local:
@@ -247,9 +261,11 @@ class MarginScreen:
         """
         specs, worst = self._specs, self._min_ratio
         equity = imr = mmr = gross = count = 0
-        for key, size, quote, paid in legs:
-            kind, price, divisor, factor, quiet, negative_quiet, keep, open_ = specs[key]
-            if kind == 2:
+        for key, size, quote, last_funding in legs:
+            kind, price, divisor, factor, flat_size, negative_flat_size, maintenance, initial = (
+                specs[key]
+            )
+            if kind == 2:  # a perp; 0 is collateral and 1 a debt
                 value = size * price
                 if size > 0:
                     notional = (value + divisor - 1) // divisor
@@ -257,20 +273,20 @@ class MarginScreen:
                 else:
                     notional = -(value // divisor)
                     equity += quote - notional
-                if factor != paid:
-                    equity += size * (paid - factor) // 1_000_000_000_000
-                if size > quiet or size < negative_quiet:
-                    keep, open_ = ratios(self._rates[key], size)
-                if keep > worst:
-                    worst = keep
+                if factor != last_funding:
+                    equity += size * (last_funding - factor) // 1_000_000_000_000
+                if size > flat_size or size < negative_flat_size:
+                    maintenance, initial = ratios(self._rates[key], size)
+                if maintenance > worst:
+                    worst = maintenance
                 if size:
-                    imr += (notional * open_ + 999_999) // 1_000_000
-                    mmr += (notional * keep + 999_999) // 1_000_000
+                    imr += (notional * initial + 999_999) // 1_000_000
+                    mmr += (notional * maintenance + 999_999) // 1_000_000
                     gross += notional
                     count += 1
                 continue
-            if quiet != 1:
-                size = size * quiet + quote
+            if flat_size != 1:  # here a scale: `quote` holds the low digits of a huge balance
+                size = size * flat_size + quote
             if kind == 0:
                 equity += size * price // divisor * factor // 1_000_000
             elif size:
@@ -279,7 +295,7 @@ class MarginScreen:
                 gross += notional
                 count += 1
         costs = count * self._cost
-        bound = gross * worst // 1_000_000 + costs + ROUNDING
+        bound = gross * worst // 1_000_000 + costs + MAX_ROUNDING_UUSD
         return equity, imr + costs, mmr + costs, bound
 
 

@@ -1,14 +1,14 @@
-"""The state tree, and leaves whose proofs verify in OpenZeppelin's MerkleProof and npm package.
+"""Build the Merkle tree of accounts, with proofs that OpenZeppelin's MerkleProof verifies.
 
     leaf = keccak(keccak(abi.encode(type hash, fields…)))       node = keccak(min(a, b) ‖ max(a, b))
 
 A snapshot's state tree has one leaf per account, with a hash of its balances and positions (legs).
 A watch leaf holds an account's equity, margin requirements and health factor.
 
-`Tree` is for state: capacity 2^d, missing leaves are 32 zero bytes, the capacity doubles on growth,
-a change hashes only its path again. Sorted pairs lose the position, so a state leaf carries its
-index. Decisions and watch lists are trees of any number of leaves (keeper/common/merkle.py); one
-verifier, `keeper.common.merkle.verify_proof`, serves both. Leaves are double hashed, so no
+`Tree` is the state tree. Its capacity is a power of two and doubles when it is full, and missing
+leaves are 32 zero bytes. A change rehashes only its own path. Sorted pairs lose the position, so a
+state leaf carries its index. Decisions and watch leaves are in trees of any size
+(keeper/common/merkle.py), whose `verify_proof` serves both kinds. Leaves are double hashed, so no
 inner node can pass as one. There are no proofs of absence.
 """
 
@@ -51,7 +51,7 @@ def state_leaf(index: int, account: bytes, seq: int, legs_hash: bytes, flags: in
 def watch_leaf(
     account: bytes, equity: int, imr: int, mmr: int, health_ppm: int, epoch: int
 ) -> bytes:
-    """Return the leaf of an account near its limit; a negative health is written as 0."""
+    """Return the leaf of an account near liquidation; a negative health is written as 0."""
     fields = (
         _WATCH,
         account,
