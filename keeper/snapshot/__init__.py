@@ -6,6 +6,5 @@ venue. Rules then derive decisions, such as a withdrawal or a liquidation award.
 leaf of a Merkle tree, whose root the committee seals: it signs the root with its threshold key,
 which the contracts verify.
 
-This package uses no I/O, clock, randomness or local settings, so every keeper derives the same
-bytes.
+The rules use no I/O, clock, randomness or local settings, so every keeper derives the same bytes.
 """

@@ -1,4 +1,4 @@
-"""The consensus application that proposes, validates and adopts margin snapshots.
+"""Propose, validate and adopt margin snapshots for the consensus core.
 
     adopt(digest) ──▶ states[digest] ──▶ derive(parent, observations) ──▶ payload, root
                                               ▲
@@ -97,6 +97,7 @@ class SnapshotApplication:
         self.bodies: dict[bytes, bytes] = {}
         self.states: dict[bytes, Snapshot] = {}
         if setting.epoch == FIRST_EPOCH:
+            # The first block's parent is the hash of the committee's configuration.
             self.states[setting.config] = genesis(setting)
         self.missing: dict[bytes, MissingState] = {}
         """Certified blocks, by digest, whose state could not be derived here."""
@@ -151,7 +152,8 @@ class SnapshotApplication:
         parts = decode_payload(candidate.payload)
         if parts is None:
             return Wrong(Reason.MALFORMED, "payload")
-        bodies = {keccak(body): body for body in parts[2]}
+        _, _, attached = parts
+        bodies = {keccak(body): body for body in attached}
         result = self._derive(key, parent, candidate, observed, bodies)
         if result is None:
             return NotYet("")
@@ -192,10 +194,11 @@ class SnapshotApplication:
             ValueError: a quorum certified bytes that are not a valid state.
         """
         block = self.missing.get(digest)
-        if block is None or keccak(raw) != block.header.book_hash:
+        if block is None or keccak(raw) != block.header.book_hash:  # the hash of the state
             return None
         root = merkle_root(decision_leaves(self.setting.network.id, block.header, block.decisions))
-        return Snapshot(block.header, decode_state(raw), block.decisions, {}, {}, root)
+        state = decode_state(raw)
+        return Snapshot(block.header, state, block.decisions, legs={}, margins={}, root=root)
 
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after a block under its digest."""
@@ -217,7 +220,8 @@ class SnapshotApplication:
             return
         parts = decode_payload(candidate.payload)
         if parts is not None:
-            self.missing[digest] = MissingState(parts[0], parts[1])
+            header, decisions, _ = parts
+            self.missing[digest] = MissingState(header, decisions)
             if full:
                 del self.missing[views[min(views)]]
 

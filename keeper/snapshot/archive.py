@@ -1,6 +1,6 @@
 """Store final snapshots on disk, for restarts and for serving them to others.
 
-    view → digest, header, state, decisions, root       seal → (rx, ry, s)       leaf → view
+    view → digest, header, state, decisions, root, seal       leaf → view
 
 Only the newest final state is kept in full. Older headers and decisions are kept for
 `HISTORY_VIEWS` views, so that decisions can be relayed late and proofs can be built.
@@ -9,7 +9,8 @@ The states after non-final blocks are kept until the block is final or can no lo
 vote is synced to the same file after its block's state was written. After any outage of a quorum,
 the voters therefore still have the state that the next block needs.
 
-A block here is a consensus block, and its state is what the next snapshot builds on.
+A block here is a consensus block, and its state is what the next snapshot builds on. Stored names
+call that state `book`. A seal is a Schnorr signature: its nonce point (rx, ry) and its scalar s.
 """
 
 import sqlite3
@@ -50,8 +51,8 @@ class ArchivedView:
         digest: block digest that the votes signed.
         header: its header.
         decisions: its decisions in order.
-        root: decision root.
-        seal: (rx, ry, s) of the group signature, or None while there is none here.
+        root: the Merkle root of the header and the decisions, which the seal signs.
+        seal: (rx, ry, s), or None while this node does not have it.
         final_ms: unix milliseconds at which it became final here.
         sealed_ms: unix milliseconds at which its seal arrived, or None.
     """
@@ -75,7 +76,7 @@ class Archive:
         """
         store.table(
             "snapshots",
-            3,
+            3,  # the schema version
             "CREATE TABLE snapshots (view INTEGER PRIMARY KEY, digest BLOB NOT NULL,"
             " header BLOB NOT NULL, decisions BLOB NOT NULL, root BLOB NOT NULL, seal BLOB,"
             " final_ms INTEGER NOT NULL, sealed_ms INTEGER)",
@@ -158,16 +159,16 @@ class Archive:
                     HEADER_CODEC.decode(header),
                     decode_state(state),
                     DECISIONS_CODEC.decode(decisions),
-                    {},
-                    {},
-                    root,
+                    legs={},
+                    margins={},
+                    root=root,
                 ),
             )
             for digest, header, decisions, root, state in rows
         ]
 
     def add_seal(self, view: int, seal: tuple[int, int, int], now_ms: int) -> None:
-        """Store the group signature, seen at `now_ms`, of a view that is archived here."""
+        """Store the seal, seen at `now_ms`, of a view that is archived here."""
         raw = b"".join(number.to_bytes(32, "big") for number in seal)
         with self._store.cached() as rows:
             sealed = rows.execute(
@@ -236,7 +237,9 @@ class Archive:
             return None
         if stored[1].hash() != newest.header.book_hash:
             return None
-        snapshot = Snapshot(newest.header, stored[1], newest.decisions, {}, {}, newest.root)
+        snapshot = Snapshot(
+            newest.header, stored[1], newest.decisions, legs={}, margins={}, root=newest.root
+        )
         return newest.digest, snapshot
 
     def counts(self) -> tuple[int, int]:

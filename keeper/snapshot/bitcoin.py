@@ -1,4 +1,4 @@
-"""Snapshot rules that apply only to Bitcoin-family chains, which the code calls ledgers.
+"""Adjust the snapshot rules for Bitcoin-family chains, which the code calls ledgers.
 
 payments    each one pays a fee, so there is a minimum amount and a fee reserve
 age         blocks take minutes and arrive at random, so state counts as old later
@@ -37,10 +37,11 @@ def fee_reserve(spec: ChainSpec) -> int:
 
 
 def has_unmoved_coins(chains: Iterable[tuple[ChainSpec, Table]], began_s: int) -> bool:
-    """Return whether coins that are worth moving are still under an earlier group key.
+    """Return whether coins that are worth moving are still under an earlier committee's key.
 
-    Deposits that arrived after `began_s` do not count: their owners have an exit key, and could
-    otherwise delay every rotation by depositing to an old address.
+    Deposits that arrived after the epoch's start, `began_s`, do not count if they have an exit key,
+    with which their owner can withdraw alone. Otherwise a deposit to an old address could delay
+    every committee rotation.
     """
     from keeper.chain.bitcoin.ledger import COINS_TOPIC, VAULT_KEY_TOPIC, decode_coins  # as above
     from keeper.chain.bitcoin.vault import NO_EXIT_KEY
@@ -70,7 +71,7 @@ def usual_age_s(spec: ChainSpec) -> int:
 
 
 def age_s(context: Context, chain: ChainId) -> int:
-    """Return the age of a chain's agreed state in excess of its usual age."""
+    """Return the age of a chain's agreed block, less the usual age if the chain is a ledger."""
     usual, block = usual_age_s(context.network.chain(chain)), context.cut[chain]
     return max(0, ceil_div(context.now_ms, 1000) - block.timestamp - usual)
 
@@ -101,4 +102,4 @@ def _total_bond(context: Context) -> int:
     records = context.tables.get(hub)
     bond_of = {} if records is None else bonds(context.network.chain(hub), records)
     stakes = [bond_of[member].amount for member in context.members if member in bond_of]
-    return sum(stakes) // context.parameters.competition.bond_per_unit
+    return sum(stakes) // context.parameters.competition.bond_per_unit  # wei per µUSD

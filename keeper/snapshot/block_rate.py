@@ -61,8 +61,8 @@ def seconds_for(context: Context, chain: ChainId, blocks: int) -> int:
 def head(context: Context, chain: ChainId) -> int:
     """Estimate a chain's current block number.
 
-    The extrapolation is capped at the hard age limit. An older chain may have halted, and its
-    collateral no longer counts anyway.
+    The extrapolation covers at most `state_hard_age_s`. A chain with an older cut may have halted,
+    and its collateral no longer secures new positions anyway.
     """
     block, limits = context.cut[chain], context.parameters.breakers
     lag = ceil_div(context.now_ms, 1000) - block.timestamp

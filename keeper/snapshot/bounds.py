@@ -22,7 +22,7 @@ MAX_IN_FLIGHT: Mapping[str, int] = {
     "Attestation": 256,  # cancels an award whose account became healthy
     "Penalty": 256,
     "FlowOutcome": 256,
-    "Filled": 128,
+    "Filled": 128,  # this and the next attest to the outcome of a cross-chain order
     "Unfilled": 128,
     "BreakerChange": 128,
     "CommitteeChange": 32,  # one a chain
@@ -32,8 +32,8 @@ MAX_IN_FLIGHT: Mapping[str, int] = {
 }
 """Maximum decisions in flight, by kind."""
 MAX_EVALUATED = 256
-"""Maximum requests of one kind evaluated per view. Each costs one or two margins, at 0.1 ms each.
-"""
+"""Maximum requests of one kind evaluated per view. Each needs one or two margin calculations, at
+0.1 ms each."""
 MAX_PER_ACCOUNT = 4
 """Maximum decisions of one kind in flight for one account. Its further requests wait."""
 

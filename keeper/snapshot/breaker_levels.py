@@ -1,4 +1,4 @@
-"""The circuit breaker level of an action on a chain, from its contract and changes in flight.
+"""Look up how far the circuit breakers restrict an action on a chain, for the other rules.
 
     Breaker: Graded(scope, action, level, nonce, until) ────────────────┐
              PauseChanged(scope, paused, liquidate_at) ── governance ───┼─▶ level(action, chain, …)
@@ -63,7 +63,7 @@ def level(
     """Return the strictest level of an action on a chain."""
     relevant = {GLOBAL_SCOPE, chain_scope(chain), *scopes}
     levels = [
-        BreakerLevel(decision.fields[2])
+        BreakerLevel(decision.fields[2])  # the fields begin with scope, action and level
         for decision in context.outstanding
         if decision.kind == "BreakerChange"
         and decision.chain == chain
@@ -78,7 +78,7 @@ def level(
 def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tuple[Leg, ...]:
     """Return the legs without the collateral and gains on unreliable chains.
 
-    A chain is unreliable if it broke finality or its state exceeds the hard age limit. Its
+    A chain is unreliable if it broke finality or its cut is older than `state_hard_age_s`. Its
     collateral and gains secure no new obligations, but its debts still count. Bitcoin collateral
     counts only as far as the committee's bonds cover it.
     """
@@ -100,11 +100,12 @@ def reliable_legs(context: Context, engine: Engine, legs: Iterable[Leg]) -> tupl
 
 
 def without_gain(engine: Engine, leg: Leg) -> Leg:
-    """Return a perp leg whose unrealised result is a loss or nothing; funding stays."""
+    """Return a position without its unrealised profit. Its loss and its funding still count."""
     try:
         rate = engine.marks.rate(leg)
     except Unpriced:
         return leg
+    # The quote is the position's cash balance, negative for a long.
     gain = max(0, leg.size * rate.price // rate.divisor + leg.quote)
     return replace(leg, quote=leg.quote - gain)
 

@@ -1,7 +1,6 @@
-"""Convert times to the clock that contracts use: seconds, or blocks in contract generation 1.
+"""Convert times to the clock that the network's contracts use.
 
-A chain's cut is its newest final block that the keepers agreed on. A view is one round of
-consensus.
+Contracts of the current version (`GENERATION_2`) count seconds. Those of generation 1 count blocks.
 
     time of the view ── + lifetime ─▶ expiry_after() the expiry of a leaf
     the chain's cut ────────────────▶ at_cut()       the time that has passed on that chain
@@ -47,7 +46,7 @@ def duration(context: Context, chain: ChainId, seconds: int) -> int:
 
 def expiry_after(context: Context, chain: ChainId, lifetime: int) -> int:
     """Return the expiry of a decision that is made now with lifetime `lifetime`, on this clock."""
-    if context.network.chain(chain).ledger:
+    if context.network.chain(chain).ledger:  # a Bitcoin-family chain
         return NEVER
     return now_on(context, chain) + max(lifetime, duration(context, chain, MIN_LIFETIME_S))
 
@@ -66,7 +65,10 @@ def min_turn(context: Context, chain: ChainId) -> int:
 
 
 def stalled(context: Context, chain: ChainId, start: int, end: int, turn_s: int) -> bool:
-    """Return whether a chain lacked blocks for half a turn since the last cut, within a span."""
+    """Return whether a chain stalled for half of `turn_s` or more between the last two cuts.
+
+    Only cuts that overlap the time from `start` to `end` count.
+    """
     before, now = context.previous_cut.get(chain), context.cut[chain]
     if not before or now.timestamp < start or before.timestamp > end:
         return False

@@ -1,6 +1,7 @@
 """Choose the cut: one finalised block per chain that enough members observed.
 
-The cut is the set of blocks at which a snapshot reads the chains.
+A snapshot reads the chains at these blocks. An observation is a member's signed list of the newest
+final blocks (heads) that it sees.
 
     member 0   ── 7 ── 8 ── 9          8 is named by three and passed by all four;
     member 1   ── 7 ── 8               9 is named by one only:  the cut is 8

@@ -1,4 +1,4 @@
-"""Decisions, and the interface and inputs of the rules that derive them.
+"""Define decisions, and the interface and inputs of the rules that derive them.
 
 A decision is an instruction for a contract, such as paying a withdrawal. The contract accepts it as
 a Merkle leaf under a root that carries the committee's threshold signature (the seal). The cut is
@@ -32,7 +32,7 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.forgery import Forgery
 
 MAX_NONCE = 2**64 - 1
-"""The highest nonce of a leaf. If a forged leaf has used it, no later leaf can replace that one."""
+"""The highest nonce of a leaf. If a key thief has used it, no later leaf can replace that one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +46,9 @@ class Decision:
         key: sorts decisions inside a kind; unique inside one snapshot.
         leaf: 32-byte double-keccak leaf.
         fields: what the contract call needs after seal and proof, in order.
-        expiry: last time on the contracts' clock (clock.py) in which it has an effect; 0 where it
-            does not expire.
-        holds: µUSD counted against accounts while the decision is outstanding.
+        expiry: the last second (or block, for the first contract version) in which it has an
+            effect; 0 if it does not expire.
+        holds: (account, µUSD) counted against accounts until it is executed or expires.
     """
 
     kind: str
@@ -68,7 +68,7 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class CutBlock:
-    """A block of one chain that the snapshot is cut at."""
+    """One chain's block in the cut. `account_root` is the hash of the chain's table there."""
 
     chain: ChainId
     number: int
@@ -102,8 +102,8 @@ class Context:
     Args:
         network: the contents of network.json.
         parameters: the set in force.
-        governance_state: state of `keeper.snapshot.governance` after this view.
-        block_rates: state of `keeper.snapshot.block_rate` after this view.
+        governance_state: the encoded outcome of governance proposals (governance.py).
+        block_rates: the encoded samples of each chain's block rate (block_rate.py).
         epoch: committee epoch.
         rule_set: number of the rules in force; a rule that changed branches on it
             (docs/explanation/epochs.md).
@@ -113,15 +113,15 @@ class Context:
         faults: f, so that f + 1 reports contain an honest one.
         members: addresses of the committee in order.
         cut: the agreed block per chain.
-        tables: the account table of every chain at its cut.
+        tables: the table of every chain at its cut.
         prices: agreed price per market.
         legs: the balances, positions and debts of every account that has any, sorted inside.
         engine: values any legs at this view's prices, for what-if calculations.
         incremental: the margins, and cached values derived from them.
         observed: the attached observations, by member.
-        attachments: bodies the proposal carries for hashes in the observations, by hash.
+        attachments: the bodies, such as revealed bids, that observations name by hash.
         outstanding: decisions sealed but not yet seen or expired, rules before this one included.
-        forgery: the known forged decisions.
+        forgery: the known decisions that were sealed with a stolen key, without consensus.
         previous_cut: the parent's cut.
         executed: decisions that this view's cut is the first to show as carried out.
     """

@@ -58,7 +58,7 @@ MAX_DECISIONS = 512
 
 
 class Tables(Protocol):
-    """The source of account tables: the node's own index of final blocks."""
+    """The source of the chains' tables: the node's own index of final blocks."""
 
     def at(self, ref: CutBlock) -> Table | None:
         """Return the table after exactly this block, or None when it is not (yet) held."""
@@ -71,11 +71,11 @@ class EpochSetting:
 
     Args:
         network, parameters: the contents of network.json, and its initial parameters.
-        digest: keccak over both, inside the committee's config.
+        digest: the hash of both.
         epoch: committee epoch.
-        config: digest of the committee: parent of the first block.
+        config: the hash of the committee and `digest`, and the parent of the first consensus block.
         members: addresses in order.
-        faults, quorum: f and q.
+        faults, quorum: the number of Byzantine members that is tolerated, and the quorum size.
         rules: decision rules in the order they derive.
         is_last: whether a snapshot of this epoch with this state is its last.
         rule_set: number of the rules that this epoch decides by.
@@ -111,8 +111,8 @@ class Snapshot:
         state: the agreed state, which the next snapshot builds on.
         decisions: this view's decisions in order.
         legs, margins: every account that holds something.
-        root: decision root, what the committee seals.
-        tree: the state tree; empty if the state was fetched from a peer.
+        root: the Merkle root of the header and the decisions, which the committee seals.
+        tree: the Merkle tree of all accounts; empty if the state was fetched from a peer.
         cache: inputs for incremental derivation; None if the state was fetched from a peer.
         failures: one message for each rule that raised in this view and therefore decided nothing.
     """
@@ -157,20 +157,20 @@ def genesis(setting: EpochSetting) -> Snapshot:
     state = replace(EMPTY_STATE, rules=rules)
     zero = bytes(32)
     header = SnapshotHeader(
-        VERSION,
-        setting.epoch,
-        0,
-        0,
-        setting.config,
-        setting.digest,
-        (),
-        zero,
-        zero,
-        zero,
-        state.hash(),
-        Totals(0, 0, 0, 0),
+        version=VERSION,
+        epoch=setting.epoch,
+        view=0,
+        tick=0,
+        previous=setting.config,
+        parameters=setting.digest,
+        cut=(),
+        price_root=zero,
+        state_root=zero,
+        watch_root=zero,
+        book_hash=state.hash(),
+        totals=Totals(equity=0, imr=0, mmr=0, accounts=0),
     )
-    return Snapshot(header, state, (), {}, {}, zero)
+    return Snapshot(header, state, decisions=(), legs={}, margins={}, root=zero)
 
 
 def decision_leaves(
@@ -198,7 +198,7 @@ def derive(
         parent: the snapshot built on.
         view: the view decided.
         tick: its tick.
-        observed: ≥ q observations of that tick, by member.
+        observed: that tick's observations from at least a quorum, by member.
         bodies: candidates for attachment, by hash.
     """
     if parent.header.epoch == setting.epoch and setting.is_last(parent.state):
@@ -259,7 +259,7 @@ def _empty_successor(setting: EpochSetting, parent: Snapshot, view: int, tick: i
 def _in_flight_after(
     setting: EpochSetting, parent: Snapshot, tables: Mapping[ChainId, Table]
 ) -> tuple[Decision, ...]:
-    """Return the decisions that were in flight after the parent.
+    """Return the decisions that were neither executed nor expired (in flight) after the parent.
 
     Those of an earlier epoch expire with that epoch's key, at a different time on each chain.
     """
@@ -324,12 +324,14 @@ def _context(
         now_ms=now_ms,
     )
     before, in_flight = parent.state.rules, _in_flight_after(setting, parent, at_cut)
+    # A leaf that a contract executed is forged, with a stolen key, unless it was in flight or is
+    # "unspent": no longer tracked as in flight, but still accepted by its contract.
     unspent = before.get(forgery.UNSPENT_KEY, b"")
     legitimate = concatenate(
         (decision.leaf for decision in in_flight), forgery.unspent_leaves(unspent)
     )
     forged = forgery.advance(before.get(forgery.STATE_KEY, b""), at_cut, legitimate, now_ms // 1000)
-    sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))
+    sources = LegSources(at_cut, before.get(LEDGER_STATE, b""))  # the ledger of settled PnL
     if setting.rule_set >= 2:
         sources = replace(
             sources,
@@ -337,7 +339,7 @@ def _context(
             dust=dust.advance(before.get(dust.STATE_KEY, b""), parameters, prices),
         )
     cache = parent.cache
-    live = cache.margins if cache else None
+    parent_margins = cache.margins if cache else None
     legs = legs_at(network, sources, (cache.sources, cache.margins.legs) if cache else None)
     engine = Engine(marks_of(network, parameters.margin, prices, at_cut, cut, now_ms))
     context = Context(
@@ -357,7 +359,7 @@ def _context(
         prices=prices,
         legs=legs,
         engine=engine,
-        incremental=IncrementalMargins(engine, legs, live),
+        incremental=IncrementalMargins(engine, legs, parent_margins),
         observed=tuple(observed),
         attachments={},
         outstanding=(),
@@ -406,8 +408,10 @@ def _assemble(
         registry = without_empty(registry, context.legs)
     tree = state_tree(parent.tree, before, registry)
     state = SnapshotState(context.prices, registry, dict(states), outstanding)
-    live = context.incremental
-    equity, imr, mmr = live.total("totals", (), 3, partial(_sums, context.margins))
+    incremental = context.incremental
+    equity, imr, mmr = incremental.total(
+        "totals", inputs=(), width=3, values=partial(_sums, context.margins)
+    )
     header = SnapshotHeader(
         VERSION,
         context.epoch,
@@ -423,7 +427,7 @@ def _assemble(
         Totals(equity, imr, mmr, len(context.legs)),
     )
     root = merkle_root(decision_leaves(setting.network.id, header, decisions))
-    return Snapshot(header, state, decisions, live.legs, live.margins, root, tree)
+    return Snapshot(header, state, decisions, incremental.legs, incremental.margins, root, tree)
 
 
 def _sums(margins: Mapping[bytes, AccountMargin], account: bytes) -> tuple[int, ...]:
@@ -437,7 +441,7 @@ def price_leaves(prices: Mapping[bytes, AgreedPrice]) -> list[bytes]:
 
 
 def near_limit(parameters: Parameters, margins: Mapping[bytes, AccountMargin]) -> list[bytes]:
-    """Return the accounts near their limit, by id."""
+    """Return the accounts near liquidation, sorted by id."""
     limit = parameters.margin.near_ppm
     return [
         account
@@ -447,7 +451,10 @@ def near_limit(parameters: Parameters, margins: Mapping[bytes, AccountMargin]) -
 
 
 def watched(parameters: Parameters, margins: Mapping[bytes, AccountMargin]) -> list[bytes]:
-    """Return the accounts whose margin is sealed, by id."""
+    """Return the accounts whose margins get a leaf under the header's watch root, sorted by id.
+
+    These are the accounts near liquidation, or all if governance set the threshold to `SEAL_ALL`.
+    """
     if parameters.margin.watch_health_ppm >= SEAL_ALL:
         return sorted(margins)
     return near_limit(parameters, margins)

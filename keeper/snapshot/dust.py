@@ -31,7 +31,7 @@ class DustFilter:
 
     Args:
         tokens: asset → smallest amount that is not dust. An asset that never had a price is absent.
-        result: smallest unsettled result that is not dust, µUSD.
+        result: smallest unsettled profit or loss that is not dust, µUSD.
     """
 
     tokens: Mapping[bytes, BigInt]
@@ -51,7 +51,7 @@ class DustFilter:
     def _exceeds_threshold(self, leg: Leg) -> bool:
         if leg.kind is LegKind.COLLATERAL:
             return leg.size >= self.tokens[leg.market]
-        return leg.size != 0 or abs(leg.quote) >= self.result
+        return leg.size != 0 or abs(leg.quote) >= self.result  # at size 0, the quote is that PnL
 
     def encode(self) -> bytes:
         """Return the canonical bytes."""
@@ -65,7 +65,7 @@ _decode = lru_cache(maxsize=8)(_CODEC.decode)
 def advance(
     state: bytes, parameters: Parameters, prices: Mapping[bytes, AgreedPrice]
 ) -> DustFilter:
-    """Return the thresholds of a view, given the parent's state."""
+    """Return the thresholds of a view, given the encoded ones of the previous snapshot."""
     known, tokens = _decode(state).tokens, {}
     for asset in parameters.margin.assets:
         if (price := prices.get(asset.symbol)) is not None:

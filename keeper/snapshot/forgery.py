@@ -9,8 +9,8 @@ withdrawal, and the group key is the committee's threshold key.
             ├▶ a credit is replaced by a credit of 0                         clearing/credit.py
             └▶ releases to the receiver are refused for a time               clearing/release.py
 
-A thief with the group key can seal any leaf, but cannot put one into the agreed state. Contracts of
-the first generation do not log `Given`.
+A thief with the group key can seal any leaf, but cannot put one into the agreed state. The first
+version of the contracts does not log `Given`. The parent is the previous snapshot.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -32,11 +32,13 @@ RECOVERY_S = 3_600
 MAX_RECIPIENTS = 4_096
 """Maximum affected accounts that are tracked. Each costs the attacker a transaction."""
 UNSPENT_KEY = "unspent"
-"""Key in the agreed state of the leaves that were given up but can still be used."""
+"""Key in the agreed state of the unspent leaves: decisions that the rules stopped waiting for, but
+that a contract still accepts."""
 WITHOUT_EXPIRY = frozenset(
     {"Attestation", "BreakerChange", "Filled", "FlowOutcome", "Stay", "Stop", "Unfilled"}
 )
-"""Kinds of decisions that contracts accept for as long as the key is valid."""
+"""Kinds of decisions that contracts accept for as long as the key is valid. `Stay` challenges a
+withdrawal without keepers, and `Stop` vetoes a forged payment."""
 MAX_UNSPENT = 4_096
 """Unspent leaves remembered, newest first. Relayers deliver nearly every decision, so there are
 few; one that is used after it was forgotten causes a needless key rotation."""
@@ -81,7 +83,11 @@ class Forgery:
     recipients: Mapping[bytes, int] = field(default_factory=dict)
 
     def is_recent(self, account: bytes, now_s: int) -> bool:
-        """Return whether an account received a forged decision within the last `RECOVERY_S`."""
+        """Return whether an account received a forged decision within the last `RECOVERY_S`.
+
+        Only the end of the account's block on releases is stored, so the last `RECOVERY_S` of a
+        long block count too.
+        """
         left = self.recipients.get(account, 0) - now_s
         return 0 < left <= RECOVERY_S or left > BLOCK_RELEASES_S - RECOVERY_S
 
@@ -97,8 +103,8 @@ def advance(
 
     Args:
         state: the parent's encoded forgery state.
-        tables: the tables at this cut, whose finished records are only those since the parent's.
-        legitimate: leaves that were in flight after the parent, and unspent ones. Read only if
+        tables: each chain's events. Their `finished` part has those since the parent's cut.
+        legitimate: leaves that consensus decided and that contracts may still accept. Read only if
             needed.
         now_s: the view's time.
     """

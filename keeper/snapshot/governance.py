@@ -4,9 +4,10 @@
                  a new proposal replaces it; an empty one withdraws it        └▶ refused
                  a rule set announcement ─▶ recorded at once, due at its date
 
-This is part of the agreed state, so every keeper switches in the same view, and each snapshot uses
-the parameters in its own state. `keeper.settings.parameters.change_limits` validates proposals: it
-limits the size and frequency of changes, and rejects expired ones.
+Governance proposes through the hub's circuit breaker contract, `Breaker`. The outcome is part of
+the agreed state, so every keeper switches in the same view, and each snapshot uses the parameters
+in its own state. `keeper.settings.parameters.change_limits` validates proposals: it limits the
+size and frequency of changes, and rejects expired ones.
 """
 
 from collections.abc import Mapping
@@ -29,8 +30,8 @@ PROPOSED_TOPIC = type_hash("ParametersProposed(uint64,bytes)")
 STATE_KEY = "parameters"
 """Key of the governance state in the agreed state."""
 NOTICE_DELAYS = 5
-"""Minimum notice for a new rule set, in `step_delay_s`: about two weeks if that is three days.
-Operators need that time to install a release.
+"""Minimum notice for a new rule set, in multiples of a parameter change's delay (`step_delay_s`):
+about two weeks if that is three days. Operators need that time to install a release.
 """
 _RULES = "rules"
 _ANNOUNCEMENT_CODEC = Codec[tuple[str, int, int]](tuple[str, int, int])
@@ -79,8 +80,8 @@ def advance(
 
     Args:
         state: the governance state after the previous view.
-        network: the descriptor, which names the hub's Breaker.
-        tables: the records of each chain at the cut.
+        network: the contents of network.json.
+        tables: each chain's contract events at the cut.
         now: agreed time, seconds.
         initial: the parameters in network.json.
         rule_set: the rule set in force.
@@ -119,7 +120,7 @@ def _proposed(raw: bytes, rule_set: int) -> Parameters:
     Raises:
         ValueError: with the reason for the refusal, which is part of the agreed state.
     """
-    if rule_set < 2 and has_optional(raw):
+    if rule_set < 2 and has_optional(raw):  # it sets a parameter that was added later
         raise ValueError("parameters do not decode")
     return Parameters.decode(raw)
 
@@ -173,6 +174,6 @@ def _decoded(raw: bytes) -> Parameters:
 
 
 def digest_of(descriptor: bytes, state: bytes) -> bytes:
-    """Return the header's parameter digest, which covers the descriptor and the adopted set."""
+    """Return the header's parameter digest, from network.json's hash and the adopted set."""
     adopted = decode(state).adopted
     return keccak(descriptor + keccak(adopted)) if adopted else descriptor

@@ -1,12 +1,11 @@
-"""The snapshot header, which lets a third party verify one account against one seal.
+"""Define the snapshot header, which lets a third party verify one account against one seal.
 
-A seal is the committee's threshold signature of the decision root. The cut is the agreed final
-block of each chain, and a leg is one balance, position or debt.
+The seal signs the decision root below.
 
     decision root ─┬─ Header leaf ─ header hash ─┬─ price root ── market prices
                    ├─ decision leaves            ├─ state root ── legs of every account
-                   └─ …                          ├─ watch root ── accounts with health < 1.2
-                                                 └─ state hash ── rules' states, outstanding
+                   └─ …                          ├─ watch root ── margins that are near liquidation
+                                                 └─ state hash ── rules' states, pending decisions
 
 The hash is the keccak of the ABI encoding, so a contract can verify a header too.
 
@@ -97,12 +96,12 @@ def cut_hash(cut: tuple[CutBlock, ...]) -> bytes:
 
 
 def cut_bytes(cut: tuple[CutBlock, ...]) -> bytes:
-    """Return the block references in chain order, 88 bytes each, as a challenge submits them."""
+    """Return the block references in chain order, 88 bytes each, for `Vault.challenge`."""
     return b"".join(
         ref.chain.to_bytes(8, "big")
         + ref.number.to_bytes(8, "big")
         + ref.hash
-        + ref.account_root
+        + ref.account_root  # the hash of the contract events indexed up to that block
         + ref.timestamp.to_bytes(8, "big")
         for ref in cut
     )
@@ -111,5 +110,5 @@ def cut_bytes(cut: tuple[CutBlock, ...]) -> bytes:
 HEADER_CODEC = Codec[SnapshotHeader](SnapshotHeader)
 DECISIONS_CODEC = Codec[tuple[Decision, ...]](tuple[Decision, ...])
 Payload = tuple[SnapshotHeader, tuple[Decision, ...], tuple[bytes, ...]]
-"""Header, decisions in order, attached bodies in the order of their hashes."""
+"""Header, decisions in order, and attached data (revealed bids) sorted by hash."""
 PAYLOAD_CODEC = Codec[Payload](Payload)

@@ -28,7 +28,8 @@ Legs = Mapping[bytes, tuple[Leg, ...]]
 LEG_EVENTS = frozenset({vault.BALANCE_TOPIC, perps.POSITION_TOPIC, perps.REALISED_TOPIC})
 """Events that legs are made of; their first argument is the account."""
 MAX_LEG = 2**127 - 1
-"""A state leaf packs sizes and quotes into 128 bits. A token that mints more counts as this."""
+"""An account's leaf packs each leg's size and cash balance (quote) into 128 bits. More counts as
+this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +62,7 @@ class LegSources:
 
     Args:
         tables: the records of each chain at the cut.
-        ledger: the clearing ledger in the parent's state.
+        ledger: the parent's encoded ledger of settled profits and losses.
         corrections: account → collateral to add, negative to subtract (see recovery.py).
         dust: the dust filter; None under rule set 1.
     """
@@ -78,7 +79,7 @@ def legs_at(
     """Return account → legs sorted by key, sorted by account.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         current: the inputs of this view.
         before: the parent's inputs and legs, or None if they are not known.
     """
@@ -141,13 +142,14 @@ def _changed_accounts(
             old_rows = old_table.events.get(event, _NO_ROWS)
             if rows is old_rows:
                 continue
-            if event[20:] == vault.SUCCEEDED_TOPIC:
+            topic = event[20:]  # after the contract's address
+            if topic == vault.SUCCEEDED_TOPIC:  # a new vault has replaced this one
                 return None
-            if event[20:] in LEG_EVENTS:
+            if topic in LEG_EVENTS:
                 changed |= {topics[0] for topics in rows.changed(old_rows) if topics}
         spec = network.chain(chain)
         if perps.markets(spec, table)[:1] != perps.markets(spec, old_table)[:1]:
-            return None  # the leg of an unsettled result names the venue's first market
+            return None  # the leg that holds unsettled PnL names the venue's first market
     return changed
 
 

@@ -20,22 +20,23 @@ from keeper.snapshot.decisions import Context, Decision
 KINDS_NEEDING_VOTES = {
     kind.name: kind for kind in (COMMITTEE_CHANGE, PENALTY_LEAF, REVOCATION_LEAF)
 }
-"""The kinds that contracts accept only with the finality votes of a view that contains them."""
+"""The kinds for which a seal is not enough: contracts need the members' votes that finalized a view
+which contains them. A revocation invalidates a stolen threshold key."""
 REPEAT_VIEWS = 16
-"""The interval for repeating those. It is short, because a revocation stops a thief."""
+"""Views between repeats of those. It is short, because a revocation stops a thief."""
 
 
 def is_used(decision: Decision, tables: Mapping[ChainId, Table]) -> bool:
     """Return whether the contract of the decision has recorded its leaf as used.
 
-    An exit challenge leaves no such record, so it counts as used once that exit has ended. A credit
-    also counts as used once the venue has a newer one.
+    The challenge of an exit (a withdrawal without keepers) leaves no such record, so it counts as
+    used once that exit has ended. A credit also counts as used once the venue has a newer one.
     """
     table = tables.get(decision.chain)
     if table is None:
         return False
-    if decision.kind == "Stay":
-        _, _, account, _, ready, _ = decision.fields
+    if decision.kind == "Stay":  # the challenge of an exit
+        _, _, account, _, ready, _ = decision.fields  # `ready` is when that exit can complete
         assert isinstance(account, bytes)
         data = table.get(decision.contract, EXIT_TOPIC, account)
         return data is None or unsigned(data, 0) != ready

@@ -1,4 +1,4 @@
-"""Agreed prices: per market the lower median of fresh answers, or stale.
+"""Agree on each market's price: the lower median of the members' fresh answers.
 
 An answer is an oracle price as one member reports it. The tick is the time step of the view.
 

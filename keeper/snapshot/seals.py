@@ -1,10 +1,11 @@
 """Prove a decision to a contract: a seal or the members' votes, plus the leaf's Merkle proof.
 
 A seal is the committee's threshold signature of the Merkle root over one view's decisions.
+It is a Schnorr signature with the nonce point (rx, ry) and the scalar s.
 
-Votes are the stronger proof. Only they can change a committee. After a group key is revoked, a
-contract accepts a root that the Snapshots contract stored on such votes, and `seal` then only
-identifies it.
+The consensus votes that finalized the view are the stronger proof. Only they can change a
+committee. After the threshold key (group key) is revoked, a contract accepts a root that the
+Snapshots contract stored on such votes, and `seal` then only identifies that root.
 """
 
 from collections import OrderedDict
@@ -28,7 +29,7 @@ CACHED_VIEWS = 64
 
 @dataclass(frozen=True, slots=True)
 class ProvenDecision:
-    """A decision with what proves it: the `Seal` struct in field order, and its proof."""
+    """A decision, its seal as (epoch, view, root, rx, ry, s), and its Merkle proof."""
 
     decision: Decision
     seal: tuple[int, int, bytes, int, int, int]
@@ -95,7 +96,7 @@ class SealedViews:
         self._cache: OrderedDict[int, SealedView] = OrderedDict()
 
     def view(self, number: int) -> SealedView | None:
-        """Return a view, or None while it is not sealed here."""
+        """Return a view, or None while this node has no seal for it."""
         sealed = self._cache.get(number)
         if sealed is None:
             archived = self._archive.get(number)

@@ -1,4 +1,4 @@
-"""The bond that a committee seat requires, and the bond that control of the committee costs.
+"""Compute the bond that a committee seat requires, and the cost of a third of the seats.
 
 Every member has one vote, so a seat must cost about as much as the sitting members have at stake.
 From rule set 2 on, a newcomer needs half of the median member's bond. The up to f Byzantine members

@@ -1,13 +1,13 @@
-"""The agreed state, which one snapshot passes to the next.
+"""Define the agreed state, which one snapshot passes to the next.
 
     prices        last agreed price per market
-    registry      account → (index in the state tree, sequence number, legs hash)
+    registry      account → (index in the accounts' Merkle tree, sequence number, legs hash)
     rules         canonical bytes per decision rule
     outstanding   decisions sealed but not yet seen on their chain, nor expired
 
 It omits the accounts' legs (balances, positions and debts) and margins, which follow from the cut
 and the prices. The header contains its hash, so a lagging keeper can fetch it from any peer and
-verify it.
+verify it. `SelfKeyed`, `CacheEncoding` and `Inline` affect only the encoding.
 """
 
 from collections.abc import Mapping
@@ -53,6 +53,6 @@ EMPTY_STATE = SnapshotState({}, {}, {}, ())
 
 
 _CODEC = Codec[SnapshotState](SnapshotState)
-_encoded = memoize_by_identity(_CODEC.encode, 4)  # a view hashes its state, then stores it
+_encoded = memoize_by_identity(_CODEC.encode, maxsize=4)  # a view hashes its state, then stores it
 decode_state = _CODEC.decode
 """Decode an agreed state. The caller compares its `hash()` with a sealed header."""

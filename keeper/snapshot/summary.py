@@ -2,7 +2,7 @@
 
 A snapshot is sealed once the committee has threshold-signed its Merkle root.
 
-account ─▶ state leaf (and watch leaf, if near its limit) ─▶ root in the header ─▶ seal
+account ─▶ state leaf (and watch leaf, if near liquidation) ─▶ root in the header ─▶ seal
 
 The state leaf commits to an account's balances, positions and debts (its legs), and the watch leaf
 to its margin. `imr` and `mmr` are the initial and maintenance margin requirements.
@@ -101,13 +101,13 @@ def prove_account(
     group_key: int,
     account: bytes,
 ) -> list[SealedFact]:
-    """Return the proof of an account's state, and of its margin where it is watched.
+    """Return the proof of an account's state, and of its margin if that has a watch leaf.
 
     Args:
         setting: the epoch's constants.
         snapshot: the state of the view.
         archived: the same view with its seal.
-        group_key: x-only key that sealed it.
+        group_key: the x coordinate of the committee's threshold public key.
         account: 32 bytes.
 
     Raises:
@@ -118,7 +118,8 @@ def prove_account(
         raise ValueError("the view is not sealed here, or does not know the account")
     registry = snapshot.state.registry
     tree = snapshot.tree if len(snapshot.tree) == len(registry) else build_tree(registry)
-    fact = Struct(STATE_TYPE, (entry.index, account, entry.sequence, entry.legs_hash, 0))
+    flags = 0
+    fact = Struct(STATE_TYPE, (entry.index, account, entry.sequence, entry.legs_hash, flags))
     facts = [_fact(setting, archived, group_key, "state", fact, tuple(tree.proof(entry.index)))]
     if account in watched(snapshot.parameters(setting), snapshot.margins):
         facts.append(prove_margin(setting, snapshot, archived, group_key, account))

@@ -1,4 +1,4 @@
-"""Exponential backoff for withdrawal requests whose releases expired undelivered.
+"""Apply exponential backoff to withdrawal requests whose releases expired undelivered.
 
 A release is the committee's decision to pay a request, and is valid for a limited lifetime.
 
@@ -6,7 +6,7 @@ A release is the committee's decision to pay a request, and is valid for a limit
              └▶ expired ─▶ growing wait, in lifetimes: 0, 1, 3, 7 … ─▶ answered again
 
 A token may reject a receiver forever, which cannot be known in advance. Such a request then
-occupies a slot among the decisions in flight less and less often.
+occupies a slot among the limited number of unexecuted decisions less and less often.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,4 +1,4 @@
-"""The vault balances that an account can pay with, their order, and their value.
+"""List and value the vault balances that an account can pay with, best first.
 
 A vault is the contract that holds collateral on one chain. Traders' losses and profits are paid
 from its balances. A settlement asset is one that governance values at one dollar (par).
@@ -34,7 +34,7 @@ class VaultBalance:
         price_e8: 10**-8 USD; par for a settlement asset.
         haircut_ppm: taken off when a loser pays.
         minimum: amount below which a payment is not worth its fee.
-        fee: amount held back for the network fee of each payment.
+        fee: amount held back for each payment's transaction fee on a Bitcoin-family chain.
     """
 
     chain: ChainId

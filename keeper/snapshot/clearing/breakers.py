@@ -10,8 +10,8 @@ market or a token. The Breaker contract logs each new level as `Graded`.
 The rule's state holds the tripped breakers (the board), the prices of the last five minutes, the
 vaults' outflows (outflow.py), and the recent cut blocks. If more than f members report a different
 final block at one of those heights, the chain broke finality. A change is decided when a chain's
-level differs from the board's. While one is in flight for a scope and action, only a stricter one
-is added.
+level differs from the board's. While one is in flight (not yet executed or expired) for a scope and
+action, only a stricter one is added. At most f members are Byzantine.
 
 A restriction expires after a day and is renewed earlier if the breaker is still tripped, so a dead
 network blocks nothing forever. The contract has no expiry for these leaves, so an undelivered
@@ -51,17 +51,17 @@ from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 64
 DELIVERY_BLOCKS = 40
-"""After so many blocks an undelivered change is forgotten and, if still needed, decided again."""
+"""Time to deliver a change, on the contracts' clock. It is then decided again if still needed."""
 RESTRICTION_S = 86_400
 """A restriction on a chain expires after a day unless it is renewed."""
-UNSET = ChainLevel(0, 0, 0)
+UNSET = ChainLevel(level=0, nonce=0, until=0)
 KEPT_CUTS = 32
 """Cut blocks remembered per chain: observations name blocks of the last few views only."""
 
 
 @dataclass(frozen=True, slots=True)
 class BreakerRule(DecisionRule):
-    """Trips and releases breakers."""
+    """Trips and resets breakers. `BreakerLevel.CLOSED` means that an action is unrestricted."""
 
     name: str = "breakers"
 
@@ -176,9 +176,8 @@ def _changes(
     target_levels = levels_on_chain(tuple(trips), spec.id, parameters.bridge_class)
     in_flight = _in_flight(context, spec.id)
     decisions = []
-    day = (
-        clock.duration(context, spec.id, RESTRICTION_S) or RESTRICTION_S
-    )  # unknown block rate: assume one a second
+    # While the block rate is unknown, the rule assumes one block a second.
+    day = clock.duration(context, spec.id, RESTRICTION_S) or RESTRICTION_S
     sealed_keys = {key for chain, key in sealed if chain == spec.id}
     keys = (
         {(scope, int(action)) for scope, action in target_levels}

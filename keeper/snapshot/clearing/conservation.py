@@ -1,6 +1,8 @@
-"""Conservation invariants: in every snapshot, each unit of value is counted exactly once.
+"""Check that every snapshot counts each unit of value exactly once.
 
-A leg is one balance, position or debt of an account. A result is a profit or loss at a venue.
+A result is a profit or loss at a venue. It is realised when a position closes, and settled when a
+transfer between vault balances pays it. Until then it is an unsettled leg: a position of size 0
+whose `quote` is the amount. A vault queues large payments for a delay. A release is a withdrawal.
 
     per chain    Σ vault balances + Σ queued      = tokens the vault holds
     per venue    Σ realised                       = 0      the pool takes the other side
@@ -50,9 +52,9 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
     """Return the sums at a cut.
 
     Args:
-        network: the descriptor.
-        tables: the records of each chain at the cut.
-        rules: states of the decision rules in the parent's state, as for `accounts`.
+        network: the contents of network.json.
+        tables: each chain's contract events at the cut.
+        rules: the previous snapshot's rule states, which include the ledger of settled results.
     """
     ledger = decode(rules.get(LEDGER_STATE, b"")).advance(tables, {})
     vault_totals: dict[tuple[ChainId, bytes], int] = {}
@@ -90,7 +92,7 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
         for leg in legs:
             if leg.kind is LegKind.COLLATERAL:
                 assets[leg.market] = assets.get(leg.market, 0) + leg.size
-            elif vaults.get(leg.chain) == leg.venue:
+            elif vaults.get(leg.chain) == leg.venue:  # an unsettled leg names the vault as venue
                 unsettled += leg.quote
     return ClearingSums(vault_totals, assets, queued, realised, settled, unsettled)
 
@@ -104,9 +106,9 @@ def imbalances(
     """Return one sentence per violated invariant; empty if all hold.
 
     Args:
-        network: the descriptor.
-        tables: the records of each chain at the cut.
-        rules: states of the decision rules in the parent's state.
+        network: the contents of network.json.
+        tables: each chain's contract events at the cut.
+        rules: the previous snapshot's rule states.
         token_balances: each vault's balances at the cut according to the token contracts, if
             queried.
     """

@@ -1,4 +1,4 @@
-"""Credit: let an account open positions at a venue against its collateral on any chain.
+"""Grant credit, with which an account opens positions against its collateral on any chain.
 
 A credit is a limit on the margin and losses that an account may have at one venue. The venue cannot
 see collateral on other chains, so the committee grants the limit. An exit is a withdrawal that
@@ -11,7 +11,8 @@ needs no keeper.
 A request is identified by its nonce. It is answered once, and again only if the answer expired
 undelivered. The rule also replaces two kinds of credit by a credit of 0 without a request: that of
 an insolvent account without positions, and one forged with a stolen committee key. Perps is the
-venue's contract, and a leg is one balance, position or debt. See docs/explanation/clearing.md.
+venue's contract. A decision is in flight until its contract executes it or it expires. See
+docs/explanation/clearing.md.
 """
 
 from collections import Counter
@@ -46,8 +47,7 @@ from keeper.snapshot.clearing.write_off import has_positions
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
-"""Maximum credits per view. With releases and transfers they stay far below the largest proposal.
-"""
+"""Maximum credits per view. With all payments they stay far below the largest proposal."""
 
 Forged = Mapping[Inline[tuple[ChainId, bytes]], int]
 """(chain, account) → nonce of its forged credit."""
@@ -117,8 +117,8 @@ class CreditRule(DecisionRule):
 def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
     """Return whether a leg counts in a credit decision.
 
-    Collateral with a doubtful price is left out and does not block the credit, because anyone can
-    deposit some for an account.
+    Collateral whose price is stale, or whose market a breaker has stopped, is left out. It does not
+    block the credit, because anyone can deposit some for an account.
     """
     if leg.kind is not LegKind.COLLATERAL:
         return True
@@ -175,7 +175,7 @@ def latest_expiry(context: Context, chain: ChainId, lifetime: int) -> int:
     governance may shorten it.
     """
     if context.rule_set < 2 or context.network.generation != GENERATION_2:
-        return MAX_NONCE
+        return MAX_NONCE  # the largest uint64: no limit, as for contracts that count blocks
     return clock.expiry_after(context, chain, 2 * lifetime)
 
 
@@ -205,7 +205,7 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
         return []
     granted = perps.credit_limits(spec, records)
     in_flight = {
-        (field_bytes(decision, 0), field_int(decision, 2))
+        (field_bytes(decision, 0), field_int(decision, 2))  # account and nonce
         for decision in context.outstanding
         if decision.kind == "Credit" and decision.chain == spec.id
     }

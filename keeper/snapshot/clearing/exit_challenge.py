@@ -28,7 +28,7 @@ KIND = "Stay"
 MAX_PER_VIEW = 16
 """Maximum exits challenged per view, earliest ready time first. The rest follow in later views."""
 DELIVERY_BLOCKS = 60
-"""Blocks a decision is given to reach its vault before it is sealed again."""
+"""Lifetime on contracts that count blocks. An undelivered challenge is then sealed again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,10 +62,11 @@ class ExitChallengeRule(DecisionRule):
 
 
 def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, int]) -> bool:
-    """Return whether an account has a position, a credit for one, a debt, or an uncleared loss."""
+    """Return whether an account has a position, a credit for one, a debt, or an unsettled loss."""
     legs = context.legs.get(account, ())
     if any(limits.values()) or any(leg.size for leg in legs if leg.kind is not LegKind.COLLATERAL):
         return True
+    # A perp leg of size 0 holds unsettled profit or loss in its quote.
     unsettled = sum(leg.quote for leg in legs if leg.kind is LegKind.PERP)
     return unsettled <= -context.parameters.clearing.transfer_minimum
 
@@ -73,7 +74,7 @@ def _has_obligations(context: Context, account: bytes, limits: Mapping[Place, in
 def _decision(context: Context, spec: ChainSpec, account: bytes, ready: int) -> Decision:
     vault = spec.contract("Vault")
     assert vault is not None, f"chain {spec.id} has no vault"
-    credit = (account, 1, ready, 0)
+    credit = (account, 1, ready, 0)  # account, limit, nonce, expiry
     return Decision(
         kind=KIND,
         chain=spec.id,

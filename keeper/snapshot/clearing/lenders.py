@@ -1,7 +1,7 @@
 """Serve requests to lend to a venue's liquidity pool and to withdraw from it.
 
-A chain's cut is its newest final block that the keepers agreed on. `Wished` is the event of a
-request.
+`Wished` is the event of a request, made at the time `at`. It either lends the amount `lend` or
+redeems the share `part` of the lender's pool shares.
 
     Wished(at) ─▶ every chain's cut passes `at` ─┬─ lend:  the lender owes the amount ─▶ committed
                                                  └─ leave: the shares join the withdrawal queue
@@ -70,25 +70,32 @@ class Lenders:
 
         Args:
             spec: the venue's chain.
-            records: of that chain.
-            ledger: as transfers have cleared it.
-            value: the pool's value before these requests.
+            records: that chain's contract events.
+            ledger: the ledger before these requests.
+            value: the pool's value before them: `low` without its bad debts, and `high` with them.
             needed: the part of it that cannot be withdrawn.
         """
         before = ledger.pool_shares.get(spec.id, PoolShares())
         has_bad_debt = 0 <= value.high < BAD_DEBT_DIVISOR * (value.high - value.low)
         shares = replace(
             before,
-            bad_debt_since=(before.bad_debt_since or self._final_time) if has_bad_debt else 0,
+            bad_debt_since=(before.bad_debt_since or self._earliest_cut_time)
+            if has_bad_debt
+            else 0,
         )
         ledger = _with_shares(ledger, spec, shares)
-        must_wait = has_bad_debt and self._final_time < shares.bad_debt_since + BAD_DEBT_WAIT_S
+        must_wait = (
+            has_bad_debt and self._earliest_cut_time < shares.bad_debt_since + BAD_DEBT_WAIT_S
+        )
         if must_wait or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
             return ledger, value
         debts = Counter[bytes]()
         due = self._due(spec, records, before.answered)
-        two_steps, is_solvent = self.context.rule_set >= 2, value.high >= 0 and not has_bad_debt
-        matured = [request for request in shares.committed if request.at < self._final_time]
+        defers_pricing, is_solvent = (
+            self.context.rule_set >= 2,
+            value.high >= 0 and not has_bad_debt,
+        )
+        matured = [request for request in shares.committed if request.at < self._earliest_cut_time]
         committed = list(shares.committed[len(matured) :])
         for request in matured:
             if request.part or is_solvent:
@@ -101,7 +108,7 @@ class Lenders:
                     continue
                 debts[request.account] += request.lend
                 self._lent[request.account] += request.lend
-            if two_steps and (
+            if defers_pricing and (
                 request.lend or any(earlier.account == request.account for earlier in committed)
             ):
                 committed.append(replace(request, at=clock.now_on(self.context, spec.id)))
@@ -109,7 +116,7 @@ class Lenders:
                 shares, value = _apply_request(shares, value, request)
         answered = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=answered, committed=tuple(committed))
-        shares, paid = shares.pay_queue(value.low, value.low - needed, small_first=two_steps)
+        shares, paid = shares.pay_queue(value.low, value.low - needed, small_first=defers_pricing)
         debts.subtract(paid)
         ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
         return ledger, value.plus(-sum(paid.values()))
@@ -120,7 +127,7 @@ class Lenders:
             (
                 request
                 for request in pool_requests(spec, records)
-                if answered <= request.at < self._final_time
+                if answered <= request.at < self._earliest_cut_time
             ),
             key=lambda request: (request.at, request.account, request.place),
         )
@@ -128,7 +135,7 @@ class Lenders:
         return [request for request in requests if request.at <= last]
 
     @cached_property
-    def _final_time(self) -> int:
+    def _earliest_cut_time(self) -> int:
         """The earliest time among all chains' cuts; 0 while a chain has no cut."""
         clocks = self.context.clocks
         return min(clocks.values()) if len(clocks) == len(self.context.network.chains) else 0
@@ -139,14 +146,14 @@ class Lenders:
         legs = self.context.legs.get(account, ())
         perp_legs = [leg for leg in legs if leg.kind is LegKind.PERP]
         amount = request.lend + self._lent[account]
-        owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))
+        owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))  # unsettled losses
         balance = sum(
             paying_value(source)
             for source in self.balances.spendable(account, self.context.network.hub)
-            if source.rank < len(clearing.settlement_assets)
+            if source.rank < len(clearing.settlement_assets)  # only assets that count as dollars
         )
         if self.context.rule_set >= 2 and (request.lend < DUST_UUSD or not legs):
-            return False  # the debt of a dust account would count as unsecured, and be written off
+            return False  # snapshots omit dust balances, so the debt would be written off
         if request.lend < clearing.transfer_minimum or amount > balance - owed:
             return False
         if account in self._with_open_requests or is_exiting(self.context, account):

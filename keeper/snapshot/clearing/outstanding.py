@@ -9,9 +9,9 @@ it until it is executed or expires. A leg is one balance, position or debt of an
     free      = initial equity − max(requirement, worst requirement that active credits allow)
 
 The worst case ranges over all positions that the venues would accept within their limits. A venue
-applies its own flat ratio, and the committee's margin model adds latency, concentration and
-scenarios. This is valid as long as a venue's ratio is at least the `initial_ppm` that governance
-set.
+applies a flat margin ratio. The committee's model adds margin for cross-chain latency, large
+positions and stress scenarios. The bound holds as long as a venue's ratio is at least the
+`initial_ppm` that governance set.
 
 A venue with an active credit may hold any position within its limit, including one that no longer
 hedges another venue, so its limit counts without offsets. At a venue whose credit has expired,
@@ -36,7 +36,7 @@ Place = tuple[ChainId, bytes]
 Holding = tuple[ChainId, bytes, bytes, bytes]
 """(chain, vault, account, token)."""
 REBATE_KEY = b"rebate"
-"""Prefix of the key of a transfer that pays an order's rebate."""
+"""Key prefix of a transfer that pays a rebate: what a keeper bid to fill a user's order."""
 
 
 def field_bytes(decision: Decision, index: int) -> bytes:
@@ -54,7 +54,7 @@ def field_int(decision: Decision, index: int) -> int:
 
 
 def payments_of(decisions: Iterable[Decision]) -> dict[bytes, list[Decision]]:
-    """Return account → the releases and transfers that take from it."""
+    """Return account → the releases and transfers that take from it. Field 0 is their payer."""
     payments: dict[bytes, list[Decision]] = {}
     for decision in decisions:
         if decision.kind in ("Release", "Transfer"):
@@ -170,7 +170,7 @@ def _largest_positions(engine: Engine, place: Place, limit: int) -> list[Leg]:
 
 
 def _opening_requirement(engine: Engine, legs: Iterable[Leg]) -> int:
-    """Return the larger of the gross and the portfolio requirement to open."""
+    """Return the larger of the initial margin before and after hedges are netted."""
     margin = engine.margin(engine.rows(legs))
     return max(margin.imr, margin.initial_requirement)
 
@@ -210,7 +210,7 @@ def free_collateral(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, 
     """Return the collateral free for another decision in µUSD, or None if a leg has no price.
 
     Args:
-        engine: the marks of the view.
+        engine: the margin engine at this view's prices.
         legs: the account's legs as if every release had left.
         limits: active credits of the account per (chain, venue).
     """

@@ -45,7 +45,8 @@ def serve_pools(
 
     Returns:
         The credits, the ledger including the loans, and each pool's resulting value by chain. The
-        values omit venues with first-generation contracts and pools that depend on a stale price.
+        values omit pools that depend on a stale price. Only the current contract version
+        (`GENERATION_2`) has pools with lenders.
     """
     decisions, values = list[Decision](), dict[ChainId, int]()
     if context.network.generation != GENERATION_2:
@@ -61,7 +62,7 @@ def serve_pools(
             continue
         if holdings.has_unpriced:
             if context.rule_set >= 2 and len(decisions) < capacity:
-                decisions += _renewal(context, spec, _credits(context, spec, records), 0)
+                decisions += _renewal(context, spec, _credits(context, spec, records), free=0)
             continue
         stale_holdings = _stale_value(context, holdings.asset_values)
         value = pool_value(holdings, ledger, pool_account(network, spec.id)).without(stale_holdings)
@@ -72,9 +73,10 @@ def serve_pools(
         if not stale_positions:
             now = clock.at_cut(context, spec.id)
             active_limit = max((limit.limit for limit in granted if limit.expiry >= now), default=0)
+            # `at_risk` is the pool's loss on the open positions if prices gap.
             needed = max(active_limit, perps.at_risk(spec, records))
             ledger, value = lenders.serve(spec, records, ledger, value, needed)
-            values[spec.id] = value.low + stale_holdings
+            values[spec.id] = value.low + stale_holdings  # `low` counts bad debts as lost
         if len(decisions) < capacity:
             queued = ledger.pool_shares.get(spec.id, PoolShares()).withdrawal_queue(value.low)
             decisions += _renewal(
@@ -91,15 +93,17 @@ def zero_credits(context: Context) -> list[Decision]:
         decision
         for spec, records in context.chains_at_cut()
         if spec.contract("Perps") is not None
-        for decision in _renewal(context, spec, _credits(context, spec, records), 0)
+        for decision in _renewal(context, spec, _credits(context, spec, records), free=0)
     ]
     return decisions[: free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW)]
 
 
 def _holdings(context: Context) -> Mapping[ChainId, PoolHoldings]:
-    network, parameters, live = context.network, context.parameters, context.incremental
-    return live.cached(
-        "houses", (parameters,), lambda: pool_holdings(network, parameters, live, context.engine)
+    network, parameters, incremental = context.network, context.parameters, context.incremental
+    return incremental.cached(
+        "houses",
+        (parameters,),
+        lambda: pool_holdings(network, parameters, incremental, context.engine),
     )
 
 
@@ -110,7 +114,7 @@ def _stale_value(context: Context, values: Mapping[bytes, int]) -> int:
 
 
 def _credits(context: Context, spec: ChainSpec, records: Records) -> list[CreditLimit]:
-    """Return a pool's current credit and newer ones in flight."""
+    """Return a pool's current credit, and newer ones that have not reached the venue yet."""
     pool = pool_account(context.network, spec.id)
     granted = perps.credit_limit(spec, records, pool)
     in_flight = (
@@ -132,7 +136,8 @@ def _renewal(
     newest = max(granted, key=lambda credit: credit.nonce)
     limit = free * (PPM - RESERVE_PPM) // PPM
     has_time_left = newest.expiry - clock.now_on(context, spec.id) > LIFETIME_S // 2
-    fits = newest.limit <= free and 4 * limit <= 5 * newest.limit
+    fits = newest.limit <= free and 4 * limit <= 5 * newest.limit  # it would grow by 25 % at most
+    # A later expiry than consensus would set shows that a stolen key sealed the credit.
     not_forged = newest.expiry <= latest_expiry(context, spec.id, LIFETIME_S)
     holdings = _holdings(context)[spec.id]
     must_renew = (

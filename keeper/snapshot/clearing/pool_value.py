@@ -1,4 +1,4 @@
-"""The value of a venue's liquidity pool, which the contracts call its house.
+"""Compute the value of a venue's liquidity pool, which the contracts call its house.
 
     tokens + what traders owe − what they have won, realised or not ─▶ high
                                 − what traders owe and cannot pay    ─▶ low
@@ -52,8 +52,8 @@ class PoolHoldings:
     Args:
         chain: the venue's chain.
         assets: tokens, plus what is owed to the pool, minus what it owes.
-        unrealised_gain: the gain of open positions; negative for a loss.
-        bad_debt: what accounts with a result at the venue owe and cannot pay.
+        unrealised_gain: the traders' gain on open positions; negative for a loss.
+        bad_debt: what accounts with a position or unsettled PnL at the venue owe and cannot pay.
         asset_values: asset → value of the pool's holding.
         held_back: market → amount to hold back if its price is stale.
         has_unpriced: whether a position has no price at all.
@@ -69,7 +69,7 @@ class PoolHoldings:
 
 
 def pool_holdings(
-    network: NetworkSpec, parameters: Parameters, live: IncrementalMargins, engine: Engine
+    network: NetworkSpec, parameters: Parameters, incremental: IncrementalMargins, engine: Engine
 ) -> Mapping[ChainId, PoolHoldings]:
     """Return the holdings of each venue's pool by chain, computed from all accounts' legs."""
     by_chain = {
@@ -78,16 +78,18 @@ def pool_holdings(
         if spec.contract("Perps") is not None
     }
     for chain, holdings in by_chain.items():
-        for leg in live.legs.get(pool_account(network, chain), ()):
+        for leg in incremental.legs.get(pool_account(network, chain), ()):
             _add_own_leg(holdings, parameters, engine, leg)
     system = system_accounts(network)
-    for account in live.exposed_accounts:
-        perp_legs = [leg for leg in live.legs[account] if leg.chain in by_chain and _is_perp(leg)]
+    for account in incremental.exposed_accounts:
+        perp_legs = [
+            leg for leg in incremental.legs[account] if leg.chain in by_chain and _is_perp(leg)
+        ]
         if account in system:
             continue
         for leg in perp_legs:
             _add_position(by_chain[leg.chain], engine, leg)
-        margin = live.margins.get(account)
+        margin = incremental.margins.get(account)
         if margin is not None and margin.equity < 0:
             for chain in {leg.chain for leg in perp_legs}:
                 by_chain[chain].bad_debt -= margin.equity
@@ -101,7 +103,7 @@ def _is_perp(leg: Leg) -> bool:
 def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, engine: Engine, leg: Leg) -> None:
     """Add one of the pool's own legs."""
     if _is_perp(leg):
-        holdings.assets += leg.quote
+        holdings.assets += leg.quote  # its unsettled PnL
         return
     at_par = leg.market in parameters.clearing.settlement_assets
     price = PAR_E8 if at_par else engine.marks.prices.get(leg.market, 0)
@@ -113,7 +115,7 @@ def _add_own_leg(holdings: PoolHoldings, parameters: Parameters, engine: Engine,
 
 
 def _add_position(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
-    """Add a trader's position. Realised results are already in the pool's own legs."""
+    """Add a trader's position. Realised PnL is already in the pool's own legs."""
     if not leg.size:
         return
     try:
@@ -121,8 +123,8 @@ def _add_position(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
     except Unpriced:
         holdings.has_unpriced = True
         return
-    paid = -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
-    holdings.unrealised_gain += leg.size * rate.price // rate.divisor + leg.quote + paid
+    funding_pnl = -leg.size * (rate.funding - leg.funding) // FUNDING_UNIT
+    holdings.unrealised_gain += leg.size * rate.price // rate.divisor + leg.quote + funding_pnl
     holdings.held_back[leg.market] += STALE_HOLDBACK_MULTIPLE * ceil_div(
         abs(leg.size) * rate.price, rate.divisor
     )
@@ -135,7 +137,8 @@ def pool_value(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolV
         - holdings.unrealised_gain
         - ledger.pool_shares.get(holdings.chain, PoolShares()).unpriced_deposits()
     )
-    for transfer in () if ledger.credits_queued else ledger.queued:  # else its legs include them
+    # Add transfers to the pool that wait in a vault's queue, unless its legs already include them.
+    for transfer in () if ledger.credits_queued else ledger.queued:
         own += sum(
             max(0, amount) for (_, _, account), amount in transfer.entries if account == pool
         )

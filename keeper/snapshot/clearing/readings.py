@@ -8,8 +8,9 @@
 
 The cut is the agreed final block of each chain. A curse is the stop after a chain broke finality.
 
-Tables hold the contracts' events, and observations are the members' reports of blocks and prices. A
-leg is one balance, position or debt. The board is the list of tripped breakers.
+Tables hold the contracts' events, and observations are the members' reports of blocks and prices.
+At most f members are Byzantine. The board is the list of tripped breakers. A scope is what a
+breaker applies to, such as a chain or a market, and a bridge class is a bridge's trust model.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -48,7 +49,7 @@ from keeper.snapshot.breaker_levels import PAUSE_CHANGED_TOPIC
 from keeper.snapshot.decisions import AgreedPrice, Context
 from keeper.snapshot.prices import fresh_answers, max_ages_by_market
 
-MEAN_S = 300
+MEAN_WINDOW_S = 300
 MAX_SAMPLES = 64
 """Samples per market inside five minutes: one every few seconds is enough for a mean."""
 MIN_DEFICIT = 10 * PPM
@@ -126,17 +127,20 @@ def lifted_curses(
     }
     for chain, levels in sorted(chain_levels.items()):
         scope = chain_scope(chain)
-        signing = levels.get((bytes(32), int(RestrictedAction.SIGN)))
+        # Only a curse restricts `SIGN`, and `CLOSED` means unrestricted.
+        signing = levels.get((GLOBAL_SCOPE, int(RestrictedAction.SIGN)))
         if scope in cursed and signing is not None and signing.level == BreakerLevel.CLOSED:
             yield CurseLifted(scope)
 
 
 def sample(context: Context, samples: Samples, now: int) -> Samples:
-    """Return the agreed fresh prices of the last five minutes, thinned."""
+    """Return the agreed fresh prices of the last five minutes, at most one every few seconds."""
     after = dict(samples)
     for market, price in sorted(context.prices.items()):
-        history = tuple(sample for sample in samples.get(market, ()) if sample[0] > now - MEAN_S)
-        too_soon = history and now - history[-1][0] < MEAN_S // MAX_SAMPLES
+        history = tuple(
+            sample for sample in samples.get(market, ()) if sample[0] > now - MEAN_WINDOW_S
+        )
+        too_soon = history and now - history[-1][0] < MEAN_WINDOW_S // MAX_SAMPLES
         if not price.stale and not too_soon:
             history = (*history, (now, price.price_e8))
         after[market] = history[-MAX_SAMPLES:]
@@ -163,7 +167,7 @@ def _oracle_reading(
         now: agreed time, seconds.
     """
     if not history:
-        return OracleReading(price.market, price.price_e8, MEAN_S, price.price_e8)
+        return OracleReading(price.market, price.price_e8, MEAN_WINDOW_S, price.price_e8)
     age = now - history[-1][0] if price.stale else 0
     mean = sum(value for _, value in history) // len(history)
     trimmed = answers[faults : len(answers) - faults]
@@ -197,10 +201,10 @@ def readings_of(context: Context, samples: Samples) -> list[Reading]:
         Shortfall(chain, chain_time, owed, fund)
         for chain, chain_time in sorted(context.clocks.items())
     ]
-    live, cache_key = context.incremental, (context.parameters,)
+    incremental, cache_key = context.incremental, (context.parameters,)
     readings += [
         ExposureReading(_collateral_by_bridge_class(context)),
-        live.cached("cascade", cache_key, lambda: cascade_of(context)),
+        incremental.cached("cascade", cache_key, lambda: cascade_of(context)),
     ]
     return readings
 

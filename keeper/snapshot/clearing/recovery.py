@@ -40,6 +40,7 @@ def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
     venue_address, entries = venue.contract("Perps") or b"", list[tuple[Key, int]]()
     for effect in moved if context.rule_set >= 2 else ():
         spec = context.network.chain(effect.chain)
+        # The Awards contract pays liquidation bonuses, which are PnL at the venue, Perps.
         if effect.contract == spec.contract("Awards") and (perps := spec.contract("Perps")):
             entries.append(((spec.id, perps, effect.account), effect.amount))
             entries.append(((spec.id, perps, effect.source), -effect.amount))
@@ -67,15 +68,15 @@ def collateral_corrections(
 ) -> dict[bytes, tuple[Leg, ...]]:
     """Return account → changes of collateral that undo forgeries which the ledger lacks.
 
-    A forged leaf in a vault's queue has left the victim's balance until it is stopped. A forged
+    A forged leaf in a vault's queue has left the victim's balance until it is vetoed. A forged
     transfer enters the ledger one view after it is seen. Without these corrections the victim could
     be liquidated in the meantime.
 
     Args:
-        network: the descriptor.
-        tables: the records of each chain at the cut.
+        network: the contents of network.json.
+        tables: each chain's contract events at the cut.
         forgery: the forged decisions that this view sees first.
-        rules: the rule states of the parent.
+        rules: the rule states of the previous snapshot.
     """
     sums = Counter[tuple[bytes, ChainId, bytes, bytes]]()
     for chain, records in sorted(tables.items()):
@@ -108,7 +109,7 @@ def _debts(
     mark = context.prices.get(token.asset)
     price = mark.price_e8 if mark is not None else 0
     if token.asset in context.parameters.clearing.settlement_assets:
-        price = PAR_E8
+        price = PAR_E8  # one dollar
     unit = 10 ** (token.decimals + PRICE_DECIMALS - QUOTE_DECIMALS)
     owed = {
         account: received * price // unit

@@ -1,4 +1,4 @@
-"""Release: pay out a withdrawal from a vault if the account does not need the collateral.
+"""Approve (release) a withdrawal from a vault if the account does not need the collateral.
 
 A decision is in flight from the consensus round that makes it until its contract executes it or it
 expires.
@@ -86,7 +86,7 @@ class ReleaseRule(DecisionRule):
 
 
 def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
-    """Return the requests by name, for tokens that network.json names.
+    """Return the requests by id, for tokens that network.json names.
 
     Members pay the gas of every release, and an unknown token could make that arbitrarily high.
     From rule set 2 on, requests of dust accounts and requests above the balance are ignored too.
@@ -102,7 +102,7 @@ def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
             else listed_requests(spec, records, funded)
         )
         if asset_of(spec, request.token)
-        and request.amount >= min_payment(spec)
+        and request.amount >= min_payment(spec)  # above 0 only on Bitcoin-family chains
         and (
             funded is None
             or request.amount <= balance(spec, records, request.account, request.token)
@@ -113,7 +113,7 @@ def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
 def _due(
     context: Context, requests: Mapping[bytes, WithdrawRequest], backoffs: Backoffs
 ) -> list[tuple[bytes, WithdrawRequest]]:
-    """Return the requests to evaluate in this view, those with the fewest answers first."""
+    """Return the requests to evaluate in this view, those with the fewest releases so far first."""
     in_flight = {
         (decision.chain, decision.contract, field_bytes(decision, 0), field_int(decision, 4))
         for decision in context.outstanding
@@ -131,7 +131,7 @@ def _due(
         if request.chain not in stopped_chains
         and (request.chain, request.vault, request.account, request.nonce) not in in_flight
         and in_flight_count[request.account] < MAX_PER_ACCOUNT
-        and request.account not in context.forgery.recipients
+        and request.account not in context.forgery.recipients  # favoured by a stolen key's seal
         and clock.at_cut(context, request.chain) >= backoffs.get(name, (0, 0))[1]
     ]
     due = shuffled(context, due, lambda entry: entry[0])

@@ -1,4 +1,4 @@
-"""Transfer: settle realised profits and losses in tokens, on whichever chain holds the collateral.
+"""Settle realised profits and losses in tokens, on whichever chain holds the collateral.
 
     loss ──── 1. the loser's vault balances ─▶ pool    settlement assets first, others less haircut
               2. its gains at other venues             the pool takes over those claims
@@ -7,12 +7,13 @@
               5. other traders' profits, pro rata      once the pool is worth nothing
     profit ── pool ──────────────────────────▶ winner  never more than the pool holds
 
-Insurance therefore pays only what an account lost over all venues together (write_off.py). The
-venue's liquidity pool is called its house in the contracts.
+Insurance therefore pays only what an account lost over all venues together (write_off.py). The pool
+is the venue's liquidity pool, and `Perps` its contract. Settlement assets count as one dollar.
 
 Profits and losses (results) are netted over a window of `netting_ticks` fixed time steps. A
 transfer moves two ledger entries by opposite amounts (keeper/contracts/records/ledger.py) and is
-rounded against the payer. Tokens in flight count as spent, so none are promised twice.
+rounded against the payer. Tokens count as spent while their transfer is in flight (decided, but not
+executed or expired), so none are promised twice.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -78,6 +79,7 @@ class TransferRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the next ledger, the transfers of this view, and the pools' credits."""
         ledger, decisions = self._clear(context, _advanced_ledger(context, state))
+        # `credits_queued`: a transfer that waits in a vault's queue counts for its receiver.
         ledger = replace(ledger, credits_queued=context.rule_set >= 2)
         return ledger.encode(), tuple(sorted(decisions, key=lambda decision: decision.order))
 
@@ -136,12 +138,13 @@ class VenueClearing:
         venue = self.spec.contract("Perps")
         if venue is None:
             return [], self.ledger
-        system = {self.pool, pot_account(self.context.network, venue)}
+        # The pot collects what keepers pay in the venue's liquidation auctions.
+        not_traders = {self.pool, pot_account(self.context.network, venue)}
         minimum = self.context.parameters.clearing.transfer_minimum
         due = {
             account: amount
             for account, amount in due_at(self.context, self.spec, self.ledger).items()
-            if account not in system and abs(amount) >= minimum
+            if account not in not_traders and abs(amount) >= minimum
         }
         decisions, shares = list[Decision](), self._payouts(due)
         for account in shuffled(self.context, due, bytes):  # fair order if not all fit in this view
@@ -167,7 +170,7 @@ class VenueClearing:
         if remaining == 0 or self._may_still_gain(account):
             return
         if self.context.forgery.is_recent(account, self.context.now_ms // 1000):
-            return  # further forged transfers may still be found, and may reduce its debt
+            return  # more transfers sealed with a stolen key may be found, and reduce its debt
         remaining -= write_off.still_payable(self.context, account, remaining)
         if remaining == 0:
             return
@@ -235,12 +238,11 @@ class VenueClearing:
         Traders' profits bear the rest pro rata, and all of it if the pool cannot have lenders.
         """
         if self.pool_value is not None:
-            pool_loss = max(
-                0, min(loss, self.pool_value + loss)
-            )  # the pool's value already excludes this loss
+            # The pool's value is already net of this loss.
+            pool_loss = max(0, min(loss, self.pool_value + loss))
             self.ledger = self.ledger.book(self._entries(venue, account, -pool_loss))
             self.pool_value, loss = self.pool_value + loss - pool_loss, loss - pool_loss
-        elif self.context.network.generation == GENERATION_2:
+        elif self.context.network.generation == GENERATION_2:  # the contract version with lenders
             return  # a price is in doubt: the pool's value is not known yet
         if not loss:
             return
@@ -257,10 +259,10 @@ class VenueClearing:
     def _profits(self) -> dict[bytes, int]:
         """Return account → profit at this venue, unrealised and unsettled together; no losses."""
         due = unsettled(self.spec, self.context.tables[self.spec.id], self.ledger)
-        system, profits = system_accounts(self.context.network), {}
+        not_traders, profits = system_accounts(self.context.network), {}
         for account in sorted(self._unrealised.keys() | due.keys()):
             gain = self._unrealised.get(account, 0)
-            if account in system or gain is None:
+            if account in not_traders or gain is None:
                 continue
             if (profit := gain + due.get(account, 0)) > 0:
                 profits[account] = profit

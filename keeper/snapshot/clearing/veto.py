@@ -7,7 +7,7 @@ It is forged if it was signed with a stolen key and not agreed in consensus.
                                         └─ no ─▶ Attestation(Stop(leaf)) ─▶ Vault.stop, put back
 
 A decision is outstanding from consensus until it is executed or expires. A stolen key can seal any
-leaf, but cannot add one to the agreed state. The rule's state is the leaves of releases and
+leaf, but cannot add one to the agreed state. The rule's state is the leaves of withdrawals and
 transfers that were outstanding and may still be queued, so any other queued leaf is forged. This
 rule runs last, so that it sees the other rules' decisions.
 """
@@ -28,7 +28,7 @@ STOP_TYPE_HASH = type_hash("Stop(bytes32 leaf)")
 MAX_PER_VIEW = 16
 """Maximum vetoes per view. The rest follow in the next views, long before a queue delay ends."""
 DELIVERY_BLOCKS = 60
-"""Blocks an attestation is given to reach its vault before it is sealed again."""
+"""Lifetime on contracts that count blocks. An undelivered veto is then sealed again."""
 _CODEC = Codec[tuple[bytes, ...]](tuple[bytes, ...])
 
 

@@ -37,7 +37,8 @@ def has_positions(context: Context, account: bytes) -> bool:
 def still_payable(context: Context, account: bytes, debt: int) -> int:
     """Return how much of a debt the account's collateral and small positions may still pay, µUSD.
 
-    The collateral includes tokens in flight, at a stale price, or below the minimum transfer.
+    The collateral includes tokens that cannot pay now: those in an unexecuted payment, at a stale
+    price, or below the minimum transfer.
     """
     legs = context.legs.get(account, ())
     collateral = [leg for leg in legs if leg.kind is LegKind.COLLATERAL and leg.size]
@@ -49,7 +50,7 @@ def still_payable(context: Context, account: bytes, debt: int) -> int:
 
 
 def collateral_value(context: Context, account: bytes) -> int:
-    """Return an account's collateral without haircuts, settlement assets at par, µUSD."""
+    """Return an account's collateral in µUSD, without haircuts. Settlement assets count as $1."""
     total, parameters = 0, context.parameters
     for leg in context.legs.get(account, ()):
         if leg.kind is LegKind.COLLATERAL:  # the dust filter has left only priced assets

@@ -1,4 +1,4 @@
-"""The keepers' sealed-bid second-price auction for tasks, as pure functions of agreed data.
+"""Run the keepers' sealed-bid second-price auction for tasks, as pure functions of agreed data.
 
 A bidder gossips the hash of its bids (a commitment), and later the bids (the reveal's body).
 Members report what they received in signed observations; at most f of them are Byzantine. A
@@ -23,7 +23,7 @@ from keeper.settings.parameters import CompetitionParameters
 from keeper.snapshot.decisions import AttachedObservation
 
 MAX_BIDDERS = 32
-"""Maximum bidders per round. The largest free bonds are kept, so small bonds cannot flood it."""
+"""Maximum bidders per round. The largest unlocked bonds are kept, so small ones cannot flood it."""
 MAX_REVEALS_PER_VIEW = 32
 """Maximum reveals attached per view: 70 kB, a quarter of a proposal. The rest follow later."""
 
@@ -107,7 +107,7 @@ def settle(
         offers: one per bidder.
         reserve: minimum price, µUSD.
         recent: winners of the last awards.
-        rules: ranks, share and distance.
+        rules: the number of ranks, and the limit on one keeper's share of recent awards.
     """
     order = sorted(
         (offer for offer in offers if offer.price >= reserve),

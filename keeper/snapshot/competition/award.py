@@ -11,11 +11,14 @@ windows, in rank order, to execute it; rank 0 is the winner. At most f members a
           ─▶ healthy again ─▶ Attestation(Healed) ─▶ voided              no penalty
           ─▶ its last block is past ─▶ if never healthy, Penalty         then a new task
 
-`Healed` is the signed statement (attestation) that the account has recovered. A bid vector, all
-bids of one keeper in a round, may include accounts that are only near liquidation. If one becomes
-liquidatable before the reveal, it is awarded without a round of its own. Windows use the target
-chain's clock. Cross-chain orders are auctioned in the same rounds (orders.py). See
-docs/explanation/auctions.md.
+A charge is a slashing penalty, and a winner is liable while it can be charged. A lock is the part
+of its bond that is at stake. `GENERATION_2` is the current contract version, whose awards name the
+bonus. `Healed` is the signed statement (attestation) that the account has recovered.
+
+A bid vector, all bids of one keeper in a round, may include accounts that are only near liquidation
+(standing bids). If one becomes liquidatable before the reveal, it is awarded without a round of its
+own. Windows use the target chain's clock. Cross-chain orders are auctioned in the same rounds
+(orders.py). See docs/explanation/auctions.md.
 """
 
 from collections.abc import Sequence
@@ -79,7 +82,7 @@ PAYABLE_PPM = 800_000
 bonus cannot pay it. An award then survives a price fall of a fifth.
 """
 DELIVERY_BLOCKS = 600
-"""Blocks after which an undelivered attestation or penalty is sealed again."""
+"""Lifetime of an attestation or penalty on contracts that count blocks. It is then sealed again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +124,7 @@ def _reveals_to_attach(context: Context, round_: Round) -> frozenset[bytes]:
 class CompetitionStep:
     """One view of the competition.
 
-    Invariants: at most one open award per subject; no lock beyond a bond; a keeper is charged at
+    Invariants: at most one open award per position; no lock beyond a bond; a keeper is charged at
     most once for a task or a commitment.
     """
 
@@ -153,7 +156,7 @@ class CompetitionStep:
         self.decisions += order_step.payer.transfers
         revealing, vectors = self._reveal()
         free_bonds = free_bonds_of(self.context, awards, self.penalties, order_step.state.locks())
-        late = self._freeze(free_bonds, revealing)
+        without_commitments = self._freeze(free_bonds, revealing)
         engine = self.context.engine
         tasks = self._tasks(engine, awards, free_bonds)
         tasks, won = self._award(tasks, vectors, free_bonds)
@@ -166,7 +169,7 @@ class CompetitionStep:
         needed = len(revealing) < MAX_REVEALING and (open_tasks or self._any_near_liquidation())
         state = AwardState(
             collecting=self.context.view if needed else 0,
-            late=late,
+            late=without_commitments,
             revealing=tuple(revealing),
             tasks=tuple(tasks),
             awards=tuple(awards),
@@ -199,7 +202,7 @@ class CompetitionStep:
             if leaf_used(records, contract, award.leaf):
                 self._on_executed(award, contract)
             elif records.get(contract, VOIDED_TOPIC, award.task.id) is None:
-                if now > award.last:
+                if now > award.last:  # its expiry
                     self._on_expired(award)
                 else:
                     remaining.append(self._update_award(award, now))
@@ -227,9 +230,8 @@ class CompetitionStep:
         if target.chain == hub.id and (
             self.context.rule_set < 2 or is_slashed(hub, records, winner, award.task.id)
         ):
-            self._count_missed_turn(
-                winner, award.lock
-            )  # an older Bonds contract has charged it itself
+            # An older Bonds contract has already slashed the winner.
+            self._count_missed_turn(winner, award.lock)
             return
         self._charge_no_show(award, substitute)
 
@@ -277,13 +279,13 @@ class CompetitionStep:
         self._charge_turn(Charge(award.task.id, award.ranks[0], award.lock, substitute))
 
     def _charge_turn(self, charge: Charge) -> None:
-        """Charge a missed turn, minus what was already charged for the same incident."""
+        """Charge a missed turn. Misses within a few minutes (an incident) cost only the largest."""
         amount = self._count_missed_turn(charge.keeper, charge.amount)
         if amount:
             self.penalties.append(replace(charge, amount=amount))
 
     def _charge_default(self, charge: Charge) -> None:
-        """Charge an unpaid rebate in full, even within an incident: it compensates the user."""
+        """Charge an order's unpaid bid in full, even within an incident: it compensates a user."""
         self._count_missed_turn(charge.keeper, 0)
         self.penalties.append(charge)
 
@@ -330,9 +332,8 @@ class CompetitionStep:
                 if commitment in to_open and commitment in self.context.attachments
             ]
             opened = tuple(sorted([*round_.opened, *fresh]))
-            overflowed = len(fresh) < len(
-                to_open
-            )  # reveals that did not fit in this view are not late
+            # Reveals that did not fit in this view are not late.
+            overflowed = len(fresh) < len(to_open)
             round_ = replace(round_, opened=opened, age=round_.age + (not overflowed))
             if len(opened) < len(round_.frozen) and round_.age < REVEAL_VIEWS:
                 waiting.append(round_)
@@ -400,17 +401,17 @@ class CompetitionStep:
 
     def _max_bonded_value(self, free_bonds: FreeBonds) -> int | None:
         """Return the largest position value that any bond covers, µUSD; None if unlimited."""
-        units = free_bonds.largest // self.rules.bond_per_unit
-        if units < self.rules.lock_minimum or not self.rules.lock_value_ppm:
+        bond_uusd = free_bonds.largest // self.rules.bond_per_unit  # wei per µUSD
+        if bond_uusd < self.rules.lock_minimum or not self.rules.lock_value_ppm:
             return None  # no keeper can win, or locks do not depend on the value
-        return units * PPM // self.rules.lock_value_ppm
+        return bond_uusd * PPM // self.rules.lock_value_ppm
 
     def _window_number(self, chain: ChainId) -> int:
         blocks = self.context.parameters.liquidation.window_blocks
         return clock.at_cut(self.context, chain) // blocks
 
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
-        """Return the value that may still be closed per chain and market in the current window."""
+        """Return the value per chain and market that this period's liquidation limit has left."""
         limit = self.context.parameters.liquidation.window_value
         capacity = {}
         for chain in self.context.cut:
@@ -470,6 +471,7 @@ class CompetitionStep:
         lock = bond_lock(task.value, owed, self.context.parameters)
         chain = task.target.chain
         turn = clock.min_turn(self.context, chain)
+        # The winner has `exclusive` to itself, and each later rank has a head start of `step`.
         exclusive, step = max(self.rules.exclusive_blocks, turn), max(self.rules.step_blocks, turn)
         start = clock.now_on(self.context, chain) + self.rules.start_blocks
         open_at = start + exclusive + max(0, len(outcome.ranks) - 1) * step
@@ -490,7 +492,7 @@ class CompetitionStep:
         return replace(award, leaf=decision.leaf)
 
     def _add_to_window(self, task: LiquidationTask) -> None:
-        """Add an awarded task to its market's window."""
+        """Count an awarded task against its market's liquidation limit for this period."""
         chain = task.target.chain
         key, now = (chain, task.target.market), self._window_number(chain)
         window, amount = self.window_usage.get(key, (now, 0))

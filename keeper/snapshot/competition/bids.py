@@ -1,4 +1,4 @@
-"""Sealed bids: one commitment per bidder and round over its whole vector of bids.
+"""Encode and verify sealed bids: one commitment per bidder and round, over all its bids (a vector).
 
 Keepers bid for tasks. A bid's subject is the id of the position to liquidate or of the order to
 fill. `config` is the hash that identifies the committee.
@@ -32,7 +32,7 @@ MAX_REVEAL_BYTES = 32 * (6 + 2 * MAX_BIDS)
 MAX_COMMIT_BYTES = 256
 PAYEE_PREFIX = b"order payee:"
 """A vector with bids for orders has one more row, whose subject is these 12 bytes and the address
-that the bidder's fills name as their payee. No task has such a subject."""
+that receives the input of the orders it fills (the payee). No task has such a subject."""
 
 _TYPES = ("uint64", "address", "(bytes32,uint256)[]", "bytes32")
 _COMMITMENT = type_hash(

@@ -3,13 +3,13 @@
 An award gives a keeper a liquidation to execute, and locks part of its bond until it has done so.
 The hub is the chain that holds the bonds.
 
-    free = bond − locks of open awards − penalties in flight
+    free = bond − locks of open awards − penalties that the hub has not executed yet
 
 The agreed state tracks every lock and releases it when its award ends. The locks on the hub are
 ignored, because anyone can submit an old award there and freeze a bond for a week.
 
 Only bonds that are not being withdrawn compete. That includes a bond that the hub marks as jailed:
-the contract counts no-shows over all time, and missed_turns.py applies a cooldown instead.
+the contract counts missed awards over all time, and missed_turns.py applies a cooldown instead.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,7 +22,7 @@ from keeper.snapshot.decisions import Context, Decision
 
 @dataclass(frozen=True, slots=True)
 class FreeBonds:
-    """The free bond per keeper, in bond units, as the awards of one view lock it.
+    """The free bond per keeper, in wei, as the awards of one view lock it.
 
     Args:
         free: the amount that each keeper can still lock.
@@ -62,7 +62,7 @@ def free_bonds_of(
     locked = dict(order_locks)
     award_counts: dict[bytes, int] = {}
     for award in awards:
-        keeper = award.ranks[0]
+        keeper = award.ranks[0]  # the winner
         locked[keeper] = locked.get(keeper, 0) + award.lock
         award_counts[keeper] = award_counts.get(keeper, 0) + 1
     charged = penalties_in_flight(context.outstanding)

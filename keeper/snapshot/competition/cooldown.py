@@ -35,7 +35,7 @@ def cooldown_of(
     """Return a keeper's current cooldown, or None.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         agreed: the agreed state of the newest final view.
         keeper: its operator address.
         now: unix seconds.
@@ -46,7 +46,7 @@ def cooldown_of(
         return None
     initial = Parameters.decode(network.parameters)
     rules = governance.in_force(initial, agreed.rules.get(governance.STATE_KEY, b"")).competition
-    until = record.cooldown_end(rules.jail_after)
+    until = record.cooldown_end(doublings=rules.jail_after)
     if now >= until:
         return None
     times = "once" if record.count == 1 else f"{record.count} times"

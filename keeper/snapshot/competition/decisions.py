@@ -26,10 +26,10 @@ def _contract(context: Context, chain: ChainId, name: str) -> bytes:
 
 
 def award_decision(context: Context, award: OpenAward) -> Decision:
-    """Return the leaf that lets the ranks execute."""
+    """Return the leaf that lets the ranked bidders execute in turn, until `award.last`."""
     target, windows = award.task.target, (award.start, award.exclusive, award.step, award.open_at)
     position = (award.task.id, target.account, target.venue, target.market, award.task.size)
-    names_bonus = context.network.generation == GENERATION_2
+    names_bonus = context.network.generation == GENERATION_2  # the current contract version
     bonus = (award.task.bonus_ppm,) if names_bonus else ()
     return context.decide(
         AWARD_LEAF if names_bonus else AWARD_V1_LEAF,
@@ -58,7 +58,7 @@ def healed_decision(context: Context, task: LiquidationTask, until: int) -> Deci
 
 
 def penalty_decision(context: Context, charge: Charge, nonce: int, until: int) -> Decision:
-    """Return the leaf that takes part of a bond, until a block of the hub."""
+    """Return the leaf that slashes part of a bond. It expires at `until` on the hub's clock."""
     hub = context.network.hub
     return context.decide(
         PENALTY_LEAF,

@@ -10,10 +10,10 @@ the committee agreed on, and the hub is the chain that holds the bonds.
 The contract checks the chain's block history, and the whole penalty goes to insurance. A member
 that trusted a faulty RPC endpoint is slashed too.
 
-When a chain reverts final blocks, honest members have signed false heads. From rule set 2 on, no
-head is charged up to `FORK_BLOCKS` past a cut at which a circuit breaker had stopped the chain for
-that reason (a curse) or at which more than f members were accused of one head. A member that is
-charged is not charged again for blocks up to the cut of that view.
+When a chain reverts final blocks, honest members have signed false heads. From rule set 2 on, the
+rule assumes such a fork if a circuit breaker has halted the chain for it, or if more members are
+accused of one head than can be Byzantine. It then excuses all heads up to `FORK_BLOCKS` past the
+cut. A member that is slashed (charged) is not charged again for blocks up to the cut of that view.
 """
 
 from collections import Counter
@@ -110,7 +110,7 @@ def accusations(
         amount = at_stake.get(keeper, 0)
         if amount and keeper not in charged and not is_slashed(spec, records, keeper, head):
             charged.add(keeper)
-            new_charges.append(Charge(head, keeper, amount, bytes(20)))
+            new_charges.append(Charge(head, keeper, amount, beneficiary=bytes(20)))
             if context.rule_set >= 2:
                 excused[chain, keeper] = context.cut[chain].number
     return new_charges, excused
@@ -132,5 +132,7 @@ def _excused(
 def _proven_false_heads(context: Context) -> Iterator[_Proven]:
     """Yield every false head that a chain has confirmed."""
     for spec, records in context.chains_at_cut():
-        for (member, head), data in rows(records, spec.contract("Committee"), FALSE_HEAD, 2, 1):
+        for (member, head), data in rows(
+            records, spec.contract("Committee"), FALSE_HEAD, topics=2, words=1
+        ):
             yield address(member), head, spec.id, unsigned(data, 0)

@@ -3,7 +3,7 @@
 An epoch is the term of one committee and its key. An award gives a keeper a liquidation (a task),
 and a void cancels it. A liable winner is penalized if it does not execute.
 
-rounds        end with their committee; no bidder is fined for a reveal that the next one missed
+bid rounds    end with their committee; no bidder is fined for a reveal that the next one missed
 tasks         stay open for new bids
 awards        expire with their key; a winner whose window is cut short is not liable
 orders        stay awarded, but their winners are not liable, because keepers restart their work
@@ -30,7 +30,9 @@ def carried_over(context: Context, before: AwardState) -> AwardState:
             awards.append(award)
             continue
         last = min(award.last, expiries.get(award.leaf, 0))  # not outstanding: its key has ended
+        # `last` is the award's expiry, and `exclusive` the length of the winner's turn.
         had_full_turn = award.liable and last + 1 >= award.start + award.exclusive
+        # An expiry of 1 has passed, so a pending void is sealed again. 0 means that there is none.
         awards.append(
             replace(award, last=last, liable=had_full_turn, void_until=min(award.void_until, 1))
         )

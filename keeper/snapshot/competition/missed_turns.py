@@ -1,4 +1,4 @@
-"""Slashing and cooldowns for keepers that miss their turn in an auction.
+"""Compute the slashing and cooldown of a keeper that misses its turn in an auction.
 
     a missed turn ─▶ an incident begins ── INCIDENT_S ──▶ the next miss is a new incident
                      └─ all its misses together cost as much as the largest one
@@ -37,7 +37,7 @@ class MissedTurns:
         keeper: its address.
         count: incidents that have not been cancelled.
         began: unix seconds at which the last one began.
-        cost: bond units that it has cost.
+        cost: the part of the bond that it has cost, in wei.
     """
 
     keeper: bytes

@@ -1,4 +1,4 @@
-"""The agreed state of order auctions (rule set 2).
+"""Define the agreed state of order auctions (rule set 2).
 
 Keepers compete to fill a user's cross-chain order by bidding a rebate, which they pay to the user.
 A rank is a bidder's place in the award, and a lock is the part of its bond that is at stake.
@@ -56,8 +56,8 @@ class OrderAward:
         turn: the index of the rank that delivers now.
         until: the end of that rank's window.
         lock: the bond that this rank loses if it does not deliver; 0 for later ranks.
-        last_view_s: the time of the latest view.
-        liable: whether nothing outside the winner's control has hindered it so far.
+        last_view_s: the time of the latest view, by which a stall of consensus is detected.
+        liable: whether the winner can be slashed: nothing outside its control has hindered it.
     """
 
     id: bytes
@@ -109,9 +109,8 @@ class Rebate:
         result: the delivery, with the keeper and the amount.
         user: the address that opened the order.
         origin: the order's origin, where the rebate is paid if the keeper has funds there.
-        lock: the bond that the keeper loses if its account cannot pay by `due`.
-        due: see `lock`.
-        leaf: the transfer in flight, or empty.
+        lock, due: the bond that the keeper loses if its account cannot pay, and the deadline.
+        leaf: the transfer that pays it and is not executed yet, or empty.
     """
 
     id: bytes

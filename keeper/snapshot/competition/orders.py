@@ -1,7 +1,9 @@
 """Auction cross-chain orders in the rounds of the liquidation auction (rule set 2).
 
 Keepers bid a rebate that they will pay to the order's user. The best bidders (ranks) get turns to
-fill it. Each names a payee, the address that receives the order's input.
+fill it. Each names a payee, the address that receives the order's input. A lock is the part of a
+bond that is at stake, and a winner is liable while it can be slashed (charged). An order's spread
+is its input's value less its output's. A vector is all bids of one keeper in a round.
 
     view v     the order is final ─▶ task           bidders commit to a rebate
     view v+2   the reveals are agreed ─▶ award      the winner fills the order
@@ -141,7 +143,7 @@ class OrderStep:
         if self.context.cut[chain].timestamp <= award.until:
             return replace(award, liable=liable, last_view_s=self._now)
         if liable and award.lock:
-            self._missed_turn(Charge(award.id, award.keeper, award.lock, bytes(20)))
+            self._missed_turn(Charge(award.id, award.keeper, award.lock, beneficiary=bytes(20)))
         for turn in range(award.turn + 1, len(award.ranks)):
             until = self._window_end(award.ranks[turn].keeper, chain)
             if until <= order.fill_deadline:
@@ -183,7 +185,7 @@ class OrderStep:
         if not value:
             self._record(result)
             return
-        lock = order_lock(0, value, self.context.parameters)
+        lock = order_lock(value=0, rebate=value, parameters=self.context.parameters)
         owed = Rebate(award.id, result, order.user, order.origin, lock, self._now + GRACE_S)
         self.state = replace(self.state, rebates=(*self.state.rebates, owed))
 
@@ -248,7 +250,7 @@ class OrderStep:
     def _tasks(self) -> list[tuple[OrderTask, OpenOrder]]:
         context = self.context
         if context.rule_set < 2 or context.network.generation != GENERATION_2:
-            return []
+            return []  # the first contract version has no order auctions
         since = {task.order: task.view for task in self.state.tasks}
         awarded = {award.task.order for award in self.state.awards}
         tasks, earliest = [], dict[tuple[ChainId, ChainId], int | None]()
@@ -312,7 +314,7 @@ class OrderStep:
         id_ = keccak(b"order" + task.order + self.context.view.to_bytes(8, "big"))
         ranks: list[Rank] = []
         while len(ranks) < self._rules.ranks and (
-            outcome := settle(id_, list(offers.values()), 0, (), self._rules)
+            outcome := settle(id_, list(offers.values()), reserve=0, recent=(), rules=self._rules)
         ):
             keeper = offers.pop(outcome.ranks[0]).bidder
             rebate = max(outcome.price, self._funds[keeper].minimum) if outcome.price else 0

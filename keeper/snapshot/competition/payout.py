@@ -5,12 +5,13 @@ not execute.
 
     committee account   ─▶ members by the views that include their report of the chains
     consistency account ─▶ keepers by executions as rank 0 against no-shows, over all time
-    protocol account    ─▶ winners, for the gas of their executions and half of what they saved
+    protocol account    ─▶ winners, for the gas of their executions and half of the gas saved
                         ─▶ members, a fixed amount for every decision that they relayed
 
 Payouts happen every `reward_ticks` time steps, as `Transfer` decisions from the pool's own vault
-balances, in settlement assets only. Amounts left over by rounding or the minimum stay in the pool.
-A gas refund is a debt of the protocol account, so an unpaid part carries over to the next payout.
+balances, in settlement assets (which count as one dollar) only. Amounts left over by rounding or
+the minimum stay in the pool. A gas refund is a debt of the protocol account, so an unpaid part
+carries over to the next payout.
 """
 
 from collections.abc import Mapping
@@ -149,11 +150,11 @@ def _add_executions(
     """Add executions and no-shows of the chains that prune old events, or of the others."""
     rules, after = context.parameters.competition, dict(track_records)
     for spec, records in context.chains_at_cut():
-        if spec.folds != pruning_chains:
+        if spec.folds != pruning_chains:  # a chain "folds" if its index drops old events
             continue
         for execution in executions(spec, records):
             if execution.rank == 0:
-                spent = execution.spent // rules.bond_per_unit
+                spent = execution.spent // rules.bond_per_unit  # wei to µUSD
                 refund = gas_refund(spent, rules.gas_allowance, execution.bonus)
                 record = after.get(execution.keeper, _EMPTY_RECORD)
                 after[execution.keeper] = replace(
@@ -224,9 +225,9 @@ def _pay(
 
 
 def _in_flight(context: Context, place: tuple[ChainId, bytes, bytes], account: bytes) -> int:
-    """Return the amount of one vault token that transfers in flight take from a pool."""
+    """Return the amount of one vault token that unexecuted transfers take from a pool."""
     return sum(
-        decision.fields[3]
+        decision.fields[3]  # the fields begin with payer, receiver, token and amount
         for decision in context.outstanding
         if decision.kind == "Transfer"
         and (decision.chain, decision.contract, decision.fields[2]) == place

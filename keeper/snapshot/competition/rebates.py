@@ -6,8 +6,8 @@ A rebate is what a keeper bid for the right to fill a user's cross-chain order (
        ▲        └─ expired ─┐
        └────────────────────┘        no funds for `GRACE_S` ─▶ Penalty; the user gets half
 
-A rebate is paid in a settlement asset, from one vault balance, and only out of free collateral, so
-it cannot move collateral away from a position.
+A rebate is paid in a settlement asset (one that counts as a dollar), from one vault balance, and
+only out of free collateral, so it cannot move collateral away from a position.
 """
 
 from dataclasses import dataclass, replace
@@ -36,7 +36,7 @@ from keeper.snapshot.competition.order_state import Rebate
 from keeper.snapshot.decisions import Context, Decision
 
 GRACE_S = 3_600
-"""Time that a keeper has to refill its account before it loses the lock."""
+"""Time that a keeper has to refill its account before its bond is slashed."""
 MAX_PER_VIEW = 16
 """Maximum rebate transfers per view. The rest follow in the next view."""
 
@@ -78,7 +78,7 @@ class RebatePayer:
     def _free_collateral(self, account: bytes) -> int | None:
         """Return an account's free collateral in µUSD, or None while a price is missing."""
         context, in_flight = self.context, (*self.context.outstanding, *self.transfers)
-        if account in context.forgery.recipients:
+        if account in context.forgery.recipients:  # favoured by a seal from a stolen key
             return 0
         legs = legs_after_releases(
             context.network, account, context.legs.get(account, ()), in_flight

@@ -1,15 +1,13 @@
-"""Split a task's price among the reward pools, and each pool among the keepers.
+"""Compute the keepers' gas refunds and their shares of the reward pools, for payout.py.
 
 The price is what the auction's winner pays. The numbers below are percentages.
 
     price ─▶ insurance 60 │ committee 15 │ consistency 15 │ protocol 10        the venue splits it
-    committee pool   ─▶ members by the views they took part in                  bitmaps
-    consistency pool ─▶ keepers by executions that their awards promised        success
+    committee pool   ─▶ members, by the views that they took part in
+    consistency pool ─▶ keepers, by how reliably they executed the awards that they won
 
-Participation counts the signers of consensus certificates, or the members whose reports of the
-chains a proposal carries: both are bit sets over member indices. All shares are integers that sum
-to the whole.
-Source: docs/explanation/auctions.md.
+A member takes part in a view if the proposal carries its report of the chains. A view's members are
+a bit set over their indices. Shares are rounded down. See docs/explanation/auctions.md.
 """
 
 from collections.abc import Iterable, Mapping
@@ -35,7 +33,7 @@ def gas_refund(spent: int, allowed: int, bonus: int) -> int:
     Args:
         spent: what its transaction cost.
         allowed: what the network allows for one.
-        bonus: bound of any refund.
+        bonus: the liquidation's bonus, which caps the refund.
     """
     saved = max(0, allowed - spent)
     return min(bonus, min(spent, allowed) + min(saved // 2, spent))
@@ -52,5 +50,5 @@ def pool_shares(amount: int, weights: Mapping[bytes, int]) -> dict[bytes, int]:
 
 
 def consistency(executed: int, missed: int) -> int:
-    """Return a keeper's weight: executions squared over awards, so that one miss costs twice."""
+    """Return a keeper's weight: its executions times its success rate, in ppm."""
     return executed**2 * PPM // (executed + missed) if executed else 0

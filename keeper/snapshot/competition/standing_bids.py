@@ -1,10 +1,10 @@
-"""Standing bids: hypothetical tasks for positions that are close to liquidation.
+"""Derive hypothetical tasks for positions near liquidation, so that keepers can bid in advance.
 
     healthy, health < standing_health_ppm ─▶ assume equity equals the requirement
                                              └─▶ smallest size for the target ─▶ Task, bid now
 
-A bid names a position (its subject) and not a task, so a bid on such a task also applies to the
-real one, which is then awarded in the view in which the account becomes liquidatable. The
+A bid names a position (its subject) and not a task, so such a standing bid also applies to the
+real task, which is then awarded in the view in which the account becomes liquidatable. The
 hypothetical task is the smallest possible at current prices, so the real bonus covers the bid. If
 the real task is so much larger that its reserve price exceeds the bid, the bid loses and an
 ordinary round follows.
@@ -36,7 +36,7 @@ def standing_tasks(
     """Return the tasks that the positions nearest to liquidation would be, nearest first.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         parameters: the governed parameters in force.
         prices: the agreed prices.
         legs: the balances, positions and debts by account.
@@ -79,12 +79,14 @@ def _task(
         return
     requirement, rules = margin.requirement, parameters.liquidation
     freed_ppm = ceil_div(requirement * PPM, notional)  # closing a leg frees no more than all of it
-    close = size_position(notional, requirement, requirement, freed_ppm, rules)
+    close = size_position(
+        notional, equity=requirement, requirement=requirement, freed_ppm=freed_ppm, parameters=rules
+    )
     value = min(notional, close.value)
     size = min(abs(leg.size), ceil_div(value * divisor, price.price_e8))
     target = Target(leg.chain, account, leg.venue, leg.market)
     bonus = value * rules.bonus_ppm // PPM
     reserve = ceil_div(bonus * parameters.competition.reserve_ppm, PPM)
     if size:
-        lock = bond_lock(value, reserve, parameters)
+        lock = bond_lock(value, reserve, parameters)  # the part of its bond that a winner risks
         yield LiquidationTask(target.subject, target, 0, size, value, bonus, reserve, lock)

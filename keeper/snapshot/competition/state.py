@@ -1,4 +1,4 @@
-"""The replicated state of the keepers' commit-reveal auctions, and its canonical encoding.
+"""Define the replicated state of the keepers' commit-reveal auctions, and its encoding.
 
     round   collecting ──▶ revealing ──▶ awarded       opened in every view that needs one
     task    open ──▶ awarded ──▶ executed | voided
@@ -88,7 +88,7 @@ class OpenAward:
 
 @dataclass(frozen=True, slots=True)
 class Charge:
-    """A slashing penalty for a task or commitment, in bond units. The beneficiary gets half."""
+    """A slashing penalty for a task or commitment, in wei. The beneficiary gets half."""
 
     task: bytes
     keeper: bytes

@@ -5,11 +5,11 @@ keepers that may execute it.
 
     unhealthy account ──▶ its legs, ordered by the requirement that closing them frees
                           └─▶ smallest size that reaches the target ──▶ next leg, while unhealthy
-    subject = keccak(chain, account, venue, market)              named by bids
+    subject = keccak(chain, account, venue, market)              the position's id in bids
     task    = keccak(type, network, epoch, view, subject, kind)  view: first in which it is open
 
-A subject has at most one open task. Its id is fixed until it is executed, voided or the account
-recovers. Its size is recomputed in every snapshot until it is awarded.
+A subject has at most one open task. Its id is fixed until it is executed or cancelled, or the
+account recovers. Its size is recomputed in every snapshot until it is awarded.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -81,7 +81,7 @@ class LiquidationTask:
         target: the position.
         view: the view in which it was first open.
         size: how much to close, 10**-decimals of the market.
-        value: the same in µUSD at the mark.
+        value: the same in µUSD at the agreed price.
         bonus: what closing it pays, µUSD.
         reserve: minimum price, µUSD.
         lock: bond the winner puts at stake, in the bond's smallest unit.
@@ -111,12 +111,12 @@ def task_id(network: bytes, epoch: int, view: int, subject: bytes, kind: int = L
 def bond_lock(value: int, price: int, parameters: Parameters) -> int:
     """Return the bond to lock for closing `value` at `price` µUSD, in the bond's smallest unit."""
     rules = parameters.competition
-    units = max(
+    lock_uusd = max(
         rules.lock_minimum,
         ceil_div(price * rules.lock_price_ppm, PPM),
         ceil_div(value * rules.lock_value_ppm, PPM),
     )
-    return units * rules.bond_per_unit
+    return lock_uusd * rules.bond_per_unit
 
 
 def required_closes(
@@ -233,7 +233,7 @@ def _account_closes(
 
 
 def _after_close(engine: Engine, leg: Leg, size: int) -> Leg:
-    """Return the leg after closing `size` at the mark price. The closed value moves to `quote`."""
+    """Return the leg after closing `size` at the agreed price. `quote` is its cash balance."""
     rate = engine.marks.rate(leg)
     part = size if leg.size > 0 else -size
     return replace(leg, size=leg.size - part, quote=leg.quote + part * rate.price // rate.divisor)
@@ -255,7 +255,11 @@ def _best_leg(
 
 
 def _shortfall_basis(margin: AccountMargin, leg: Leg) -> tuple[int, int]:
-    """Return (equity, requirement) that closing this leg is meant to repair."""
+    """Return (equity, requirement) that closing this leg is meant to repair.
+
+    If the account as a whole is healthy, it fails a venue's own requirement, so those figures are
+    the equity and maintenance margin at the leg's venue.
+    """
     if margin.healthy_global:
         for part in margin.venues:
             if (part.chain, part.venue) == (leg.chain, leg.venue):
@@ -296,8 +300,9 @@ def _size(
 def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTask:
     """Return the task of closing a part of a position, with its reserve and lock.
 
-    Generation 1 contracts pay the venue's own bonus, of which only the minimum is certain. The
-    reserve is a share of the minimum bonus, so that standing bids reach it after any price fall.
+    In the current contract version (`GENERATION_2`) the award names the bonus. Older contracts pay
+    the venue's own bonus, of which only the minimum is certain. The reserve price is a share of the
+    minimum bonus, so that bids placed in advance reach it after any price fall.
     """
     target, value = part.target, part.value
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM

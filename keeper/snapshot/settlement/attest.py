@@ -15,7 +15,7 @@ mutually exclusive and this rule needs no state.
 Orders with a chain, settler or input token that network.json does not list are left to the
 settler's own fallback. Members pay the gas of every attestation, and an unknown token could make
 that arbitrarily high. Nothing is attested from a chain that broke finality until governance lifts
-the stop (its curse). See docs/explanation/flows.md.
+its halt. See docs/explanation/flows.md.
 """
 
 from collections.abc import Iterator
@@ -35,14 +35,15 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 MAX_PER_VIEW = 32
 """Maximum attestations per view: a small part of a proposal's capacity."""
 DELIVERY_BLOCKS = 600
-"""Blocks an attestation is given to reach its origin before it is sealed again."""
+"""Lifetime on contracts that count blocks. An undelivered attestation is then sealed again."""
 
 Fills = dict[tuple[bytes, bytes], bytes]
+"""(order id, hash of the order's data) → the address to repay on the origin chain (the payee)."""
 
 
 @dataclass(frozen=True, slots=True)
 class AttestationRule(DecisionRule):
-    """Settles intents; it keeps no state of its own."""
+    """Attests to the outcomes of orders; it keeps no state of its own."""
 
     name: str = "intent"
 

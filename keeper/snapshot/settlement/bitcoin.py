@@ -89,12 +89,12 @@ class _LedgerPayments:
             for topics, data in table.records(vault, COINS_TOPIC)
             if data
         }
-        self.key = (table.get(vault, VAULT_KEY_TOPIC) or b"")[:32]
-        self.rate = int.from_bytes(table.get(vault, FEE_RATE_TOPIC) or b"", "big")
+        self.committee_key = (table.get(vault, VAULT_KEY_TOPIC) or b"")[:32]
+        self.fee_rate = int.from_bytes(table.get(vault, FEE_RATE_TOPIC) or b"", "big")
 
     def advance(self, previous: tuple[BitcoinPayment, ...]) -> tuple[BitcoinPayment, ...]:
         """Return the payments after this view."""
-        if not self.key:
+        if not self.committee_key:
             return previous
         unspent = {coin.outpoint for coins in self.coins.values() for coin in coins}
         payments = [
@@ -105,6 +105,7 @@ class _LedgerPayments:
         for payment in self._new_payments(served):
             if len(payments) >= MAX_PAYMENTS:
                 break
+            # `spends` builds the payment's transactions, and returns none if it cannot pay the fee.
             if payment.account not in busy and spends(self.network, payment):
                 busy.add(payment.account)
                 payments.append(payment)
@@ -126,10 +127,10 @@ class _LedgerPayments:
         for account, coins in sorted(self.coins.items()):
             for group in _by_key(coins):
                 old = now - min(coin.time for coin in group) >= MOVE_AFTER_S
-                if old or group[0].committee != self.key or len(group) > MAX_INPUTS:
-                    chosen = select_inputs(group, self.rate)
+                if old or group[0].committee != self.committee_key or len(group) > MAX_INPUTS:
+                    chosen = select_inputs(group, self.fee_rate)
                     if chosen:
-                        yield self._payment(move_id(chosen), account, chosen, None, b"")
+                        yield self._payment(move_id(chosen), account, chosen, payout=None, memo=b"")
 
     def _payments_for(self, decision: Decision) -> Iterator[BitcoinPayment]:
         """Yield a payment for each committee's coins: the first that suffices is taken."""
@@ -139,12 +140,13 @@ class _LedgerPayments:
             memo = encode_remark(decision.leaf, nonce=field_int(decision, 4))
         elif decision.kind == "Transfer":
             receiver, amount = field_bytes(decision, 1), field_int(decision, 3)
-            to = vault_address(self.network, self.key, receiver, self._owner(receiver)).locking
+            exit_key = self._exit_key(receiver)
+            to = vault_address(self.network, self.committee_key, receiver, exit_key).locking
             memo = encode_remark(decision.leaf, receiver)
         else:
             return
         for group in _by_key(self.coins.get(account, ())):
-            chosen = select_inputs(group, self.rate)
+            chosen = select_inputs(group, self.fee_rate)
             if chosen:
                 yield self._payment(decision.leaf, account, chosen, BitcoinOutput(amount, to), memo)
 
@@ -156,12 +158,22 @@ class _LedgerPayments:
         payout: BitcoinOutput | None,
         memo: bytes,
     ) -> BitcoinPayment:
-        owner, rate, rules = self._owner(account), self.rate, self.context.rule_set
         return BitcoinPayment(
-            leaf, account, coins, payout, memo, self.key, owner, rate, 0, self.height, rules
+            leaf,
+            account,
+            coins,
+            payout,
+            remark=memo,
+            committee=self.committee_key,
+            owner=self._exit_key(account),
+            rate=self.fee_rate,
+            raised=0,  # the number of fee bumps
+            since=self.height,
+            rule_set=self.context.rule_set,
         )
 
-    def _owner(self, account: bytes) -> bytes:
+    def _exit_key(self, account: bytes) -> bytes:
+        """Return the key with which the account's owner can withdraw without keepers."""
         return self.table.get(self.vault, EXIT_KEY_TOPIC, account) or NO_EXIT_KEY
 
 

@@ -1,8 +1,8 @@
-"""The open orders that a keeper of this network can fill, and the calls that fill one.
+"""List the open orders that a keeper of this network can fill, and build the calls that fill one.
 
-These are cross-chain orders between the network's own settlers (ERC-7683 contracts), for tokens
+These are cross-chain orders between the network's own ERC-7683 settlers (`Intents`), for tokens
 that network.json names, into an address or one of its vaults. Any other order could make the filler
-call unknown code.
+call unknown code. A fill names a payee, which receives the order's input on the origin chain.
 """
 
 from collections.abc import Collection, Iterator

@@ -6,12 +6,12 @@ contract.
 A flow is a set of payments or trades (its legs) on several chains that all happen or all fail. The
 cut is the agreed final block of each chain.
 
-    Prepared on some chain ─▶ waiting ─┬─ every leg is locked and final at the cut ─▶ COMMIT
+    pledged on some chain ──▶ waiting ─┬─ every leg is locked and final at the cut ─▶ COMMIT
                                        └─ a leg is not, and its chain's clock at
                                           the cut is past the time to lock it      ─▶ ABORT, late
     outcome ─▶ FlowOutcome leaf per chain that holds a leg ─▶ Settled there ─▶ forgotten here
 
-Keepers read the legs from the agreed tables, and the legs are complete exactly when their hashes
+Keepers read the legs from the agreed events, and the legs are complete exactly when their hashes
 give the flow's id. A flow with an unlocked leg, a different amount or an invalid epoch therefore
 cannot commit. Both outcomes follow from final blocks, and an escrow accepts no lock after the
 deadline, so they are mutually exclusive. If all deposits were placed, a payer that has not locked
@@ -23,9 +23,9 @@ outcome is sealed again until each chain has taken it, even by a later committee
 was unreachable for a day gets the same outcome.
 
 A flow that reduces positions must also fit within governance's limit (reductions.py). No flow
-commits while one of its chains is stopped for broken finality (cursed). If that lasts past the lock
+commits while one of its chains is halted for broken finality. If that lasts past the lock
 deadline, the flow aborts, which is safe regardless of that chain's later state. Sources: Herlihy,
-Liskov, Shrira (1905.09743), docs/explanation/flows.md.
+Liskov, Shrira (arXiv:1905.09743), docs/explanation/flows.md.
 """
 
 from collections.abc import Iterable
@@ -65,7 +65,7 @@ MAX_EVALUATED_FLOWS = 128
 MAX_PER_VIEW = 32
 """Maximum outcome decisions per view: a small part of a proposal's capacity."""
 DELIVERY_BLOCKS = 600
-"""Blocks an outcome is given to reach its chain before it is sealed again."""
+"""Lifetime on contracts that count blocks. An undelivered outcome is then sealed again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class FlowRow:
 
 @dataclass(frozen=True, slots=True)
 class FlowState:
-    """The decided flows by id, and the value that flows have traded in the current windows."""
+    """The decided flows by id, and the value that flows have traded per market in this period."""
 
     rows: tuple[FlowRow, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, int], ...] = ()
@@ -158,13 +158,14 @@ def decide_outcome(context: Context, flow: bytes, records: FlowRecords) -> FlowR
     terms, missing = records.terms, records.unlocked
     has_all_legs = records.has_all_legs(context.network.id, flow)
     if has_all_legs and not missing:
-        fresh = terms.epoch in (context.epoch, context.epoch - 1)
-        intact = fresh and not any(leg.paid_out for leg in records.legs.values())
+        is_recent = terms.epoch in (context.epoch, context.epoch - 1)
+        intact = is_recent and not any(leg.paid_out for leg in records.legs.values())
         can_commit = intact and is_tradable(context, records.known_legs)
         return FlowRow(flow, COMMIT if can_commit else ABORT)
     chains = {leg.leg.chain for leg in missing}
     if not has_all_legs:  # a leg that has not appeared may be on any chain
         chains = {spec.id for spec in context.network.chains if spec.contract("Escrow")}
+    # `arm_by` is the deadline for deposits, or 0 if the flow has none.
     until = terms.lock_by if has_all_legs or not terms.arm_by else terms.arm_by
     if _deadline_passed(context, chains, until):
         return FlowRow(flow, ABORT, records.late_bitmap() if has_all_legs and terms.arm_by else 0)
@@ -183,7 +184,7 @@ def apply_limits(
 ) -> FlowRow | None:
     """Return a flow's outcome, or None while it waits to commit.
 
-    It waits while one of its chains is cursed, or while governance's limit is used up.
+    It waits while one of its chains is halted, or while governance's limit is used up.
     """
     chains = {leg.chain for leg in records.known_legs}
     halted = any(finality_broken(context, chain) for chain in chains)
@@ -194,8 +195,8 @@ def apply_limits(
     ):
         return row
     stalled = context.now_ms > (records.terms.lock_by + STALL_S) * 1000
-    late = stalled or _deadline_passed(context, chains, records.terms.lock_by)
-    return FlowRow(row.flow, ABORT) if late else None
+    expired = stalled or _deadline_passed(context, chains, records.terms.lock_by)
+    return FlowRow(row.flow, ABORT) if expired else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,9 +220,9 @@ class FlowRule(DecisionRule):
             context, {(chain_id, name): usage for chain_id, name, *usage in before.windows}
         )
         decided = {row.flow for row in rows}
-        fresh = shuffled(context, waiting.keys() - decided, bytes)
+        undecided = shuffled(context, waiting.keys() - decided, bytes)
         outcomes_now = (
-            decide_outcome(context, flow, waiting[flow]) for flow in fresh[:MAX_EVALUATED_FLOWS]
+            decide_outcome(context, flow, waiting[flow]) for flow in undecided[:MAX_EVALUATED_FLOWS]
         )
         for row in sorted(filter(None, outcomes_now), key=lambda row: row.outcome):
             if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):

@@ -1,4 +1,4 @@
-"""Limit the value that flows trade at venues, per market and window of blocks.
+"""Limit the value that flows trade at venues, per market and time window.
 
     trades of a flow ─▶ (chain, market) → µUSD ─┬─ more than a whole window     ─▶ never
                                                 ├─ more than what is left of it ─▶ it waits
@@ -31,6 +31,7 @@ def is_tradable(context: Context, legs: Iterable[FlowLeg]) -> bool:
     markets = context.parameters.margin.market_of
     for leg in legs:
         venue = context.network.chain(leg.chain).contract("Perps")
+        # In a leg that trades, the field `vault` names the venue.
         if leg.trades and (leg.vault != venue or leg.market not in markets):
             return False
         if _opens(context, leg):
@@ -62,11 +63,12 @@ def traded_values(context: Context, legs: Iterable[FlowLeg]) -> dict[Market, int
 
 
 def _opens(context: Context, leg: FlowLeg) -> bool:
-    """Return whether a leg opens a position; contracts of the first generation only close."""
+    """Return whether a leg opens a position. Contracts before `GENERATION_2` can only close."""
     return bool(leg.opens) and context.network.generation == GENERATION_2
 
 
 def _account(context: Context, leg: FlowLeg) -> bytes:
+    """Return the margin account that trades. The leg's `receiver` holds its index."""
     number = leg.account if _opens(context, leg) else int.from_bytes(leg.receiver, "big")
     return context.network.account(leg.payer, number)
 
