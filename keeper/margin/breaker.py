@@ -377,16 +377,6 @@ def allowed(
     return level, tuple(reasons)
 
 
-def strictest_levels(board: Board) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
-    """Return the strictest level per (scope, action) that is not closed."""
-    levels: dict[tuple[bytes, RestrictedAction], BreakerLevel] = {}
-    for trip in board:
-        for action, level in trip.grades:
-            key = (trip.scope, action)
-            levels[key] = max(levels.get(key, BreakerLevel.CLOSED), level)
-    return levels
-
-
 def levels_on_chain(
     board: Board, chain: ChainId, bridge_class: int
 ) -> dict[tuple[bytes, RestrictedAction], BreakerLevel]:
@@ -404,18 +394,6 @@ def levels_on_chain(
         for action, level in trip.grades:
             levels[scope, action] = max(levels.get((scope, action), BreakerLevel.CLOSED), level)
     return levels
-
-
-def changes(old: Board, new: Board) -> list[tuple[bytes, RestrictedAction, BreakerLevel]]:
-    """Return the updates for the contracts as (scope, action, new level), in sorted order."""
-    before, after = strictest_levels(old), strictest_levels(new)
-    keys = sorted(before.keys() | after.keys())
-    new_levels = [(key, after.get(key, BreakerLevel.CLOSED)) for key in keys]
-    return [
-        (s, a, level)
-        for (s, a), level in new_levels
-        if before.get((s, a), BreakerLevel.CLOSED) != level
-    ]
 
 
 def explain(rule: TripRule) -> str:

@@ -18,8 +18,6 @@ from keeper.common.hashing import keccak, type_hash
 from keeper.common.merkle import hash_pair
 
 ZERO = bytes(32)
-MAX_DEPTH = 20
-"""Contracts take `proof: DynArray[bytes32, 20]`: about a million leaves."""
 
 STATE_TYPE = "State(uint256 index,bytes32 account,uint64 seq,bytes32 legsHash,uint32 flags)"
 WATCH_TYPE = (

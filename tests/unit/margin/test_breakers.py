@@ -15,7 +15,6 @@ from keeper.margin.breaker import (
     TripRule,
     allowed,
     chain_scope,
-    changes,
     class_scope,
     explain,
     next_board,
@@ -213,19 +212,6 @@ def test_the_strictest_level_applies_and_every_reason_is_reported() -> None:
     curse = step(board, FinalityBroken(CHAIN, "x"))
     assert allowed(curse, RestrictedAction.REDUCE, [HERE])[0] == BreakerLevel.CURSED
     assert allowed(curse, RestrictedAction.SIGN, [HERE])[0] == BreakerLevel.CURSED
-
-
-def test_changes_lists_only_the_levels_that_differ() -> None:
-    none: Board = ()
-    tripped = step(none, negative(1))
-    assert changes(none, tripped) == [(HERE, RestrictedAction.WITHDRAW, BreakerLevel.STOP)]
-    assert changes(tripped, none) == [(HERE, RestrictedAction.WITHDRAW, BreakerLevel.CLOSED)]
-    assert changes(tripped, tripped) == []
-    both = step(tripped, AgeReading(CHAIN, 61))
-    assert changes(tripped, both) == [
-        (HERE, RestrictedAction.OPEN, BreakerLevel.STOP),
-        (HERE, RestrictedAction.INCREASE, BreakerLevel.STOP),
-    ]
 
 
 def test_the_board_does_not_depend_on_the_order_of_unrelated_readings() -> None:
