@@ -9,7 +9,7 @@ from keeper.chain.follower import ChainFollower
 from keeper.chain.health import ChainHealth
 from keeper.chain.port import Level
 from keeper.chain.rpc import endpoint_down
-from tests.unit.chain.test_block_rate import CHAIN, Blocks
+from tests.unit.chain.test_follower import CHAIN, Blocks
 
 
 class SlowChain(Blocks):

@@ -7,7 +7,7 @@ import pytest
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Fees
 from keeper.venues.block_reader import BlockReader
-from tests.unit.venues.test_aave_venue import aave, venue_of
+from tests.unit.venues.aave_v3.test_venue import aave, venue_of
 
 __all__ = ["aave"]
 

@@ -10,7 +10,7 @@ from keeper.transactions.observer import SenderObserver
 from keeper.transactions.request import SenderRole
 from keeper.transactions.worker import SenderWorker
 from tests.support.stub_lenders import KEEPER, StubChain
-from tests.unit.transactions.test_replacement import TASK
+from tests.unit.transactions.test_lifecycle_replacement import TASK
 
 
 class LaggingChain(StubChain):

@@ -14,7 +14,7 @@ from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.market import read_outputs, read_position
 from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, AaveDeployment
 from keeper.venues.morpho_blue.section import MorphoSpec
-from tests.unit.venues import test_morpho_markets as morpho
+from tests.unit.venues.morpho_blue import test_markets as morpho
 
 CHAIN = ChainId(1)
 AT = BlockRef(CHAIN, BlockNumber(1), bytes(32))
