@@ -30,7 +30,7 @@ LimitNOFILE={files}
 OOMScoreAdjust=-500
 UMask=0077
 {credential}
-# it writes its home, reads the rest, and may do nothing else; policies get a network namespace
+# The keeper can write only to its data directory. Its policy sandbox needs namespaces.
 ProtectSystem=strict
 ProtectHome=read-only
 ReadWritePaths={home}
@@ -80,7 +80,7 @@ def render(home: Path, user: str, password: Path | None = None) -> str:
             raise ConfigError(
                 "this path cannot be used in a systemd unit",
                 where=str(path),
-                remedy="choose one without blanks, quotes, backslashes, % and $",
+                remedy="choose one without spaces, quotes, backslashes, % and $",
             )
     return TEMPLATE.format(
         home=home,

@@ -139,7 +139,7 @@ class NetworkAccounts:
         equity = dollars(newest.header.totals.equity)
         risky = f" {count(self._unhealthy, 'is', 'are')} unhealthy." if self._unhealthy else ""
         accounts = count(len(self._order), "account")
-        return f"{accounts}, {equity} in all.{risky} The lowest health first."
+        return f"{accounts}, {equity} of equity.{risky} The lowest health factor is first."
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids that contain this text, or all ids if it is empty."""
@@ -197,9 +197,9 @@ class NetworkAccounts:
             "falls": self._after_price_falls(legs),
             "last": last["text"] if last else None,
             "last_at": last["at"] if last else None,
-            "next": "Below 1.00 keepers close its positions"
+            "next": "Keepers liquidate it if its health factor falls below 1.00"
             if margin.healthy
-            else "Keepers bid to close its positions",
+            else "Keepers are bidding to liquidate it",
             "legs": [self._leg(at, leg) for at, leg in enumerate(legs)],
             "proven": sealed is not None and raw in sealed.state.registry,  # /proof has it
         }

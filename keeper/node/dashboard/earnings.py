@@ -70,7 +70,7 @@ class Earnings:
         if rows:
             rows.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
             label = "Earned" if total >= 0 else "Spent"
-            summary = f"{label} {dollars(abs(total))} after costs since the home was created."
+            summary = f"{label} {dollars(abs(total))} after costs since this keeper was set up."
         return {"say": summary, "flow": rows, "funds": self._gas_balance_rows()}
 
     def _other_gas_rows(self) -> list[dict[str, Any]]:

@@ -53,7 +53,7 @@ def chain_name(chain: int) -> str:
 
 def gas(wei: int, chain: int) -> str:
     """Format an amount of a chain's native token with its symbol: 0.25 ETH."""
-    return f"{native_amount(wei)} {CHAINS[chain][1] if chain in CHAINS else 'coins'}"
+    return f"{native_amount(wei)} {CHAINS[chain][1] if chain in CHAINS else 'native tokens'}"
 
 
 def title(clause: str) -> str:

@@ -234,7 +234,7 @@ class GuardDashboard:
         reserves = guard.reserves()  # the guard's own token balances, not Aave reserves
         total = dollars(sum(reserve.value for reserve in reserves.values()))
         funds_section = {
-            "say": f"The guard holds {total} in tokens that its accounts owe.",
+            "say": f"The guard holds {total} in the tokens that the guarded accounts owe.",
             "address": guard.venues.funding_address,
             "reserves": [
                 {"id": key, "name": reserve.name, "uusd": reserve.value}
@@ -310,7 +310,7 @@ class GuardDashboard:
         if not self._guard.owners:
             return "No position is guarded yet: keeper guard add ACCOUNT"
         guarded = count(len(self._guard.accounts), "position")
-        return f"{guarded} under guard, the lowest health factor first."
+        return f"The guard watches {guarded}. The lowest health factor is first."
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids of the accounts whose address or venue contains a text."""

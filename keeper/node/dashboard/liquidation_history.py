@@ -105,6 +105,6 @@ class LiquidationHistory:
                 }
                 for task in view.tasks[:MAX_ITEMS]
             ]
-            text = f"{count(len(view.tasks), 'position')} could be liquidated, or nearly."
+            text = f"{count(len(view.tasks), 'position')} could be liquidated or came close to it."
         text += f" {count(len(won), 'award')} in the minute before."
         return {"answer": text, "positions": positions, "awards": won}

@@ -161,11 +161,10 @@ class NetworkDashboard:
         """Return the status sentence for when there is no alert."""
         committee = self.committee
         if committee is None:
-            return "It follows its chains."
-        others = committee.size - 1
-        activity = f"It agrees with {count(others, 'other')}." if others else "It decides alone."
+            return "It is reading its chains."
+        activity = f"It votes in a committee of {committee.size}."
         if not isinstance(self._epochs.work, MemberWork):
-            activity = f"It follows what {count(committee.size, 'keeper')} agree on, and checks it."
+            activity = f"It verifies the views of a committee of {committee.size}, without voting."
         return " ".join([activity, *(sentence(wait.text) for wait in self._epochs.waits())])
 
     def sections(self, now: float) -> dict[str, dict[str, Any]]:
@@ -249,7 +248,7 @@ class NetworkDashboard:
         if fall is not None:
             text += (
                 f" If prices fell by 10 % at once, {dollars(fall.liquidated)[:-3]} would be "
-                f"liquidated and {dollars(fall.bad_debt)[:-3]} stay unpaid."
+                f"liquidated, leaving {dollars(fall.bad_debt)[:-3]} of bad debt."
             )
         return {
             "say": text,
@@ -293,7 +292,7 @@ def _member(seat: int, is_self: bool, agrees: bool, row: PeerView | None) -> dic
         state, standing = Urgency.UNKNOWN, "late"
     return {
         "id": seat,
-        "name": f"Keeper {seat}, yours" if is_self else f"Keeper {seat}",
+        "name": f"Keeper {seat} (yours)" if is_self else f"Keeper {seat}",
         "state": state,
         "standing": standing,
         "round_trip_ms": _ms(row.round_trip_s if row else None),

@@ -96,11 +96,11 @@ class NetworkEvents:
             DashboardEvent(
                 f"award {task.hex()}",
                 Urgency.INFO,
-                f"{winner} won the right to liquidate {short(account)}",
-                f"Below 1.00 an account is liquidated.{health_note}",
+                f"{winner} won the auction to liquidate {short(account)}",
+                f"An account is liquidated below a health factor of 1.00.{health_note}",
                 account="0x" + account.hex(),
                 facts=(
-                    ("Price of the right", dollars(price)),
+                    ("Auction price", dollars(price)),
                     ("View", str(archived.header.view)),
                     ("Chain", title(chain_name(decision.chain))),
                 ),
@@ -122,7 +122,7 @@ class NetworkEvents:
                 "Your keeper was penalized",
                 "It did not execute an award or reveal a committed bid in time. "
                 "Stopping the keeper while it bids has this effect. "
-                "If it was running, look at its latency.",
+                "If it was running, check its latency with `keeper peers`.",
                 uusd=-cost or None,
                 facts=(
                     (
@@ -155,7 +155,7 @@ class NetworkEvents:
                 f"Your keeper liquidated {target_name}"
                 if succeeded
                 else f"Your keeper tried to liquidate {target_name}, and failed",
-                "It closed the position, took the bonus and paid for the right and for gas."
+                "It closed the position, received the bonus, and paid the auction price and gas."
                 if succeeded
                 else "The transaction reverted, so its only effect was the gas cost.",
                 uusd=entry.realised,

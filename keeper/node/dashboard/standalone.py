@@ -140,7 +140,9 @@ class StandaloneDashboard:
             reported = self._status(chain)
             if reported["head"] is None and now - self._began < FIRST_RESPONSE_TIMEOUT_S:
                 yield Alert(
-                    "starting", str(chain), f"it asks {chain_name(chain)} for its newest block"
+                    "starting",
+                    str(chain),
+                    f"it is waiting for a first block of {chain_name(chain)}",
                 )
             elif reported["trouble"]:
                 yield chain_alert(chain, str(reported["trouble"]))
@@ -165,7 +167,7 @@ class StandaloneDashboard:
                     "age_s": reported.get("age_s"),
                 }
             )
-        summary = "This keeper works without a network. To join one, run: keeper join"
+        summary = "This is a standalone keeper. To join a network, run: keeper join"
         network = {"title": "Chains", "say": summary, "members": [], "chains": rows}
         network |= {"venues": venue_rows(self._venue_statuses())}
         return {"network": network, "money": self._earnings.section()}

@@ -17,7 +17,7 @@ BID_LABELS = {
     "told": "would have been sent",
     "won": "won",
     "lost": "lost",
-    "reverted": "failed in a block",
+    "reverted": "reverted",
     "missed": "came too late",
 }
 VERDICT_LABELS = {
@@ -116,4 +116,4 @@ def bids_summary(venue: Mapping[str, Any]) -> str:
     updates = f"{count(auction['updates'], 'auctioned price update')} seen"
     text = f"{updates}, bids: {', '.join(ended) or 'none yet'}"
     earned = auction["realised_uusd"]
-    return text + (f", {dollars(earned)} earned by them" if earned else "")
+    return text + (f", {dollars(earned)} earned from bids" if earned else "")

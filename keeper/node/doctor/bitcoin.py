@@ -55,7 +55,7 @@ async def check_daemons(chain: ChainSpec, urls: Sequence[str], rpc: RpcCall) -> 
         if genesis_hash != network.genesis_id[::-1].hex():
             served = f": {str(state['chain'])[:20]!r}" if "chain" in state else ""
             text = f"{name} serves another ledger than {network.name}{served}"
-            findings.append(failure(check, text, "give the address of a daemon of this ledger"))
+            findings.append(failure(check, text, "set rpc to a daemon of this chain"))
         elif behind > 1:
             text = f"{name} is still syncing: it is at block {state['blocks']}, {behind} behind"
             findings.append(failure(check, text, "wait until it has synced"))

@@ -116,7 +116,9 @@ def grade_bond(status: BondStatus, amount: int, minimum: int, until: int = 0) ->
                 "keeper bond post",
             )
         case BondStatus.NONE:
-            return warning("bond", "no bond: this node can only follow", "keeper bond join")
+            return warning(
+                "bond", "this keeper has no bond, so it cannot vote or bid", "keeper bond join"
+            )
         case BondStatus.LEAVING:
             return warning(
                 "bond",
@@ -124,7 +126,9 @@ def grade_bond(status: BondStatus, amount: int, minimum: int, until: int = 0) ->
                 "keep it running while it is a member; after that date: keeper bond withdraw",
             )
         case BondStatus.JAILED:
-            return warning("bond", "the hub jailed this keeper for no-shows", "keeper bond unjail")
+            return warning(
+                "bond", "the hub jailed this keeper for missed awards", "keeper bond unjail"
+            )
         case BondStatus.TOMBSTONED:
             return failure(
                 "bond",

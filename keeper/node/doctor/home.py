@@ -46,7 +46,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
     if settings.standalone:
         chains = tuple(ChainSpec(chain, ()) for chain in settings.endpoints)
         spec = NetworkSpec(bytes(32), genesis_time_ms=0, tick_ms=1, hub=chains[0].id, chains=chains)
-        return spec, ok("network", f"none: this keeper works alone, on {len(chains)} chains")
+        return spec, ok("network", f"none: this is a standalone keeper on {len(chains)} chains")
     try:
         spec = network.load(settings.network_file)
         parameters = Parameters.decode(spec.parameters)

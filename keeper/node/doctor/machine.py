@@ -83,9 +83,7 @@ def disk_space(free: int) -> Finding:
     """Grade the free space on the home's disk."""
     text = f"{free / 2**30:.1f} GiB free"
     if free < MIN_FREE_BYTES:
-        return failure(
-            "disk_space", text, "free some space: a full disk stops the journal and the node"
-        )
+        return failure("disk_space", text, "free some space: a full disk stops the keeper")
     return (
         warning("disk_space", text, "free some space soon")
         if free < LOW_FREE_BYTES

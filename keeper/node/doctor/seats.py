@@ -99,7 +99,7 @@ async def seat_cost(
         with trio.move_on_after(timeout_s) as reading:
             amounts = [amount for amount, _ in (await posted()).values()]
         if reading.cancelled_caught:
-            text = f"the posted bonds were not read within {timeout_s:g} s, so seats have no price"
+            text = f"the posted bonds were not read within {timeout_s:g} s, so no cost is known"
             return [warning("seats", text, "`keeper network verify` reads them without a limit")]
         amounts = sorted(amounts, reverse=True)[: spec.committee_size]
         assumed = spec.committee_size - len(amounts)

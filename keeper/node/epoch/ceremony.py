@@ -62,7 +62,7 @@ class CeremonyFailed(LocalError):
         super().__init__(
             f"the key ceremony failed: {blamed}",
             where=f"epoch {epoch}",
-            remedy="start again once they are back, or without them",
+            remedy="start the ceremony again once these members are back, or without them",
         )
         self.culprits = tuple(peer for peer, _ in faults)
 

@@ -200,7 +200,7 @@ class CeremonyPlan:
             if (card.address, card.peer_id) == (keys.address, keys.peer_id):
                 return index
         raise ConfigError(
-            "this home is not in the committee file",
+            "this keeper is not in the committee file",
             where=to_checksum_address(keys.address),
             remedy="give your card to the operator who creates the file: keeper committee join",
         )
@@ -293,9 +293,9 @@ class KeyFiles:
         for path in self.paths:
             if path.exists():
                 raise KeyFileError(
-                    "this home already has a key for that epoch",
+                    "this keeper already has a key for that epoch",
                     where=str(path),
-                    remedy="keys are never overwritten: a new key is a new epoch",
+                    remedy="keys are never overwritten: a new key needs a new epoch",
                 )
 
     def save(

@@ -322,7 +322,7 @@ class EpochManager:
             raise ConfigError(
                 "the registered committee's config hash differs from the one this node computes",
                 where="network.json",
-                remedy="this node's descriptor or parameters differ from the network's: "
+                remedy="this keeper's network.json differs from the other keepers': "
                 "copy network.json again from the network's deployer",
             )
         self.committee = committee

@@ -254,8 +254,8 @@ class Session:
             return self.state.last_error
         return (
             f"this keeper's key voted in view {view}, but its database has no record of that vote:"
-            " another keeper runs with this home's keys, or the home is an old backup. It watches,"
-            f" and votes again {self.committee.size} views after the last such vote"
+            " another keeper runs with the same keys, or the database is an old backup. It stays"
+            f" passive, and votes again {self.committee.size} views after the last such vote"
         )
 
     def missing_votes(self) -> dict[int, str]:

@@ -57,7 +57,7 @@ def date_text(at: int) -> str:
 def unbonding(until: int | None, now: int) -> Wait:
     """Return the wait of a leaving keeper; `until` is None while unread, `now` the hub's time."""
     if until is None:
-        return Wait("unbonding", "this keeper's bond is unbonding; its end is not read yet")
+        return Wait("unbonding", "this keeper's bond is unbonding; the end date is not known yet")
     if until <= now:
         return Wait("unbonding", "this keeper's bond has finished unbonding: keeper bond withdraw")
     return Wait("unbonding", "this keeper's bond is unbonding", until)
@@ -256,7 +256,7 @@ class SeatWaits:
         if state.selected:
             return Wait("selection", f"{start} in a later committee than the next one")
         if self._tick < (earliest := state.since + self._rules.epoch_ticks):
-            return Wait("epoch", f"{start}: the epoch lasts", self._time(earliest))
+            return Wait("epoch", f"{start}: the current epoch lasts at least", self._time(earliest))
         began = self._time(state.since)
         chains = [
             (spec, self._tables[spec.id])
@@ -269,6 +269,6 @@ class SeatWaits:
             and self._time(self._tick) < began + COIN_WAIT_S
             and has_unmoved_coins(chains, began)
         ):
-            text = f"{start}: coins must first move to the current key, at most"
+            text = f"{start}: the vaults' UTXOs must first move to the current key, at most"
             return Wait("coins", text, began + COIN_WAIT_S)
-        return Wait("selection", f"{start}: the members have not agreed on its bond's block yet")
+        return Wait("selection", f"{start}: the block with its bond is not in an agreed cut yet")

@@ -132,7 +132,7 @@ def overall_status(
     worst = serious[0]
     cause = sentence(worst.cause)
     if len(serious) > 1:
-        cause += f" {count(len(serious) - 1, 'more thing needs', 'more things need')} a look."
+        cause += f" {count(len(serious) - 1, 'more alert is', 'more alerts are')} active."
     steps = dict.fromkeys(step for alert in serious for step in alert.remedies)
     remedies = tuple(steps)[:MAX_REMEDIES] or (
         Remedy("There is nothing to do: it resolves automatically."),

@@ -59,7 +59,7 @@ ALERT_KINDS = {
         Urgency.ACT, "Database writes fail.", "The database can be written again"
     ),
     "stolen": AlertKind(
-        Urgency.ACT, "The group key is stolen.", "The group has another key", raise_after_s=3.0
+        Urgency.ACT, "The group key is stolen.", "The group key was replaced", raise_after_s=3.0
     ),
     "rule": AlertKind(Urgency.ACT, "A decision rule fails.", "Every decision rule works again"),
     "conservation": AlertKind(
@@ -74,8 +74,8 @@ ALERT_KINDS = {
     ),
     "chain_behind": AlertKind(
         Urgency.ACT,
-        "A chain is read too late.",
-        "The chain is read in time again",
+        "Chain indexing lags.",
+        "Chain indexing has caught up",
         raise_after_s=0.0,
     ),
     "halted": AlertKind(Urgency.ACT, "The network has halted.", "Enough members vote again"),
@@ -116,12 +116,12 @@ ALERT_KINDS = {
     # Consensus did not include the keeper's bid commitments in their auction rounds.
     "uncertified": AlertKind(Urgency.SOON, "Your bids come too late.", "Bids are certified again"),
     # The keeper missed a key ceremony and is excluded from the next one.
-    "barred": AlertKind(Urgency.SOON, "Your keeper is barred.", "The bar has ended"),
+    "barred": AlertKind(Urgency.SOON, "Your keeper is barred.", "Your keeper is no longer barred"),
     "ceremony": AlertKind(Urgency.SOON, "A key ceremony is stuck.", "The key ceremony has ended"),
     "address": AlertKind(Urgency.SOON, "Your address has changed.", "The address is right again"),
     "behind": AlertKind(Urgency.SOON, "Your keeper ranks last.", "Your keeper competes again"),
     "outdated": AlertKind(
-        Urgency.SOON, "A new release is needed.", "The release has the rules again"
+        Urgency.SOON, "A new release is needed.", "The release supports the rule set again"
     ),
     "slow": AlertKind(Urgency.SOON, "Your keeper is too slow.", "Your keeper is fast enough again"),
     "leaving": AlertKind(

@@ -30,7 +30,7 @@ from keeper.snapshot.state import SnapshotState
 
 PHASES = {
     "starting": "it is catching up with the chains",
-    "outdated": "its release lacks the network's rule version",
+    "outdated": "its release lacks the network's rule set",
     "waiting": "it waits until the network has enough keepers with a bond",
     "ceremony": "it is generating the first group key with the other members",
     "registering": "the group key is generated; it must still be registered on every chain",
@@ -163,7 +163,7 @@ class NetworkAlerts:
             case _:
                 pass
         if (cooldown := self._status.cooldown()) is not None:
-            step = Remedy("See what it did:", "keeper bond status")
+            step = Remedy("See the reason:", "keeper bond status")
             yield Alert("behind", "", cooldown.text, (step,))
 
     def _consensus(self, now: float) -> Iterator[Alert]:
@@ -190,7 +190,7 @@ class NetworkAlerts:
             cause = "no view became final here " + _ago(now, work.state.final_at)
             kind = "halted" if len(others) - len(missing) < needed else "stuck"
             cause = "; ".join((cause, *missing.values()))[:400]
-            yield Alert(kind, "", cause, (Remedy("Why:", "keeper explain"), check_peers))
+            yield Alert(kind, "", cause, (Remedy("See the cause:", "keeper explain"), check_peers))
         elif (
             now - (work.state.sealed_at or self._epoch_started_at(committee.epoch, now))
             > STALE_VIEWS_S
@@ -233,7 +233,7 @@ class NetworkAlerts:
         if rotation is not None and rotation.stolen:
             cause = (
                 "the key sealed a decision that no keeper made. The members' votes revoke it,"
-                " and a new key is generated; find out whether your home was copied"
+                " and a new key is generated; find out whether your key files were copied"
             )
             yield Alert(
                 "stolen", "", cause, (Remedy("Follow the key generation:", "keeper status"),)

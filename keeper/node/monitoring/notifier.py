@@ -127,7 +127,7 @@ def receivers_of(urls: Sequence[str]) -> "apprise.Apprise":
         import apprise
     except ImportError as error:
         raise ConfigError(
-            "messages need the package apprise", remedy="pip install apprise"
+            "notifications need the package apprise", remedy="pip install apprise"
         ) from error
     receivers = apprise.Apprise()
     for url in urls:

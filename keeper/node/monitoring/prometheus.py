@@ -18,7 +18,13 @@ PANELS = (
     # title, Grafana unit, width out of 24, query, legend
     ("Active alerts", "short", 24, "keeper_trouble", "{{instance}} {{kind}} {{about}}"),
     ("Views per minute", "short", 8, "rate(keeper_final_view[5m]) * 60", "{{instance}}"),
-    ("Sealed behind final", "short", 8, "keeper_final_view - keeper_sealed_view", "{{instance}}"),
+    (
+        "Final views not yet sealed",
+        "short",
+        8,
+        "keeper_final_view - keeper_sealed_view",
+        "{{instance}}",
+    ),
     ("Round trip", "s", 8, "keeper_p2p_round_trip_seconds", "{{instance}} {{peer}}"),
     ("Votes late", "s", 8, "keeper_p2p_lateness_seconds", "{{instance}} {{peer}}"),
     ("Age of a chain's state", "s", 8, "keeper_risk_state_age_seconds", "chain {{chain}}"),

@@ -63,7 +63,7 @@ def test_liquidation_earnings_are_recorded_and_shown() -> None:
         owner.on_record_entry(entry)
         owner.on_record_entry(entry)  # as after a restart
     money = owner.sections(0.0)["money"]
-    assert money["say"] == "Earned $85.00 after costs since the home was created."
+    assert money["say"] == "Earned $85.00 after costs since this keeper was set up."
     (rows,) = event_log.newest(9)
     assert (rows["text"], rows["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
 
@@ -76,6 +76,6 @@ def test_a_venue_is_summarized_in_one_line() -> None:
     }  # fmt: skip
     assert venue_summary(desk) == (
         "1,200 borrowers known, 14 near liquidation; 2 succeeded; $150.00 earned of $154.79"
-        " expected; 9 auctioned price updates seen, bids: 1 won, 2 lost, $12.00 earned by them"
+        " expected; 9 auctioned price updates seen, bids: 1 won, 2 lost, $12.00 earned from bids"
     )
     assert venue_summary({"venue": "there", "trouble": "no pool"}) == "not opened yet: no pool"

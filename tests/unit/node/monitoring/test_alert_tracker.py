@@ -55,7 +55,7 @@ def test_the_verdict_worsens_at_once_and_improves_later() -> None:
     watch.step(0, [CHAIN, GAS])
     worst = overall_status(watch.active(0), "fine")
     assert (worst.state, worst.title) == (Urgency.ACT, "A chain cannot be read.")
-    assert worst.why == "Chain 1: no answer. 1 more thing needs a look."
+    assert worst.why == "Chain 1: no answer. 1 more alert is active."
     assert worst.todo == (Remedy("Look:", "keeper doctor"),)
     watch.step(3, [])
     assert watch.active(3)
