@@ -131,7 +131,7 @@
       "severity": "critical"
      },
      "annotations": {
-      "summary": "A chain is read too late.",
+      "summary": "Chain indexing lags.",
       "description": "{{ $labels.instance }} {{ $labels.about }}. Its dashboard shows the cause and the remedy; in a terminal: keeper top"
      }
     },
