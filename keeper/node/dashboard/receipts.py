@@ -30,16 +30,23 @@ def record_liquidation(event_log: EventLog, entry: ReceiptEntry) -> None:
     """Log a liquidation at a venue. Receipts of its preparatory steps are ignored."""
     if not entry.predicted and not entry.realised:
         return
+    where = chain_name(entry.chain)
+    if entry.status:
+        urgency, text = Urgency.FINE, f"Your keeper liquidated a borrower on {where}"
+        explanation = "It repaid a debt at a venue, and took collateral for it."
+    else:
+        urgency, text = Urgency.SOON, f"A liquidation on {where} failed"
+        explanation = "Its last transaction reverted."
     event_log.add(
         DashboardEvent(
             f"receipt {entry.hash.hex()}",
-            Urgency.FINE,
-            f"Your keeper liquidated a borrower on {chain_name(entry.chain)}",
-            "It repaid a debt at a venue, and took collateral for it.",
+            urgency,
+            text,
+            explanation,
             uusd=entry.realised,
             facts=(
                 ("Transaction", "0x" + entry.hash.hex()),
-                ("Chain", title(chain_name(entry.chain))),
+                ("Chain", title(where)),
                 ("Expected", dollars(entry.predicted)),
             ),
         ),

@@ -8,6 +8,7 @@ import pytest
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.receipts import record_liquidation
 from keeper.node.dashboard.standalone import StandaloneDashboard
 from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import Config
@@ -66,6 +67,19 @@ def test_liquidation_earnings_are_recorded_and_shown() -> None:
     assert money["say"] == "Earned $85.00 after costs since this keeper was set up."
     (rows,) = event_log.newest(9)
     assert (rows["text"], rows["uusd"]) == ("Your keeper liquidated a borrower on Base", 85_000_000)
+
+
+def test_a_reverted_liquidation_is_logged_as_a_failure() -> None:
+    event_log = EventLog(Store(":memory:"))
+    reverted = ReceiptEntry(
+        b"t", "liquidate", 8453, b"\1" * 32, status=0, gas_used=200_000, gas_price=10**9,
+        predicted=90_000_000, realised=-600_000,
+    )  # fmt: skip
+    record_liquidation(event_log, reverted)
+    (row,) = event_log.newest(9)
+    assert (row["text"], row["state"], row["uusd"]) == (
+        "A liquidation on Base failed", "soon", -600_000,
+    )  # fmt: skip
 
 
 def test_a_venue_is_summarized_in_one_line() -> None:
