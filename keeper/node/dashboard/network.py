@@ -40,8 +40,6 @@ from p2p.types import Committee, Kind
 
 VIEW_SAMPLES = 20
 """Polls over which the view rate is measured: one minute."""
-GAS_POLL_S = 60.0
-"""Time between two reads of the gas balances: 1,440 calls a day on each chain."""
 PRICE_FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
 
 
@@ -83,7 +81,7 @@ class NetworkDashboard:
         roles = SenderRole if config.node.mode == "live" else ()
         senders = {role.value: account_of(parts.keys, role) for role in roles}
         self._gas_balances = GasBalanceMonitor(
-            chains, senders, time.time, parts.executor.signer_errors, GAS_POLL_S, parts.executor.gas
+            chains, senders, time.time, parts.executor.signer_errors, estimates=parts.executor.gas
         )
         self._earnings = Earnings(
             event_log, TransactionLedger(parts.store), self._gas_balances, self._native_price

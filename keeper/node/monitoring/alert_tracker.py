@@ -111,15 +111,12 @@ class AlertVerdict:
     todo: tuple[Remedy, ...]
 
 
-def overall_status(
-    active: Sequence[Alert], default_text: str, advice: Remedy | None = None
-) -> AlertVerdict:
+def overall_status(active: Sequence[Alert], default_text: str) -> AlertVerdict:
     """Return the overall status.
 
     Args:
         active: the alerts, most urgent first.
         default_text: the sentence to show if there are none.
-        advice: a recommendation to show in that case.
     """
     serious = [alert for alert in active if alert.definition.urgency is not Urgency.INFO]
     if not serious:
@@ -127,7 +124,7 @@ def overall_status(
             Urgency.FINE,
             "Your keeper works.",
             default_text,
-            (advice or Remedy("There is nothing to do."),),
+            (Remedy("There is nothing to do."),),
         )
     worst = serious[0]
     cause = sentence(worst.cause)

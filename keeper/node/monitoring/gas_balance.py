@@ -16,8 +16,8 @@ from keeper.common.units import ChainId
 from keeper.node.dashboard.formatting import chain_name, count, gas, short
 from keeper.node.monitoring.alerts import Alert, Remedy
 
-MEMBER_POLL_S = 12.0
-"""The poll interval of a network member. Each poll is one billed call per chain."""
+NETWORK_POLL_S = 60.0
+"""The poll interval of a network keeper: 1,440 billed calls a day on each chain."""
 LIQUIDATOR_POLL_S = 15.0
 """The interval of a live standalone liquidator: 5,760 of its 150,000 calls a day."""
 CLOCK_POLL_S = 900.0
@@ -67,7 +67,7 @@ class GasBalanceMonitor:
         senders: Mapping[str, bytes],
         clock: Callable[[], float],
         signer_errors: Callable[[], Mapping[bytes, str]] = dict,
-        every_s: float = MEMBER_POLL_S,
+        every_s: float = NETWORK_POLL_S,
         estimates: GasEstimates | None = None,
     ) -> None:
         self._every_s, self._estimates = every_s, estimates or GasEstimates()
