@@ -97,3 +97,20 @@ def test_every_folder_of_unit_tests_mirrors_a_package() -> None:
     unit = ROOT / "tests" / "unit"
     for folder in {path.parent.relative_to(unit) for path in unit.glob("*/**/test_*.py")}:
         assert any((top / folder / "__init__.py").exists() for top in (ROOT, ROOT / "keeper"))
+
+
+def test_a_unit_test_of_a_subpackage_is_in_the_subpackages_folder() -> None:
+    """A file must not be named after a subpackage, or after a module that only a subpackage has."""
+    unit, misplaced = ROOT / "tests" / "unit", []
+    for path in unit.glob("*/**/test_*.py"):
+        folder, name = path.parent.relative_to(unit), path.stem.removeprefix("test_")
+        package = ROOT / folder if (ROOT / folder).is_dir() else ROOT / "keeper" / folder
+        if (package / f"{name}.py").exists():
+            continue
+        subpackages = [init.parent for init in package.glob("*/__init__.py")]
+        if any(
+            f"{name}_".startswith(f"{subpackage.name}_") or (subpackage / f"{name}.py").exists()
+            for subpackage in subpackages
+        ):
+            misplaced.append(str(path.relative_to(unit)))
+    assert misplaced == []
