@@ -26,7 +26,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the flag; golden files change only by it, in their own commit."""
     parser.addoption("--update", action="store_true", help="rewrite golden files")
     parser.addoption("--no-skips", action="store_true", help="fail a test that would be skipped")
-    parser.addoption("--latency", action="store_true", help="for `scripts/bench hostile` only")
+    parser.addoption(
+        "--latency", action="store_true", help="for `scripts/bench hostile_peers` only"
+    )
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -46,12 +46,12 @@ from keeper.devnet.litecoind import MAX_HISTORY, mining
 from keeper.devnet.progress import Progress
 from keeper.devnet.results import logged_failures
 from keeper.devnet.scenarios import (
-    basis,
     flows,
     founding,
     guard,
+    guarded_basis_trade,
+    hedging_policy,
     liquidation,
-    neutral,
     quorum,
     upgrade,
 )
@@ -191,7 +191,7 @@ def up(
                 )
                 exit_status = trio.run(_run_standalone, folder, play, progress, value, report)
             elif scenario in STANDALONE:
-                run = basis.run if scenario == "basis" else founding.run
+                run = guarded_basis_trade.run if scenario == "basis" else founding.run
                 play = partial(run, folder, CACHE, progress.announce)
                 exit_status = trio.run(_run_standalone, folder, play, progress, value, report)
             else:
@@ -306,7 +306,7 @@ async def _up(
                 policies=POLICIES.get(scenario), accounts=options.traders + 20,
                 light_client=light_client, coins=coins or scenario == "bitcoin",
                 coin_history=coin_history,
-                sections=neutral.SECTIONS if scenario == "neutral" else "",
+                sections=hedging_policy.SECTIONS if scenario == "neutral" else "",
                 hourly=upgrade.HOURLY_LIMIT if scenario == "upgrade" else HOURLY_LIMIT_UUSD,
                 playground=keep or scenario == "orders",
             ) as cluster, mining(cluster.litecoin_daemons):  # fmt: skip
@@ -422,7 +422,7 @@ async def _play(
 
             return await orders.run(cluster, progress.announce)
         case "neutral":
-            return await neutral.run(cluster, progress.announce)
+            return await hedging_policy.run(cluster, progress.announce)
         case "idle":
             await cluster.wait("a sealed view", liquidation.all_sealed, 60)
             return {"ok": True, "keepers": len(cluster.keepers)}

@@ -18,11 +18,11 @@ from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.common.units import ChainId
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.service import Guard
-from keeper.guard.venues import LendingVenues
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor

@@ -40,8 +40,8 @@ from keeper.guard.port import (
 )
 from keeper.guard.position import Position, TokenPosition, find_token
 from keeper.guard.quotes import OrderQuotes, RouteQuotes
-from keeper.guard.rehearsal import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
+from keeper.guard.simulation import simulate_in_order
 from keeper.guard.unwind_order import SignedOrder
 
 log = structlog.get_logger(__name__)

@@ -15,12 +15,12 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.market import LendingMarket
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
-from keeper.guard.venues import LendingVenues
 from keeper.settings import config as settings
 from keeper.settings.config import Config
 from keeper.transactions.executor import Executor

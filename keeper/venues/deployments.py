@@ -1,6 +1,7 @@
 """Known deployments: the `keeper.toml` section of each `KIND@PLACE`, such as `aave_v3@base`.
 
-The table is `places.toml`, with its date and sources. A venue checks the contracts when it opens.
+The table is `deployments.toml`, with its date and sources. A venue checks the contracts when it
+opens.
 """
 
 import tomllib
@@ -16,7 +17,7 @@ from keeper.common.errors import ConfigError
 @cache
 def table() -> dict[str, Any]:
     """Return the whole table."""
-    return tomllib.loads((files("keeper.venues") / "places.toml").read_text(encoding="utf-8"))
+    return tomllib.loads((files("keeper.venues") / "deployments.toml").read_text(encoding="utf-8"))
 
 
 def known_deployments() -> dict[str, Mapping[str, Any]]:

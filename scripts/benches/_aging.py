@@ -33,7 +33,7 @@ from keeper.transactions.ledger import (
 )
 from keeper.transactions.request import Intent, SenderRole, TaskState
 from scripts.benches._figure import at_least, at_most
-from scripts.benches._measures import FLAT, RECOVERY_S, progress, recovery_s, resident_mb
+from scripts.benches._resource_usage import FLAT, RECOVERY_S, progress, recovery_s, resident_mb
 
 HEADED = type_hash("Headed(uint64,uint32,bytes32)")
 CHAIN, CONTRACT = ChainId(7), b"\x11" * 20

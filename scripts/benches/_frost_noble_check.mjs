@@ -93,12 +93,12 @@ function round3(c) {
   });
 }
 
-const verbs = { session, round1, round2, round3 };
+const commands = { session, round1, round2, round3 };
 for await (const line of createInterface({ input: process.stdin })) {
   const request = JSON.parse(line);
   let answer;
   try {
-    answer = verbs[request.verb](request);
+    answer = commands[request.command](request);
   } catch (error) {
     answer = { error: String(error) };
   }

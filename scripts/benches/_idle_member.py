@@ -50,7 +50,7 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 from keeper.transactions.ledger import TransactionLedger
 from p2p.frost.keyfile import TEST_KDF_COST
-from scripts.benches._paced_chain import PacedChain
+from scripts.benches._virtual_time_chain import PacedChain
 
 HUB, VENUE = ChainId(31501), ChainId(31502)
 CHAINS = {HUB: ("Ethereum", 12.0, 780, 32), VENUE: ("Arbitrum", 0.25, 1_080, 1_536)}

@@ -12,7 +12,7 @@ from keeper.settings.network import RULE_SETS
 from scripts.benches._figure import at_least, figure
 from tests.support.campaign import Campaign
 from tests.support.campaign_invariants import Violation
-from tests.support.campaign_thief import KINDS
+from tests.support.campaign_key_thief import KINDS
 
 MOVES, MOVES_PER_SEED = 200_000, 500
 

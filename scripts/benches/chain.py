@@ -34,7 +34,7 @@ from keeper.common.units import ChainId, Wei, symbol
 from keeper.devnet.chains import AnvilSpec, ensure_anvil, mnemonic_key, run_anvil
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
-from scripts.benches._chain_pace import pace
+from scripts.benches._chain_following import pace
 from scripts.benches._figure import at_least, at_most, figure
 from scripts.benches.light_client import updates
 

@@ -1,6 +1,6 @@
 """Run clearing on many random histories, and count the views until an invariant is violated.
 
-Each history comes from tests/properties/test_clear_insurance_laws.py: traders hedge, withdraw and
+Each history comes from tests/properties/test_clearing_insurance.py: traders hedge, withdraw and
 go bankrupt on two chains, liquidity pools run dry, and payments arrive late or never. Totals are
 checked after each. `PYTHONPATH=. python scripts/benches/clearing.py VIEWS` runs longer.
 """
@@ -10,7 +10,7 @@ from collections import Counter
 
 from keeper.snapshot.clearing.conservation import imbalances
 from scripts.benches._figure import at_least, figure
-from tests.properties.test_clear_insurance_laws import Table
+from tests.properties.test_clearing_insurance import Table
 from tests.support.clearing_model import NETWORK
 
 VIEWS = 20_000

@@ -29,7 +29,7 @@ from scripts.benches._figure import at_least, at_most, figure
 from tests.support.frost import deal, seeded
 from tests.support.frost_ceremony import Ceremonies
 from tests.support.frost_noble import FOLDER, install
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 SIZES = ((3, 4), (5, 7), (11, 16), (21, 31))
 SIGNER_MS = {(11, 16): 0.7, (21, 31): 1.3}

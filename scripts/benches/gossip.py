@@ -22,7 +22,7 @@ from p2p.consensus.signing import EcdsaSigner, recover
 from p2p.identity import peer_id_text
 from p2p.port import Role, StreamProtocol, Topic
 from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._nodes import (
+from scripts.benches._forked_nodes import (
     Job,
     Node,
     NodeStartError,
@@ -34,8 +34,8 @@ from scripts.benches._nodes import (
     stamp,
 )
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_contract import id_of, seed_of
 from tests.support.p2p_js import JsNode, missing
+from tests.support.p2p_port_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 from tests.support.p2p_testbed import FLOOR_S, AttackTarget
 

@@ -1,7 +1,7 @@
 """The guard on real crash days, and 10,000 seeded runs of the whole service under faults.
 
-`scripts/bench night` measures the real process. The crash days are read from ../shared/data, or
-from the folder in FLOWKEEPER_DATA.
+`scripts/bench guard_cost` measures the real process. The crash days are read from ../shared/data,
+or from the folder in FLOWKEEPER_DATA.
 """
 
 import os

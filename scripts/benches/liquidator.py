@@ -49,8 +49,8 @@ from scripts.benches._figure import at_most, figure
 from tests.support.anvil import CACHE
 from tests.support.lending import E8, ETHER, USD, Lending, lending
 from tests.support.morpho import Morpho, deploy_morpho
-from tests.support.newcomer import PASSWORD, PLACE, Newcomer
 from tests.support.private_relay import PrivateRelay
+from tests.support.readme_commands import PASSWORD, PLACE, Newcomer
 
 CHAIN = ChainId(8453)
 WINDOW_S = 60

@@ -16,7 +16,7 @@ load    30 busy processes beside four keepers for ten minutes: refused members a
 
 A shock figure counts only if every assertion in its run's report holds. CPU is measured in ECDSA
 recoveries timed while the keepers run, because machines differ and an intermittently idle processor
-runs below full speed. `scripts/bench agreement` simulates joint restarts on slow links.
+runs below full speed. `scripts/bench consensus` simulates joint restarts on slow links.
 """
 
 import json
@@ -42,7 +42,7 @@ from keeper.devnet.scenarios.report import UNEXPLAINED
 from keeper.devnet.traders import TraderActions, make_traders
 from scripts.benches._aging import aged
 from scripts.benches._figure import at_least, at_most, figure
-from scripts.benches._measures import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
+from scripts.benches._resource_usage import IDLE_S, VIEW, cpu_s, progress, resident_mb, watch_pace
 from tests.support.frost_net import Net, UnboundedSigner
 
 

@@ -24,7 +24,7 @@ from keeper.contracts.records.vault import WITHDRAW_REQUESTED_TOPIC
 from keeper.margin.positions import Positions
 from keeper.margin.tree import STATE_TYPE, Tree
 from keeper.node.epoch.member import rules
-from scripts.benches import _books
+from scripts.benches import _account_books
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.clearing_model import ETH, USD, USDC, A, B, ClearingEnv, address, trader
 from tests.support.margin_books import state_leaves
@@ -141,7 +141,7 @@ def run_peer(command: list[str], data: dict[str, object]) -> dict[str, object]:
 
 def peers() -> None:
     """Ten thousand leaves, hashing and tree, ours in Python without numba."""
-    book = _books.book(LEAVES)
+    book = _account_books.book(LEAVES)
     rows = rows_of(book)
     leaves = state_leaves(book)
     roots = {"0x" + merkle_root(ordering).hex() for ordering in (leaves, sorted(leaves))}
@@ -173,7 +173,7 @@ def peers() -> None:
 
 def incremental() -> None:
     """A thousand of a million leaves changed, spread over the tree."""
-    book = _books.book(1_000_000)
+    book = _account_books.book(1_000_000)
     start = time.process_time()
     tree = Tree(state_leaves(book))
     figure("snapshot.tree.1M", time.process_time() - start, "s")

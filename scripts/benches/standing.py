@@ -16,7 +16,7 @@ from keeper.flows.standing.file import fault, file_text, prove, read_file
 from keeper.flows.standing.margin_table import parse_table, table_to_json
 from keeper.flows.standing.statement import Statement, typed_data
 from scripts.benches._figure import at_most, figure
-from tests.support.standing import EPOCH, GROUP_KEY, NETWORK, VIEW, sheet, trader
+from tests.support.sealed_accounts import EPOCH, GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 ACCOUNTS = 10_000
 SECRET = keccak(b"random bytes")

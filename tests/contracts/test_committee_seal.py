@@ -25,7 +25,7 @@ from tests.support.contracts import (
     voted,
 )
 from tests.support.frost import deal, seeded
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 N = SECP256K1_GROUP.order
 P = SECP256K1_GROUP.field

@@ -16,11 +16,11 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from keeper.flows import certified_state
 from keeper.snapshot.decisions import AgreedPrice
-from tests.contracts import test_flow_cli as verbs
+from tests.contracts import test_flow_cli as flow_cli
 from tests.support.flow_net import FIRST, START_BALANCE
 
-home, deployed = verbs.home, verbs.deployed  # fixtures
-Home, hexed = verbs.Home, verbs.hexed
+home, deployed = flow_cli.home, flow_cli.deployed  # fixtures
+Home, hexed = flow_cli.Home, flow_cli.hexed
 
 WANTED = 500_000
 ACCOUNT = "11" * 32

@@ -9,7 +9,7 @@ from keeper.common.hashing import keccak
 from keeper.contracts import leaves
 from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
 from keeper.snapshot import forgery
-from tests.contracts.test_clear_contracts import Net, fund
+from tests.contracts.test_clearing_contracts import Net, fund
 from tests.support.contracts import (
     E8,
     EPOCH,

@@ -7,8 +7,8 @@ import pytest
 from keeper.contracts import leaves
 from keeper.contracts.records.positions import pool_account
 from keeper.contracts.records.vault import queued_leaves
-from tests.contracts.test_clear_contracts import fund
-from tests.contracts.test_clear_exit import ExitNet
+from tests.contracts.test_clearing_contracts import fund
+from tests.contracts.test_clearing_exit import ExitNet
 from tests.support.contracts import E8, USD, account_id, close, set_price, trade
 
 

@@ -34,7 +34,7 @@ from tests.support.ccip_contracts import (
     section,
 )
 from tests.support.hyperlane_contracts import Site
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -29,7 +29,7 @@ from tests.support.hyperlane_contracts import (
     Site,
     bridged,
 )
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

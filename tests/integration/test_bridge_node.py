@@ -21,7 +21,7 @@ from tests.support.anvil import anvil_binary
 from tests.support.bridge_node import home_of, keeper, relayers_of
 from tests.support.hyperlane_contracts import CHAINS, KEYS, VERIFIER, bridged
 from tests.support.p2p_ports import free_ports
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.libp2p]
 __all__ = ["anvil_binary"]

@@ -10,8 +10,8 @@ from keeper.chain.finality import DepthFinality
 from keeper.chain.port import Advance, Call, Level, Retract
 from keeper.common.units import ChainId
 from tests.support.anvil import chain_of
-from tests.support.chains import Watcher
-from tests.support.waiting import fail_after
+from tests.support.chain_ports import Watcher
+from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil
 

@@ -15,8 +15,8 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.devnet.chains import Anvil
 from tests.support.anvil import chain_of, frozen
-from tests.support.chains import CHAIN, Watcher
-from tests.support.waiting import fail_after
+from tests.support.chain_ports import CHAIN, Watcher
+from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil
 

@@ -15,8 +15,8 @@ from keeper.common.units import Wei
 from keeper.devnet.chains import mnemonic_key
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.signer import Signer, UnsignedTransaction
-from tests.support.chains import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
-from tests.support.waiting import fail_after
+from tests.support.chain_ports import CHAIN, ECHO, Knobs, Watcher, evm_knobs, simulated_knobs
+from tests.support.timeouts import fail_after
 
 GWEI = 10**9
 

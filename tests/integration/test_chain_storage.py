@@ -11,8 +11,8 @@ from keeper.chain.storage import ProofMismatch, audit, solidity_slot, vyper_slot
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
-from tests.support.chains import evm_knobs
-from tests.support.waiting import fail_after
+from tests.support.chain_ports import evm_knobs
+from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.anvil
 

@@ -6,9 +6,9 @@ import shutil
 import pytest
 import trio
 
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]
 

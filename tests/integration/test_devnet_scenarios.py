@@ -14,7 +14,7 @@ import pytest
 from keeper.common.errors import FlowkeeperError
 from keeper.devnet.chains import ensure_anvil
 from keeper.web.client import request
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]

@@ -15,7 +15,7 @@ from keeper.devnet.chains import ensure_anvil
 from keeper.devnet.feeds import publishing_prices
 from keeper.devnet.scenarios import founding
 from keeper.devnet.scenarios.founding import DOCTOR, INIT, JOIN, LEAVE, POST, STATUS
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]
 GUIDES = ROOT / "docs" / "how-to"

@@ -21,7 +21,7 @@ from p2p.frost import keyfile
 from p2p.frost.keys import KeyShare
 from tests.support.clearing_model import NETWORK
 from tests.support.p2p_ports import free_ports
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 PASSWORD = "only a test"
 

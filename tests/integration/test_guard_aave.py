@@ -15,8 +15,8 @@ from keeper.common.units import PPM, symbol
 from keeper.devnet.contract_harness import ContractHarness
 from keeper.guard.adapters.aave_v3 import AaveMarket
 from keeper.guard.funding import approvals
-from keeper.guard.rehearsal import simulate_in_order
 from keeper.guard.rescue import GuardedAccount, GuardSettings, RescueMethod, RescueState
+from keeper.guard.simulation import simulate_in_order
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import permit_call
 from keeper.venues.aave_v3.calls import AaveDeployment

@@ -22,7 +22,7 @@ from keeper.settings.sections import Http
 from keeper.venues import close_contract
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.lending import ETHER, USD, Lending, lending
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 OWNER = 1

@@ -11,7 +11,7 @@ from keeper.guard.formatting import USD
 from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue
 from tests.support.cached_packages import CCXT, installed
-from tests.support.exchanges import CentralExchange
+from tests.support.exchange_servers import CentralExchange
 from tests.support.guard_pairs import SHORT, PairEnv
 from tests.support.hyperliquid import now
 

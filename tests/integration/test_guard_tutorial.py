@@ -21,9 +21,9 @@ from keeper.devnet.flaky_rpc.provider import Provider, serve
 from keeper.node.doctor.accounts import grade_gas
 from keeper.settings import config
 from keeper.web.client import request
-from tests.support.guard_stage import ARBITRUM, BASE, staged
+from tests.support.base_arbitrum_chains import ARBITRUM, BASE, staged
 from tests.support.lending import ETHER, USD
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 PAGE = Path(__file__).parents[2] / "docs/tutorials/guard-a-position.md"

@@ -19,7 +19,7 @@ from keeper.venues.routes.onchain import UniswapSource, UnwrapRoute
 from keeper.venues.routes.port import Swap
 from keeper.venues.uniswap_v3 import Dex
 from tests.integration.test_venue_routes import SHARE, swap_api
-from tests.support.aave_crowd import compiled
+from tests.support.aave_borrowers import compiled
 from tests.support.amsterdam import assert_figures, regular_blocks, under_both
 from tests.support.guard_chains import (
     GUARD_SETTINGS,

@@ -13,10 +13,10 @@ import trio
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from keeper.devnet.scenarios import basis
+from keeper.devnet.scenarios import guarded_basis_trade
 from keeper.web.client import request
 from tests.support.lending import CACHE
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 PAGE = Path(__file__).parents[2] / "docs/tutorials/guard-a-hedged-position.md"
@@ -26,10 +26,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
     blocks = re.findall(r"```sh\n(.*?)```", PAGE.read_text(), re.DOTALL)
     lines = [line for block in blocks for line in block.splitlines()]
     async with AsyncExitStack() as stack:
-        stage, keeper = await basis.start_venues(stack, tmp_path, CACHE.parent)
+        stage, keeper = await guarded_basis_trade.start_venues(stack, tmp_path, CACHE.parent)
         monkeypatch.setenv("KEEPER_HOME", str(keeper.home))
         monkeypatch.setenv("COLUMNS", "400")
-        trader = stage.address(basis.GUARDED)
+        trader = stage.address(guarded_basis_trade.GUARDED)
         values = {"TRADER": trader, "AAVE": "aave0"}
 
         async def run(*arguments):
@@ -51,7 +51,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         assert "12.7% to liquidation" in await step("guard add")
         await step("guard add")
         key = json.loads(await step("guard key"))
-        values |= {"NONCE": key["nonce"], "APPROVAL": basis.signed(stage, key["approval"])}
+        values |= {
+            "NONCE": key["nonce"],
+            "APPROVAL": guarded_basis_trade.signed(stage, key["approval"]),
+        }
         await step("guard key")
         for arguments, message in (
             (("add", key["agent"], "--venue", "hyperliquid"), f"use its owner's address, {trader}"),
@@ -67,7 +70,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
         narrow = await run(*shlex.split(Template(lines[0]).substitute(values))[1:], "--below", "2")
         assert "applies at any health factor" in str(narrow.exception)
         typed = json.loads(await step("guard order"))
-        values |= {name.upper(): basis.signed(stage, typed[name]) for name in ("order", "permit")}
+        values |= {
+            name.upper(): guarded_basis_trade.signed(stage, typed[name])
+            for name in ("order", "permit")
+        }
         values["UNTIL"] = typed["until"]
         await step("guard order")
         table = await step("guard pairs")
@@ -79,10 +85,13 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                 matched = False
                 while not (matched and stage.deposits):
                     await trio.sleep(0.2)
-                    matched = max(await stage.sizes()) < size and await stage.delta() <= basis.BAND
+                    matched = (
+                        max(await stage.sizes()) < size
+                        and await stage.delta() <= guarded_basis_trade.BAND
+                    )
 
         cash = await stage.lending.usdc.call(
-            "balanceOf", stage.lending.harness.accounts[basis.GUARDED]
+            "balanceOf", stage.lending.harness.accounts[guarded_basis_trade.GUARDED]
         )
         assert lines.pop(0) == "keeper run"
         await stage.lending.price(2_195)
@@ -99,10 +108,10 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
                     short = -stage.exchange.traders[trader].positions["ETH"].size
                     stage.exchange.deleverage(trader, "ETH", short - left)
                 await matched_below(left + 0.1)
-            owner = stage.lending.harness.accounts[basis.GUARDED]
+            owner = stage.lending.harness.accounts[guarded_basis_trade.GUARDED]
             assert await stage.lending.aave.health(owner) == 2**256 - 1
             proceeds = await stage.lending.usdc.call("balanceOf", owner) - cash
-            assert proceeds / 10**6 == pytest.approx(9 * 2_195 - basis.DEBT, abs=400)
+            assert proceeds / 10**6 == pytest.approx(9 * 2_195 - guarded_basis_trade.DEBT, abs=400)
             page = await request("GET", f"http://127.0.0.1:{keeper.http_port}/overview")
             assert len(page.json()["portfolio"]["accounts"]) == 2
         finally:
@@ -117,6 +126,6 @@ async def test_the_tutorial_tops_up_the_short_and_reduces_both_legs(tmp_path, mo
 
 @pytest.mark.long
 async def test_the_guarded_pair_survives_a_rise_and_a_crash_and_its_twin_does_not(tmp_path):
-    report = await basis.run(tmp_path, CACHE.parent, print)
+    report = await guarded_basis_trade.run(tmp_path, CACHE.parent, print)
     print(report)
     assert report["ok"], report

@@ -12,7 +12,7 @@ from keeper.devnet.hyperliquid.server import serve
 from keeper.settings.keys import address_of
 from keeper.venues.hyperliquid import signing
 from tests.support.cached_packages import CCXT, HYPERLIQUID_SDK, installed
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 KEY = b"\x05" * 32
 TRADER = "0x" + address_of(KEY).hex()

@@ -26,8 +26,8 @@ from keeper.devnet.beacon_node import BeaconNode, genesis_time
 from keeper.devnet.chains import Anvil, free_port
 from keeper.web.client import get_json
 from tests.support.anvil import anvil_binary, chain_of
-from tests.support.chains import CHAIN, ECHO, ECHO_CODE, Watcher
-from tests.support.waiting import fail_after
+from tests.support.chain_ports import CHAIN, ECHO, ECHO_CODE, Watcher
+from tests.support.timeouts import fail_after
 
 __all__ = ["anvil_binary"]
 

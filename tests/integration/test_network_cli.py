@@ -10,7 +10,7 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.cli import network as verbs
+from keeper.cli import network as network_cli
 from keeper.cli.main import app
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
@@ -91,7 +91,7 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     assert f"chain {VENUE}: registered" in output
     made = {"group_key": "0x" + key, "config": "0x" + committee.config.hex()}
     made["members"] = ["0x" + operator.hex() for operator in operators]
-    monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": made})
+    monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": made})
     assert f"chain {VENUE}: registered" in await invoke(*outcome)
     made["group_key"] = GENERATED["group_key"]
     assert "already has the first key" in await invoke(*outcome, code=1)
@@ -101,7 +101,7 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
     text, deploy, real = (
         file.read_text(),
         ("deploy", str(file), "--key", str(key)),
-        verbs.deploy_chain,
+        network_cli.deploy_chain,
     )
     edited = text.replace('# min_bond = "1"', 'min_bond = "5"').replace(
         "# payout_s = 86_400", "payout_s = 60"
@@ -119,7 +119,7 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
         return json.loads(done.stdout)["deployment"]
 
     with monkeypatch.context() as patch:
-        patch.setattr(verbs, "deploy_chain", hub_only)
+        patch.setattr(network_cli, "deploy_chain", hub_only)
         await invoke(*deploy, code=1)
     assert (await state(1)).startswith("interrupted")
     file.write_text(edited)
@@ -207,9 +207,9 @@ async def test_a_network_is_deployed_from_one_file(
         file.write_text(text)
         await old_contracts_are_unsafe(hub, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
-        monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": None})
+        monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": None})
         assert "no key yet" in await invoke("found", str(file), "--key", str(key), code=1)
-        monkeypatch.setattr(verbs, "fetch", lambda *_: {"generated": GENERATED})
+        monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": GENERATED})
         output = await invoke("found", str(file), "--key", str(key), code=1)
         assert "members without an active bond" in output
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)

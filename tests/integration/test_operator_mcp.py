@@ -18,7 +18,7 @@ from keeper.node.api.status import Health, StatusRoutes
 from keeper.settings import config
 from keeper.web.server import Server
 from policies.records.format import RecordWriter, Sealed
-from tests.support.page import DashboardFixture
+from tests.support.dashboard import DashboardFixture
 from tests.unit.node.test_backup import FILE
 
 

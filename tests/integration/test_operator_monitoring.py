@@ -22,10 +22,10 @@ from keeper.node.api.status import Health, StatusRoutes
 from keeper.node.monitoring import prometheus as monitoring
 from keeper.web.server import Server
 from tests.support.clearing_model import A
-from tests.support.newcomer import PASSWORD, lines, newcomer
-from tests.support.page import DashboardFixture
-from tests.support.pages import declared
-from tests.support.waiting import fail_after
+from tests.support.dashboard import DashboardFixture
+from tests.support.readme_commands import PASSWORD, lines, newcomer
+from tests.support.reference_pages import declared
+from tests.support.timeouts import fail_after
 
 DEPLOY = Path(__file__).resolve().parents[2] / "scripts" / "deploy"
 GENERATED = {"alerts.yml": monitoring.rules, "dashboard.json": monitoring.dashboard}

@@ -50,10 +50,18 @@ from p2p.transport.host import Libp2pNetwork, _close
 from p2p.transport.noise_io import Socket
 from p2p.transport.yamux import STREAMS_INBOUND, Muxer
 from tests.support.p2p_attacker import MESHSUB, Attacker, prefixed, rpc
-from tests.support.p2p_contract import TIMEOUT_S, eventually, gossiping, id_of, ids, seed_of, take
+from tests.support.p2p_port_contract import (
+    TIMEOUT_S,
+    eventually,
+    gossiping,
+    id_of,
+    ids,
+    seed_of,
+    take,
+)
 from tests.support.p2p_ports import free_ports
 from tests.support.p2p_stock import attacked, stock
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = pytest.mark.libp2p
 ROOT = Path(__file__).resolve().parents[2]

@@ -13,10 +13,10 @@ from p2p.port import Topic
 from p2p.transport.host import Libp2pNetwork
 from p2p.types import Certificate, Committee, Kind, Member, Vote
 from p2p.wire import decode, encode
-from tests.support.p2p_contract import id_of, ids, seed_of, take
 from tests.support.p2p_js import JsNode, missing
+from tests.support.p2p_port_contract import id_of, ids, seed_of, take
 from tests.support.p2p_ports import free_ports
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.libp2p, pytest.mark.npm]
 JS = 7

@@ -35,7 +35,7 @@ from tests.support.policy_network import (
     deploy,
     open_positions,
 )
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
 __all__ = ["anvil_binary"]

@@ -22,7 +22,7 @@ from policies.api import Act, Skip
 from policies.sandbox.host import ChildProcess, PolicyFault, PolicyHost, PolicySpec
 from tests.support.policy_plugins import VIOLATIONS
 from tests.support.policy_views import market_view, plugin
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 
 @asynccontextmanager

@@ -51,7 +51,7 @@ from tests.support.policy_contracts import (
     move_perpetual,
 )
 from tests.support.policy_views import plugin
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]

@@ -19,8 +19,8 @@ from keeper.cli.main import app
 from keeper.contracts import encode_call
 from keeper.devnet import control, network_plan
 from keeper.devnet.chains import free_port
-from tests.support.coins import require_litecoind
-from tests.support.shared import ROOT
+from tests.support.bitcoin_vault import require_litecoind
+from tests.support.shared_data import ROOT
 
 pytestmark = pytest.mark.anvil
 GUIDE = ROOT / "docs" / "tutorials" / "rehearse-a-network.md"

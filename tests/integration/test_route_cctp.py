@@ -29,8 +29,8 @@ from policies import api
 from tests.support.anvil import anvil_binary, chain_of
 from tests.support.bridge_node import executor_of
 from tests.support.policy_network import HUB, VENUE, deploy
-from tests.support.shared import ROOT
-from tests.support.waiting import fail_after
+from tests.support.shared_data import ROOT
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil]
 __all__ = ["anvil_binary"]

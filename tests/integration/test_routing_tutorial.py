@@ -11,7 +11,7 @@ from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.scenarios import rebate_policy
 from keeper.settings import config
 from keeper.web.client import get_json
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 from tests.support.shell import Shell
 
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p]

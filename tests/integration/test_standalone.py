@@ -22,7 +22,7 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.request import Intent, SenderRole
 from keeper.web.client import get_json
 from tests.support.anvil import chain_of
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 from tests.support.web3signer import Web3Signer
 
 

@@ -15,7 +15,7 @@ import pytest
 from keeper.devnet.cluster import scaled_timeout
 from keeper.flows.client import Client
 from tests.support.anvil import anvil_binary
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 __all__ = ["anvil_binary"]
 pytestmark = [pytest.mark.anvil, pytest.mark.libp2p, pytest.mark.long]

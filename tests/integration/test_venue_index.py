@@ -14,7 +14,7 @@ from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
 from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR
 from keeper.venues.port import outputs
-from tests.support.aave_crowd import Crowd, action, compiled
+from tests.support.aave_borrowers import Crowd, action, compiled
 from tests.support.anvil import anvil_binary
 from tests.support.lending import E8, ETHER, USD, open_emode
 from tests.support.venue_runner import CHAIN, keeper_at

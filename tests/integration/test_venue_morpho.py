@@ -7,7 +7,7 @@ import pytest
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.transactions.request import Mode
 from keeper.venues.morpho_blue.venue import ASSUMED_GAS
-from tests.support.aave_crowd import compiled
+from tests.support.aave_borrowers import compiled
 from tests.support.anvil import anvil_binary
 from tests.support.lending import CACHE, ETHER, USD
 from tests.support.morpho import deploy_morpho

@@ -8,7 +8,7 @@ import pytest
 from keeper.transactions.request import Mode
 from keeper.venues import close_contract
 from keeper.venues.routes import zerox
-from tests.support.aave_crowd import compiled
+from tests.support.aave_borrowers import compiled
 from tests.support.anvil import anvil_binary
 from tests.support.lending import E8, ETHER, USD
 from tests.support.venue_runner import keeper_at

@@ -12,7 +12,7 @@ from keeper.cli.common import wallet
 from keeper.devnet.chains import free_port
 from keeper.flows.standing.statement import typed_data
 from tests.support.browser import chromium
-from tests.support.standing import trader
+from tests.support.sealed_accounts import trader
 from tests.unit.flows.standing.test_statement import CLAIM, SECRET
 
 WALLET = """

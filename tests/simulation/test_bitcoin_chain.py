@@ -18,7 +18,7 @@ from keeper.common.store import Store
 from keeper.contracts.records.vault import balance
 from tests.support.bitcoin_daemon import NETWORK, FakeDaemon
 from tests.support.bitcoin_model import outsider
-from tests.support.coins import COINS, HUB, LTC, Hub
+from tests.support.bitcoin_vault import COINS, HUB, LTC, Hub
 from tests.support.frost import deal
 
 SPEC = replace(COINS, ledger="bitcoin-regtest")

@@ -6,9 +6,9 @@ from keeper.chain.bitcoin.ledger import BitcoinLedger
 from keeper.devnet.litecoind import UNITS_PER_COIN
 from tests.support.campaign import ATTACKS, LEAVE_S, Campaign
 from tests.support.campaign_chains import HOUR
+from tests.support.campaign_committee import FOUNDER_BOND
 from tests.support.campaign_invariants import Violation
 from tests.support.campaign_orders import USER
-from tests.support.solo_committee import FOUNDER_BOND
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -12,7 +12,7 @@ from keeper.guard.port import Phase
 from keeper.guard.rescue import GuardSettings, RescueMethod, RescueState
 from keeper.node.monitoring.alerts import Urgency
 from keeper.transactions.request import Mode
-from tests.support.guard_memory import AWAY, GWEI, SETTINGS, GuardEnv, now
+from tests.support.guard_memory_chains import AWAY, GWEI, SETTINGS, GuardEnv, now
 
 FALL, NEED = 1_750, 2_921
 """At this price the health factor is 1.21, and so many dollars restore 1.6."""

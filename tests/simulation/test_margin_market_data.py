@@ -18,7 +18,7 @@ from keeper.common.units import PPM, symbol
 from keeper.margin.adl import pro_rata
 from keeper.margin.latency import latency_haircut
 from keeper.settings.parameters import Parameters
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 MARGIN = Parameters.devnet().margin
 ETH = MARGIN.underlying_of[symbol("ETH")]

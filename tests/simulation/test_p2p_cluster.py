@@ -22,7 +22,7 @@ from p2p.types import Certificate, Committee, Kind, Member
 from p2p.wire import encode
 from tests.support.consensus_cluster import ToyApplication
 from tests.support.memory_log import MemoryLog
-from tests.support.p2p_contract import id_of, ids, seed_of
+from tests.support.p2p_port_contract import id_of, ids, seed_of
 
 SIZE, FOLLOWER, OUTSIDER = 4, 8, 9
 ROOTS = (bytes(32), bytes(32), bytes(32))

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from p2p.port import Limits
 from p2p.simulated import SimulatedNetwork, SimulatedWire
-from tests.support.p2p_contract import SCENARIOS, Cluster, Node, Scenario, seed_of
+from tests.support.p2p_port_contract import SCENARIOS, Cluster, Node, Scenario, seed_of
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)

@@ -10,7 +10,7 @@ from keeper.bridges.across.lane import DEPOSITED
 from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness
 from keeper.devnet.packages import package
 from tests.support.lending import CACHE
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 PACK = "@across-protocol/contracts@5.0.27"
 QUOTE_AGE_S, LONGEST_S = 3600, 21_600

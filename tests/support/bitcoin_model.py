@@ -31,7 +31,7 @@ from keeper.contracts.records.vault import balance
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.decisions import Context, CutBlock, Decision
 from keeper.snapshot.settlement.bitcoin import BitcoinRule, payments_of
-from tests.support.coins import LTC
+from tests.support.bitcoin_vault import LTC
 from tests.support.frost import deal
 
 COIN = 10**8

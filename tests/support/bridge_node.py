@@ -23,7 +23,7 @@ from p2p.port import Limits, Topic
 from p2p.transport.host import Libp2pNetwork
 from tests.support.bridge_home import write_home
 from tests.support.hyperlane_contracts import KEYS, THRESHOLD, USDC, VERIFIER, Bridged, Site
-from tests.support.p2p_contract import id_of, seed_of
+from tests.support.p2p_port_contract import id_of, seed_of
 
 
 def section(env: Bridged) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 CCXT, HYPERLIQUID_SDK = "ccxt==4.5.98", "hyperliquid-python-sdk==0.24.0"
 

@@ -40,12 +40,13 @@ from keeper.snapshot.derive import EpochSetting, MissingInputs, Snapshot, derive
 from keeper.snapshot.rotation import is_closed, rotation_of
 from p2p.consensus.quorum import faults, quorum
 from tests.support.campaign_attackers import Attackers
+from tests.support.campaign_bitcoin import Coins
 from tests.support.campaign_chains import CAP, HOUR, START, USDC, Chain, deploy
-from tests.support.campaign_coins import Coins
+from tests.support.campaign_committee import SoloCommittee
 from tests.support.campaign_invariants import FUND, Invariants, Violation, require
+from tests.support.campaign_key_thief import Thief
 from tests.support.campaign_lenders import LENDERS, Lenders
 from tests.support.campaign_orders import Orders
-from tests.support.campaign_thief import Thief
 from tests.support.contracts import (
     E8,
     ETH_USD,
@@ -56,7 +57,6 @@ from tests.support.contracts import (
     account_id,
     address_of,
 )
-from tests.support.solo_committee import SoloCommittee
 
 LOOK_S = HOUR // 4
 LEAVE_S = 4 * HOUR

@@ -17,9 +17,9 @@ from keeper.contracts import abi_type
 from keeper.settings.network import ChainSpec, Feed, Token
 from keeper.snapshot.decisions import CutBlock
 from keeper.transactions.batch_sender import contract_address
+from tests.support.campaign_committee import SoloCommittee
 from tests.support.contracts import BREAKER_STEPS, E8, ETH_USD, NETWORK, USD, ZERO, account_id
-from tests.support.solo_committee import SoloCommittee
-from tests.support.swift import Swift
+from tests.support.revm_chain import Swift
 
 START, HOUR = 1_700_000_000, 3_600
 CAP = 20_000 * USD

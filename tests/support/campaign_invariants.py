@@ -25,8 +25,8 @@ from keeper.contracts.records.vault import withdraw_requests
 from keeper.snapshot.clearing.conservation import imbalances
 from p2p.consensus.quorum import faults
 from tests.support.campaign_chains import CAP, HOUR, PUBLIC_S
+from tests.support.campaign_committee import FOUNDER_BOND, FOUNDERS
 from tests.support.contracts import E8, USD
-from tests.support.solo_committee import FOUNDER_BOND, FOUNDERS
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign

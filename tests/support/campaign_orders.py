@@ -10,9 +10,9 @@ from keeper.snapshot.competition.bids import PAYEE_PREFIX, Bid, BidVector, make_
 from keeper.snapshot.competition.order_state import OrderAward
 from keeper.snapshot.competition.state import AwardState, decode
 from tests.support.campaign_chains import HOUR
+from tests.support.campaign_committee import FOUNDERS
 from tests.support.campaign_invariants import require
 from tests.support.contracts import NETWORK, USD
-from tests.support.solo_committee import FOUNDERS
 
 if TYPE_CHECKING:
     from tests.support.campaign import Campaign

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 VERSION = "2.4.0"
 FOLDER = ROOT / ".cache" / "npm" / "noble"
@@ -50,7 +50,7 @@ class Noble:
         """Return the answer to one request."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        self._process.stdin.write(json.dumps({"verb": command, **fields}) + "\n")
+        self._process.stdin.write(json.dumps({"command": command, **fields}) + "\n")
         self._process.stdin.flush()
         answer: dict[str, Any] = json.loads(self._process.stdout.readline())
         assert "error" not in answer, answer

@@ -15,19 +15,19 @@ from keeper.common.units import PPM, ChainId, symbol
 from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_harness import Contract, ContractHarness
 from keeper.guard.adapters.aave_v3 import AaveMarket
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.market import LendingMarket
 from keeper.guard.rescue import GuardSettings, Rescue, RescueState
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_order import SignedOrder, UnwindOrder, order_data, permit_data
-from keeper.guard.venues import LendingVenues
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import Mode, SenderRole
 from keeper.venues.aave_v3.calls import AaveDeployment
 from keeper.venues.uniswap_v3 import Dex
 from tests.support.lending import Lending
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 KEEPER = 6
 """The index of the keeper's account on the local chain."""

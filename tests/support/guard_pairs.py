@@ -15,6 +15,7 @@ from keeper.common.store import Store
 from keeper.common.units import PPM
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
 from keeper.guard.formatting import USD
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.pairs import Pair, PairLeg
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import VenueContext
@@ -22,7 +23,6 @@ from keeper.guard.port import GuardedVenue
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings, Rescue
 from keeper.guard.service import Guard
 from keeper.guard.store import GuardStore
-from keeper.guard.venues import LendingVenues
 from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.settings.keys import address_of
 from keeper.transactions.key_derivation import role_address

@@ -28,7 +28,7 @@ from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod, RescueState
 from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 from keeper.transactions.request import Intent, TaskState
-from tests.support.guard_memory import GWEI, GuardEnv, PersistentStore, now
+from tests.support.guard_memory_chains import GWEI, GuardEnv, PersistentStore, now
 
 FAULTY_S, MAX_SETTLE_S, ALERT_S = 50, 400, 30
 FAULTS = (

@@ -36,7 +36,7 @@ from tests.support.policy_network import (
     deploy,
     fill_orders,
 )
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 WAIT_S = 40
 """How long a venue waits for the first price after an order."""

@@ -28,7 +28,7 @@ from p2p.port import StreamProtocol
 from p2p.transport.gossip import signed_bytes
 from p2p.transport.hardening import NETWORK_FAULTS
 from p2p.transport.links import MESSAGE, PING, PONG, FrameReader, frame
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 MESHSUB = "/meshsub/1.2.0"
 

@@ -39,7 +39,7 @@ from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.consensus_cluster import ToyApplication
 from tests.support.memory_log import MemoryLog
-from tests.support.p2p_contract import id_of, seed_of
+from tests.support.p2p_port_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -20,7 +20,7 @@ from libp2p.tools.anyio_service import background_trio_service
 from multiaddr import Multiaddr  # type: ignore[import-untyped]  # ships no types
 
 from tests.support.p2p_attacker import MESHSUB, Attacker, prefixed, rpc
-from tests.support.p2p_contract import id_of, seed_of
+from tests.support.p2p_port_contract import id_of, seed_of
 from tests.support.p2p_ports import free_ports
 
 PROTOCOL = TProtocol("/stock/1")

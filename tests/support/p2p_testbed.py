@@ -2,10 +2,10 @@
 
 Tests require that no honest message is lost, memory grows by at most 48 MiB and no task is left.
 
-Latency depends on the machine, so only a timed target judges it, for `scripts/bench hostile`: the
-p99 of honest traffic with the victim may be twice that with the twin at the same time. A p99 below
-10 ms counts as 10 ms, because the scheduler decides below that. A harmful attack harms every time,
-so the best of three attempts counts.
+Latency depends on the machine, so only a timed target judges it, for `scripts/bench hostile_peers`:
+the p99 of honest traffic with the victim may be twice that with the twin at the same time. A p99
+below 10 ms counts as 10 ms, because the scheduler decides below that. A harmful attack harms every
+time, so the best of three attempts counts.
 """
 
 import itertools
@@ -26,7 +26,7 @@ from keeper.common.reasons import Reason
 from p2p.port import Role
 from p2p.transport.hardening import NETWORK_FAULTS
 from tests.support.p2p_attacker import Attacker
-from tests.support.p2p_contract import TIMEOUT_S, id_of, seed_of
+from tests.support.p2p_port_contract import TIMEOUT_S, id_of, seed_of
 from tests.support.p2p_ports import free_ports
 from tests.support.p2p_victim import MEMBERS, PARTS, VICTIM
 

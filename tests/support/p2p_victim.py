@@ -32,8 +32,8 @@ from p2p.transport.host import Libp2pNetwork
 from p2p.types import Committee, Member
 from tests.support.consensus_cluster import ToyApplication
 from tests.support.memory_log import MemoryLog
-from tests.support.p2p_contract import TIMEOUT_S, id_of, seed_of
-from tests.support.waiting import fail_after
+from tests.support.p2p_port_contract import TIMEOUT_S, id_of, seed_of
+from tests.support.timeouts import fail_after
 
 VICTIM, HONEST, TWIN = 0, 1, 2
 MEMBERS = (3, 4, 5)

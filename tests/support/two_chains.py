@@ -50,7 +50,7 @@ from p2p.types import Committee, Member, SignedObservation, block_digest
 from tests.support.anvil import chain_of
 from tests.support.contracts import compact, vote_digest
 from tests.support.frost import deal, seeded
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 HUB, VENUE = ChainId(31501), ChainId(31502)
 E8, USD, ETHER = 10**8, 10**6, 10**18

@@ -27,7 +27,7 @@ from policies.liquidation import Liquidation, LiquidationConfig
 from policies.records.format import Entry
 from policies.sandbox.host import PolicySpec
 from tests.support.lending import Lending, lending
-from tests.support.waiting import fail_after
+from tests.support.timeouts import fail_after
 
 CHAIN = ChainId(31_790)
 ME = 6

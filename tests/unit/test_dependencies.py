@@ -6,7 +6,7 @@ import sys
 import tomllib
 from importlib.metadata import packages_distributions
 
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 OWN = ("keeper", "p2p", "policies")
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

@@ -2,7 +2,7 @@
 
 import re
 
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 DOCS = ROOT / "docs"
 

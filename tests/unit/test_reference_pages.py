@@ -5,14 +5,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import pages
+from tests.support import reference_pages
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
 @pytest.mark.parametrize(
     ("name", "make"),
-    [("cli", pages.commands), ("reason-codes", pages.reasons), ("metrics", pages.metrics)],
+    [
+        ("cli", reference_pages.commands),
+        ("reason-codes", reference_pages.reasons),
+        ("metrics", reference_pages.metrics),
+    ],
 )
 def test_a_generated_page_is_current(
     name: str, make: Callable[[], str], request: pytest.FixtureRequest

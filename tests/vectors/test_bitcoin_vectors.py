@@ -15,7 +15,7 @@ from keeper.chain.bitcoin.vault import leaf_hash, tap_tweak
 from p2p.frost.group import SECP256K1_GROUP
 from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.tweak import tweaked_key
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 BITCOIN, LITECOIN = NETWORKS["bitcoin"], NETWORKS["litecoin"]
 

@@ -23,7 +23,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 CHAIN = ChainId(3503995874084926)
 HEAD = 54

@@ -7,7 +7,7 @@ from pathlib import Path
 from typer.testing import CliRunner
 
 from keeper.cli.main import app
-from tests.support.shared import FORMAT_1
+from tests.support.shared_data import FORMAT_1
 
 
 def test_a_record_of_the_first_release_replays(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from p2p.frost.round2 import SignatureShare, SigningPackage, SigningSession, sig
 from p2p.frost.secret import Secret
 from p2p.frost.suite import ED25519, SECP256K1, TAPROOT_SUITE, Identifier, Suite
 from tests.support.frost import seeded
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 SIGNING = [
     ("rfc-secp256k1", SECP256K1),

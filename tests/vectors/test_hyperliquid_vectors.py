@@ -13,7 +13,7 @@ from keeper.venues.hyperliquid import signing
 from keeper.venues.hyperliquid.accounts import UserState, margin_accounts
 from keeper.venues.hyperliquid.markets import markets_of, tiers_of, wire
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 
 def recorded(name):

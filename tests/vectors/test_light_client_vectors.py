@@ -19,7 +19,7 @@ from keeper.chain.light_client.trust import TrustStore, from_bootstrap
 from keeper.common.reasons import Reason
 from keeper.common.store import Store
 from tests.support.light_client import SIZE, Case, from_hex
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 ELECTRA = ("advance_finality_without_sync_committee", "light_client_sync")
 GLOAS = (*ELECTRA, "light_client_sync_no_force_update", "supply_sync_committee_from_past_update")

@@ -32,7 +32,7 @@ from keeper.snapshot.rotation import Rotation
 from keeper.snapshot.settlement.flow import FlowRow, FlowState
 from keeper.snapshot.state import RegisteredAccount, SnapshotState, decode_state
 from p2p.types import Member
-from tests.support.shared import FORMAT_1
+from tests.support.shared_data import FORMAT_1
 
 Golden = Callable[[str, bytes], None]
 

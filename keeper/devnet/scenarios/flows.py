@@ -36,7 +36,7 @@ from keeper.devnet.scenarios.flows_report import (
     ScenarioOrder,
     make_report,
 )
-from keeper.devnet.scenarios.hedge import HedgedOwner, PlannedReduction
+from keeper.devnet.scenarios.hedged_pair_flow import HedgedOwner, PlannedReduction
 from keeper.devnet.scenarios.liquidation import (
     MARKET,
     all_sealed,

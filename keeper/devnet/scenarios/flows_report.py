@@ -30,7 +30,7 @@ from keeper.devnet.results import (
     mean_gas,
     percentiles,
 )
-from keeper.devnet.scenarios.hedge import PlannedReduction
+from keeper.devnet.scenarios.hedged_pair_flow import PlannedReduction
 from keeper.devnet.scenarios.report import conserved
 from keeper.route.graph import Lane
 from keeper.route.quote import Quote

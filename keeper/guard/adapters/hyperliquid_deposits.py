@@ -27,10 +27,10 @@ from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
 from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
 from keeper.guard.formatting import USD
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.settings import StrictSection
 from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
-from keeper.guard.venues import LendingVenues
 
 HYPEREVM_DOMAIN = 19
 FORWARDER = bytes.fromhex("b21D281DEdb17AE5B501F6AA8256fe38C4e45757")

@@ -11,11 +11,11 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import Any
 
 from keeper.common.errors import FlowkeeperError
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import VenueContext
 from keeper.guard.port import GuardedVenue, VenueDirectory
 from keeper.guard.rescue import GuardedAccount, Rescue
-from keeper.guard.venues import LendingVenues
 from keeper.settings import keys
 from keeper.settings.config import Config
 

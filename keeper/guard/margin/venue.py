@@ -23,6 +23,7 @@ from typing import Any
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.settings import MoveProfit, TradingSection
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.store import MarginStore
@@ -36,7 +37,6 @@ from keeper.guard.port import (
     VenueReading,
 )
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
-from keeper.guard.venues import LendingVenues
 from keeper.venues.margin_account import MarginAccount, MarginHolding
 
 SignedAction = dict[str, Any]

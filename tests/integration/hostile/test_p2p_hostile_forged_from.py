@@ -8,7 +8,7 @@ import trio
 from keeper.common.reasons import Reason
 from p2p.port import Role, Topic
 from tests.support.p2p_attacker import MESHSUB, Attacker, gossip
-from tests.support.p2p_contract import id_of
+from tests.support.p2p_port_contract import id_of
 from tests.support.p2p_testbed import AttackTarget
 from tests.support.p2p_victim import HONEST
 

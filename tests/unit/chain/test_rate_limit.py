@@ -14,7 +14,7 @@ from keeper.chain.reads import read
 from keeper.common.errors import RemoteFault
 from keeper.devnet.flaky_rpc.profile import PLANS, load
 from keeper.devnet.flaky_rpc.provider import Provider
-from tests.support.providers import ClockedNode, InProcess
+from tests.support.stub_providers import ClockedNode, InProcess
 
 
 def provider(plan="unlimited", **changes):

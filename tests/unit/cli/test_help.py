@@ -5,7 +5,7 @@ from typer.testing import CliRunner
 
 from keeper.cli import main
 from keeper.cli.commands import SECTIONS
-from tests.support.pages import below
+from tests.support.reference_pages import below
 
 
 def test_the_guard_and_the_devnet_come_first():

@@ -19,7 +19,7 @@ from keeper.node.api.status import StatusRoutes
 from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection
 from keeper.venues.hyperliquid.accounts import read_all
-from tests.support import page
+from tests.support import dashboard
 from tests.support.hyperliquid import LATENCY_S, Wire
 
 OWNER, SUB, AGENT = ("0x" + digits * 20 for digits in ("11", "22", "33"))
@@ -152,7 +152,7 @@ def test_a_loan_is_liquidated_where_its_health_factor_is_one():
 
 
 def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
-    fixture = page.DashboardFixture(tmp_path, traders=1)
+    fixture = dashboard.DashboardFixture(tmp_path, traders=1)
     route = StatusRoutes("live", fixture.metrics, list, (), lambda: fixture.snapshots).routes()[
         "/accounts"
     ]
@@ -160,7 +160,7 @@ def test_a_networks_accounts_are_read_from_a_keeper(tmp_path):
         portfolio = read_portfolio(
             f"0x{1_000:040x}", venues=["flowkeeper"], urls={"flowkeeper": url}
         )
-    margin, (account,) = fixture.snapshots.sealed.margins[page.trader(0)], portfolio.accounts
+    margin, (account,) = fixture.snapshots.sealed.margins[dashboard.trader(0)], portfolio.accounts
     fixture.store.close()
     assert account.size_of("ETH") == 4
     assert (account.equity * 10**6, round(account.maintenance * 10**6)) == (

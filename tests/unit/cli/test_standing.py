@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from keeper.cli import standing
 from keeper.flows.standing.margin_table import table_to_json
-from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
+from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 KEY = f"0x{GROUP_KEY:064x}"
 

@@ -14,7 +14,16 @@ from keeper.guard.lending import LendingChain
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.quotes import RouteQuotes
 from keeper.guard.rescue import GuardedAccount, RescueMethod
-from tests.support.guard_memory import AWAY, GWEI, HOME, KEEPER, SETTINGS, TERMS, USDC, MemoryBridge
+from tests.support.guard_memory_chains import (
+    AWAY,
+    GWEI,
+    HOME,
+    KEEPER,
+    SETTINGS,
+    TERMS,
+    USDC,
+    MemoryBridge,
+)
 
 REPAY_GAS = GasEstimates().with_approval(1, CallKind.REPAYMENT)
 SEND_GAS = GasEstimates().with_approval(1, CallKind.BRIDGE_SEND)

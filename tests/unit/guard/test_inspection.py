@@ -9,13 +9,21 @@ from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.guard.formatting import USD
 from keeper.guard.inspection import ReadOnlyExecutor
+from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.rescue import reserve_id
 from keeper.guard.service import Guard
-from keeper.guard.venues import LendingVenues
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import Attempt, NewTask, SignedTransaction, TransactionLedger
 from keeper.transactions.request import Mode, TaskState
-from tests.support.guard_memory import AWAY, KEEPER, USDC, GuardEnv, MemoryBridge, MemoryMarket, now
+from tests.support.guard_memory_chains import (
+    AWAY,
+    KEEPER,
+    USDC,
+    GuardEnv,
+    MemoryBridge,
+    MemoryMarket,
+    now,
+)
 
 
 @pytest.mark.parametrize("mined", [True, False])

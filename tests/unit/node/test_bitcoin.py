@@ -22,7 +22,7 @@ from p2p.frost.keyfile import TEST_KDF_COST
 from p2p.types import Member
 from tests.support.clearing_model import NETWORK, A, B
 from tests.support.frost import deal
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 PLAIN = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
 COINS = replace(

@@ -15,7 +15,7 @@ from keeper.snapshot.archive import HISTORY_VIEWS, Archive
 from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.seals import is_sealed
 from keeper.snapshot.summary import account_of, prove_account, summary
-from tests.support.shared import FORMAT_1
+from tests.support.shared_data import FORMAT_1
 from tests.support.snapshots import (
     NETWORK,
     EchoRule,

@@ -4,7 +4,7 @@ import pytest
 
 from keeper.snapshot.rotation import next_members
 from keeper.snapshot.seats import describe_takeover, seat_price, takeover_cost
-from tests.properties.test_rotation_laws import context
+from tests.properties.test_rotation_safety import context
 
 FOUNDERS = tuple(bytes([number]) * 20 for number in range(1, 5))
 OUTSIDERS = {bytes([number]) * 20 for number in range(11, 21)}

@@ -31,7 +31,7 @@ def test_every_known_deployment_is_a_section_without_a_typo() -> None:
     known = deployments.known_deployments()
     assert {"aave_v3@base", "aave_v3@spark", "morpho_blue@ethereum"} <= set(known)
     sections = {name.replace("@", "-"): deployments.section_of(name) for name in known}
-    specs = venues_of(sections, "places.toml")
+    specs = venues_of(sections, "deployments.toml")
     assert len(specs) == len(known)
     assert all(spec.first_block > 0 for spec in specs)
     with pytest.raises(ConfigError, match="typo"):

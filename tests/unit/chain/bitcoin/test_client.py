@@ -15,7 +15,7 @@ from keeper.chain.rpc import RpcError, endpoint_down
 from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from tests.support.bitcoin_daemon import NETWORK, FakeDaemon, daemon_at, mined
-from tests.support.coins import COINS, HUB, Hub
+from tests.support.bitcoin_vault import COINS, HUB, Hub
 
 YEAR = 52_560
 

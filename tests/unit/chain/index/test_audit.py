@@ -23,7 +23,7 @@ from keeper.common.units import ChainId, symbol
 from keeper.contracts.records.perps import POSITION_TOPIC, REALISED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC
 from keeper.settings.network import ChainSpec
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 CHAIN = ChainId(7)
 VAULT, PERPS = b"\xaa" * 20, b"\xbb" * 20

@@ -21,7 +21,7 @@ from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.terminal_events import HEADER_TOPICS
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.derive import MissingInputs, Snapshot, derive
-from tests.properties import test_clear_conservation
+from tests.properties import test_clearing_conservation
 from tests.support.clearing_model import ClearingEnv, trader
 
 CHAIN, VAULT = ChainId(7), b"\xaa" * 20
@@ -57,9 +57,9 @@ class FoldingEnv(ClearingEnv):
 def test_keepers_that_prune_make_the_same_decisions(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    plain = test_clear_conservation.Run(seed, still=False)
-    monkeypatch.setattr(test_clear_conservation, "ClearingEnv", FoldingEnv)
-    folding = test_clear_conservation.Run(seed, still=False)
+    plain = test_clearing_conservation.Run(seed, still=False)
+    monkeypatch.setattr(test_clearing_conservation, "ClearingEnv", FoldingEnv)
+    folding = test_clearing_conservation.Run(seed, still=False)
     for _ in range(100):
         plain.step()
         folding.step()
@@ -71,9 +71,9 @@ def test_keepers_that_prune_make_the_same_decisions(
 
 def test_a_view_is_not_derived_from_a_parent_older_than_the_pruned_records() -> None:
     env = FoldingEnv()
-    env.deposit(trader(1), test_clear_conservation.A, 10)
+    env.deposit(trader(1), test_clearing_conservation.A, 10)
     before = env.view()
-    env.chains[test_clear_conservation.A].use("Vault", keccak(b"leaf"))
+    env.chains[test_clearing_conservation.A].use("Vault", keccak(b"leaf"))
     env.view()
     env.view()
     number = env.number + 1
@@ -188,7 +188,7 @@ async def test_a_keeper_continues_from_a_stored_view_whose_root_it_cannot_reprod
     assert (await started(chain, IndexStore(database, SPEC), cut)).root == root
 
     env = FoldingEnv()
-    env.deposit(trader(1), test_clear_conservation.A, 10)
+    env.deposit(trader(1), test_clearing_conservation.A, 10)
     stored = env.view()
     blocks = tuple(replace(block, account_root=cut.account_root) for block in stored.header.cut)
     env.snapshot = replace(stored, header=replace(stored.header, cut=blocks))

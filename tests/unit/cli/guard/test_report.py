@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from keeper.cli.guard.report import explanation
-from tests.support.guard_memory import AWAY, HOME, GuardEnv
+from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from keeper.flows import certified_state
 from keeper.flows.client import provider
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
-from tests.support.providers import ClockedNode
+from tests.support.stub_providers import ClockedNode
 
 
 class RefusingNode(ClockedNode):

@@ -24,7 +24,7 @@ from keeper.flows.standing.file import (
 )
 from keeper.flows.standing.margin_table import AccountOwner, candidates, parse_table, table_to_json
 from keeper.flows.standing.statement import Statement, typed_data
-from tests.support.standing import GROUP_KEY, NETWORK, VIEW, sheet, trader
+from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
 SECRET = keccak(b"random bytes")
 CLAIM = Statement(NETWORK, VIEW, 250_000, 130, "A Lender", keccak(SECRET))

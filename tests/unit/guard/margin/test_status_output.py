@@ -21,7 +21,7 @@ from keeper.node.doctor.finding import Grade
 from keeper.node.doctor.guard import grade_account
 from keeper.transactions.request import Mode
 from keeper.venues.margin_account import MarginAccount, MarginHolding
-from tests.support.guard_memory import AWAY, USDC, GuardEnv, now
+from tests.support.guard_memory_chains import AWAY, USDC, GuardEnv, now
 from tests.support.guard_pairs import LONG, PairEnv
 
 

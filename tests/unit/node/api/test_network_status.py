@@ -14,8 +14,8 @@ from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
 from keeper.node.api import network_status
 from tests.support.bitcoin_daemon import FakeDaemon, mined
+from tests.support.bitcoin_vault import COINS, HUB, Hub
 from tests.support.clearing_model import NETWORK, A
-from tests.support.coins import COINS, HUB, Hub
 
 
 class StallingDaemon(FakeDaemon):

@@ -17,8 +17,8 @@ from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC
 from keeper.flows.standing.margin_table import AccountOwner, account_of, address_of
 from keeper.node.api.owner_keys import OwnerKeyStore
+from tests.support.sealed_accounts import trader
 from tests.support.snapshots import CHAIN, SPEC, VAULT
-from tests.support.standing import trader
 
 TO = "0x" + "11" * 20
 ACCESS = [{"address": TO, "storageKeys": ["0x" + "22" * 32]}]

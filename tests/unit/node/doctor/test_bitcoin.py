@@ -12,7 +12,7 @@ from keeper.common.reasons import Reason
 from keeper.node.doctor.bitcoin import check_daemons
 from keeper.node.doctor.finding import Grade, failure
 from tests.support.bitcoin_daemon import NETWORK
-from tests.support.coins import COINS
+from tests.support.bitcoin_vault import COINS
 
 SPEC = replace(COINS, ledger="bitcoin-regtest")
 SYNCED = {"headers": 9, "blocks": 9}

@@ -29,7 +29,7 @@ from keeper.settings.parameters import Parameters
 from p2p.frost.keyfile import TEST_KDF_COST
 from tests.support.light_client import execution_block
 from tests.support.released_contracts import released_code, sample_code
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 A = ChainId(31501)
 runner = CliRunner()

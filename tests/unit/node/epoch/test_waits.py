@@ -8,7 +8,7 @@ import pytest
 from keeper.node.epoch.waits import SeatWaits
 from keeper.snapshot.rotation import NAME, Rotation, next_members
 from p2p.types import Member
-from tests.properties.test_rotation_laws import SPEC, context, peer_of
+from tests.properties.test_rotation_safety import SPEC, context, peer_of
 
 ME = b"\x63" * 20
 ACTIVE, LEAVING = 1, 2

@@ -10,7 +10,7 @@ from keeper.node.epoch.waits import Wait
 from keeper.node.monitoring.network_checks import CATCH_UP_S, FAULT_S, SEAL_GAP
 from keeper.node.monitoring.reachability import Reach, Reachability
 from keeper.snapshot.rotation import Rotation
-from tests.support.page import DashboardFixture
+from tests.support.dashboard import DashboardFixture
 
 
 def kinds(page: DashboardFixture, seconds: float) -> set[str]:

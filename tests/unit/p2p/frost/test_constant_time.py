@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.shared import ROOT
+from tests.support.shared_data import ROOT
 
 FOLDER = ROOT / "p2p" / "frost"
 RAW = {"secp256k1_ec_pubkey_tweak_mul", "crypto_scalarmult_ed25519_noclamp"}

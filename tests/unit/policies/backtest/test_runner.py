@@ -45,7 +45,7 @@ from policies.records.format import (
     decisions_bytes,
 )
 from tests.support.policy_views import market_view
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 GOLDEN = "20dea6d709fb1a499c757688a4f3bb44"
 """Changes only with the policy's behaviour, in a commit that says so."""

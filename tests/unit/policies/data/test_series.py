@@ -16,7 +16,7 @@ from policies.data.convert import merge_by_market, notes_of, path_of, ticks_of, 
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC
 from policies.data.series import ReadOptions, Series, read
 from policies.records.format import RecordedMarket, RecordReader, StartingBook
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 CLEAN = """date,unix,low,high,open,close
 2023-11-14 22:13:20,1700000000,2990.5,3000.25,3000.25,2990.5

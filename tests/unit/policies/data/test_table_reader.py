@@ -12,7 +12,7 @@ import pytest
 from policies.data import columnar, convert, export, table
 from policies.data.series import read
 from policies.records.format import RecordError, head_of
-from tests.support.shared import shared_path
+from tests.support.shared_data import shared_path
 
 NAMES = ["timestamp", "open", "high", "low", "close", "volume"]
 CANDLES = [

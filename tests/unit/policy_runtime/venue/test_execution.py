@@ -20,8 +20,8 @@ from keeper.policy_runtime.venue.services import RunnerServices
 from keeper.transactions.profit import NATIVE, Price
 from keeper.transactions.request import SenderRole
 from keeper.venues.port import OpenTasks, Whole
-from tests.simulation.test_execute_senders import CHAIN, SIGNERS, rig
-from tests.support.chains import ECHO, ETH
+from tests.simulation.test_executor_senders import CHAIN, SIGNERS, rig
+from tests.support.chain_ports import ECHO, ETH
 from tests.unit.policy_runtime.venue.test_runner import ACT, TASK, VIEW, change
 
 

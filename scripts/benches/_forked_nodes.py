@@ -1,0 +1,202 @@
+"""Nodes of a bench as forked processes on loopback: real libp2p, one clock, one result each.
+
+    run(size, job) ── fork ──► node 0 … n−1: full mesh, then `job(node)` from a common moment on
+                   ◄────────── what each job returned, as JSON, with memory and CPU
+
+All share this machine, and CLOCK_MONOTONIC.
+"""
+
+import json
+import os
+import signal
+import statistics
+import struct
+import sys
+import time
+import traceback
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TextIO
+
+import structlog
+import trio
+from libp2p.network.swarm import Swarm
+
+from p2p.identity import peer_id_text
+from p2p.port import Inbound
+from p2p.transport.host import Libp2pNetwork
+from tests.support.p2p_port_contract import id_of, seed_of
+from tests.support.p2p_ports import free_ports
+
+POLL_S = 0.23
+"""The resource sampling interval, chosen not to coincide with any of a node's timers."""
+LINKED_S = 60.0
+"""The timeout for forming a full mesh on a loaded machine; measuring starts afterwards."""
+MESHED_S = 2.5
+"""Gossip meshes form at a heartbeat of one second."""
+
+
+@dataclass
+class ResourceSamples:
+    """Periodic samples of a node's memory in MiB, tasks and streams."""
+
+    memory: list[float] = field(default_factory=list)
+    tasks: list[float] = field(default_factory=list)
+    streams: list[float] = field(default_factory=list)
+
+    async def watch(self, network: Libp2pNetwork) -> None:
+        """Sample until cancelled."""
+        while True:
+            self.memory.append(resident())
+            self.tasks.append(trio.lowlevel.current_statistics().tasks_living)
+            self.streams.append(streams_of(network))
+            await trio.sleep(POLL_S)
+
+
+@dataclass
+class Node:
+    """One node of a run, in its own process."""
+
+    index: int
+    size: int
+    network: Libp2pNetwork
+    start: float
+
+    async def until(self, seconds: float) -> None:
+        """Wait until so long after the start."""
+        await trio.sleep(max(0.0, self.start + seconds - time.monotonic()))
+
+
+Job = Callable[[Node], Awaitable[dict[str, Any]]]
+
+
+def stamp(number: int, size: int) -> bytes:
+    """Return a frame of `size` bytes that contains its send time."""
+    return struct.pack(">dI", time.monotonic(), number) + bytes(size - 12)
+
+
+def age(item: Inbound) -> float:
+    """Return how long a stamped frame was under way, in seconds."""
+    sent: float = struct.unpack(">d", item.frame[:8])[0]
+    return time.monotonic() - sent
+
+
+def resident() -> float:
+    """Return MiB held by this process."""
+    with open("/proc/self/statm") as file:
+        return int(file.read().split()[1]) * 4096 / 2**20
+
+
+def streams_of(network: Libp2pNetwork) -> int:
+    """Return the streams open on all connections of a node."""
+    if network._host is None:
+        return 0
+    swarm = network._host.get_network()
+    assert isinstance(swarm, Swarm)
+    return sum(len(connection.get_streams()) for connection in swarm.get_connections())
+
+
+def drift(series: Sequence[float]) -> float:
+    """Return the median of the last quarter minus that of the second.
+
+    Medians ignore brief changes, such as a reconnection on a loaded machine.
+    """
+    quarter = len(series) // 4
+    late, early = series[-quarter:], series[quarter : 2 * quarter]
+    return statistics.median(late) - statistics.median(early)
+
+
+def percentile_ms(values: Sequence[float], share: float) -> float:
+    """Return a percentile in milliseconds of values in seconds."""
+    ordered = sorted(values)
+    return 1000 * ordered[min(len(ordered) - 1, int(len(ordered) * share))] if ordered else 9e9
+
+
+def _child(
+    index: int, size: int, ports: list[int], job: Job, start_reader: int, ready_writer: int
+) -> dict[str, Any]:
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+    known = tuple(
+        f"/ip4/127.0.0.1/tcp/{ports[i]}/p2p/{peer_id_text(id_of(i))}"
+        for i in range(size)
+        if i != index
+    )
+    network = Libp2pNetwork(seed_of(index), f"/ip4/127.0.0.1/tcp/{ports[index]}", known)
+    members = frozenset(map(id_of, range(size)))
+    network.set_roles(members, frozenset())
+
+    async def main() -> dict[str, Any]:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(network.run)
+            with trio.fail_after(LINKED_S):
+                while not all(map(network.is_linked, members - {network.me})):  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+            os.write(ready_writer, b".")
+            os.close(ready_writer)  # at end of file, a node that has not written is dead
+            start = await trio.to_thread.run_sync(os.read, start_reader, 8)
+            node = Node(index, size, network, struct.unpack(">d", start)[0])
+            await node.until(0.0)
+            cpu = time.process_time()
+            result = await job(node)
+            result |= {"cpu": time.process_time() - cpu, "rss": resident()}
+            nursery.cancel_scope.cancel()
+        return result
+
+    return trio.run(main)
+
+
+class NodeStartError(Exception):
+    """The nodes failed before the measurement began."""
+
+
+def run(size: int, job: Job) -> list[dict[str, Any]]:
+    """Fork `size` nodes, run a job on all from a common moment on, and return their results.
+
+    Raises:
+        NodeStartError: a node found no full mesh in time, or ended early.
+    """
+    ports = free_ports(size)
+    ready, ready_writer = os.pipe()
+    children, starts, results = [], [], []
+    for index in range(size):
+        start_reader, start = os.pipe()
+        reads, writes = os.pipe()
+        child = os.fork()
+        if child == 0:
+            try:
+                result = _child(index, size, ports, job, start_reader, ready_writer)
+                os.write(writes, json.dumps(result).encode())
+            except BaseException:  # noqa: BLE001  # `os._exit` would discard the traceback
+                traceback.print_exc()
+            finally:
+                os._exit(0)
+        os.close(start_reader)
+        os.close(writes)
+        children.append(child)
+        starts.append(start)
+        results.append(os.fdopen(reads))
+    os.close(ready_writer)
+    try:
+        for _ in range(size):
+            if not os.read(ready, 1):
+                raise NodeStartError(f"{size} nodes were not linked within {LINKED_S:g} s")
+        moment = struct.pack(">d", time.monotonic() + MESHED_S)
+        for start in starts:
+            os.write(start, moment)
+        return [_result(source) for source in results]
+    finally:
+        for child in children:
+            os.kill(child, signal.SIGKILL)
+            os.waitpid(child, 0)
+        for descriptor in (*starts, ready):
+            os.close(descriptor)
+        for source in results:
+            source.close()
+
+
+def _result(source: TextIO) -> dict[str, Any]:
+    text = source.read()
+    if not text:
+        raise NodeStartError("a node ended early")
+    result: dict[str, Any] = json.loads(text)
+    return result

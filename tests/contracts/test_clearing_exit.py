@@ -1,0 +1,117 @@
+"""Keepers challenge the exit of an account with liabilities, and let other accounts exit."""
+
+from dataclasses import dataclass, replace
+
+import pytest
+
+from keeper.common.units import ChainId
+from keeper.contracts.records.positions import SystemAccount, pool_account, system_account
+from keeper.snapshot.clearing.exit_challenge import ExitChallengeRule
+from tests.contracts.test_clearing_contracts import Net, fund
+from tests.support.contracts import (
+    E8,
+    HAND_OVER,
+    USD,
+    Reverted,
+    account_id,
+    close,
+    set_price,
+    trade,
+)
+
+BIG, EXIT_DELAY = 100_000 * USD, 200
+
+
+@dataclass
+class ExitNet(Net):
+    """A `Net` whose vault checks local venues, and whose keepers optionally challenge exits."""
+
+    watched: bool = True
+    venues: bool = True
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        local_venues = [self.env.at["Perps"]] if self.venues else []
+        sizes = [(self.env.at["DevToken"], BIG)]
+        self.env.deploy(
+            "Vault", self.env.at["Snapshots"], 50, EXIT_DELAY, HAND_OVER, sizes, local_venues
+        )
+        (spec,) = self.network.chains
+        contracts = dict(spec.contracts) | {"Vault": self.env.at["Vault"]}
+        spec = replace(spec, contracts=tuple(sorted(contracts.items())))
+        self.network = replace(self.network, chains=(spec,))
+        rules = self.setting.rules + ((ExitChallengeRule(),) if self.watched else ())
+        self.setting = replace(self.setting, network=self.network, rules=rules)
+        self.chain = ChainId(self.env.chain)
+
+    def exit(self, owner: str) -> int:
+        """Take everything out of an account by the exit rule; return what arrived."""
+        token, payee = self.env.at["DevToken"], self.env.actor("payee")
+        self.call("Vault", "exit", 0, token, payee, sender=owner)
+        return int(self.env.call("DevToken", "balanceOf", payee).value)
+
+    def live(self, views: int) -> None:
+        """Decide views and submit every decision immediately."""
+        for _ in range(views):
+            for decision in self.view().decisions:
+                self.bring(decision)
+
+
+def net_with_position(**options: bool) -> ExitNet:
+    """Return a chain on which alice is long 4 ETH, and has paid her fee."""
+    net = ExitNet(**options)
+    fund(net, account_id(net.env.actor("alice")), 1_000 * USD)
+    fund(net, pool_account(net.network, net.chain), 5_000 * USD)
+    fund(net, system_account(net.network, SystemAccount.INSURANCE), 1_000 * USD)
+    net.call("Perps", "request_credit", 0, 410 * USD, sender="alice")
+    net.live(net.setting.parameters.clearing.netting_ticks)  # the pool now has credit too
+    trade(net.env, "alice", 4 * E8, call=net.call)
+    net.live(12)
+    return net
+
+
+def close_at_a_loss(net: ExitNet) -> None:
+    """Let the price fall and alice close."""
+    net.eth = 1_900
+    set_price(net.env, "ETH", 1_900)
+    close(net.env, "alice", 4 * E8, call=net.call)
+
+
+def test_a_loser_cannot_take_its_collateral_out_before_its_loss_is_cleared() -> None:
+    net = net_with_position()
+    insurance = system_account(net.network, SystemAccount.INSURANCE)
+    for _ in range(3):  # repeated attempts fail too
+        net.call("Vault", "start_exit", 0, sender="alice")
+        net.live(2)
+        net.env.mine(EXIT_DELAY)
+        with pytest.raises(Reverted, match="no exit under way"):
+            net.exit("alice")
+    close_at_a_loss(net)
+    net.live(12)
+    assert net.balance(insurance) == 1_000 * USD  # her own collateral paid
+    for _ in range(net.setting.parameters.clearing.credit_blocks):
+        net.env.mine()
+    left = net.balance(account_id(net.env.actor("alice")))
+    net.call("Vault", "start_exit", 0, sender="alice")  # no liabilities, so no challenge
+    net.live(2)
+    net.env.mine(EXIT_DELAY)
+    assert net.exit("alice") == left > 590 * USD
+
+
+def test_without_the_rule_a_losing_account_exits_with_all_its_collateral() -> None:
+    net = net_with_position(watched=False)
+    collateral = net.balance(account_id(net.env.actor("alice")))
+    net.call("Vault", "start_exit", 0, sender="alice")
+    net.live(2)
+    net.env.mine(EXIT_DELAY)
+    close_at_a_loss(net)
+    assert net.exit("alice") == collateral
+
+
+def test_a_position_on_another_chain_blocks_the_exit() -> None:
+    net = net_with_position(venues=False)
+    net.call("Vault", "start_exit", 0, sender="alice")
+    net.live(2)
+    net.env.mine(EXIT_DELAY)
+    with pytest.raises(Reverted, match="no exit under way"):
+        net.exit("alice")

@@ -1,0 +1,109 @@
+"""A newcomer opens a keeper's page in a real browser and finds every answer on it."""
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from keeper.node.dashboard.formatting import short
+from keeper.node.monitoring.alerts import Urgency
+from tests.support.browser import Browser, chromium
+from tests.support.clearing_model import A
+from tests.support.dashboard import DashboardFixture, served
+from tests.unit.node.dashboard.test_status_text import DESK
+
+READY = "return !document.querySelector('#rest').hidden"
+WIDTHS = (1440, 900, 390)
+HEDGED = {"coin": "ETH", "says": "ETH is 8,000.00 USD long of at most 18,000.00: nothing to do"}
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> DashboardFixture:
+    """Return a keeper that has liquidated somebody and whose neighbour is slow."""
+    shop = DashboardFixture(tmp_path)
+    shop.status.venue_statuses = lambda: [DESK]
+    shop.work.hedger = SimpleNamespace(status=lambda: {"coins": [HEDGED]})
+    shop.report()
+    shop.poll()
+    first, slow, *rest = shop.peers
+    shop.peers = [first, replace(slow, lateness_s=1.9), *rest]
+    shop.liquidate()
+    shop.report()
+    shop.poll()
+    return shop
+
+
+def questions(browser: Browser, shop: DashboardFixture) -> dict[str, bool]:
+    """Return each question a newcomer has, and whether the page answers it."""
+    whom = short(shop.liquidated)
+    browser.click("#history summary")
+    browser.click(".position button")
+    history, money = browser.text("#history"), browser.text("#money")
+    network, risk = browser.text("#network"), browser.text("#risk")
+    accounts, verdict = browser.text("#positions"), browser.text("#verdict")
+    rows = {line.split("\t")[0]: line for line in network.splitlines()}
+    return {
+        "am I fine?": "Your keeper works." in verdict,
+        "what must I do?": "There is nothing to do." in verdict,
+        "whom did my keeper liquidate?": f"Your keeper liquidated {whom}" in history,
+        "why?": "Its health had fallen to 0.61." in browser.run(
+            "return document.querySelector('#history').textContent"
+        ),
+        "what did that bring?": "+$31.25" in history,
+        "what have I earned in all?": "Earned $31.25 after costs" in money,
+        "which keeper is slow?": "1,900" in rows["Keeper 2"] and "20" in rows["Keeper 1"],
+        "which account is nearest to its end?": accounts.index("0.85") < accounts.index("1.13"),
+        "what does it hold?": "1,040.0000 USDC" in accounts,
+        "what if prices fall by a tenth?": "$29,575 would be liquidated" in risk,
+        "can it pay for gas?": "900" in money,
+        "what does it do on a venue?": "1,204 borrowers known, 3 near liquidation" in network,
+        "what is left open of a coin?": "8,000.00 USD long of at most 18,000.00" in network,
+        "are the chains read?": network.count("read") >= 2,
+    }  # fmt: skip
+
+
+def visit(browser: Browser, url: str, shop: DashboardFixture) -> None:
+    for width in WIDTHS:
+        for dark in (False, True):
+            browser.look(width, dark=dark)
+            browser.open(url)
+            browser.wait(READY)
+            assert browser.run("return document.documentElement.scrollWidth") <= width
+    browser.look(1440)
+    shown = "document.querySelectorAll('section:not([hidden]) h2')"
+    heads = browser.run(f"return Array.from({shown}, (h) => h.innerText)")
+    assert heads == ["Accounts of the network", "What happened", "Money", "Network", "Risk"]
+    assert [ask for ask, answered in questions(browser, shop).items() if not answered] == []
+    browser.run("document.querySelector('#find').value = '<img src=x>'")
+    browser.run("document.querySelector('#find').dispatchEvent(new Event('input'))")
+    browser.wait("return document.querySelector('#positions nav').innerText.includes('No account')")
+    refused = browser.run(
+        "try { document.body.innerHTML = '<b>x</b>'; return '' } catch (e) { return e.name }"
+    )
+    assert refused == "TypeError", "the browser must refuse markup made of data"
+
+
+async def test_a_newcomer_finds_every_answer(shop: DashboardFixture, tmp_path: Path) -> None:
+    def ask(url: str) -> None:
+        with chromium(tmp_path) as browser:
+            visit(browser, url, shop)
+            trio.from_thread.run_sync(fall_silent)
+            browser.wait(
+                "return document.querySelector('h1').innerText === 'A chain cannot be read.'"
+            )
+            verdict = browser.text("#verdict")
+            assert "keeper doctor" in verdict
+            assert "https://rpc.example" in verdict
+            assert not any(secret in verdict for secret in ("word", "SECRET", "key=1"))
+
+    def fall_silent() -> None:
+        shop.active_alerts[A] = (
+            "no new block for 12 s; at https://me:word@rpc.example/v2/SECRET?key=1"
+        )
+        shop.poll()
+
+    async with served(shop.overview) as url:
+        await trio.to_thread.run_sync(ask, url)
+    assert shop.overview.verdict(shop.now).state is Urgency.ACT

@@ -1,0 +1,39 @@
+"""The README's commands lead to a first decision, with Aave at its known addresses."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from keeper.venues import close_contract
+from tests.support.anvil import anvil_binary
+from tests.support.lending import ETHER, USD
+from tests.support.readme_commands import lines, newcomer
+
+pytestmark = [pytest.mark.anvil, pytest.mark.npm]
+__all__ = ["anvil_binary"]
+
+
+async def test_four_lines_lead_to_a_first_decision(anvil_binary: Path, tmp_path: Path) -> None:
+    setup, init, add, run = lines()
+    assert setup == "scripts/setup --minimal && source .venv/bin/activate"
+    assert run == "keeper run --home ~/keeper"
+    async with newcomer(anvil_binary, tmp_path) as user:
+        anvil, types = user.made.harness.anvil, user.types
+        (address,) = re.findall("address +(0x[0-9a-fA-F]{40})", await types(user.init(init)))
+        wrong = await types(f"{add} --set=pool={user.made.weth.address}", fails=True)
+        assert "does not answer as an Aave v3 pool" in wrong
+        away = await types(add.replace("aave_v3@", "morpho_blue@"), fails=True)
+        assert "does not answer as Morpho Blue" in away
+        output = await types(add)
+        assert "wrote [venues.base] into" in output
+        assert "next: keeper run --home" in output
+        assert "[venues.base] already" in await types(add, fails=True)
+        venue_status = await user.decides()
+        assert venue_status["acts"] == {"recorded": 1}, venue_status
+        assert venue_status["predicted_uusd"] > 100 * USD
+        assert close_contract.MISSING in venue_status["notes"]
+        await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
+        deploy = "keeper venue deploy-helper --home ~/keeper --chain 8453"
+        assert "already" not in await types(deploy)
+        assert "already; all keepers share it" in await types(deploy)

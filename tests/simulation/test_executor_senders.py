@@ -1,0 +1,691 @@
+"""The executor on a simulated chain: stuck, dropped, replaced and reorged transactions."""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+import trio.lowlevel
+from structlog.testing import capture_logs
+
+from keeper.chain.evm import rlp
+from keeper.chain.finality import DepthFinality
+from keeper.chain.gas_estimates import CallKind
+from keeper.chain.port import BlockRef, Call, Fees, Level, Receipt, Simulation
+from keeper.chain.simulated import CallFrame, Reverted, SimulatedChain
+from keeper.common.errors import LocalError, RemoteFault
+from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
+from keeper.common.store import Store
+from keeper.common.units import BlockNumber, ChainId, Wei
+from keeper.devnet.chains import mnemonic_key
+from keeper.transactions.executor import Executor
+from keeper.transactions.fees import FeeOffer
+from keeper.transactions.ledger import TransactionLedger
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
+from keeper.transactions.request import Effect, Intent, Mode, SenderRole, Status, TaskState
+from keeper.transactions.signer import Signer, UnsignedTransaction, call_of
+from tests.support.chain_ports import ECHO, ETH, echo
+
+CHAIN = ChainId(7)
+SIGNERS = {lane: Signer(mnemonic_key(index)) for index, lane in enumerate(SenderRole)}
+FUSED = bytes.fromhex("fe" * 20)
+"""A contract that works when simulated before block 6 and reverts from then on."""
+
+
+def fused(frame: CallFrame) -> bytes:
+    if frame.state.storage.get((FUSED, 1)):
+        raise Reverted
+    return b""
+
+
+class Rig:
+    """One executor over one simulated chain, driven block by block."""
+
+    def __init__(self, store: Store, chain: SimulatedChain, executor: Executor) -> None:
+        self.ledger, self.chain, self.executor = TransactionLedger(store), chain, executor
+
+    async def settle(self) -> None:
+        """Let every sender poll the current chain state twice."""
+        for _ in range(2):
+            self.executor.poke(CHAIN)
+            for worker in list(self.executor._workers.values()):
+                rounds = worker.rounds
+                while worker.rounds < rounds + 1:
+                    self.executor.poke(CHAIN)
+                    await trio.lowlevel.checkpoint()
+
+    async def block(self, count: int = 1) -> None:
+        for _ in range(count):
+            self.chain.mine()
+            await self.settle()
+
+    def state(self, intent: Intent) -> TaskState | None:
+        task = self.ledger.task(intent.key)
+        return None if task is None else task.state
+
+
+@asynccontextmanager
+async def rig(mode: Mode = Mode.LIVE, store: Store | None = None) -> AsyncIterator[Rig]:
+    own = store or Store(":memory:")
+    chain = SimulatedChain(
+        CHAIN,
+        DepthFinality(2),
+        balances={signer.address: 100 * ETH for signer in SIGNERS.values()},
+        contracts={ECHO: echo, FUSED: fused},
+    )
+    chain.mine(2)
+    keys = {(CHAIN, role): (lambda i=i: mnemonic_key(i)) for i, role in enumerate(SenderRole)}
+    executor = Executor(TransactionLedger(own), {CHAIN: chain}, mode, keys, poll_s=60)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(executor.run)
+        with trio.fail_after(20):
+            yield Rig(own, chain, executor)
+        nursery.cancel_scope.cancel()
+    if store is None:
+        own.close()
+
+
+def intent(number: int, role: SenderRole = SenderRole.URGENT, **changes: object) -> Intent:
+    base = Intent(
+        number.to_bytes(32, "big"), CHAIN, role, ECHO, number.to_bytes(32, "big"),
+        BlockNumber(1_000), Wei(ETH),
+    )  # fmt: skip
+    return replace(base, **changes)  # type: ignore[arg-type]  # fields by name
+
+
+async def test_a_task_submitted_many_times_is_executed_once() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        outcomes = []
+
+        async def send() -> None:
+            outcomes.append(await at.executor.submit(intent(1)))
+
+        for _ in range(5):
+            nursery.start_soon(send)
+        await at.settle()
+        await at.block(4)
+        while len(outcomes) < 5:
+            await at.settle()
+        assert {outcome.status for outcome in outcomes} == {Status.SUCCEEDED}
+        assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 1
+        assert (await at.executor.submit(intent(1))).succeeded
+        with pytest.raises(LocalError, match="another intent"):
+            await at.executor.submit(intent(1, data=b"other"))
+        assert at.executor._journal._waiters == {}, "waiters are cleaned up"
+
+
+@pytest.mark.parametrize(
+    ("exclusive", "congested", "tip"), [(True, False, 7), (True, True, 15), (False, False, 15)]
+)
+async def test_an_exclusive_task_outbids_the_median_tip_only_in_full_blocks(
+    exclusive, congested, tip, monkeypatch
+):
+    async def fees(chain):
+        return Fees(chain.base_fee, Wei(7), congested=congested)
+
+    monkeypatch.setattr(SimulatedChain, "fees", fees)
+    task = intent(1, exclusive=exclusive)
+    async with rig() as at, trio.open_nursery() as nursery:
+        nursery.start_soon(at.executor.submit, task)
+        while at.state(task) is not TaskState.SENT:
+            await at.settle()
+        assert at.ledger.task(task.key).attempts[0].offer.tip == tip
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_receipts_of_one_block_are_stored_in_one_commit(monkeypatch):
+    commits, apply = [], TransactionLedger.apply
+
+    def counted(ledger, changes, now):
+        commits.append([getattr(change, "state", None) for change in changes])
+        apply(ledger, changes, now)
+
+    monkeypatch.setattr(TransactionLedger, "apply", counted)
+    tasks = [intent(number) for number in range(MAX_IN_FLIGHT)]
+    async with rig() as at, trio.open_nursery() as nursery:
+        for task in tasks:
+            nursery.start_soon(at.executor.submit, task)
+        while any(at.state(task) is not TaskState.SENT for task in tasks):
+            await at.settle()
+        await at.settle()
+        await at.block()
+        while any(at.state(task) is not TaskState.MINED for task in tasks):
+            await at.settle()
+        assert [TaskState.MINED] * MAX_IN_FLIGHT in commits
+        nursery.cancel_scope.cancel()
+
+
+async def test_stuck_housekeeping_transactions_do_not_delay_an_urgent_one() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        stuck = [intent(n, SenderRole.HOUSEKEEPING, fee_cap=Wei(10**14)) for n in range(100)]
+        for task in stuck:
+            nursery.start_soon(at.executor.submit, task)
+        while sum(at.state(task) is TaskState.SENT for task in stuck) < MAX_IN_FLIGHT:
+            await at.settle()
+        at.chain.base_fee = Wei(50 * 10**9)
+        await at.block(3)
+        before = (await at.chain.head()).ref.number
+        urgent = intent(1_000)
+        nursery.start_soon(at.executor.submit, urgent)
+        while at.state(urgent) is not TaskState.SENT:
+            await at.settle()
+        await at.block()
+        receipt = await at.chain.receipt(at.ledger.task(urgent.key).attempts[-1].hash)  # type: ignore[union-attr]
+        assert receipt is not None
+        assert receipt.block.number == before + 1
+        assert await at.chain.nonce(SIGNERS[SenderRole.HOUSEKEEPING].address) == 0
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_reverted_receipt_is_reported_as_a_failure() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        request = intent(2, to=FUSED)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.contracts[FUSED] = lambda frame: fused_now()
+        await at.block(4)
+        outcome = await at.executor.wait(request.key)
+        assert (outcome.status, outcome.reason) == (Status.REVERTED, Reason.REVERTED)
+        assert not outcome.succeeded
+        assert outcome.fee > 0
+
+
+def fused_now() -> bytes:
+    raise Reverted
+
+
+async def test_a_fee_cap_in_dollars_follows_the_gas_token_price() -> None:
+    """A fixed cap of 0.05 tokens would pay for nothing if the token is worth 20 cents."""
+    async with rig() as at, trio.open_nursery() as nursery:
+        at.executor._native_price = lambda _: 20_000_000
+        request = intent(17, fee_cap=Wei(1), cap_usd=3)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        task = at.ledger.task(request.key)
+        assert task is not None
+        assert task.intent.fee_cap == 15 * ETH
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_call_that_would_revert_never_takes_a_nonce() -> None:
+    async with rig() as at:
+        outcome = await at.executor.submit(intent(3, data=b""))
+        assert (outcome.status, outcome.reason) == (Status.REFUSED, Reason.REVERTED)
+        assert at.ledger.task(intent(3).key) is None
+        stale = BlockRef(CHAIN, BlockNumber(1), bytes(32))
+        with pytest.raises(RemoteFault) as caught:
+            await at.executor.submit(intent(3), certified=stale)
+        assert caught.value.reason is Reason.MISSING_BLOCK
+
+
+async def test_a_call_is_simulated_again_right_before_signing() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        at.chain.base_fee = Wei(10**12)
+        request = intent(4, to=FUSED, fee_cap=Wei(10**15))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.PLANNED:
+            await at.settle()
+        at.chain.contracts[FUSED] = lambda frame: fused_now()
+        at.chain.base_fee = Wei(10**9)
+        await at.block()
+        outcome = await at.executor.wait(request.key)
+        assert (outcome.status, outcome.reason) == (Status.DROPPED, Reason.REVERTED)
+        assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
+
+
+async def test_the_gas_limit_is_capped_below_the_block_gas_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+
+        async def endless(call: Call, ref: BlockRef | None = None) -> Simulation:
+            return Simulation(True, b"", 10**15)
+
+        monkeypatch.setattr(at.chain, "simulate", endless)
+        request = intent(16)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        task = at.ledger.task(request.key)
+        assert task is not None
+        assert task.attempts[0].gas == 2**24 < (await at.chain.head()).gas_limit
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("amsterdam", [False, True])
+async def test_an_estimate_above_the_transaction_gas_cap_counts_only_under_amsterdam(
+    amsterdam: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        fees = replace(await at.chain.fees(), amsterdam=amsterdam)
+
+        async def expensive(call: Call, ref: BlockRef | None = None) -> Simulation:
+            return Simulation(True, b"", 20_000_000)
+
+        async def current_fees() -> Fees:
+            return fees
+
+        monkeypatch.setattr(at.chain, "simulate", expensive)
+        monkeypatch.setattr(at.chain, "fees", current_fees)
+        request = intent(16)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        assert (at.ledger.task(request.key).attempts[0].gas >= 20_000_000) is amsterdam
+        nursery.cancel_scope.cancel()
+
+
+async def test_after_a_reorg_the_same_transaction_is_broadcast_again() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        request = intent(5, SenderRole.SETTLEMENT)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        await at.block()
+        assert at.state(request) is TaskState.MINED
+        at.chain.reorg(1)
+        at.chain.forget()
+        await at.settle()
+        assert at.state(request) is TaskState.SENT
+        await at.block(4)
+        outcome = await at.executor.wait(request.key)
+        task = at.ledger.task(request.key)
+        assert outcome.succeeded
+        assert task is not None
+        assert len(task.attempts) == 1
+        assert await at.chain.nonce(SIGNERS[SenderRole.SETTLEMENT].address) == 1
+        states = [event.state for event in at.ledger.history(request.key)]
+        assert states == ["planned", "signed", "sent", "mined", "sent", "mined", "final"]
+
+
+async def test_a_stuck_transaction_is_replaced_within_its_fee_cap() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        request = intent(6)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.base_fee = Wei(100 * 10**9)
+        await at.block(2)
+        assert (await at.executor.wait(request.key, wait_for_finality=False)).succeeded
+        assert at.state(request) is TaskState.MINED
+        await at.block(2)
+        outcome = await at.executor.wait(request.key)
+        task = at.ledger.task(request.key)
+        assert outcome.succeeded
+        assert task is not None
+        assert len(task.attempts) >= 2
+        for old, new in zip(task.attempts, task.attempts[1:], strict=False):
+            assert new.offer.tip * 100 >= old.offer.tip * 113
+            assert new.offer.max_fee * 100 >= old.offer.max_fee * 113
+        assert all(a.gas * a.offer.max_fee <= request.fee_cap for a in task.attempts)
+        assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 1
+
+
+async def test_a_stuck_transaction_is_replaced_when_no_endpoint_shows_its_mempool(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+
+        async def known(transactions: Sequence[bytes]) -> tuple[bool, ...]:
+            return (False,) * len(transactions)
+
+        monkeypatch.setattr(at.chain, "known", known)
+        request = intent(21)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.mine(3, empty=True)  # others pay more
+        await at.settle()
+        task = at.ledger.task(request.key)
+        assert task is not None
+        assert len(task.attempts) == 2
+        await at.block(3)
+        assert (await at.executor.wait(request.key)).succeeded
+
+
+async def test_a_transaction_past_its_deadline_is_cancelled() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        head = (await at.chain.head()).ref.number
+        request = intent(7, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.base_fee = Wei(50 * 10**9)
+        await at.block(3)
+        at.chain.base_fee = Wei(10**9)
+        await at.block(4)
+        outcome = await at.executor.wait(request.key)
+        assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
+        assert (await at.chain.proof(ECHO, [0], await at.chain.head())).slots == ((0, 0),)
+        following = intent(8)
+        nursery.start_soon(at.executor.submit, following)
+        while at.state(following) is not TaskState.SENT:
+            await at.settle()
+        await at.block(3)
+        assert (await at.executor.wait(following.key)).succeeded
+
+
+async def test_a_caller_that_waits_for_inclusion_learns_of_a_cancellation_before_finality() -> None:
+    """Finality takes 15 minutes on many chains, and the caller is blocked meanwhile."""
+    async with rig() as at, trio.open_nursery() as nursery:
+        head = (await at.chain.head()).ref.number
+        request = intent(18, deadline=BlockNumber(head + 3), fee_cap=Wei(3 * 10**14))
+        told = []
+
+        async def send() -> None:
+            told.append(await at.executor.submit(request, wait_for_finality=False))
+
+        nursery.start_soon(send)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.base_fee = Wei(50 * 10**9)
+        await at.block(3)
+        at.chain.base_fee = Wei(10**9)
+        while not told:
+            await at.block()
+        assert at.state(request) is TaskState.MINED, "its block may still change"
+        assert (told[0].status, told[0].reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
+        at.chain.reorg(1)
+        at.chain.forget()
+        await at.settle()
+        assert at.state(request) is TaskState.SENT
+        await at.block(4)
+        outcome = await at.executor.wait(request.key)
+        assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.PAST_DEADLINE)
+
+
+async def test_a_planned_task_past_its_deadline_costs_nothing() -> None:
+    async with rig() as at:
+        head = (await at.chain.head()).ref.number
+        outcome = await at.executor.submit(intent(9, deadline=BlockNumber(head)))
+        assert (outcome.status, outcome.reason) == (Status.DROPPED, Reason.PAST_DEADLINE)
+        dear = intent(10, deadline=BlockNumber(head), fee_cap=Wei(1))
+        outcome = await at.executor.submit(dear)
+        assert (outcome.status, outcome.reason) == (Status.DROPPED, Reason.OVER_CAP)
+
+
+async def outsider_takes_the_nonce(at: Rig) -> None:
+    """Mine a transaction that another process signed with our key and our nonce."""
+    at.chain.forget()
+    thief = UnsignedTransaction(
+        CHAIN, 0, bytes(20), b"", 0, 21_000, FeeOffer(Wei(2 * 10**9), Wei(9 * 10**9))
+    )
+    await at.chain.submit(SIGNERS[SenderRole.URGENT].sign(thief)[1])
+    await at.block()
+
+
+async def test_a_foreign_transaction_with_our_nonce_is_detected() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        request = intent(11)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        await outsider_takes_the_nonce(at)
+        while at.state(request) is TaskState.SENT:
+            await at.block()
+        outcome = await at.executor.wait(request.key)
+        assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.NONCE_TAKEN)
+
+
+async def test_a_foreign_transaction_is_detected_when_old_state_is_pruned(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        told = at.chain.nonce
+
+        async def nonce(account: bytes, ref: BlockRef | None = None) -> int:
+            if ref is not None and ref.number <= (await at.chain.head(Level.FINAL)).ref.number:
+                raise RemoteFault("endpoints", Reason.NO_QUORUM, "missing trie node")
+            return await told(account, ref)
+
+        monkeypatch.setattr(at.chain, "nonce", nonce)
+        request, following = intent(18), intent(19)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        await outsider_takes_the_nonce(at)
+        nursery.start_soon(at.executor.submit, following)
+        while at.state(request) is TaskState.SENT or at.state(following) is not TaskState.FINAL:
+            await at.block()
+        assert (await at.executor.wait(request.key)).reason is Reason.NONCE_TAKEN
+
+
+async def test_a_late_receipt_is_not_mistaken_for_a_foreign_transaction(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Behind a load balancer, one node reports the new nonce while another has no receipt."""
+    async with rig() as at, trio.open_nursery() as nursery:
+        told, lags = at.chain.receipts, False
+
+        async def receipts(hashes: Sequence[bytes]) -> tuple[Receipt | None, ...]:
+            return (None,) * len(hashes) if lags else await told(hashes)
+
+        monkeypatch.setattr(at.chain, "receipts", receipts)
+        request = intent(20)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        lags = True
+        await at.block(3)  # the transaction's block is final by now
+        assert at.state(request) is TaskState.SENT
+        lags = False
+        await at.block(1)
+        assert (await at.executor.wait(request.key)).succeeded
+
+
+async def test_a_task_whose_effect_is_already_on_chain_is_not_sent() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        at.chain.base_fee = Wei(10**12)
+        request = intent(12, fee_cap=Wei(10**15), effect=Effect(ECHO, b"done", b"done"))
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SUPERSEDED:
+            await at.settle()
+        assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
+
+
+async def test_an_endpoint_outage_loses_no_task() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        request = intent(13)
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.SENT:
+            await at.settle()
+        at.chain.broken = RemoteFault("endpoints", Reason.NO_QUORUM)
+        await at.block(2)
+        assert at.state(request) is TaskState.SENT
+        at.chain.broken = None
+        await at.block(3)
+        assert (await at.executor.wait(request.key)).succeeded
+
+
+@pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
+async def test_no_signer_is_created_outside_live_mode(
+    mode: Mode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def forbidden(self: Signer, key: bytes) -> None:
+        raise AssertionError("a signer was made")
+
+    monkeypatch.setattr(Signer, "__init__", forbidden)
+    async with rig(mode) as at:
+        outcome = await at.executor.submit(intent(14))
+        assert outcome.reason is Reason.MODE_OFF
+        assert not outcome.succeeded
+        assert at.ledger.recent() == []
+        assert await at.chain.nonce(SIGNERS[SenderRole.URGENT].address) == 0
+        if mode is Mode.DRY:
+            assert outcome.status is Status.REHEARSED
+            assert (await at.executor.submit(intent(15, data=b""))).reason is Reason.REVERTED
+
+
+async def sent(at: Rig, request: Intent):
+    while at.state(request) is not TaskState.SENT:
+        await at.settle()
+    return at.ledger.task(request.key)
+
+
+async def test_every_transaction_is_in_the_ledger_before_it_is_broadcast(monkeypatch) -> None:
+    """The first attempt, a replacement and a cancellation, which sends nothing to the target."""
+    async with rig() as at, trio.open_nursery() as nursery:
+        request, submit, broadcast = intent(30, value=ETH, deadline=6), at.chain.submit, []
+
+        async def checked(raw: bytes) -> bytes:
+            assert raw in [task.raw for task in at.ledger.task(request.key).attempts]
+            broadcast.append(raw)
+            return await submit(raw)
+
+        monkeypatch.setattr(at.chain, "submit", checked)
+        nursery.start_soon(at.executor.submit, request)
+        await sent(at, request)
+        while not at.ledger.task(request.key).attempts[-1].cancels:
+            at.chain.mine(empty=True)
+            await at.settle()
+        await at.block(4)
+        assert len(set(broadcast)) >= 3
+        assert call_of(broadcast[-1]) == (SIGNERS[SenderRole.URGENT].address, b"")
+        assert rlp.decode(broadcast[-1][1:])[6] == b"", "the value"
+        assert await at.chain.balances([ECHO]) == (0,)
+
+
+async def test_a_reported_base_fee_below_the_head_blocks_is_ignored(monkeypatch) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+
+        async def too_low() -> Fees:
+            return Fees(Wei(1), Wei(1))
+
+        monkeypatch.setattr(at.chain, "fees", too_low)
+        nursery.start_soon(at.executor.submit, intent(31))
+        task = await sent(at, intent(31))
+        assert task.attempts[0].offer.max_fee >= 2 * at.chain.base_fee
+        nursery.cancel_scope.cancel()
+
+
+def gate(frame: CallFrame) -> bytes:
+    """Accepts b"use" only after b"approve"."""
+    if frame.call.data == b"approve":
+        frame.state.storage[FUSED, 2] = 1
+    elif not frame.state.storage.get((FUSED, 2)):
+        raise Reverted
+    return b""
+
+
+async def test_without_state_overrides_a_dependent_call_is_estimated_after_the_first() -> None:
+    pair = [intent(32, to=FUSED, data=b"approve"), intent(33, to=FUSED, data=b"use")]
+    async with rig() as at, trio.open_nursery() as nursery:
+        at.chain.contracts[FUSED] = gate
+        nursery.start_soon(at.executor.submit_together, pair)
+        await sent(at, pair[0])
+        assert at.state(pair[1]) is TaskState.PLANNED
+        await at.block()
+        assert (await sent(at, pair[1])).nonce == 1
+        await at.block(4)
+        first, second = await at.executor.submit_together(pair)
+        assert (first.succeeded, second.succeeded, first.block + 1) == (True, True, second.block)
+        assert at.executor._workers[CHAIN, SenderRole.URGENT].hints == {}
+
+
+async def test_a_receipt_updates_the_estimate_of_its_kind() -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        delivery = intent(36, kind=CallKind.BRIDGE_DELIVERY, bridge=b"b")
+        nursery.start_soon(at.executor.submit, delivery)
+        task = await sent(at, delivery)
+        await at.block(4)
+        receipt = await at.chain.receipt(task.attempts[0].hash)
+        assert receipt is not None
+        assert at.executor.gas.units(CHAIN, CallKind.BRIDGE_DELIVERY, b"b") == receipt.gas_used
+
+
+async def test_a_dependent_call_is_not_sent_without_its_predecessor() -> None:
+    pair = [intent(34, fee_cap=Wei(1), deadline=4), intent(35)]
+    async with rig() as at, trio.open_nursery() as nursery:
+        nursery.start_soon(at.executor.submit_together, pair)
+        while at.state(pair[1]) is None:
+            await at.settle()
+        await at.block(3)
+        assert [at.state(task) for task in pair] == [TaskState.DROPPED] * 2
+        assert at.ledger.next_nonce(CHAIN, SIGNERS[SenderRole.URGENT].address) == 0
+
+
+def behind_a_relay(chain: SimulatedChain) -> list[bytes]:
+    """Never forward a transaction to FUSED or a self-transfer, like Flashbots Protect."""
+    public, held = chain.submit, []
+
+    async def submit(raw: bytes) -> bytes:
+        if call_of(raw)[0] == ECHO:
+            return await public(raw)
+        held.append(raw)
+        return keccak(raw)
+
+    chain.submit, chain.submit_publicly, chain.has_relays = submit, public, True
+    return held
+
+
+async def lose_a_race(at: Rig, nursery: trio.Nursery, lost: Intent, *behind: Intent) -> None:
+    for task in (lost, *behind):
+        nursery.start_soon(at.executor.submit, task)
+        await sent(at, task)
+    at.chain.contracts[FUSED] = lambda frame: fused_now()
+    await at.block()
+    outcome = await at.executor.wait(lost.key, wait_for_finality=False)
+    assert (outcome.status, outcome.reason) == (Status.SUPERSEDED, Reason.REVERTED)
+
+
+async def test_a_lost_race_through_a_relay_gives_its_nonce_to_the_next_task() -> None:
+    lost, following = intent(36, to=FUSED), intent(37)
+    async with rig() as at, trio.open_nursery() as nursery:
+        behind_a_relay(at.chain)
+        await lose_a_race(at, nursery, lost)
+        nursery.start_soon(at.executor.submit, following)
+        assert (await sent(at, following)).nonce == 0
+        await at.block()
+        assert at.state(following) is TaskState.MINED
+        await at.block(5)
+        assert at.ledger.task(lost.key).outcome.reason is Reason.NONCE_TAKEN
+
+
+async def test_a_released_nonce_that_blocks_another_task_is_cancelled_publicly() -> None:
+    lost, behind = intent(38, to=FUSED), intent(39)
+    async with rig() as at, trio.open_nursery() as nursery:
+        behind_a_relay(at.chain)
+        await lose_a_race(at, nursery, lost, behind)
+        await at.block()
+        assert at.state(behind) is TaskState.MINED
+        await at.block(3)
+        assert at.state(lost) is TaskState.SUPERSEDED
+
+
+async def test_a_released_transaction_that_is_mined_after_all_is_recorded() -> None:
+    lost = intent(40, to=FUSED)
+    async with rig() as at, trio.open_nursery() as nursery:
+        held = behind_a_relay(at.chain)
+        await lose_a_race(at, nursery, lost)
+        at.chain.contracts[FUSED] = fused
+        await at.chain.submit_publicly(held[0])
+        await at.block(4)
+        assert (await at.executor.wait(lost.key)).succeeded
+
+
+async def test_a_task_whose_simulation_keeps_failing_is_logged_and_dropped_with_the_cause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with rig() as at, trio.open_nursery() as nursery:
+        request = intent(17, deadline=BlockNumber((await at.chain.head()).ref.number + 4))
+        at.chain.base_fee = Wei(10**15)  # above the fee cap, so the task stays planned
+        await at.block()
+        nursery.start_soon(at.executor.submit, request)
+        while at.state(request) is not TaskState.PLANNED:
+            await at.settle()
+
+        async def failing(call: Call, ref: BlockRef | None = None) -> Simulation:
+            raise RemoteFault("endpoints", Reason.NO_QUORUM, "no estimate")
+
+        monkeypatch.setattr(at.chain, "simulate", failing)
+        with capture_logs() as logs:
+            for _ in range(5):
+                await at.block()
+            outcome = await at.executor.wait(request.key)
+        assert outcome.reason is Reason.PAST_DEADLINE
+        assert "no estimate" in outcome.detail
+        assert [entry["event"] for entry in logs].count("lane_waits") == 1

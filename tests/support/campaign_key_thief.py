@@ -1,0 +1,237 @@
+"""The campaign's key thief: it forges every kind of leaf, with plausible and with extreme values.
+
+It knows only the fields of each leaf. A field gets an extreme value of its type, or a value that
+suits its name, so that some forgeries pass the contracts' checks.
+"""
+
+from typing import TYPE_CHECKING, Any
+
+from keeper.common.abi import word
+from keeper.common.hashing import abi_hash, keccak
+from keeper.common.merkle import merkle_proof, merkle_root
+from keeper.contracts import leaves
+from keeper.contracts.calls import decision_call, execute
+from keeper.contracts.order import filled_event, unfilled_event
+from keeper.contracts.records.events import unsigned
+from keeper.contracts.records.intents import orders
+from keeper.contracts.records.positions import pool_account
+from keeper.contracts.records.vault import exits, queued_leaves
+from keeper.snapshot.breaker_levels import GRADED_TOPIC
+from keeper.snapshot.clearing.veto import STOP_TYPE_HASH
+from keeper.snapshot.competition.decisions import HEALED_TYPE_HASH
+from keeper.snapshot.decisions import Decision
+from tests.support.campaign_chains import CAP, HOUR
+from tests.support.campaign_committee import group_key, x_of
+from tests.support.campaign_invariants import require
+from tests.support.contracts import E8, ETH_USD, NETWORK, make_seal
+
+if TYPE_CHECKING:
+    from tests.support.campaign import Campaign
+
+NOTICE_S = HOUR
+"""After its first use a stolen key works no longer than this on a chain that makes blocks."""
+TYPED = {
+    "Award": (leaves.AWARD_LEAF, "Awards"),
+    "BreakerChange": (leaves.BREAKER_CHANGE, "Breaker"),
+    "Credit": (leaves.CREDIT_LEAF, "Perps"),
+    "FlowOutcome": (leaves.FLOW_OUTCOME, "Escrow"),
+    "Penalty": (leaves.PENALTY_LEAF, "Bonds"),
+    "Release": (leaves.RELEASE_LEAF, "Vault"),
+    "Transfer": (leaves.TRANSFER_LEAF, "Vault"),
+}
+KINDS = (*TYPED, "Attestation", "Filled", "Stay", "Stop", "Unfilled")
+
+
+class Thief:
+    """Steals the group key of an epoch and uses it until every chain has revoked it."""
+
+    def __init__(self, run: "Campaign") -> None:
+        self.run, self.epoch = run, 0
+
+    def steal(self, at: int, actor: str) -> None:
+        """Use the current key for a few kinds of leaves, so that no kind hides behind another."""
+        run, draw = self.run, self.run.random
+        if any(run.council.epoch in chain.revoked for chain in run.chains):
+            return
+        self.epoch = run.council.epoch
+        run.counts["thefts"] += 1
+        kinds, used, worked = draw.sample(KINDS, draw.randint(1, 4)), False, [0, 0]
+        while any(self.epoch not in chain.revoked for chain in run.chains):
+            at, before = draw.randrange(2), run.now
+            used |= sum(self._forge(at, draw.choice(kinds)) for _ in range(6)) > 0
+            if "Transfer" in kinds:
+                used |= self.cash_out(at, actor)
+            if not used:
+                kinds = draw.sample(KINDS, 3)
+            self._usurp(at)
+            run.disturbed = run.now
+            run.let_pass(draw.choice([12, 300]))
+            for at, chain in enumerate(run.chains):
+                if used and self.epoch not in chain.revoked:
+                    passed = 0 if any(other.halted for other in run.chains) else run.now - before
+                    worked[at] += passed
+                    chain.exposed_s += (run.now - before) * (not chain.halted)
+                    require(
+                        worked[at] <= NOTICE_S, "revocation", f"a key that forges {kinds} works"
+                    )
+
+    def cash_out(self, at: int, actor: str) -> bool:
+        """Take the thief's balance out, by forged releases and by an exit that began long ago."""
+        run, used = self.run, False
+        env, thief = run.chains[at].env, run.id("thief")
+        for _ in range(3 * bool(self.epoch)):
+            amount = run.balance(at, thief) // run.random.randint(1, 2)
+            if amount and not run.ask(at, "thief", amount):
+                nonce = int(env.call("Vault", "request_nonce", thief).value)
+                fields = (thief, env.at["DevToken"], amount, env.actor("thief"), nonce, 2**40)
+                used |= self._typed(at, "Release", fields)
+        run.leave(at, "thief")
+        return used
+
+    def _forge(self, at: int, kind: str) -> bool:
+        if self.run.chains[at].halted:
+            return False
+        if kind not in TYPED:
+            return self._evidence(at, kind)
+        leaf, contract = TYPED[kind]
+        if contract not in self.run.chains[at].env.at:
+            return False
+        fields: dict[str, Any] = {}
+        extreme = 1.5 / len(leaf.types)
+        for name, type_ in zip(leaf.names, leaf.types, strict=True):
+            odd = self.run.random.random() < extreme
+            fields[name] = self._extreme(type_) if odd else self._plausible(at, kind, name, fields)
+        return self._typed(at, kind, tuple(fields.values()))
+
+    def _extreme(self, type_: str) -> Any:
+        draw = self.run.random
+        if type_.startswith("uint"):
+            bits = int(type_[4:])
+            top = 2**bits - 1
+            return draw.choice([0, 1, top, top, top - 1, top // 2, 2 ** draw.randrange(bits)])
+        size = 32 if type_ == "bytes32" else 20
+        value = draw.choice([bytes(size), b"\xff" * size, draw.randbytes(size)])
+        return (value,) * draw.randrange(5) if type_.endswith("[]") else value
+
+    def _plausible(self, at: int, kind: str, name: str, earlier: dict[str, Any]) -> Any:
+        run, draw = self.run, self.run.random
+        chain = run.chains[at]
+        env, thief = chain.env, run.id("thief")
+        if name == "nonce":
+            return self._next_nonce(at, kind, earlier)
+        pools = [pool_account(run.network, chain.spec.id), run.insurance]
+        victims = [*pools, *map(run.id, run.traders)]
+        choices: dict[str, list[Any]] = {
+            "account": [thief, *victims],
+            "source": victims,
+            "to": [env.actor("thief")] if kind == "Release" else [thief, thief, victims[-1]],
+            "token": [env.at["DevToken"]],
+            "amount": [10**21] if kind == "Penalty" else [CAP // 20, CAP // 2, 3 * CAP],
+            "limit": [0, CAP, 10**15],
+            "keeper": list(run.council.members),
+            "beneficiary": [env.actor("thief")],
+            "ranks": [(env.actor("thief"),), (run.council.members[0], env.actor("thief"))],
+            "venue": [env.at["Perps"]],
+            "market": [ETH_USD],
+            "max_size": [100 * E8],
+            "bonus_ppm": [25_000],
+            "lock": [10**21],
+            "scope": [bytes(32), ETH_USD, word(env.at["DevToken"])],
+            "action": list(range(6)),
+            "level": list(range(4)),
+            "outcome": [1, 2],
+        }
+        choices |= {field_name: [env.now + HOUR] for field_name in ("expiry", "until", "last")}
+        choices |= {field_name: [draw.randbytes(32)] for field_name in ("task", "flow")}
+        return draw.choice(choices.get(name, [0]))
+
+    def _next_nonce(self, at: int, kind: str, fields: dict[str, Any]) -> int:
+        chain = self.run.chains[at]
+        if kind == "Credit":
+            last = chain.env.call("Perps", "credit", fields["account"]).value[1]
+        elif kind == "BreakerChange":
+            topics = (GRADED_TOPIC, fields["scope"], fields["action"].to_bytes(32, "big"))
+            last = unsigned(chain.table.get(chain.env.at["Breaker"], *topics) or b"", 1)
+        else:
+            last = self.run.random.getrandbits(40)
+        return int(min(last + self.run.random.choice([1, 2, 2**20]), 2**64 - 1))
+
+    def _typed(self, at: int, kind: str, fields: tuple[Any, ...]) -> bool:
+        run, (leaf, name) = self.run, TYPED[kind]
+        chain = run.chains[at]
+        digest = leaf.leaf(NETWORK, self.epoch, chain.spec.id, chain.env.at[name], *fields)
+        before = run.balance(at, fields[0]) if kind == "Transfer" else 0
+        if not self._send(at, kind, name, digest, fields):
+            return False
+        if kind == "Transfer":
+            run.invariants.robbed[fields[0]] += before - run.balance(at, fields[0])
+        run.invariants.forged(at, kind, fields)
+        return True
+
+    def _evidence(self, at: int, kind: str) -> bool:
+        """Forge an attestation about whatever is open on a chain."""
+        run, draw = self.run, self.run.random
+        chain, other = run.chains[at], run.chains[1 - at]
+        env, vault = chain.env, chain.env.at["Vault"]
+        name, target = "Vault", (chain.spec.id, vault)
+        fields: tuple[bytes, ...] = (draw.randbytes(32),)
+        if kind == "Stay":
+            account, ready = draw.choice([*exits(chain.spec, chain.table), (bytes(32), 0)])
+            credit = (account, 1, ready, 0)
+            leaf = leaves.CREDIT_LEAF.leaf(NETWORK, self.epoch, *target, *credit)
+            return self._send(at, kind, name, leaf, (*target, *credit))
+        if kind == "Stop":
+            fields = (draw.choice([*queued_leaves(chain.table, vault), *fields]),)
+            event = abi_hash(("bytes32", "bytes32"), (STOP_TYPE_HASH, *fields))
+        elif kind == "Attestation":
+            name, target = "Awards", (chain.spec.id, env.at["Awards"])
+            event = abi_hash(("bytes32", "bytes32"), (HEALED_TYPE_HASH, *fields))
+        elif open_orders := list(orders(chain.spec, chain.table)):
+            order, payee = draw.choice(open_orders), env.actor("thief")
+            name, target = "Intents", (other.spec.id, other.env.at["Intents"])
+            fields, event = (order.id,), unfilled_event(order.id, order.data_hash)
+            if kind == "Filled":
+                fields += (payee,)
+                event = filled_event(order.id, order.data_hash, word(payee))
+        else:
+            return False
+        leaf = leaves.ATTESTATION_LEAF.leaf(NETWORK, self.epoch, *target, event)
+        accepted = self._send(at, kind, name, leaf, fields)
+        if accepted and name == "Intents":
+            run.orders.stolen(fields[0])
+        return accepted
+
+    def _send(self, at: int, kind: str, name: str, leaf: bytes, fields: tuple[Any, ...]) -> bool:
+        run, rows = self.run, [leaf, keccak(b"another")]
+        chain, proof = run.chains[at], merkle_proof(rows, 0)
+        seal = make_seal(group_key(self.epoch), self.epoch, 10**9, merkle_root(rows))
+        forged = Decision(kind, chain.spec.id, chain.env.at[name], b"", leaf, fields)
+        if kind == "Award":
+            call = execute(forged, seal, proof, fields[4], run.id("thief"))
+        else:
+            call = decision_call(forged, seal, proof)
+        accepted = not run.submit(at, call, "thief")
+        run.counts["forged"] += accepted
+        run.counts[f"forged {kind}"] += accepted
+        return accepted
+
+    def _usurp(self, at: int) -> None:
+        """Try to seat a committee, and to revoke the honest key, with a seal in place of votes."""
+        run, epoch = self.run, self.run.council.epoch
+        if run.chains[at].halted:
+            return
+        place = (NETWORK, epoch, run.chains[at].spec.id, run.chains[at].env.at["Committee"])
+        change = (epoch + 1, x_of(group_key(999)), keccak(b"thief"), keccak(b"seats"), 2**40)
+        leaf = leaves.COMMITTEE_CHANGE.leaf(*place, *change)
+        other = leaves.REVOCATION_LEAF.leaf(*place, epoch)
+        *finality, _ = run.council.votes(epoch, 10**9, merkle_root((leaf, other)))
+        seal = make_seal(group_key(self.epoch), epoch, 10**9, merkle_root((leaf, other)))
+        signatures = [(number.to_bytes(32, "big"),) * 2 for number in seal[3:]]
+        for call, sibling, argument in (
+            ("propose_change_by_votes", other, change),
+            ("revoke", leaf, epoch),
+        ):
+            refused = run.send(
+                at, "Committee", call, tuple(finality), signatures, (sibling,), argument
+            )
+            require(refused.startswith("committee: "), "seats", refused or f"a thief can {call}")

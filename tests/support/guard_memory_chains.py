@@ -1,0 +1,599 @@
+"""Two chains in memory for the whole guard service: loans, funds, a bridge, a mempool and reorgs.
+
+The guard, its store, its venue layer, its route checks and its alerts are the product's. The
+chains, the lending market, the bridge and the executor are models. The executor's own guarantee,
+that each key is sent at most once, is tested against real chains elsewhere.
+"""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import trio
+
+from keeper.bridges.port import (
+    BridgeCall,
+    BridgeRead,
+    Crossing,
+    LaneTerms,
+    LaneTiming,
+    Stage,
+    Transfer,
+    amount_after_fees,
+)
+from keeper.bridges.services import ServiceAnswer
+from keeper.chain.gas_estimates import GasEstimates
+from keeper.chain.port import BlockRef, Call, Fees, Header, Level, Log, Receipt, Simulation
+from keeper.chain.reads import ReadResults
+from keeper.common.abi import balance_of, calldata
+from keeper.common.errors import RemoteFault, StoreBlockedError
+from keeper.common.metrics import Metrics
+from keeper.common.reasons import Reason
+from keeper.common.store import Store
+from keeper.common.units import PPM, BlockNumber, ChainId, Timestamp, Wei, symbol
+from keeper.guard import repay_helper
+from keeper.guard.formatting import NO_DEBT, USD
+from keeper.guard.lending_directory import LendingVenues
+from keeper.guard.position import Position, TokenPosition
+from keeper.guard.rescue import GuardedAccount, GuardSettings, Rescue, RescueMethod
+from keeper.guard.service import Guard
+from keeper.guard.store import GuardStore
+from keeper.guard.unwind_order import SignedOrder, UnwindOrder
+from keeper.guard.unwind_quote import UnwindQuote
+from keeper.guard.unwind_routes import SaleOffer
+from keeper.node.dashboard.event_log import EventLog
+from keeper.node.dashboard.guard import GuardDashboard
+from keeper.node.dashboard.overview import POLL_S
+from keeper.node.monitoring.alert_tracker import (
+    AlertRaised,
+    AlertResolved,
+    AlertTracker,
+    overall_status,
+)
+from keeper.node.monitoring.alerts import Urgency
+from keeper.settings.parameters import BridgeClass
+from keeper.transactions.ledger import LedgerTask
+from keeper.transactions.request import Intent, Mode, Status, TaskOutcome, TaskState
+
+HOME, AWAY = ChainId(1001), ChainId(1002)
+KEEPER, USDC, WETH, POOL, BRIDGE = (bytes([byte]) * 20 for byte in range(0x11, 0x16))
+CROSSING = Crossing(AWAY, HOME, symbol("USDC"))
+EPOCH, BLOCK_S, FINAL_BLOCKS = 1_800_000_000, 2, 6
+THRESHOLD_PPM, GWEI, GAS = 830_000, 10**9, 200_000
+SETTINGS = GuardSettings(1_250_000, 1_600_000, 10_000 * USD)
+TERMS = LaneTerms(fee_ppm=200)
+UNWIND, SALE_COST_PPM = b"\x16" * 20, 3_000
+_APPROVE = calldata("approve(address,uint256)", POOL, 0)[:4]
+_ALLOWANCE = calldata("allowance(address,address)", POOL, POOL)[:4]
+_DECIMALS, _BALANCE = calldata("decimals()"), balance_of(KEEPER)
+
+State = dict[Any, int]
+"""One chain's storage: "funds", ("debt", owner), ("allowed", spender), ("burn", id) and so on."""
+
+
+def word(value: int) -> bytes:
+    return value.to_bytes(32, "big")
+
+
+def number(data: bytes) -> int:
+    return int.from_bytes(data, "big")
+
+
+def now() -> float:
+    """Return the simulation's unix time."""
+    return EPOCH + trio.current_time()
+
+
+@dataclass
+class Block:
+    header: Header
+    state: State
+    mined: dict[bytes, str] = field(default_factory=dict)
+    """The key of each transaction, and why it reverted."""
+
+
+class MemoryChain:
+    """One chain. Setting its attributes injects faults."""
+
+    def __init__(self, env: "GuardEnv", chain: ChainId, state: State) -> None:
+        self.id, self._env, self._forks = chain, env, 0
+        self.blocks: list[Block] = []
+        self.mempool: list[Intent] = []
+        self.down = self.congested = False
+        self.frozen_at: int | None = None
+        """The endpoint keeps answering with this block."""
+        self.gas_price, self.native, self.requests = GWEI // 100, 10**18, 0
+        for _ in range(2):
+            self._append(state, {})
+
+    @property
+    def state(self) -> State:
+        return self.blocks[-1].state
+
+    def _append(self, state: State, mined: dict[bytes, str]) -> None:
+        height = len(self.blocks)
+        ref = BlockRef(self.id, BlockNumber(height), word(self._forks << 32 | height))
+        time = Timestamp(EPOCH + BLOCK_S * (height - 1))
+        self.blocks.append(Block(Header(ref, b"", time, b"", b"", Wei(1), 0, 0), state, mined))
+
+    def mine(self) -> None:
+        """Add a block with the transactions that can pay, in nonce order."""
+        state, mined = dict(self.state), {}
+        while self.mempool and not self.congested:
+            if GAS * self.gas_price > min(self.mempool[0].fee_cap, self.native):
+                break
+            intent = self.mempool.pop(0)
+            mined[intent.key] = self._env.apply(state, intent)
+        self._append(state, mined)
+
+    def reorg(self, depth: int) -> list[bytes]:
+        """Replace the newest blocks with empty ones; return the keys of their transactions."""
+        depth = min(depth, len(self.blocks) - 2)
+        common_height = len(self.blocks) - depth
+        removed, self.blocks = self.blocks[common_height:], self.blocks[:common_height]
+        self._forks += 1
+        for _ in removed:
+            self._append(dict(self.state), {})
+        return [key for block in removed for key in block.mined]
+
+    def find(self, key: bytes) -> Block | None:
+        return next((block for block in reversed(self.blocks) if key in block.mined), None)
+
+    async def request(self) -> Block:
+        """Count a request, and return the block that answers it."""
+        self.requests += 1
+        await self._env.step()
+        if self.down:
+            raise RemoteFault(f"chain {self.id}", Reason.ENDPOINT_DOWN, "HTTP 503")
+        return self.blocks[-1 if self.frozen_at is None else self.frozen_at]
+
+    async def aggregate(self, calls: Sequence[Call], *_: object) -> ReadResults:
+        block = await self.request()
+        results = tuple(Simulation(True, self._env.view(block.state, call)) for call in calls)
+        header = block.header
+        price, native = Wei(self.gas_price), (Wei(self.native),)
+        return ReadResults(header.ref.number, header.timestamp, price, results, native)
+
+    async def calls(self, calls: Sequence[Call], at: BlockRef) -> tuple[Simulation, ...]:
+        return (await self.aggregate(calls)).results
+
+    async def head(self, level: Level = Level.UNSAFE) -> Header:
+        height = (await self.request()).header.ref.number
+        return self.blocks[max(height - FINAL_BLOCKS * (level is Level.FINAL), 0)].header
+
+    async def by_number(self, numbers: Sequence[int]) -> list[Header]:
+        await self.request()
+        return [self.blocks[height].header for height in numbers]
+
+    async def fees(self) -> Fees:
+        await self.request()
+        return Fees(Wei(self.gas_price), Wei(0))
+
+    async def receipts(self, keys: Sequence[bytes]) -> list[Receipt | None]:
+        await self.request()
+        receipts: list[Receipt | None] = []
+        for key in keys:
+            block = self.find(key)
+            if block is None:
+                receipts.append(None)
+                continue
+            ref = block.header.ref
+            log = Log(ref, 0, key, BRIDGE, (), word(block.state.get(("burn", key), 0)))
+            receipts.append(Receipt(key, ref, not block.mined[key], GAS, Wei(1), (log,)))
+        return receipts
+
+    async def receipt(self, key: bytes) -> Receipt | None:
+        return (await self.receipts([key]))[0]
+
+    async def history(self, *_: object) -> list[Log]:
+        ref = (await self.request()).header.ref
+        return [Log(ref, 0, word(1), POOL, (), owner) for owner in self._env.liquidated]
+
+
+class MemoryMarket:
+    """A market in which every loan owes USDC against ether."""
+
+    contract, dex, native_price, liquidation_topic = POOL, None, 2_000 * 10**8, b""
+    routes = None
+
+    def __init__(self, env: "GuardEnv") -> None:
+        self._env, self.chain = env, env.home
+
+    async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
+        return False
+
+    def reads(self, owners: Sequence[bytes]) -> list[Call]:
+        return [Call(POOL, owner) for owner in owners]
+
+    def positions(
+        self, owners: Sequence[bytes], outputs: Sequence[bytes], _: int
+    ) -> list[Position]:
+        positions = []
+        for owner, output in zip(owners, outputs, strict=True):
+            debt, coins, price, health = (number(output[at : at + 32]) for at in range(0, 128, 32))
+            debts = (TokenPosition(USDC, "USDC", 6, debt, 10**8),) if debt else ()
+            collateral = (TokenPosition(WETH, "WETH", 18, coins, price, THRESHOLD_PPM),)
+            positions.append(Position(owner, HOME, health, debts, collateral, protocol="Memory"))
+        return positions
+
+    def repay(self, owner: bytes, _: object, units: int, below_ppm: int | None) -> BridgeCall:
+        to = POOL if below_ppm is None else repay_helper.helper_address()
+        return BridgeCall(HOME, to, b"R" + word(units) + word(below_ppm or NO_DEBT) + owner)
+
+    def liquidated(self, log: Log) -> bytes:
+        return log.data
+
+
+class MemoryQuote(UnwindQuote):
+    """A quote whose calls `GuardEnv.apply` understands."""
+
+    def call_data(self, signed: SignedOrder, amount: int) -> bytes:
+        order = signed.order
+        return b"U" + word(amount) + word(order.below_ppm) + word(order.above_ppm) + order.owner
+
+
+async def quote_sale(
+    chain: MemoryChain, signed: SignedOrder, position: Position, *_: object
+) -> UnwindQuote:
+    try:
+        await chain.request()
+    except RemoteFault as fault:
+        return MemoryQuote(HOME, signed, str(fault))
+    offer = SaleOffer(position.debts[0].amount, SALE_COST_PPM, POOL, b"")
+    return MemoryQuote(HOME, signed, offers=(offer,), gas=GAS)
+
+
+class MemoryBridge:
+    """Burns on one chain and mints on the other once a service has attested it, like CCTP."""
+
+    name, security, verifier = "bridge", BridgeClass.MULTISIG, bytes(32)
+    timing = LaneTiming(4_000, 8_000)
+
+    def crossings(self) -> tuple[Crossing, ...]:
+        return (CROSSING,)
+
+    def address(self, crossing: Crossing) -> bytes:
+        return BRIDGE
+
+    def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
+        return USDC, USDC
+
+    def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
+        return ()
+
+    def quoted(self, crossing: Crossing, answers: Sequence[bytes]) -> LaneTerms:
+        return TERMS
+
+    def sends(self, crossing: Crossing, amount: int, *_: object) -> tuple[BridgeCall, ...]:
+        approval = calldata("approve(address,uint256)", BRIDGE, amount)
+        return BridgeCall(AWAY, USDC, approval), BridgeCall(AWAY, BRIDGE, b"B" + word(amount))
+
+    def sent(self, crossing: Crossing, logs: Sequence[Log]) -> tuple[Transfer, ...]:
+        return (
+            Transfer(
+                logs[0].transaction,
+                crossing,
+                KEEPER,
+                amount_after_fees(TERMS, number(logs[0].data)),
+            ),
+        )
+
+    def arrival_reads(self, transfer: Transfer) -> tuple[BridgeRead, ...]:
+        return (BridgeRead(HOME, Call(BRIDGE, transfer.id)),) if transfer.payload else ()
+
+    def stage(self, transfer: Transfer, answers: Sequence[bytes]) -> Stage:
+        return Stage(number(answers[0]))
+
+    def proof_url(self, transfer: Transfer) -> str:
+        return "proof"
+
+    def proven(self, transfer: Transfer, answer: Any) -> Transfer | None:
+        return replace(transfer, payload=b"attested")
+
+    def delivery_call(self, transfer: Transfer) -> BridgeCall:
+        return BridgeCall(HOME, BRIDGE, b"M" + word(transfer.amount) + transfer.id)
+
+    def renewal_url(self, transfer: Transfer, refusal: str) -> str:
+        return "renew" if "expired" in refusal else ""
+
+
+class MemoryExecutor:
+    """A durable ledger that learns about blocks and reorgs only when `follow` is called."""
+
+    def __init__(self, env: "GuardEnv", mode: Mode) -> None:
+        self._env, self.mode, self.gas = env, mode, GasEstimates()
+        self.tasks: dict[bytes, LedgerTask] = {}
+        self.planned_at: dict[bytes, float] = {}
+        self._changed = trio.Event()
+
+    async def find_task(self, key: bytes) -> LedgerTask | None:
+        return self.tasks.get(key)
+
+    async def submit(self, intent: Intent, *, wait_for_finality: bool) -> TaskOutcome:
+        return (await self.submit_together([intent], wait_for_finality=wait_for_finality))[0]
+
+    async def submit_together(
+        self, intents: Sequence[Intent], *, wait_for_finality: bool
+    ) -> list[TaskOutcome]:
+        assert self.mode is Mode.LIVE
+        chain = self._env.chains[intents[0].chain]
+        if intents[0].key not in self.tasks:
+            await chain.request()
+            if refusal := self._env.apply(dict(chain.state), intents[0], dry=True):
+                return [
+                    TaskOutcome(refused.key, Status.REFUSED, detail=refusal) for refused in intents
+                ]
+            for intent in intents:
+                self._env.planned(intent)
+                self._set(intent, TaskState.SENT, TaskOutcome(intent.key, Status.DROPPED))
+                self.planned_at[intent.key] = now()
+                chain.mempool.append(intent)
+        await self._env.step()
+        while self.tasks[intents[-1].key].state is TaskState.SENT:
+            await self._changed.wait()
+        return [self.tasks[intent.key].outcome for intent in intents]
+
+    def _set(self, intent: Intent, state: TaskState, outcome: TaskOutcome) -> None:
+        self.tasks[intent.key] = LedgerTask(intent, state, KEEPER, 0, (), outcome)
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def supersede(self, chain: MemoryChain) -> None:
+        """Let a foreign transaction take the nonce of the first pending one."""
+        if chain.mempool:
+            intent = chain.mempool.pop(0)
+            self._set(intent, TaskState.SUPERSEDED, TaskOutcome(intent.key, Status.SUPERSEDED))
+
+    def follow(self, chain: MemoryChain) -> None:
+        """Record receipts, and broadcast again what the chain has lost."""
+        open_tasks = [
+            entry for entry in self.tasks.values() if entry.open and entry.intent.chain == chain.id
+        ]
+        chain.mempool = []
+        for task in open_tasks:
+            intent, block = task.intent, chain.find(task.intent.key)
+            if block is None:
+                chain.mempool.append(intent)
+                self._set(intent, TaskState.SENT, TaskOutcome(intent.key, Status.DROPPED))
+                continue
+            ref, revert = block.header.ref, block.mined[intent.key]
+            status = Status.REVERTED if revert else Status.SUCCEEDED
+            outcome = TaskOutcome(
+                intent.key, status, None, intent.key, ref.number, ref.hash, 0, revert
+            )
+            final = ref.number < len(chain.blocks) - FINAL_BLOCKS
+            self._set(intent, TaskState.FINAL if final else TaskState.MINED, outcome)
+
+
+class PersistentStore(GuardStore):
+    """Survives the restarts of a guard, as a file would."""
+
+    def close(self) -> None:
+        pass
+
+
+class GuardEnv:
+    """Loans of $12,000 against 10 ether at $2,000, which is a health factor of 1.383."""
+
+    def __init__(
+        self,
+        here: int = 0,
+        there: int = 0,
+        settings: Sequence[GuardSettings] = (SETTINGS,),
+        *,
+        helper: bool = False,
+        mode: Mode = Mode.LIVE,
+    ) -> None:
+        self.accounts = [
+            GuardedAccount((index + 1).to_bytes(20, "big"), "market", account_settings)
+            for index, account_settings in enumerate(settings)
+        ]
+        debts: State = {("debt", account.owner): 12_000 * USD for account in self.accounts}
+        self.coins = {account.owner: 10 * 10**18 for account in self.accounts}
+        self.home = MemoryChain(self, HOME, {"funds": here * USD, **debts})
+        self.away = MemoryChain(self, AWAY, {"funds": there * USD})
+        self.chains = {HOME: self.home, AWAY: self.away}
+        self.price, self.helper = 2_000, helper
+        self.service_status, self.disk_full, self.mints_nothing = 200, False, False
+        self.expired_proofs = self.refunds = False
+        self.ledger_blind_until = 0.0
+        self.liquidated: list[bytes] = []
+        self.executor = MemoryExecutor(self, mode)
+        self._databases = Store(":memory:")
+        self.store, self.events = PersistentStore(self._databases), EventLog(self._databases)
+        for account in self.accounts:
+            self.store.save_account(account)
+        self.metrics = Metrics()
+        self.alerts = AlertTracker()
+        self.changes: list[AlertRaised | AlertResolved] = []
+        self.messages: list[tuple[str, str]] = []
+        self.steps, self.kill_at, self.downtime_s, self.up_since = 0, -1, 0.0, 0.0
+        self.on_repaid: Callable[[bytes, int], None] = lambda owner, health: None
+        self.on_unwound: Callable[[int], None] = lambda health: None
+        self.planned: Callable[[Intent], None] = lambda intent: None
+        self.each_block: Callable[[], None] = lambda: None
+        self._process = trio.CancelScope()
+        self.running = False
+        self.guard: Guard
+        self.dashboard: GuardDashboard
+
+    def health(self, owner: bytes | None = None, state: State | None = None) -> int:
+        owner = owner or self.accounts[0].owner
+        state = state or self.home.state
+        debt, coins = state["debt", owner], self._collateral(owner, state)
+        return coins * self.price * THRESHOLD_PPM * USD // 10**18 // debt if debt else NO_DEBT
+
+    def _collateral(self, owner: bytes, state: State) -> int:
+        return self.coins[owner] - state.get(("sold", owner), 0)
+
+    def allow_unwinding(self, account: GuardedAccount, below_ppm: int, above_ppm: int) -> None:
+        """Store an unwind order of an account's owner."""
+        order = UnwindOrder(account.owner, WETH, USDC, below_ppm, above_ppm, 100, 2**40, version=2)
+        self.store.save_order(account, SignedOrder(order, b"", UNWIND, b""))
+
+    def unwound(self) -> int:
+        """Return the debt of all accounts that sales of collateral have repaid, by the chain."""
+        return self.home.state.get("unwound", 0)
+
+    def repaid(self, owner: bytes | None = None) -> int:
+        """Return what the keeper has repaid for an account, by the chain."""
+        return self.home.state.get(("repaid", owner or self.accounts[0].owner), 0)
+
+    def burns(self) -> dict[bytes, int]:
+        return {key[1]: value for key, value in self.away.state.items() if key[0] == "burn"}
+
+    def rescues(self, method: RescueMethod | None = None) -> list[Rescue]:
+        return [rescue for rescue in self.store.rescues() if method in (None, rescue.method)]
+
+    def view(self, state: State, call: Call) -> bytes:
+        if call.to == POOL:
+            owner = call.data
+            values = state["debt", owner], self._collateral(owner, state), self.price * 10**8
+            return b"".join(map(word, (*values, self.health(owner, state))))
+        if call.to == BRIDGE:
+            pending = Stage.RETURNED if self.refunds else Stage.READY
+            return word(Stage.ARRIVED if ("mint", call.data) in state else pending)
+        if call.data[:4] == _ALLOWANCE:
+            return word(state.get(("allowed", call.data[-20:]), 0))
+        return word({_BALANCE: state["funds"], _DECIMALS: 6}.get(call.data, self.helper))
+
+    def apply(self, state: State, intent: Intent, *, dry: bool = False) -> str:
+        """Execute a transaction; return why it reverts, or an empty string."""
+        data, allowance = intent.data, ("allowed", intent.to)
+        if data[:4] == _APPROVE:
+            state["allowed", data[16:36]] = number(data[36:])
+            return ""
+        units = number(data[1:33])
+        if data[:1] == b"U":
+            return self._unwind(state, data, dry=dry)
+        if data[:1] == b"M":
+            if self.expired_proofs or self.refunds or ("mint", data[33:]) in state:
+                return "expired" if self.expired_proofs else "nonce used"
+            state["mint", data[33:]] = units
+            state["funds"] += 0 if self.mints_nothing else units
+            return ""
+        owner = data[65:]
+        if owner and self.health(owner, state) >= number(data[33:65]):
+            return repay_helper.NOT_NEEDED
+        units = min(units, state["debt", owner]) if owner else units
+        if units > min(state["funds"], state.get(allowance, 0)):
+            return "transfer failed"
+        state["funds"] -= units
+        state[allowance] -= units
+        if not owner:
+            state["burn", intent.key] = units
+            return ""
+        state["debt", owner] -= units
+        state["repaid", owner] = state.get(("repaid", owner), 0) + units
+        if not dry:
+            self.on_repaid(owner, self.health(owner, state))
+        return ""
+
+    def _unwind(self, state: State, data: bytes, *, dry: bool) -> str:
+        """Sell collateral within an order's health factors, as `UnwindV2` does."""
+        units, below, above = (number(data[at : at + 32]) for at in (1, 33, 65))
+        owner, after = data[97:], dict(state)
+        if self.health(owner, state) >= below:
+            return "unwind: healthy"
+        units = min(units, state["debt", owner])
+        sold = units * (PPM + SALE_COST_PPM) * 10**18 // (PPM * USD * self.price)
+        after["debt", owner] -= units
+        after["sold", owner] = state.get(("sold", owner), 0) + sold
+        after["unwound"] = state.get("unwound", 0) + units
+        if not self.health(owner, state) < self.health(owner, after) <= above:
+            return "unwind: too much"
+        state.update(after)
+        if not dry:
+            self.on_unwound(self.health(owner, state))
+        return ""
+
+    async def step(self) -> None:
+        """Mark a point at which the process can be killed."""
+        self.steps += 1
+        if self.steps == self.kill_at:
+            self.kill()
+        await trio.lowlevel.checkpoint()
+
+    def kill(self) -> None:
+        self._process.cancel()
+
+    async def _fetch(self, method: str, url: str) -> ServiceAnswer:
+        await self.step()
+        self.expired_proofs &= url != "renew"
+        status = self.service_status
+        return ServiceAnswer({}, "" if status == 200 else f"HTTP {status}", status)
+
+    async def _write(self, write: Callable[[], None]) -> None:
+        await self.step()
+        if self.disk_full:
+            raise StoreBlockedError("database or disk is full")
+        write()
+        await self.step()
+
+    async def _supervise(self) -> None:
+        """Run the keeper, and start it again with only its databases after it was killed."""
+        while True:
+            self.metrics = Metrics()
+            by_name = {"market": MemoryMarket(self)}
+            models: Any = self.chains, by_name.get, [MemoryBridge()], self.executor
+            chains, markets, bridges, executor = models
+            venues = LendingVenues(
+                chains, markets, bridges, executor, KEEPER, self.store, clock=now, fetch=self._fetch
+            )
+            venues._order_quotes._quote = quote_sale
+            self.guard = Guard(
+                self.store, venues, executor.mode, self.metrics, clock=now, blocking=self._write
+            )
+            self.dashboard = GuardDashboard(
+                self.guard,
+                self.events,
+                lambda title, body, _: self.messages.append((title, body)),
+                now,
+            )
+            self.running, self.up_since = True, now()
+            with trio.CancelScope() as self._process:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._look)
+                    await self.guard.run()
+            self.running = False
+            await trio.sleep(self.downtime_s)
+
+    async def _look(self) -> None:
+        while True:
+            self.dashboard.poll(now())
+            self.changes += self.alerts.step(now(), self.dashboard.active_alerts(now()))
+            await trio.sleep(POLL_S)
+
+    @property
+    def verdict(self) -> Urgency:
+        return overall_status(self.alerts.active(now()), "").state
+
+    def raised(self) -> dict[str, str]:
+        """Return the alerts that the owner was sent and that are not resolved: text by key."""
+        causes = {}
+        for change in self.changes:
+            causes[change.alert.key] = change.alert.cause
+            if isinstance(change, AlertResolved):
+                del causes[change.alert.key]
+        return causes
+
+    async def _produce(self) -> None:
+        while True:
+            await trio.sleep(BLOCK_S)
+            for chain in self.chains.values():
+                chain.mine()
+                if self.running and not chain.down and now() >= self.ledger_blind_until:
+                    self.executor.follow(chain)
+            self.each_block()
+
+    @asynccontextmanager
+    async def run(self) -> AsyncIterator["GuardEnv"]:
+        """Run the chains and the keeper. The trio clock must be a mock that started at 0."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._produce)
+            nursery.start_soon(self._supervise)
+            await trio.sleep(0.5)
+            yield self
+            nursery.cancel_scope.cancel()
+        self._databases.close()
