@@ -22,6 +22,7 @@ import structlog
 import trio
 from libp2p.network.swarm import Swarm
 
+from keeper.common.quantile import quantile
 from p2p.identity import peer_id_text
 from p2p.port import Inbound
 from p2p.transport.host import Libp2pNetwork
@@ -106,10 +107,9 @@ def drift(series: Sequence[float]) -> float:
     return statistics.median(late) - statistics.median(early)
 
 
-def percentile_ms(values: Sequence[float], share: float) -> float:
-    """Return a percentile in milliseconds of values in seconds."""
-    ordered = sorted(values)
-    return 1000 * ordered[min(len(ordered) - 1, int(len(ordered) * share))] if ordered else 9e9
+def percentile_ms(values: Sequence[float], ppm: int) -> float:
+    """Return a quantile of seconds in milliseconds. No values give a figure above any goal."""
+    return 1000 * quantile(values, ppm) if values else 9e9
 
 
 def _child(

@@ -18,6 +18,7 @@ import trio
 
 from keeper.chain.index import observation
 from keeper.common.hashing import keccak
+from keeper.common.quantile import P95, quantile
 from keeper.common.store import Store
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
@@ -57,12 +58,6 @@ TICK_S = 2.0
 LINK_S = 60.0
 """Seven hosts link up in seconds on a machine that is not busy."""
 PLENTY = Reservation(10**24, 10**15)
-
-
-def percentile(values: list[int], share: float) -> int:
-    """Return the value below which a share of the values lie."""
-    ordered = sorted(values)
-    return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
 def falling_env() -> ClearingEnv:
@@ -111,7 +106,7 @@ def simulated() -> None:
         ]
     awards = len(spans)
     figure("auction.simulated.n7.awards", awards, "awards", f"= {ACCOUNTS}", awards == ACCOUNTS)
-    at_most("auction.simulated.n7.commit_to_award_p95", percentile(spans, 0.95), "ticks", 2)
+    at_most("auction.simulated.n7.commit_to_award_p95", quantile(spans, P95), "ticks", 2)
     figure("auction.simulated.n7.derive_cpu", statistics.median(cpu), "ms per view")
 
 
@@ -285,9 +280,9 @@ async def loopback(seconds: float) -> None:
     at_least("auction.loopback_libp2p.n7.executed", bench.executed, f"tasks in {seconds:g} s", 1)
     figure("auction.loopback_libp2p.n7.finals", bench.finals, f"views in {seconds:g} s")
     if bench.spans:
-        views = percentile(bench.views, 0.95)
+        views = quantile(bench.views, P95)
         figure("auction.loopback_libp2p.n7.commit_to_award_views_p95", views, "views")
-        p95 = percentile(bench.spans, 0.95)
+        p95 = quantile(bench.spans, P95)
         figure(
             "auction.loopback_libp2p.n7.commit_to_award_p50",
             statistics.median(bench.spans),

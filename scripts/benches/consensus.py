@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from keeper.common.hashing import keccak
+from keeper.common.quantile import P50, P99
 from keeper.common.store import Store
 from p2p.consensus.application import Candidate, Proposed
 from p2p.consensus.core import Consensus
@@ -94,9 +95,9 @@ def time_to_finality(size: int, goal_ms: float) -> None:
             if len(times) == size:
                 last.append(max(times) - PROPOSED[view])
     name = f"agreement.final_everywhere.n{size}"
-    at_most(f"{name}.p50", percentile_ms(last, 0.5), "ms", goal_ms)
-    figure(f"{name}.p99", percentile_ms(last, 0.99), "ms")
-    figure(f"agreement.final_on_a_keeper.n{size}.p50", percentile_ms(per_member, 0.5), "ms")
+    at_most(f"{name}.p50", percentile_ms(last, P50), "ms", goal_ms)
+    figure(f"{name}.p99", percentile_ms(last, P99), "ms")
+    figure(f"agreement.final_on_a_keeper.n{size}.p50", percentile_ms(per_member, P50), "ms")
     figure(f"agreement.messages_per_view.n{size}", sent / len(last), "messages, all members")
 
 
@@ -326,12 +327,12 @@ def loopback(size: int, seconds: float) -> None:
             max(final[view] for final in finals) - proposed[view]
             for view in sorted(everywhere)[WARM_UP:]
         ]
-        if not best or percentile_ms(spans, 0.99) < percentile_ms(best, 0.99):
+        if not best or percentile_ms(spans, P99) < percentile_ms(best, P99):
             best = spans
     name = f"agreement.loopback_libp2p.n{size}"
     figure(f"{name}.views", len(best), f"views in {seconds:g} s at 2 ticks/s")
-    figure(f"{name}.p50", percentile_ms(best, 0.5), "ms")
-    figure(f"{name}.p99", percentile_ms(best, 0.99), "ms")
+    figure(f"{name}.p50", percentile_ms(best, P50), "ms")
+    figure(f"{name}.p99", percentile_ms(best, P99), "ms")
 
 
 def main() -> None:

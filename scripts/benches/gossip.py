@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from keeper.common.hashing import keccak
+from keeper.common.quantile import P50, P99
 from p2p.consensus.quorum import quorum
 from p2p.consensus.signing import EcdsaSigner, recover
 from p2p.identity import peer_id_text
@@ -102,13 +103,13 @@ def hops(size: int, limit: float | None, pace_s: float, count: int) -> None:
     best: list[float] = []
     for _ in range(ATTEMPTS):
         took = [value for result in run(size, rounds(pace_s, count)) for value in result["took"]]
-        if not best or percentile_ms(took, 0.99) < percentile_ms(best, 0.99):
+        if not best or percentile_ms(took, P99) < percentile_ms(best, P99):
             best = took
-        if limit is None or percentile_ms(best, 0.99) <= limit:
+        if limit is None or percentile_ms(best, P99) <= limit:
             break
     at_least(f"three signed hops n={size} decided", len(best) / (count * size), "share", 1)
-    figure(f"three signed hops n={size} p50", percentile_ms(best, 0.5), "ms")
-    name, p99 = f"three signed hops n={size} p99", percentile_ms(best, 0.99)
+    figure(f"three signed hops n={size} p50", percentile_ms(best, P50), "ms")
+    name, p99 = f"three signed hops n={size} p99", percentile_ms(best, P99)
     if limit is None:
         figure(name, p99, "ms")
     else:
@@ -195,8 +196,8 @@ class StreamSummary:
         return cls(
             len(trips),
             1 - len(trips) / due,
-            percentile_ms(trips, 0.5),
-            percentile_ms(trips, 0.99),
+            percentile_ms(trips, P50),
+            percentile_ms(trips, P99),
             1000 * sum(result["cpu"] for result in results) / max(1, len(trips)),
             max(result["rss"] for result in results),
         )

@@ -21,6 +21,7 @@ import trio.lowlevel
 
 from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
+from keeper.common.quantile import P99, quantile
 from p2p.consensus.core import Consensus
 from p2p.consensus.effects import Timing
 from p2p.consensus.signing import EcdsaSigner
@@ -151,12 +152,12 @@ class Honest:
         with trio.move_on_after(TIMEOUT_S):
             while any(len(trips) < count for trips in self.trips.values()):  # noqa: ASYNC110
                 await trio.sleep(0.01)
-        victim, twin = (sorted(self.trips[id_of(index)].values()) for index in (VICTIM, TWIN))
+        victim, twin = (self.trips[id_of(index)].values() for index in (VICTIM, TWIN))
         return {
             "sent": count,
             "back": len(victim),
-            "p99": victim[len(victim) * 99 // 100] if victim else 9.0,
-            "twin_p99": twin[len(twin) * 99 // 100] if twin else 9.0,
+            "p99": quantile(victim, P99) if victim else 9.0,
+            "twin_p99": quantile(twin, P99) if twin else 9.0,
         }
 
     async def run(self) -> None:
