@@ -112,15 +112,3 @@ class Problem:
     holdings: tuple[float, ...]
     pools: tuple[Pool, ...]
     limits: tuple[float, ...] = ()
-
-
-def arbitrage(prices: tuple[float, ...], pools: tuple[Pool, ...]) -> Problem:
-    """Return the problem of the most valuable trade that costs nothing."""
-    return Problem(prices, (0.0,) * len(prices), pools)
-
-
-def liquidation(target: int, basket: tuple[float, ...], pools: tuple[Pool, ...]) -> Problem:
-    """Return the problem of turning a basket into as much as possible of one token."""
-    worth = tuple(float(token == target) for token in range(len(basket)))
-    holdings = tuple(0.0 if token == target else amount for token, amount in enumerate(basket))
-    return Problem(worth, holdings, pools)

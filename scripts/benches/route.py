@@ -25,12 +25,12 @@ from keeper.route.pools import (
     Problem,
     Range,
     WeightedPool,
-    arbitrage,
 )
 from keeper.route.rebalance import RebalancingProblem, rebalance
 from keeper.route.risk import hazards_of, scenarios
 from keeper.settings.parameters import BridgeClass
 from scripts.benches._figure import at_least, at_most, figure
+from tests.support.route_markets import arbitrage
 
 T = TypeVar("T")
 

@@ -12,6 +12,7 @@ from keeper.chain.light_client.spec import BeaconSpec
 from keeper.chain.light_client.ssz import (
     Bootstrap,
     Update,
+    _update,
     decode_bootstrap,
     decode_finality_update,
     decode_update,
@@ -195,3 +196,8 @@ class BeaconEnv:
 
     async def finality_update(self, size: int) -> Update:
         return decode_finality_update(self.update().encode_finality(), size)
+
+
+def decode_optimistic_update(raw: bytes, size: int) -> Update:
+    """Decode a LightClientOptimisticUpdate, or raise `BadEncoding`."""
+    return _update(raw, size)

@@ -11,8 +11,6 @@ from keeper.route.pools import (
     Pool,
     Problem,
     WeightedPool,
-    arbitrage,
-    liquidation,
 )
 from keeper.route.ticks import TickState, sqrt_ratio, tick_at
 from keeper.settings.parameters import BridgeClass
@@ -20,6 +18,18 @@ from keeper.settings.parameters import BridgeClass
 USDC, WETH = symbol("USDC"), symbol("WETH")
 HOME, AWAY = ChainId(1), ChainId(10)
 START, END = Place(HOME, USDC), Place(AWAY, USDC)
+
+
+def arbitrage(prices: tuple[float, ...], pools: tuple[Pool, ...]) -> Problem:
+    """Return the problem of the most valuable trade that costs nothing."""
+    return Problem(prices, (0.0,) * len(prices), pools)
+
+
+def liquidation(target: int, basket: tuple[float, ...], pools: tuple[Pool, ...]) -> Problem:
+    """Return the problem of turning a basket into as much as possible of one token."""
+    worth = tuple(float(token == target) for token in range(len(basket)))
+    holdings = tuple(0.0 if token == target else amount for token, amount in enumerate(basket))
+    return Problem(worth, holdings, pools)
 
 
 def two_pools() -> Problem:

@@ -395,8 +395,3 @@ def decode_update(raw: bytes, size: int) -> Update:
 def decode_finality_update(raw: bytes, size: int) -> Update:
     """Decode a LightClientFinalityUpdate, or raise `BadEncoding`."""
     return _update(raw, size, "finalized", "finality_branch")
-
-
-def decode_optimistic_update(raw: bytes, size: int) -> Update:
-    """Decode a LightClientOptimisticUpdate, or raise `BadEncoding`."""
-    return _update(raw, size)

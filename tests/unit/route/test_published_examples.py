@@ -10,9 +10,10 @@ from keeper.route.blend import blend
 from keeper.route.bound import certify, check_bound
 from keeper.route.cfmm import OPTIMALITY_GAP, PoolMarket, Solution, evaluate, market_of, solve_dual
 from keeper.route.conic import REGULARISATIONS, solve_conic
-from keeper.route.pools import ConcentratedPool, ConstantProduct, Problem, Range, arbitrage
+from keeper.route.pools import ConcentratedPool, ConstantProduct, Problem, Range
 from keeper.route.solve import solve
 from tests.support import route_markets
+from tests.support.route_markets import arbitrage
 
 
 @pytest.mark.parametrize(

@@ -15,12 +15,11 @@ from keeper.chain.light_client.ssz import (
     Update,
     decode_bootstrap,
     decode_finality_update,
-    decode_optimistic_update,
     decode_update,
 )
 from keeper.chain.light_client.trust import from_bootstrap
 from keeper.common.reasons import Reason
-from tests.support.light_client import SIZE, BeaconEnv
+from tests.support.light_client import SIZE, BeaconEnv, decode_optimistic_update
 
 
 @pytest.fixture
