@@ -13,7 +13,7 @@ from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.formatting import dollars
+from keeper.guard.formatting import approx_dollars
 from keeper.guard.portfolio import Portfolio, PortfolioOptions, fetch_portfolio, view
 from keeper.guard.portfolio.sources import PUBLIC_RPC
 from keeper.settings import config
@@ -149,7 +149,7 @@ def _print(result: Portfolio, moves: Sequence[Decimal]) -> None:
         distance = "" if account.distance is None else f"{account.distance:.1%}"
         outcomes = [view.outcome_text(account, move) for move in moves]
         rows.append(
-            [name, position, dollars(view.micro(account.equity)), price, distance, *outcomes]
+            [name, position, approx_dollars(view.micro(account.equity)), price, distance, *outcomes]
         )
         rows += [["", position, "", price, "", *[""] * len(moves)] for position, price in others]
         if account.mismatch:
@@ -164,7 +164,7 @@ def _print(result: Portfolio, moves: Sequence[Decimal]) -> None:
             [*columns, *(f"at {view.move_text(move)}" for move in moves)], rows, result.address
         )
         deltas = ", ".join(
-            f"{view.size_text(size, name)} ({dollars(abs(view.micro(value)))})"
+            f"{view.size_text(size, name)} ({approx_dollars(abs(view.micro(value)))})"
             for name, (size, value) in net_delta(result.accounts).items()
         )
         partial = ", without the unknown venues" if result.unknown else ""

@@ -16,7 +16,7 @@ from keeper.common.errors import LocalError
 from keeper.common.units import PPM
 from keeper.margin import dump
 from keeper.margin.batch import available_engines
-from keeper.margin.plot import dollars, percent, svg
+from keeper.margin.plot import compact_dollars, percent, svg
 from keeper.margin.report import HEALTH_EDGES, Report, report
 from keeper.settings.parameters import BridgeClass
 
@@ -68,11 +68,14 @@ def _print(risk_report: Report) -> None:
         [
             ("count", risk_report.count),
             ("unhealthy / watched", f"{risk_report.unhealthy} / {risk_report.watched}"),
-            ("equity", dollars(risk_report.equity)),
-            ("IMR / MMR", f"{dollars(risk_report.imr)} / {dollars(risk_report.mmr)}"),
-            ("notional", dollars(risk_report.gross)),
+            ("equity", compact_dollars(risk_report.equity)),
+            (
+                "IMR / MMR",
+                f"{compact_dollars(risk_report.imr)} / {compact_dollars(risk_report.mmr)}",
+            ),
+            ("notional", compact_dollars(risk_report.gross)),
             ("concentration (HHI)", risk_report.hhi),
-            ("market depth", dollars(risk_report.depth)),
+            ("market depth", compact_dollars(risk_report.depth)),
             ("cascade multiplier", f"{risk_report.multiplier_ppm / PPM:.2f} (alarm above 1)"),
         ],
     )
@@ -85,17 +88,19 @@ def _print(risk_report: Report) -> None:
         rows = [
             (
                 percent(p.fall_ppm),
-                dollars(p.liquidated),
-                dollars(p.bad_debt),
+                compact_dollars(p.liquidated),
+                compact_dollars(p.bad_debt),
                 percent(p.cascade_ppm),
             )
             for p in points
         ]
         print_table(columns, rows, title)
-    stresses = [(s.name, s.unhealthy, dollars(s.bad_debt)) for s in risk_report.stresses]
+    stresses = [(s.name, s.unhealthy, compact_dollars(s.bad_debt)) for s in risk_report.stresses]
     print_table(("scenario", "unhealthy", "bad debt"), stresses, "Stress")
     exposed = zip(
-        (c.name.lower() for c in BridgeClass), map(dollars, risk_report.exposure), strict=True
+        (c.name.lower() for c in BridgeClass),
+        map(compact_dollars, risk_report.exposure),
+        strict=True,
     )
     print_table(("bridge class", "collateral"), exposed, "Exposure")
     print_table(("chain", "state age"), [(c, f"{age} s") for c, age in risk_report.ages], "Age")

@@ -16,7 +16,7 @@ from rich.text import Text
 from keeper.cli.common.output import JsonFlag, console, print_json, print_out
 from keeper.cli.status import fetch
 from keeper.common.errors import UnreachableError
-from keeper.node.dashboard.formatting import dollars, health
+from keeper.node.dashboard.formatting import health, truncated_dollars
 from keeper.settings import config
 from keeper.settings.config import Config
 
@@ -83,7 +83,7 @@ def _history(rows: Sequence[Mapping[str, Any]]) -> Table:
     table = _table("", "at", "what", ">USD")
     for row in rows:
         at = datetime.fromtimestamp(row["at"] / 1000).astimezone().strftime("%H:%M:%S")
-        money = "" if row["uusd"] is None else dollars(row["uusd"])
+        money = "" if row["uusd"] is None else truncated_dollars(row["uusd"])
         table.add_row(mark(row["state"]), at, Text(row["text"]), money)
     return table
 

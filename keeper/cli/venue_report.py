@@ -12,7 +12,7 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.cli.venue_borrowers import spec_of
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
-from keeper.node.dashboard.formatting import dollars, sentence
+from keeper.node.dashboard.formatting import sentence, truncated_dollars
 from keeper.node.dashboard.venues import scoreboard_text
 from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, ScoreboardStore, monthly
 from keeper.settings import config
@@ -74,6 +74,6 @@ def _report(store: ScoreboardStore, last: int, price: float) -> dict[str, Any]:
 
 def _row(score: dict[str, Any]) -> tuple[object, ...]:
     lead = "" if score["lead"] is None else f"{score['lead']:+d}"
-    expected = dollars(score["expected"]) if score["expected"] else ""
+    expected = truncated_dollars(score["expected"]) if score["expected"] else ""
     borrower, verdict = "0x" + score["key"][-20:].hex(), score["verdict"].replace("_", " ")
-    return score["block"], borrower, dollars(score["repaid"]), verdict, lead, expected
+    return score["block"], borrower, truncated_dollars(score["repaid"]), verdict, lead, expected

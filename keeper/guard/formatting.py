@@ -13,7 +13,7 @@ def ratio(ppm: int) -> str:
     return "without debt" if ppm >= NO_DEBT else f"{ppm / PPM:.3f}"
 
 
-def dollars(amount: int) -> str:
+def approx_dollars(amount: int) -> str:
     """Format µUSD, with cents only below $100."""
     return f"${amount / USD:,.2f}" if abs(amount) < 100 * USD else f"${amount / USD:,.0f}"
 

@@ -28,7 +28,7 @@ from keeper.common.units import BlockNumber, ChainId, ceil_div
 from keeper.guard import funding, repay_helper
 from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.execution import RescueTracker, had_no_effect
-from keeper.guard.formatting import NO_DEBT, USD, dollars, duration
+from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import (
     AccountReading,
@@ -329,7 +329,9 @@ class LendingChain:
         for search in searches:
             search.first = last + 1
             if name := transactions.get((search.market, search.before.owner)):
-                detail = f"its debt was {dollars(search.before.debt)} before transaction {name}"
+                detail = (
+                    f"its debt was {approx_dollars(search.before.debt)} before transaction {name}"
+                )
                 self._liquidations.append(LiquidationEvent(search.key, name, detail))
         self._possibly_liquidated = deque(
             (search for search in self._possibly_liquidated if search.first <= search.last),

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from keeper.common.units import PPM, ceil_div
-from keeper.guard.formatting import NO_DEBT, USD, dollars, ratio
+from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, ratio
 from keeper.guard.history import Usage
 from keeper.guard.port import AccountState, FundingSource
 from keeper.guard.rescue import GuardSettings, RescueMethod
@@ -261,13 +261,16 @@ def _grant(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
     if draft.endangered:
         if amount < max(USD, source.minimum, MIN_COST_MULTIPLE * cost):
             if _shortfall(draft, source, draft.target) > amount:
-                text = f"only {dollars(amount)} of {source.name} is free for this account"
+                text = f"only {approx_dollars(amount)} of {source.name} is free for this account"
             else:
-                text = f"{dollars(amount)} of {source.name} would cost {dollars(cost)} to use"
+                text = (
+                    f"{approx_dollars(amount)} of {source.name}"
+                    f" would cost {approx_dollars(cost)} to use"
+                )
             draft.obstacles.append((Shortage.FUNDS, text))
             return 0
         if cost >= draft.account.state.at_stake:
-            text = f"{source.name} would cost {dollars(cost)}, more than a liquidation"
+            text = f"{source.name} would cost {approx_dollars(cost)}, more than a liquidation"
             draft.obstacles.append((Shortage.SOURCE, text))
             return 0
         # A second repayment waits for the next reading, which shows the effect of the first.
@@ -299,7 +302,7 @@ def _add_unwind(draft: _PlanInProgress) -> None:
         if amount <= 0 or state.after(source, amount) <= state.health_ppm:
             text = "selling collateral would not raise the health factor"
         elif source.cost(amount) >= state.at_stake:
-            cost = dollars(source.cost(amount))
+            cost = approx_dollars(source.cost(amount))
             text = f"selling collateral would cost {cost}, more than a liquidation"
         else:
             draft.actions.insert(0, Action(source, amount))
@@ -308,7 +311,7 @@ def _add_unwind(draft: _PlanInProgress) -> None:
 
 
 def _limit_text(draft: _PlanInProgress) -> str:
-    return f"the daily limit of {dollars(draft.account.settings.daily_limit)} is used up"
+    return f"the daily limit of {approx_dollars(draft.account.settings.daily_limit)} is used up"
 
 
 def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPlan:
@@ -343,7 +346,7 @@ def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPla
         elif usage.acting:
             reasons = ["a transaction for the account is pending"]
         else:
-            reasons = [f"{dollars(usage.incoming)} is on its way"] if usage.incoming else []
+            reasons = [f"{approx_dollars(usage.incoming)} is on its way"] if usage.incoming else []
             reasons += dict.fromkeys(text for _, text in obstacles)
         explanation += f", below {ratio(draft.trigger)}: " + (
             "; ".join(reasons) or "there are no funds"
@@ -362,8 +365,8 @@ def covered_fall(state: AccountState, funds: int) -> int:
 
 def describe(state: AccountState, action: Action) -> str:
     """Return an action as a clause with its amount and cost."""
-    source, amount = action.source, dollars(action.amount)
-    cost = f"cost {dollars(source.cost(action.amount))}"
+    source, amount = action.source, approx_dollars(action.amount)
+    cost = f"cost {approx_dollars(source.cost(action.amount))}"
     if source.method is RescueMethod.TRANSFER:
         return f"transfer {amount} of {source.name} ({cost})"
     after = ratio(state.after(source, action.amount))

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT, USD, dollars, duration, percent, ratio
+from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, percent, ratio
 from keeper.guard.history import due_s
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import AccountPlan, PlannedAccount, Shortage, covered_fall
@@ -104,7 +104,7 @@ def assess(
     if pending is not None:
         method_names = {RescueMethod.TRANSFER: "a transfer", RescueMethod.UNWIND: "an unwind"}
         payment = "a top-up" if pending.venue else "a repayment"
-        subject = f"{method_names.get(pending.method, payment)} of {dollars(pending.amount)}"
+        subject = f"{method_names.get(pending.method, payment)} of {approx_dollars(pending.amount)}"
         pending_progress = progress.get(pending.id)
         cause = (
             f" ({pending_progress.detail})" if pending_progress and pending_progress.detail else ""
@@ -140,8 +140,8 @@ def _assess_above_trigger(
     notes = list(decision.unusable)
     if decision.shortage is Shortage.LIMIT:
         limit = account.settings.daily_limit
-        left = dollars(max(limit - account.usage.spent, 0))
-        notes.insert(0, f"{left} of the daily limit of {dollars(limit)} is left")
+        left = approx_dollars(max(limit - account.usage.spent, 0))
+        notes.insert(0, f"{left} of the daily limit of {approx_dollars(limit)} is left")
     move = f"fall of {percent(covered)}"
     if isinstance(account.state, MarginState):  # a short loses when prices rise
         move = f"move of {percent(covered)} against it"
@@ -155,7 +155,7 @@ def _assess_above_trigger(
             f", and {'the pair can be reduced' if reduces else 'collateral can be sold'} after that"
         )
     elif decision.available < decision.full_rescue:
-        needed, usable = dollars(decision.full_rescue), dollars(decision.available)
+        needed, usable = approx_dollars(decision.full_rescue), approx_dollars(decision.available)
         notes.insert(0, f"a full rescue needs {needed}, and {usable} is usable")
     state = ProtectionState.DEGRADED if notes else ProtectionState.PROTECTED
     return state, "; ".join((reason, *notes))

@@ -22,7 +22,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
-from keeper.guard.formatting import dollars
+from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import paused_sources, phase_of, route_health, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.hedging import HedgeMonitor
@@ -480,7 +480,9 @@ class Guard:
         for rescue in self.journal.open():
             text = rescue.why
             if phase_of(rescue, self.progress) is Phase.APPLIED:
-                text = f"a rescue of {dollars(rescue.amount)} has finished and awaits finality"
+                text = (
+                    f"a rescue of {approx_dollars(rescue.amount)} has finished and awaits finality"
+                )
             pending[rescue.account].append(text)
         return [status_row(status, pending[status.account.key]) for status in self.statuses()]
 

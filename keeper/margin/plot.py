@@ -12,7 +12,7 @@ WIDTH, HEIGHT, LEFT, BOTTOM, TOP, RIGHT = 760, 420, 90, 50, 40, 20
 RED, DARK = "#c0392b", "#2c3e50"
 
 
-def dollars(amount: int) -> str:
+def compact_dollars(amount: int) -> str:
     """Return µUSD as short dollars: 1.2 M$."""
     value, sign = abs(amount) / PPM, "-" if amount < 0 else ""
     for unit, size in (("T", 10**12), ("B", 10**9), ("M", 10**6), ("k", 10**3)):
@@ -39,11 +39,13 @@ def svg(report: Report) -> str:
         level = 0.0 if amount < PPM else len(str(amount // PPM)) - 1 + _fraction(amount // PPM)
         return min(level / decades, 1.0)
 
-    title = f"Liquidation at risk: {report.count} accounts, {dollars(report.gross)} notional"
+    title = (
+        f"Liquidation at risk: {report.count} accounts, {compact_dollars(report.gross)} notional"
+    )
     chart = LineChart(title, (WIDTH, HEIGHT), (TOP, RIGHT, BOTTOM, LEFT), "#fff")
     chart.text(LEFT, 22, title, fill="#000")
     for decade in range(decades + 1):
-        chart.grid_line(y(10**decade * PPM), dollars(10**decade * PPM))
+        chart.grid_line(y(10**decade * PPM), compact_dollars(10**decade * PPM))
     for move in (-widest, -widest // 2, 0, widest // 2, widest):
         chart.tick(x(move), percent(move))
     moves = [(-p.fall_ppm, p) for p in reversed(report.points)]

@@ -39,7 +39,7 @@ from keeper.cli.guard.options import (
 from keeper.cli.guard.order import deploy_helper, order
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.guard.formatting import NO_DEBT, dollars, duration, percent, ratio
+from keeper.guard.formatting import NO_DEBT, approx_dollars, duration, percent, ratio
 from keeper.guard.planner import covered_fall
 from keeper.guard.rescue import AUTO, GuardedAccount
 from keeper.guard.service import Guard
@@ -181,7 +181,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
             "target": "auto"
             if account.settings.target_ppm == AUTO
             else ratio(account.settings.target_ppm),
-            "max": dollars(account.settings.daily_limit),
+            "max": approx_dollars(account.settings.daily_limit),
             "from": ", ".join(f"{chain}:{symbol_text(asset)}" for chain, asset in account.sources)
             or "all",
             "unwinds": "yes" if account.key in orders else "no order",
@@ -246,8 +246,9 @@ def rehearse(
                 result.source.name,
                 f"would fail: {result.error}"
                 if result.error
-                else f"works: {dollars(result.amount)} within {duration(result.source.seconds)},"
-                f" at a cost of {dollars(result.source.cost(result.amount))}",
+                else f"works: {approx_dollars(result.amount)}"
+                f" within {duration(result.source.seconds)},"
+                f" at a cost of {approx_dollars(result.source.cost(result.amount))}",
             )
             for result in results
         ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
@@ -270,7 +271,7 @@ def history(home: Home = Path(), as_json: JsonFlag = False) -> None:
             "when": datetime.fromtimestamp(rescue.began_s, UTC).isoformat(" ", "seconds"),
             "account": names.get(rescue.account, "no longer guarded"),
             "means": rescue.method.value,
-            "amount": dollars(rescue.amount),
+            "amount": approx_dollars(rescue.amount),
             "state": rescue.state.value,
             "why": rescue.why,
             "end": rescue.result,

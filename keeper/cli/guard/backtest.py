@@ -44,7 +44,7 @@ from keeper.guard.backtest import (
     random_loan,
     replay,
 )
-from keeper.guard.formatting import dollars, ratio
+from keeper.guard.formatting import approx_dollars, ratio
 from keeper.guard.margin.backtest import TICK_S, replay_pairs
 from keeper.guard.rescue import AUTO, GuardSettings
 from policies.api import COLLATERAL, DEBT, MarketView, legs_of
@@ -191,7 +191,8 @@ def _rows(outcomes: BacktestOutcomes) -> list[tuple[str, object]]:
         *(
             (
                 method.value,
-                f"{total.count} times, {dollars(total.amount)}, cost {dollars(total.cost)}",
+                f"{total.count} times, {approx_dollars(total.amount)},"
+                f" cost {approx_dollars(total.cost)}",
             )
             for method, total in outcomes.moved.items()
         ),

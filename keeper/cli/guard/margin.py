@@ -32,7 +32,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_bytes
 from keeper.common.units import PPM
 from keeper.guard.adapters.hyperliquid import HyperliquidVenue
-from keeper.guard.formatting import dollars, percent
+from keeper.guard.formatting import approx_dollars, percent
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.pairs import Pair, PairLeg
 from keeper.guard.margin.state import MarginState, margin_account_of
@@ -328,7 +328,7 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
         cells = [
             (
                 row["id"], row["pair"], row["declared"], percent(row["size_ppm"]),
-                dollars(row["band_uusd"]), percent(row["max_reduce_ppm"]), row["state"],
+                approx_dollars(row["band_uusd"]), percent(row["max_reduce_ppm"]), row["state"],
             )
             for row in rows
         ]  # fmt: skip

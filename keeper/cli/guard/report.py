@@ -11,7 +11,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.known import chain_name
 from keeper.common.units import PPM
-from keeper.guard.formatting import USD, dollars, duration, percent, ratio
+from keeper.guard.formatting import USD, approx_dollars, duration, percent, ratio
 from keeper.guard.lending import LendingChain
 from keeper.guard.margin.state import MarginState
 from keeper.guard.margin.trigger import distance_at
@@ -37,7 +37,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
 
     def holdings(kind: str) -> str:
         legs = [leg for leg in state.legs if leg.kind == kind]
-        return ", ".join(f"{leg.amount} ({dollars(abs(leg.value))})" for leg in legs)
+        return ", ".join(f"{leg.amount} ({approx_dollars(abs(leg.value))})" for leg in legs)
 
     rows = [
         ("account", f"{to_checksum_address(account.owner)} at {account.venue}"),
@@ -49,7 +49,11 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         ("begins at", ratio(decision.trigger_ppm)),
         ("restores", ratio(decision.target_ppm)),
         ("holds for", f"{duration(holds_s)} of the worst known crash" if holds_s else "no time"),
-        ("daily limit", f"{dollars(max(limit - planned.usage.spent, 0))} of {dollars(limit)} left"),
+        (
+            "daily limit",
+            f"{approx_dollars(max(limit - planned.usage.spent, 0))}"
+            f" of {approx_dollars(limit)} left",
+        ),
         ("now", decision.why),
     ]
     if isinstance(state, MarginState):
@@ -87,7 +91,8 @@ def _available(guard: Guard, source: FundingSource) -> int:
 def _source_text(guard: Guard, source: FundingSource) -> str:
     if source.unusable:
         return f"{source.name} cannot be used: {source.unusable}"
-    return f"{source.name}: {dollars(_available(guard, source))} within {duration(source.seconds)}"
+    available = approx_dollars(_available(guard, source))
+    return f"{source.name}: {available} within {duration(source.seconds)}"
 
 
 def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:

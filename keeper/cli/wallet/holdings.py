@@ -25,7 +25,7 @@ from keeper.common.hex_input import read_address
 from keeper.common.store import Store
 from keeper.common.text import printable
 from keeper.common.units import ChainId
-from keeper.guard.formatting import dollars
+from keeper.guard.formatting import approx_dollars
 from keeper.guard.rescue import RescueState
 from keeper.guard.store import GuardStore
 from keeper.node.monitoring import gas_balance
@@ -85,7 +85,8 @@ class AccountBalances:
     def incoming_text(self) -> str:
         """A warning about the funds that are still in a bridge."""
         return (
-            f"{dollars(self.incoming)} is still in a bridge to {known.chain_name(self.chain)}."
+            f"{approx_dollars(self.incoming)} is still in a bridge"
+            f" to {known.chain_name(self.chain)}."
             " Keep `keeper run` running in live mode, with gas there, until it arrives."
         )
 

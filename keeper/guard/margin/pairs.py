@@ -21,7 +21,7 @@ from decimal import Decimal
 import msgspec
 
 from keeper.common.units import PPM
-from keeper.guard.formatting import NO_DEBT, USD, dollars, percent, ratio
+from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, percent, ratio
 from keeper.guard.history import DAY_S
 from keeper.guard.margin.state import margin_account_of
 from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, Action, PlannedAccount, plan
@@ -234,13 +234,15 @@ def _loan_limit(pair: Pair, side: _LegState, account: PlannedAccount) -> str:
         return ""
     if source.below_ppm < NO_DEBT:
         return (
-            f"its unwind order sells at most {dollars(min(source.capacity, value))} of its"
-            f" {dollars(value)}, and only below a health factor of {ratio(source.below_ppm)}, so"
+            f"its unwind order sells at most {approx_dollars(min(source.capacity, value))} of its"
+            f" {approx_dollars(value)}, and only below a health factor of"
+            f" {ratio(source.below_ppm)}, so"
             " the rest could be left unhedged; sign one with `keeper guard order --hedge`"
         )
     if source.capacity * PPM < value * SELLABLE_PPM:
         return (
-            f"its unwind order can sell only {dollars(source.capacity)} of its {dollars(value)}"
+            f"its unwind order can sell only {approx_dollars(source.capacity)} of its"
+            f" {approx_dollars(value)}"
             " now, because of its limits, the pools' depth, or a debt in another token"
         )
     return ""
@@ -284,7 +286,7 @@ def _match_legs(
         return PairStatus(pair, delta, weakness=weakness)
     since_s, key = hedge_inputs.open_since_s.get(pair.id, now_s), large.leg.account
     size = size_text(gap * large.leg.size, pair.underlying)
-    text = f"the pair {pair.name} has an open delta of {size} ({dollars(abs(delta))})"
+    text = f"the pair {pair.name} has an open delta of {size} ({approx_dollars(abs(delta))})"
     cause = next(text for side, text in obstacles if side is large)
     if micro(small.scale) > pair.matched_ppm - SHRUNK_PPM or large.scale <= 0:
         cause = "it has grown, and the guard never changes a position for that"
@@ -304,7 +306,9 @@ def _match_legs(
         if source.threshold_ppm:  # a loan's amount is what the sale raises
             amount = amount * PPM // (PPM + source.cost_ppm)
         amount = min(amount, source.capacity)
-        reason = f"{text}: close {dollars(amount)} at {large.leg.venue} to match the other leg"
+        reason = (
+            f"{text}: close {approx_dollars(amount)} at {large.leg.venue} to match the other leg"
+        )
         _prepend_action(decisions, key, Action(source, amount, reason))
     return PairStatus(
         pair, delta, since_s, f"{text}; {large.leg.venue} is being reduced", matching=True
@@ -350,6 +354,6 @@ def _move_profit(
     if state.health_ppm < level and amount >= MIN_WITHDRAWAL:
         reason = (
             f"the health factor at {loser.venue} is {ratio(state.health_ppm)}, below"
-            f" {ratio(level)}: withdraw {dollars(amount)} of profit at {winner.venue} for it"
+            f" {ratio(level)}: withdraw {approx_dollars(amount)} of profit at {winner.venue} for it"
         )
         _prepend_action(decisions, winner.account, Action(offer.source, amount, reason))

@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Any
 
 from keeper.common.units import PPM
-from keeper.guard.formatting import dollars
+from keeper.guard.formatting import approx_dollars
 from keeper.venues.margin_account import MarginAccount, MarginHolding, net_delta, price_text
 
 MOVES = (Decimal("-0.2"), Decimal("0.2"))
@@ -38,7 +38,7 @@ def after_move(account: MarginAccount, move: Decimal) -> tuple[Decimal, Decimal]
 def outcome_text(account: MarginAccount, move: Decimal) -> str:
     """Describe what a price move does to an account."""
     missing = after_move(account, move)[1]
-    return f"liquidated, lacks {dollars(micro(missing))}" if missing else "holds"
+    return f"liquidated, lacks {approx_dollars(micro(missing))}" if missing else "holds"
 
 
 def liquidation_text(account: MarginAccount, holding: MarginHolding) -> str:

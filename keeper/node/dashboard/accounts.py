@@ -22,7 +22,14 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Marks, Unpriced
 from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import MAX_HEALTH, chain_name, count, dollars, short, title
+from keeper.node.dashboard.formatting import (
+    MAX_HEALTH,
+    chain_name,
+    count,
+    short,
+    title,
+    truncated_dollars,
+)
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot
@@ -136,7 +143,7 @@ class NetworkAccounts:
         newest = self._snapshot
         if newest is None or not self._order:
             return "None yet. Accounts appear here after their first deposit."
-        equity = dollars(newest.header.totals.equity)
+        equity = truncated_dollars(newest.header.totals.equity)
         risky = f" {count(self._unhealthy, 'is', 'are')} unhealthy." if self._unhealthy else ""
         accounts = count(len(self._order), "account")
         return f"{accounts}, {equity} of equity.{risky} The lowest health factor is first."

@@ -9,7 +9,13 @@ from typing import Any
 
 from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
-from keeper.node.dashboard.formatting import chain_name, dollars, gas, native_amount, title
+from keeper.node.dashboard.formatting import (
+    chain_name,
+    gas,
+    native_amount,
+    title,
+    truncated_dollars,
+)
 from keeper.node.monitoring.gas_balance import GWEI, GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
 from policies.lib.view_index import WEI_PRICE
@@ -70,7 +76,9 @@ class Earnings:
         if rows:
             rows.append({"id": "sum", "what": "After costs", "times": None, "uusd": total})
             label = "Earned" if total >= 0 else "Spent"
-            summary = f"{label} {dollars(abs(total))} after costs since this keeper was set up."
+            summary = (
+                f"{label} {truncated_dollars(abs(total))} after costs since this keeper was set up."
+            )
         return {"say": summary, "flow": rows, "funds": self._gas_balance_rows()}
 
     def _other_gas_rows(self) -> list[dict[str, Any]]:

@@ -11,8 +11,8 @@ def short(identity: bytes) -> str:
     return f"0x{identity.hex()[:4]}…{identity.hex()[-4:]}"
 
 
-def dollars(uusd: int) -> str:
-    """Return µUSD as dollars and cents, rounded down: $1,234.56, −$0.92."""
+def truncated_dollars(uusd: int) -> str:
+    """Return µUSD as dollars and cents, truncated toward zero: $1,234.56, −$0.92."""
     cents = abs(uusd) // 10_000
     return f"{'−' if uusd < 0 else ''}${cents // 100:,}.{cents % 100:02d}"
 

@@ -30,12 +30,12 @@ from keeper.node.dashboard.formatting import (
     MAX_HEALTH,
     chain_name,
     count,
-    dollars,
     gas,
     health,
     sentence,
     short,
     title,
+    truncated_dollars,
 )
 from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.node.dashboard.portfolio import portfolio_section
@@ -125,7 +125,7 @@ class GuardDashboard:
             guard.liquidations.popleft()
 
     def _log_rescue(self, rescue: Rescue, phase: Phase, owner: bytes | None) -> None:
-        name, amount = _name(owner), dollars(rescue.amount)
+        name, amount = _name(owner), truncated_dollars(rescue.amount)
         transfer = rescue.method is RescueMethod.TRANSFER
         progress = self._guard.progress.get(rescue.id)
         result = progress.detail if progress else rescue.result
@@ -232,7 +232,7 @@ class GuardDashboard:
         if not guard.owners:
             return {}
         reserves = guard.reserves()  # the guard's own token balances, not Aave reserves
-        total = dollars(sum(reserve.value for reserve in reserves.values()))
+        total = truncated_dollars(sum(reserve.value for reserve in reserves.values()))
         funds_section = {
             "say": f"The guard holds {total} in the tokens that the guarded accounts owe.",
             "address": guard.venues.funding_address,
@@ -397,7 +397,7 @@ def _limit_text(status: AccountStatus) -> str:
     assert status.planned is not None
     limit = status.planned.settings.daily_limit
     left = max(limit - status.planned.usage.spent, 0)
-    return f"{dollars(left)} of the daily limit of {dollars(limit)} is left"
+    return f"{truncated_dollars(left)} of the daily limit of {truncated_dollars(limit)} is left"
 
 
 def _fall_scenario(status: AccountStatus, fall_ppm: int) -> dict[str, Any]:

@@ -21,7 +21,14 @@ from keeper.node.components import NodeComponents
 from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
+from keeper.node.dashboard.formatting import (
+    chain_name,
+    count,
+    sentence,
+    short,
+    title,
+    truncated_dollars,
+)
 from keeper.node.dashboard.network_events import NetworkEvents
 from keeper.node.dashboard.network_income import NetworkIncome
 from keeper.node.dashboard.venues import venue_rows
@@ -245,8 +252,9 @@ class NetworkDashboard:
         fall = next((p for p in points if p.fall_ppm == 100_000), None)
         if fall is not None:
             text += (
-                f" If prices fell by 10 % at once, {dollars(fall.liquidated)[:-3]} would be "
-                f"liquidated, leaving {dollars(fall.bad_debt)[:-3]} of bad debt."
+                f" If prices fell by 10 % at once, {truncated_dollars(fall.liquidated)[:-3]}"
+                f" would be liquidated, leaving {truncated_dollars(fall.bad_debt)[:-3]}"
+                " of bad debt."
             )
         return {
             "say": text,

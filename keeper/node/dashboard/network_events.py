@@ -15,7 +15,14 @@ from collections.abc import Callable
 from keeper.common.units import ChainId, ceil_div
 from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.dashboard.formatting import chain_name, dollars, gas, health, short, title
+from keeper.node.dashboard.formatting import (
+    chain_name,
+    gas,
+    health,
+    short,
+    title,
+    truncated_dollars,
+)
 from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, ArchivedView
@@ -100,7 +107,7 @@ class NetworkEvents:
                 f"An account is liquidated below a health factor of 1.00.{health_note}",
                 account="0x" + account.hex(),
                 facts=(
-                    ("Auction price", dollars(price)),
+                    ("Auction price", truncated_dollars(price)),
                     ("View", str(archived.header.view)),
                     ("Chain", title(chain_name(decision.chain))),
                 ),
@@ -163,7 +170,7 @@ class NetworkEvents:
                 facts=(
                     ("Transaction", "0x" + entry.hash.hex()),
                     ("Chain", title(chain_name(entry.chain))),
-                    ("Expected", dollars(entry.predicted)),
+                    ("Expected", truncated_dollars(entry.predicted)),
                 ),
             ),
             int(time.time() * 1000),

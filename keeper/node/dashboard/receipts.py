@@ -12,7 +12,7 @@ import time
 
 from keeper.common.units import ceil_div
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.dashboard.formatting import chain_name, dollars, title
+from keeper.node.dashboard.formatting import chain_name, title, truncated_dollars
 from keeper.node.monitoring.alerts import Urgency
 from keeper.node.monitoring.gas_balance import GWEI
 from policies.records.format import ReceiptEntry
@@ -47,7 +47,7 @@ def record_liquidation(event_log: EventLog, entry: ReceiptEntry) -> None:
             facts=(
                 ("Transaction", "0x" + entry.hash.hex()),
                 ("Chain", title(where)),
-                ("Expected", dollars(entry.predicted)),
+                ("Expected", truncated_dollars(entry.predicted)),
             ),
         ),
         int(time.time() * 1000),

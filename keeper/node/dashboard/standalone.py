@@ -14,7 +14,14 @@ from keeper.common.units import ChainId
 from keeper.guard.wiring import liquidator_chains
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence, short, title
+from keeper.node.dashboard.formatting import (
+    chain_name,
+    count,
+    sentence,
+    short,
+    title,
+    truncated_dollars,
+)
 from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.dashboard.venues import bids_summary, venue_rows
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
@@ -110,7 +117,7 @@ class StandaloneDashboard:
         )
         if unsent:
             mode = self._config.mode_of("liquidation")
-            predicted = dollars(
+            predicted = truncated_dollars(
                 sum(venue_status.get("predicted_uusd", 0) for venue_status in venue_statuses)
             )
             sentences.append(

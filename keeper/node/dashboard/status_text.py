@@ -9,7 +9,7 @@ that fills cross-chain orders.
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from keeper.node.dashboard.formatting import chain_name, count, dollars, sentence
+from keeper.node.dashboard.formatting import chain_name, count, sentence, truncated_dollars
 from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import policy_modes_text
 
@@ -44,7 +44,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"
             case "prices":
                 text = (
-                    f"{market} {dollars(price // E8_PER_UUSD)}" for market, price in item.items()
+                    f"{market} {truncated_dollars(price // E8_PER_UUSD)}"
+                    for market, price in item.items()
                 )
                 yield "prices", ", ".join(text)
             case "waits":
@@ -56,9 +57,9 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "listening" if item:
                 yield "announced addresses", _flat_text(item)
             case "equity_uusd":
-                yield "equity", dollars(item)
+                yield "equity", truncated_dollars(item)
             case "filling" if item:
-                funds = dollars(item["rebate_funds_uusd"])
+                funds = truncated_dollars(item["rebate_funds_uusd"])
                 yield "filling", f"From account {item['account']}, with {funds} for rebates."
                 for order, reason in item["unfillable"].items():
                     yield f"order {order[:14]}", f"Cannot be filled: {reason}"

@@ -9,7 +9,7 @@ timing with the liquidations that happened on the chain, and gives each a `Verdi
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from keeper.node.dashboard.formatting import count, dollars, sentence
+from keeper.node.dashboard.formatting import count, sentence, truncated_dollars
 from keeper.node.monitoring.alerts import Urgency
 from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, Verdict, monthly
 
@@ -62,12 +62,12 @@ def _summary_clauses(venue: Mapping[str, Any]) -> Iterator[str]:
     yield ", ".join(f"{number} {outcome}" for outcome, number in venue["acts"].items())
     if venue["predicted_uusd"] or venue["realised_uusd"]:
         earned, expected = (
-            dollars(venue["realised_uusd"]),
-            dollars(venue["predicted_uusd"]),
+            truncated_dollars(venue["realised_uusd"]),
+            truncated_dollars(venue["predicted_uusd"]),
         )
         yield f"{earned} earned of {expected} expected"
     if venue["kept_uusd"]:
-        yield f"{dollars(venue['kept_uusd'])} kept unsold"
+        yield f"{truncated_dollars(venue['kept_uusd'])} kept unsold"
     yield bids_summary(venue)
     if "scoreboard" in venue:
         yield scoreboard_text(venue["scoreboard"])
@@ -93,13 +93,16 @@ def scoreboard_text(
             f"{verdicts[key]} {text}" for key, text in VERDICT_LABELS.items() if key in verdicts
         ]
         parts[0] += f" (this keeper: {', '.join(verdict_counts)})"
-        ahead, tied = dollars(summary["ahead_uusd"]), dollars(summary["contested_uusd"])
+        ahead, tied = (
+            truncated_dollars(summary["ahead_uusd"]),
+            truncated_dollars(summary["contested_uusd"]),
+        )
         parts.append(f"expected profit {ahead} where it was first and {tied} where it tied")
     if (profit := month["profit_a_month_uusd"]) is not None:
-        parts.append(f"being first would earn {dollars(profit)} a month")
+        parts.append(f"being first would earn {truncated_dollars(profit)} a month")
     if (cost := month["rpc_cost_a_month_uusd"]) is not None:
         calls = f"{summary['calls_a_day']:,} RPC calls a day on this chain"
-        parts.append(f"{calls} cost about {dollars(cost)} a month")
+        parts.append(f"{calls} cost about {truncated_dollars(cost)} a month")
     return "; ".join(parts)
 
 
@@ -116,4 +119,4 @@ def bids_summary(venue: Mapping[str, Any]) -> str:
     updates = f"{count(auction['updates'], 'auctioned price update')} seen"
     text = f"{updates}, bids: {', '.join(ended) or 'none yet'}"
     earned = auction["realised_uusd"]
-    return text + (f", {dollars(earned)} earned from bids" if earned else "")
+    return text + (f", {truncated_dollars(earned)} earned from bids" if earned else "")

@@ -22,7 +22,7 @@ from keeper.margin import dump, positions, stress
 from keeper.margin.batch import evaluate_book
 from keeper.margin.breaker import next_board
 from keeper.margin.marks import Marks
-from keeper.margin.plot import dollars, svg
+from keeper.margin.plot import compact_dollars, svg
 from keeper.margin.readings import ScopePaused
 from keeper.margin.report import Report, cascade_reading, export, report
 from keeper.node.monitoring.risk import AGE_TOLERANCE_S, gives_same_report
@@ -157,7 +157,7 @@ def test_the_plot_is_svg_with_both_curves() -> None:
     ("amount", "text"), [(0, "0 $"), (1_500_000 * PPM, "1.5 M$"), (-2_000 * PPM, "-2.0 k$")]
 )
 def test_dollars_are_short(amount: int, text: str) -> None:
-    assert dollars(amount) == text
+    assert compact_dollars(amount) == text
 
 
 def test_a_tick_round_trips_through_its_file(tmp_path: Path) -> None:
