@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from keeper.bridges.port import REFUND_S, Bridge, Crossing, Stage, Transfer
+from keeper.bridges.tracking import transfers_in
 from keeper.chain.port import Receipt
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
@@ -153,9 +154,9 @@ def transfer_of(
     shipment: Shipment, bridge: Bridge, receipt: Receipt | None, account: bytes
 ) -> Transfer | None:
     """Return the transfer to the keeper's account that a receipt shows, or None."""
-    if shipment.transfer is not None or receipt is None or not receipt.succeeded:
+    if shipment.transfer is not None:
         return shipment.transfer
-    for transfer in bridge.sent(shipment.crossing, receipt.logs):
+    for transfer in transfers_in(bridge, shipment.crossing, receipt):
         if (
             transfer.recipient == account
             and transfer.amount > 0

@@ -1,7 +1,7 @@
 """Send the transactions of rescues, deliver transfers, and determine how far each one is.
 
     rescue ─▶ executor ─▶ ledger ──────────────────────────────┬─▶ Progress
-    transfer: receipt ─▶ attestation ─▶ delivery ─▶ arrival ───┘
+    transfer ─▶ keeper/bridges/tracking.py ─▶ arrival ─────────┘
 
 Progress is derived again at every reading, so a reorg needs no special handling. The executor
 sends each key at most once, so after a crash the same rescue is simply executed again.
@@ -13,13 +13,15 @@ transfer left its origin. A `crossing` is a transfer's origin, destination and a
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
 import structlog
 import trio
 
-from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Stage, Transfer
-from keeper.bridges.services import Fetch, fetch_proof
+from keeper.bridges.port import Bridge, BridgeCall, Stage, Transfer
+from keeper.bridges.services import Fetch
+from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Level
 from keeper.common.errors import RemoteFault
@@ -44,8 +46,6 @@ _KINDS = {
 }
 POLL_S, SLOW_POLL_S = 1.0, 10.0
 FINALITY_POLL_S = 10.0
-RENEW_S = 60.0
-"""The time between two requests for a new attestation."""
 MINED = (TaskState.MINED, TaskState.FINAL)
 
 
@@ -55,25 +55,22 @@ class _TransferState:
 
     Args:
         sent_here: this process sent it, so the time of its arrival is a measurement.
-        transfer, block_hash: what left the origin, and in which block.
-        queried: the transfer that the current reading asks about; `execute` may replace `transfer`
+        tracked, block_hash: the transfer with its attestation, and the block in which it left.
+        queried: the transfer that the current reading asks about; `execute` may change `tracked`
             while that reading waits for its answer.
         stage, since: its stage at the last reading, and the block at which that was first seen.
         checked: the last reading could have shown an arrival.
         attempt: the index of its delivery transaction; earlier ones failed.
-        delay: why it has not arrived.
     """
 
     sent_here: bool = False
-    transfer: Transfer | None = None
+    tracked: TrackedTransfer = field(default_factory=TrackedTransfer)
     block_hash: bytes = b""
     queried: Transfer | None = None
     stage: Stage | None = None
     since: int = 0
     checked: bool = False
     attempt: int = 0
-    delay: str = ""
-    renewed_at: float = NEVER
 
 
 class RescueTracker:
@@ -115,7 +112,7 @@ class RescueTracker:
             try:
                 await self._advance(rescue, state)
             except RemoteFault as fault:
-                state.delay = str(fault)
+                state.tracked.delay = str(fault)
             waiting = state.stage in (None, Stage.SENT, Stage.READY)
             await trio.sleep(POLL_S if waiting and self._clock() <= due_s(rescue) else SLOW_POLL_S)
 
@@ -147,23 +144,22 @@ class RescueTracker:
         assert rescue.crossing is not None
         bridge = self._bridge(rescue)
         if bridge is None:
-            state.delay = "its bridge or one of its chains is no longer in keeper.toml"
+            state.tracked.delay = "its bridge or one of its chains is no longer in keeper.toml"
             return
         if state.stage in (Stage.ARRIVED, Stage.RETURNED):
             await self._read_finality(rescue.crossing.destination)
             return
         await self._find_transfer(rescue, bridge, state)
-        if state.transfer is None or not isinstance(bridge, AttestedBridge):
-            return
-        if not bridge.arrival_reads(state.transfer):
-            proven, state.delay = await fetch_proof(bridge, state.transfer, self._fetch)
-            if proven is None:
-                return
-            state.transfer = proven
-            if not state.sent_here:
-                return  # after a restart, a reading first shows whether it was delivered already
-        if self._executor.mode is Mode.LIVE:
-            await self._deliver(rescue, bridge, state)
+        # After a restart, the delivery waits one step, so that a reading can show an earlier one.
+        ready = (
+            self._executor.mode is Mode.LIVE
+            and (state.sent_here or state.tracked.attested is not None)
+            and await self._needs_delivery(rescue, state)
+        )
+        send = partial(self._deliver, rescue, state.attempt)
+        result = await state.tracked.advance(bridge, send, ready=ready, fetch=self._fetch)
+        if result is StepResult.RENEWING:
+            log.warning("guard_proof_ran_out", rescue=rescue.id.hex())
 
     async def _find_transfer(self, rescue: Rescue, bridge: Bridge, state: _TransferState) -> None:
         """Read the transfer from its receipt, and again if a reorg moved the transaction."""
@@ -171,37 +167,32 @@ class RescueTracker:
         task = await self.task(rescue)
         if task is not None and not (task.state in MINED and task.outcome.succeeded):
             return
-        if state.transfer and (task is None or task.outcome.block_hash == state.block_hash):
+        if state.tracked.sent and (task is None or task.outcome.block_hash == state.block_hash):
             return
         transaction = rescue.departure if task is None else task.outcome.transaction
-        origin = self._balances.chains[rescue.crossing.origin]
-        receipt = await origin.receipt(transaction) if transaction else None
-        progress = bridge.sent(rescue.crossing, receipt.logs) if receipt else ()
-        if receipt is not None and progress:
-            state.transfer, state.block_hash, state.delay = progress[0], receipt.block.hash, ""
+        if not transaction:
+            return
+        receipt = await self._balances.chains[rescue.crossing.origin].receipt(transaction)
+        if state.tracked.read_receipt(bridge, rescue.crossing, receipt) and receipt is not None:
+            state.block_hash = receipt.block.hash
 
-    async def _deliver(self, rescue: Rescue, bridge: AttestedBridge, state: _TransferState) -> None:
-        """Submit the attested transfer on its destination, unless that was done already."""
-        assert state.transfer is not None
+    async def _needs_delivery(self, rescue: Rescue, state: _TransferState) -> bool:
+        """Skip the keys of failed deliveries, and return whether none is pending or succeeded."""
         while (task := await self._executor.find_task(rescue.key(state.attempt))) is not None:
             if not had_no_effect(task):
-                return
+                return False
             state.attempt += 1
-        call = bridge.delivery_call(state.transfer)
+        return True
+
+    async def _deliver(self, rescue: Rescue, attempt: int, call: BridgeCall) -> str | None:
         terms = rescue.changed(
             deadline=self.deadline(call.chain),
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
         )
-        intent = _intent(terms, state.attempt, call, CallKind.BRIDGE_DELIVERY)
+        intent = _intent(terms, attempt, call, CallKind.BRIDGE_DELIVERY)
         outcome = await self._executor.submit(intent, wait_for_finality=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
-        state.delay = "" if outcome.succeeded else f"the delivery failed: {outcome.detail}"
-        if url := bridge.renewal_url(state.transfer, outcome.detail):
-            state.transfer = None
-            if self._clock() - state.renewed_at >= RENEW_S:
-                state.renewed_at = self._clock()
-                log.warning("guard_proof_ran_out", rescue=rescue.id.hex())
-                await self._fetch("POST", url)
+        return None if outcome.succeeded else outcome.detail
 
     async def _read_finality(self, chain: ChainId) -> None:
         number, read_at = self._final_blocks.get(chain, (0, NEVER))
@@ -220,10 +211,10 @@ class RescueTracker:
         """Return the views on the destination that show a transfer's stage."""
         state = self._transfer_states.get(rescue.id)
         bridge = self._bridge(rescue) if state is not None else None
-        if state is None or state.transfer is None or bridge is None:
+        if state is None or state.tracked.transfer is None or bridge is None:
             return []
-        state.queried = state.transfer
-        return [read.call for read in bridge.arrival_reads(state.transfer)]
+        state.queried = state.tracked.transfer
+        return [read.call for read in bridge.arrival_reads(state.queried)]
 
     def progress(
         self, rescue: Rescue, task: LedgerTask | None, funds: ChainFunds, arrival: Sequence[bytes]
@@ -278,30 +269,26 @@ class RescueTracker:
         self, rescue: Rescue, funds: ChainFunds, arrival: Sequence[bytes], *, debited: bool
     ) -> RescueProgress:
         assert rescue.crossing is not None
-        state, bridge, crossing = (
-            self._transfer_state(rescue),
-            self._bridge(rescue),
-            rescue.crossing,
-        )
+        state, crossing = self._transfer_state(rescue), rescue.crossing
+        bridge, transfer = self._bridge(rescue), state.tracked.transfer
         if (
             bridge is None
-            or state.transfer is None
-            or state.transfer != state.queried
-            or not arrival
+            or transfer is None
+            or transfer != state.queried
+            or (stage := stage_of(bridge, transfer, arrival)) is None
         ):
             state.checked = False
             phase = Phase.APPLIED if rescue.delivered else Phase.IN_TRANSIT
-            return RescueProgress(rescue, phase, debited, state.delay)
-        stage = bridge.stage(state.transfer, arrival)
+            return RescueProgress(rescue, phase, debited, state.tracked.delay)
         if stage is not state.stage:
             state.stage, state.since = stage, funds.number
         if stage is Stage.ARRIVED and not rescue.delivered:
-            balance = funds.tokens.get(bridge.tokens(crossing)[1], state.transfer.amount)
+            balance = funds.tokens.get(bridge.tokens(crossing)[1], transfer.amount)
             expected = state.checked and not rescue.repays_on_arrival
             rescue = rescue.changed(
                 delivered=True,
                 arrived_s=int(self._clock()) if state.sent_here else 0,
-                missing=expected and balance < state.transfer.amount,
+                missing=expected and balance < transfer.amount,
             )
         state.checked = True
         # The stage has held since a block that is final now, so no archive state is needed.
@@ -313,7 +300,7 @@ class RescueTracker:
             cause = "no relayer filled it, and the bridge refunds it on its origin within hours"
             phase = Phase.FAILED if final else Phase.REVERTED
             return RescueProgress(rescue.changed(returned=True), phase, debited, cause)
-        return RescueProgress(rescue, Phase.IN_TRANSIT, debited, state.delay)
+        return RescueProgress(rescue, Phase.IN_TRANSIT, debited, state.tracked.delay)
 
 
 def had_no_effect(task: LedgerTask) -> bool:

@@ -14,19 +14,11 @@ import trio
 import typer
 
 from keeper.bridges import known
-from keeper.bridges.port import (
-    AttestedBridge,
-    Bridge,
-    BridgeCall,
-    Crossing,
-    Stage,
-    Transfer,
-    amount_after_fees,
-)
+from keeper.bridges.port import Bridge, BridgeCall, Crossing, Stage, amount_after_fees
 from keeper.bridges.quotes import RouteQuote, amount_text, check_routes
 from keeper.bridges.reader import read_all, read_heads
-from keeper.bridges.services import fetch_json, fetch_proof
 from keeper.bridges.settings import bridges_of_home
+from keeper.bridges.tracking import StepResult, TrackedTransfer, stage_of
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
 from keeper.cli.common.amounts import chain_of, parse_units
@@ -201,15 +193,14 @@ async def _follow(
     timeout_s: int,
 ) -> Stage:
     """Deliver the transfer if the bridge needs that, and return ARRIVED or RETURNED."""
-    waiting, started = "", trio.current_time()
+    tracked, waiting, started = TrackedTransfer(), "", trio.current_time()
     while True:
         receipt = await clients[crossing.origin].receipt(transaction)
-        transfers = bridge.sent(crossing, receipt.logs) if receipt else ()
-        stage, reason = Stage.SENT, "the origin does not show the transfer"
-        if transfers:
-            stage, reason = await _advance(relay, bridge, transfers[0])
-        if stage >= Stage.ARRIVED:
-            return stage
+        if tracked.read_receipt(bridge, crossing, receipt):
+            stage = await _advance(relay, bridge, tracked)
+            if stage >= Stage.ARRIVED:
+                return stage
+        reason = tracked.delay or "the bridge has not delivered it yet"
         if reason != waiting:
             waiting = reason
             console(err=True).print(f"waiting: {reason}", markup=False)
@@ -223,24 +214,24 @@ async def _follow(
         await trio.sleep(max(POLL_S, waited / 20))
 
 
-async def _advance(relay: CliSender, bridge: Bridge, transfer: Transfer) -> tuple[Stage, str]:
-    """Return a transfer's stage and what it waits for, after delivering it if that is possible."""
-    if isinstance(bridge, AttestedBridge):
-        proven, delay = await fetch_proof(bridge, transfer)
-        if proven is None:
-            return Stage.SENT, delay
-        transfer = proven
-    clients = {relay.chain.id: relay.chain}
-    replies = await read_all(clients, bridge.arrival_reads(transfer), await read_heads(clients))
-    if None in replies:
-        return Stage.SENT, "the destination does not answer"
-    stage = bridge.stage(transfer, [reply or b"" for reply in replies])
-    if stage is not Stage.READY or not isinstance(bridge, AttestedBridge):
-        return stage, "the bridge has not delivered it yet"
-    try:
-        await relay.send([_batched(bridge.delivery_call(transfer))])
-    except LocalError as error:
-        if url := bridge.renewal_url(transfer, str(error)):
-            await fetch_json("POST", url)
-        return stage, f"the delivery failed: {error}"
-    return Stage.ARRIVED, ""
+async def _advance(relay: CliSender, bridge: Bridge, tracked: TrackedTransfer) -> Stage:
+    """Return a transfer's stage, after delivering it if that is possible."""
+
+    async def deliver(call: BridgeCall) -> str | None:
+        try:
+            await relay.send([_batched(call)])
+        except LocalError as error:
+            return str(error)
+        return None
+
+    await tracked.advance(bridge, deliver, ready=False)  # the arrival reads need the attestation
+    if tracked.transfer is None or tracked.delay:
+        return Stage.SENT
+    clients, reads = {relay.chain.id: relay.chain}, bridge.arrival_reads(tracked.transfer)
+    replies = await read_all(clients, reads, await read_heads(clients))
+    stage = stage_of(bridge, tracked.transfer, replies)
+    if stage is None:
+        tracked.delay = "the destination does not answer"
+        return Stage.SENT
+    result = await tracked.advance(bridge, deliver, ready=stage is Stage.READY)
+    return Stage.ARRIVED if result is StepResult.DELIVERED else stage

@@ -34,13 +34,14 @@ from keeper.bridges.shipments import (
     delay_reason,
     transfer_of,
 )
+from keeper.bridges.tracking import TrackedTransfer, stage_of
 from keeper.chain.port import BlockRef, Call, Chain, Level, Receipt
 from keeper.common.abi import balance_of
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.units import BlockNumber, ChainId
 from keeper.policy_runtime.routing import inventory
-from keeper.policy_runtime.routing.attestations import AttestedDeliveries
+from keeper.policy_runtime.routing.deliveries import ShipmentDeliveries
 from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
@@ -116,7 +117,8 @@ class ShipmentTracker:
             for crossing in bridge.crossings()
         }
         self._shipments = {shipment.id: shipment for shipment in store.all()}
-        self._attested = AttestedDeliveries(executor, chains)
+        self._deliveries = ShipmentDeliveries(executor, chains)
+        self._tracked: dict[bytes, TrackedTransfer] = {}
         self._sending: set[bytes] = set()
         self._sent_by_this_run: set[bytes] = set()
         self._written_off = False
@@ -198,10 +200,13 @@ class ShipmentTracker:
     def deliver(self, poll: PollResult, nursery: trio.Nursery) -> None:
         """Start the next step of each shipment that its sender has to deliver."""
         for shipment in self._shipments.values():
-            bridge: object = self._bridge(shipment)
-            if shipment.state is ShipmentState.SENT and isinstance(bridge, AttestedBridge):
+            bridge = self._bridge(shipment)
+            if shipment.state is not ShipmentState.SENT or bridge is None:
+                continue
+            if isinstance(bridge, AttestedBridge):
+                tracked = self._tracked.setdefault(shipment.id, TrackedTransfer(shipment.transfer))
                 stage = poll.observations.get(shipment.id, NO_OBSERVATION).head_stage
-                nursery.start_soon(self._attested.advance, shipment, bridge, stage)
+                nursery.start_soon(self._deliveries.advance, shipment, tracked, bridge, stage)
 
     # polling
 
@@ -277,13 +282,11 @@ class ShipmentTracker:
         )
 
     def _transfer(self, shipment: Shipment, receipt: Receipt | None) -> Transfer | None:
-        bridge = self._bridge(shipment)
-        if shipment.transfer is not None or bridge is None:
-            return self._attested.proven.get(shipment.id, shipment.transfer)
-        try:
-            return transfer_of(shipment, bridge, receipt, self._account)
-        except (ValueError, IndexError):  # logs that its contract does not emit
-            return None
+        if tracked := self._tracked.get(shipment.id):
+            return tracked.transfer
+        if (bridge := self._bridge(shipment)) is None:
+            return shipment.transfer
+        return transfer_of(shipment, bridge, receipt, self._account)
 
     def _bridge(self, shipment: Shipment) -> Bridge | None:
         return self._bridges.get((shipment.bridge, shipment.crossing))
@@ -316,9 +319,7 @@ class ShipmentTracker:
         replies = replies[len(places) :]
         for queried, bridge, transfer, count in queries:
             own_replies, replies = replies[:count], replies[count:]
-            answered = [reply for reply in own_replies if reply is not None]
-            if len(answered) == count:
-                stages[queried.id] = bridge.stage(transfer, answered)
+            stages[queried.id] = stage_of(bridge, transfer, own_replies) or Stage.SENT
         return stages, balances
 
     async def _is_delivery_proven(
@@ -406,8 +407,8 @@ class ShipmentTracker:
         if shipment.open and self._bridge(shipment) is None:
             return "its bridge is no longer configured, so it is not tracked"
         text = delay_reason(shipment, observations, now_ms, self._limits.late_after)
-        delay = self._attested.delays.get(shipment.id)
-        return f"{text}; {delay}" if text and delay else text
+        tracked = self._tracked.get(shipment.id)
+        return f"{text}; {tracked.delay}" if text and tracked and tracked.delay else text
 
     def _log_end(self, shipment: Shipment) -> None:
         """Log and count the end of a shipment."""
@@ -415,7 +416,7 @@ class ShipmentTracker:
             ids.discard(shipment.id)
         self._delivery_blocks.pop(shipment.id, None)
         self._searches.pop(shipment.id, None)
-        self._attested.forget(shipment.id)
+        self._tracked.pop(shipment.id, None)
         self._ended.labels(shipment.state.value).inc()
         emit = log.info if shipment.state is ShipmentState.ARRIVED else log.warning
         emit("shipment", state=shipment.state.value, **_log_fields(shipment))

@@ -4,8 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from keeper.bridges.port import BridgeCall
+from keeper.bridges.port import BridgeCall, Transfer
+from keeper.bridges.services import ServiceAnswer
+from keeper.bridges.tracking import TrackedTransfer
 from keeper.chain.gas_estimates import CallKind
+from keeper.common.hashing import keccak
 from keeper.guard.adapters.hyperliquid_deposits import HookDeposits
 from keeper.guard.balances import Balances, ChainFunds
 from keeper.guard.execution import LIFETIME_S, RescueTracker, _TransferState
@@ -13,6 +16,7 @@ from keeper.guard.port import Phase
 from keeper.guard.rescue import Rescue, RescueMethod
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.request import Mode, Status, TaskOutcome, TaskState
+from tests.support.guard_memory_chains import CROSSING, HOME, KEEPER, MemoryBridge
 
 CHAIN, DEADLINE, BLOCK = 1, 1_800_000_000, 50
 REPAY = Rescue(
@@ -44,6 +48,22 @@ def balances_of(*chains):
 
 def tracker_of(executor, chains=(CHAIN,)):
     return RescueTracker(executor, balances_of(*chains), None, float, None)
+
+
+async def delivery_keys(executor, *, sent_here=True, steps=1):
+    """Take steps of a transfer whose attestation is available, and return the submitted keys."""
+
+    async def fetch(*_):
+        return ServiceAnswer({})
+
+    tracker = RescueTracker(executor, balances_of(HOME), None, float, fetch)
+    tracker._bridge = lambda _: MemoryBridge()
+    rescue = REPAY.changed(method=RescueMethod.TRANSFER, crossing=CROSSING)
+    state = tracker._transfer_state(rescue)
+    state.sent_here, state.tracked.sent = sent_here, Transfer(b"id", CROSSING, KEEPER, 99)
+    for _ in range(steps):
+        await tracker._advance(rescue, state)
+    return [intent.key for intent in executor.submitted]
 
 
 @pytest.mark.parametrize(
@@ -107,12 +127,20 @@ async def test_a_deposit_at_an_exchange_is_followed_on_the_chain_of_its_burn(cha
 async def test_a_delivery_is_sent_again_only_if_the_last_one_had_no_effect(state, status, indexes):
     executor = Executor()
     executor.tasks[REPAY.key(1)] = LedgerTask(None, state, b"s", 0, (), TaskOutcome(b"", status))
-    bridge = SimpleNamespace(delivery_call=lambda _: REPAY.sends[0], renewal_url=lambda *_: "")
-    await tracker_of(executor)._deliver(
-        REPAY, bridge, _TransferState(transfer="attested", attempt=1)
-    )
-    assert [intent.key for intent in executor.submitted] == [REPAY.key(at) for at in indexes]
+    assert await delivery_keys(executor) == [REPAY.key(at) for at in indexes]
     assert all(intent.kind is CallKind.BRIDGE_DELIVERY for intent in executor.submitted)
+
+
+@pytest.mark.parametrize(
+    ("mode", "sent_here", "steps", "deliveries"),
+    [(Mode.LIVE, True, 1, 1), (Mode.LIVE, False, 1, 0), (Mode.LIVE, False, 2, 1)]
+    + [(mode, True, 2, 0) for mode in Mode if mode is not Mode.LIVE],
+)
+async def test_a_live_guard_delivers_at_once_but_waits_one_step_after_a_restart(
+    mode, sent_here, steps, deliveries
+):
+    keys = await delivery_keys(Executor(mode), sent_here=sent_here, steps=steps)
+    assert keys == [keccak(b"guard" + REPAY.id + b"\x00\x01")] * deliveries
 
 
 @pytest.mark.parametrize(
@@ -142,7 +170,9 @@ def test_a_transfer_stays_in_transit_without_a_reading_of_it(configured, transfe
     tracker = tracker_of(Executor())
     bridge = SimpleNamespace(stage=lambda *_: pytest.fail("there is no reading to interpret"))
     tracker._bridge = lambda _: bridge if configured else None
-    tracker._transfer_states[REPAY.id] = _TransferState(transfer=transfer, queried=asked)
+    tracker._transfer_states[REPAY.id] = _TransferState(
+        tracked=TrackedTransfer(transfer), queried=asked
+    )
     rescue = REPAY.changed(crossing=SimpleNamespace())
     progress = tracker._transfer_progress(rescue, ChainFunds(), arrival, debited=True)
     assert (progress.phase, progress.debited) == (Phase.IN_TRANSIT, True)

@@ -1,0 +1,120 @@
+"""Follow one transfer of the keeper's own funds from its origin to its destination.
+
+    origin receipt ─▶ sent ─▶ fetch the attestation ─▶ attested ─▶ deliver ─▶ arrival reads ─▶ Stage
+                       ▲                                              │
+                       └───────── it has expired: renew it ───────────┘
+
+Only an `AttestedBridge`, such as CCTP, has an attestation: its signed proof that the transfer left
+the origin. The state is kept in memory and rebuilt after a restart. The guard, the routing runtime
+and `keeper bridge test` each choose the blocks to read, store their own records, and send the
+delivery with their own idempotency keys.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+import trio
+
+from keeper.bridges.port import AttestedBridge, Bridge, BridgeCall, Crossing, Stage, Transfer
+from keeper.bridges.services import Fetch, fetch_json, fetch_proof
+from keeper.chain.port import Receipt
+from keeper.common.errors import RemoteFault
+
+RENEW_S = 60.0
+"""The minimum time between two requests for a new attestation. The service keeps returning the
+expired one until the new one is signed."""
+
+Send = Callable[[BridgeCall], Awaitable[str | None]]
+"""Sends a delivery. It returns None once that is mined, or else the reason for the failure."""
+
+
+class StepResult(Enum):
+    """The result of `TrackedTransfer.advance`. RENEWING: it failed, and a renewal was requested."""
+
+    WAITING = auto()
+    DELIVERED = auto()
+    FAILED = auto()
+    RENEWING = auto()
+
+
+def transfers_in(
+    bridge: Bridge, crossing: Crossing, receipt: Receipt | None
+) -> tuple[Transfer, ...]:
+    """Return the transfers that a receipt on the origin shows."""
+    if receipt is None or not receipt.succeeded:
+        return ()
+    try:
+        return bridge.sent(crossing, receipt.logs)
+    except (ValueError, IndexError):  # logs that the bridge's contract does not emit
+        return ()
+
+
+def stage_of(bridge: Bridge, transfer: Transfer, replies: Sequence[bytes | None]) -> Stage | None:
+    """Return the stage that the replies to `arrival_reads` show, or None without all of them."""
+    answered = [reply for reply in replies if reply is not None]
+    return bridge.stage(transfer, answered) if answered and None not in replies else None
+
+
+@dataclass(slots=True)
+class TrackedTransfer:
+    """The state of one transfer in this process.
+
+    Args:
+        sent: the transfer as the origin's receipt shows it.
+        attested: the same transfer with its attestation.
+        delay: why it has not arrived, or empty.
+        renewed_at, renewal_error: the time and the error of the last request for a new attestation.
+    """
+
+    sent: Transfer | None = None
+    attested: Transfer | None = None
+    delay: str = ""
+    renewed_at: float = float("-inf")
+    renewal_error: str = ""
+
+    @property
+    def transfer(self) -> Transfer | None:
+        """The transfer for `arrival_reads`, with its attestation if there is one."""
+        return self.attested or self.sent
+
+    def read_receipt(self, bridge: Bridge, crossing: Crossing, receipt: Receipt | None) -> bool:
+        """Start again from the transfer in a receipt, and return whether it shows one."""
+        transfers = transfers_in(bridge, crossing, receipt)
+        if transfers:
+            self.sent, self.attested = transfers[0], None
+        self.delay = "" if transfers else "the origin does not show the transfer"
+        return bool(transfers)
+
+    async def advance(
+        self, bridge: Bridge, send: Send, *, ready: bool, fetch: Fetch = fetch_json
+    ) -> StepResult:
+        """Fetch the attestation if it is missing, and then deliver it if the caller is `ready`."""
+        if self.sent is None or not isinstance(bridge, AttestedBridge):
+            return StepResult.WAITING
+        if self.attested is None:
+            self.attested, self.delay = await fetch_proof(bridge, self.sent, fetch)
+        if self.attested is None or not ready:
+            return StepResult.WAITING
+        try:
+            failure = await send(bridge.delivery_call(self.attested))
+        except RemoteFault as fault:
+            self.delay = f"the delivery failed: {fault}"
+            return StepResult.WAITING
+        if failure is None:
+            self.delay = ""
+            return StepResult.DELIVERED
+        self.delay = f"the delivery failed: {failure}"
+        url = bridge.renewal_url(self.attested, failure)
+        return await self._renew(url, fetch) if url else StepResult.FAILED
+
+    async def _renew(self, url: str, fetch: Fetch) -> StepResult:
+        """Drop the expired attestation, and request a new one unless that was done recently."""
+        self.attested = None
+        due = trio.current_time() >= self.renewed_at + RENEW_S
+        if due:
+            self.renewed_at = trio.current_time()
+            self.renewal_error = (await fetch("POST", url)).error
+        if self.renewal_error:
+            self.delay += f"; the request for a new attestation failed: {self.renewal_error}"
+        return StepResult.RENEWING if due else StepResult.FAILED

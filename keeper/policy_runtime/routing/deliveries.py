@@ -1,0 +1,70 @@
+"""Send the deliveries of shipments over bridges whose sender must deliver, such as CCTP.
+
+A shipment is one transfer of the keeper's own funds. It is delivered once it is final on its origin
+and the latest block of its destination shows it as READY. A delivery that is repeated after the
+first one was mined fails in its simulation and is not sent.
+"""
+
+from collections.abc import Mapping
+from functools import partial
+
+import structlog
+import trio
+
+from keeper.bridges.port import Bridge, BridgeCall, Stage
+from keeper.bridges.services import Fetch, fetch_json
+from keeper.bridges.shipments import Shipment
+from keeper.bridges.tracking import StepResult, TrackedTransfer
+from keeper.chain.port import Chain
+from keeper.common.hashing import keccak
+from keeper.common.units import ChainId
+from keeper.transactions.executor import Executor
+from keeper.transactions.profiles import BRIDGE_DELIVERY_PROFILE
+from keeper.transactions.request import Mode
+
+log = structlog.get_logger(__name__)
+
+RETRY_S = 60.0
+"""The pause after a failed delivery."""
+
+
+class ShipmentDeliveries:
+    """Runs at most one delivery step at a time for each shipment."""
+
+    def __init__(
+        self, executor: Executor, chains: Mapping[ChainId, Chain], fetch: Fetch = fetch_json
+    ) -> None:
+        self._executor, self._chains, self._fetch = executor, chains, fetch
+        self._running: set[bytes] = set()
+
+    async def advance(
+        self, shipment: Shipment, tracked: TrackedTransfer, bridge: Bridge, stage: Stage
+    ) -> None:
+        """Take a shipment's next step. `stage` is its progress in the latest blocks."""
+        if shipment.id in self._running:
+            return
+        if stage is Stage.READY and self._executor.mode is not Mode.LIVE:
+            tracked.delay = "it is attested, but only a live routing policy delivers it"
+            return
+        self._running.add(shipment.id)
+        try:
+            result = await tracked.advance(
+                bridge, partial(self._send, shipment), ready=stage is Stage.READY, fetch=self._fetch
+            )
+            if result in (StepResult.FAILED, StepResult.RENEWING):
+                await trio.sleep(RETRY_S)
+        finally:
+            self._running.discard(shipment.id)
+
+    async def _send(self, shipment: Shipment, call: BridgeCall) -> str | None:
+        head = await self._chains[call.chain].head()
+        deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
+        key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
+        request = BRIDGE_DELIVERY_PROFILE.intent(
+            key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge
+        )
+        outcome = await self._executor.submit(request, wait_for_finality=False)
+        if outcome.succeeded:
+            return None
+        log.warning("shipment_not_delivered", shipment=shipment.id.hex(), detail=outcome.detail)
+        return outcome.detail
