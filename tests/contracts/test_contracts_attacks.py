@@ -77,7 +77,9 @@ def rotate(env: ContractEnv) -> None:
 
 
 @pytest.mark.parametrize("where", ["network", "epoch", "chain", "contract"])
-def test_replay_of_an_award_from_another_place(auction: ContractEnv, where: str) -> None:
+def test_an_award_for_another_chain_epoch_or_contract_is_refused(
+    auction: ContractEnv, where: str
+) -> None:
     fields = award_fields(auction)
     place: dict[str, Any] = dict(
         zip(("network", "epoch", "chain", "contract"), auction.place("Awards"), strict=True)
@@ -190,7 +192,7 @@ def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     assert auction.call("Perps", "realised", pot).value == 300 * USD
 
 
-def test_a_rank_acts_early(auction: ContractEnv) -> None:
+def test_a_rank_cannot_execute_before_its_window(auction: ContractEnv) -> None:
     fields, sealed, leaf = award(auction)
     for actor in ("keeper 1", "keeper 2", "keeper 3"):
         with auction.reverts("awards: not your turn"):

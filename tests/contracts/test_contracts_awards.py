@@ -287,7 +287,7 @@ def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
             execute(unhealthy, sealed, leaf, fields, sender=actor)
 
 
-def test_without_bonds_on_the_chain_only_ranks_act(unhealthy: ContractEnv) -> None:
+def test_only_ranked_keepers_execute_on_a_chain_without_bonds(unhealthy: ContractEnv) -> None:
     unhealthy.deploy("Awards", unhealthy.at["Snapshots"], bytes(20), alias="Far")
     near, unhealthy.at["Awards"] = unhealthy.at["Awards"], unhealthy.at["Far"]
     try:
@@ -302,7 +302,7 @@ def test_without_bonds_on_the_chain_only_ranks_act(unhealthy: ContractEnv) -> No
         unhealthy.at["Awards"] = near
 
 
-def test_the_permission_is_gone_outside_the_call(unhealthy: ContractEnv) -> None:
+def test_the_permission_to_liquidate_ends_with_the_call(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     assert unhealthy.call("Awards", "permitted", fields["task"]).value is False
     assert unhealthy.call("Awards", "permitted", bytes(32)).value is False

@@ -106,7 +106,7 @@ def test_nothing_is_liquidated_in_the_grace_after_a_pause(gated: ContractEnv) ->
     execute(gated, sealed, leaf, fields, sender="keeper 0")
 
 
-def test_the_deployer_binds_once(gated: ContractEnv) -> None:
+def test_the_deployer_can_bind_the_breaker_only_once(gated: ContractEnv) -> None:
     for name in ("Vault", "Perps"):
         for sender in ("deployer", "thief"):
             with gated.reverts("breaker: not the deployer"):

@@ -619,7 +619,7 @@ def test_the_venue_sums_to_zero_and_tasks_are_done_once() -> None:
     run(VenueChain, "apply_credit", "order", "traded", "execute", *OVER)
 
 
-def test_bonds_are_locked_within_and_taken_by_evidence() -> None:
+def test_locks_stay_within_the_bond_and_slashing_needs_evidence() -> None:
     run(BondChain, "join", "lock", "penalise", "slash_conflict", "claim", *OVER)
 
 

@@ -57,7 +57,7 @@ def test_every_state_changing_function_is_documented(name: str) -> None:
     assert set(documented_powers()[name]) == changing
 
 
-def test_the_deployer_keeps_no_right() -> None:
+def test_the_deployer_keeps_no_privilege() -> None:
     rights = {
         contract: function
         for contract, functions in documented_powers().items()

@@ -350,7 +350,7 @@ def test_the_owner_may_reduce_while_flagged(env: ContractEnv) -> None:
     assert position(env, "trader")[0] == 8 * E8
 
 
-def test_an_empty_pot_cannot_be_distributed(env: ContractEnv) -> None:
+def test_an_empty_fee_balance_cannot_be_distributed(env: ContractEnv) -> None:
     with env.reverts("perps: nothing to split"):
         env.call("Perps", "distribute")
 

@@ -178,7 +178,7 @@ def test_a_token_cannot_reenter(bank: ContractEnv) -> None:
 
 
 @pytest.mark.parametrize("how", range(3), ids=["reverts", "says no", "burns gas"])
-def test_a_receiver_that_a_token_refuses_is_owed(bank: ContractEnv, how: int) -> None:
+def test_a_transfer_that_the_token_refuses_is_recorded_as_owed(bank: ContractEnv, how: int) -> None:
     debtor = bank.actor("debtor")
     bank.call("PickyToken", "refuse", debtor, how)
     lend(bank, "PickyToken", 100)
@@ -248,7 +248,7 @@ def test_only_the_amount_actually_received_is_used(bank: ContractEnv) -> None:
         deliver(bank, "PickyToken", 5)
 
 
-def test_an_account_is_an_address(bank: ContractEnv) -> None:
+def test_an_account_that_is_not_a_valid_address_is_refused(bank: ContractEnv) -> None:
     bank.call("DevToken", "mint", bank.actor("payer"), 5)
     bank.call("DevToken", "approve", bank.at["Repay"], 5, sender="payer")
     for bad in (bytes(32), b"\x01" + bytes(31), word(bank.at["Repay"])):
@@ -256,7 +256,7 @@ def test_an_account_is_an_address(bank: ContractEnv) -> None:
             bank.call("Repay", "deposit_for", bad, bank.at["DevToken"], 5, sender="payer")
 
 
-def test_a_pool_is_a_contract(bank: ContractEnv) -> None:
+def test_the_pool_must_be_a_contract(bank: ContractEnv) -> None:
     assert bank.call("Repay", "pool").value == "0x" + bank.at["Lender"].hex()
     with pytest.raises(Exception, match="repay: no pool"):
         bank.deploy("Repay", bank.actor("nobody"), alias="Another")

@@ -67,7 +67,7 @@ def test_the_empty_root_is_never_sealed(env: ContractEnv) -> None:
         check(env, (EPOCH, 99, bytes(32), 0, 0, 0))
 
 
-def test_a_leaf_is_proven_under_a_kept_root(env: ContractEnv) -> None:
+def test_a_leaf_is_proven_under_a_stored_root(env: ContractEnv) -> None:
     leaf = keccak(b"leaf")
     sealed = env.seal(leaf, keccak(b"b"), keccak(b"c"))
     proof = sealed.proof(leaf)
@@ -85,7 +85,7 @@ def expire_epoch(env: ContractEnv) -> None:
     env.mine(20)
 
 
-def test_nothing_of_an_expired_epoch_counts_even_if_kept(env: ContractEnv) -> None:
+def test_a_stored_root_of_an_expired_epoch_proves_nothing(env: ContractEnv) -> None:
     sealed = env.seal()
     keep_root(env, sealed)
     expire_epoch(env)

@@ -163,7 +163,7 @@ def test_a_transfer_moves_once_even_if_sealed_again(env: ContractEnv) -> None:
         transfer(env, {**fields, "to": fields["source"]})
 
 
-def test_a_leaf_of_another_place_or_type_is_refused(env: ContractEnv) -> None:
+def test_a_leaf_of_another_domain_or_type_is_refused(env: ContractEnv) -> None:
     fund(env, "alice", 500)
     fields = transfer_fields(env, "alice", "bob", 120, 1)
     network, epoch, chain, contract = env.place("Vault")
@@ -335,7 +335,7 @@ def test_an_unused_exit_expires_and_must_be_restarted(env: ContractEnv) -> None:
     exit_(env, "alice")
 
 
-def test_an_account_engaged_at_a_local_venue_cannot_exit(env: ContractEnv) -> None:
+def test_an_account_that_is_active_at_a_local_venue_cannot_exit(env: ContractEnv) -> None:
     fund(env, "alice", 5_000 * USD)
     give_credit(env, "alice", 1_000 * USD, expiry=env.now + 5)
     trade(env, "alice", E8)

@@ -141,7 +141,7 @@ def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: Contract
         withdraw(guarded, CAPACITY + 1)
 
 
-def test_a_guard_and_only_a_guard_is_limited(guarded: ContractEnv) -> None:
+def test_only_a_vault_that_is_a_guard_is_rate_limited(guarded: ContractEnv) -> None:
     limit_lane(guarded, 11 * USD)
     limit_outflow(guarded)
     fields = request(guarded, "trader", 90_000 * USD)

@@ -517,7 +517,7 @@ def test_locking_with_the_deposit_needs_no_separate_pledge(net: Net) -> None:
     assert flow.result() == {"paid"}
 
 
-def test_a_payer_is_not_late_towards_itself(net: Net) -> None:
+def test_a_sole_payer_is_never_marked_late(net: Net) -> None:
     own: tuple[Leg, ...] = ((0, "alice", "bob", 100), (1, "alice", "bob", 70))
     flow = Flow(net, own, deposit=10)
     for index in range(2):
@@ -604,7 +604,7 @@ def test_a_hash_lock_splits_in_the_same_harness(deployed: list[ContractEnv]) -> 
     assert not results[3] & {"paid", "back"}
 
 
-def test_a_day_has_as_many_ticks_as_the_net_counts(net: Net) -> None:
+def test_a_day_of_the_test_network_has_the_expected_number_of_ticks(net: Net) -> None:
     before = net.tick
     net.mine(LAG + 1, DAY_S)
     assert net.tick - before == TICKS_A_DAY

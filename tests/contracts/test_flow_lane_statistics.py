@@ -281,7 +281,7 @@ def test_a_faulty_endpoint_can_distort_only_the_times(net: LoggedNet) -> None:
     assert deliveries(lane_flows, late)[lane(net)] == ()  # a timestamp is missing
 
 
-def test_only_the_newest_count_and_every_lane_has_enough_of_them(
+def test_only_the_newest_deliveries_count_and_every_lane_keeps_enough(
     net: LoggedNet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(MIN_DELIVERIES + 1):
@@ -388,7 +388,7 @@ def test_logs_are_read_from_endpoints_up_to_the_cut(
             flow_seen.recent_deliveries(settings, state, offers)
 
 
-def test_the_tables_of_the_net_are_those_of_its_logs(net: LoggedNet) -> None:
+def test_the_test_networks_tables_match_its_logs(net: LoggedNet) -> None:
     """Check the harness: the logs that an endpoint would serve match the keepers' tables."""
     commit(net, pair(net))
     for chain, rows in net.logs.items():

@@ -79,7 +79,7 @@ def test_a_certified_change_holds_until_its_block_or_its_release(breaker: Contra
     assert level(breaker, RestrictedAction.WITHDRAW) == BreakerLevel.CLOSED
 
 
-def test_the_strictest_of_scope_and_everywhere_holds(breaker: ContractEnv) -> None:
+def test_the_stricter_of_the_scoped_and_the_global_level_applies(breaker: ContractEnv) -> None:
     change(breaker, scope=GLOBAL_SCOPE, action=RestrictedAction.OPEN, level=BreakerLevel.SLOW)
     assert level(breaker, RestrictedAction.OPEN, symbol("any")) == BreakerLevel.SLOW
     change(breaker, action=RestrictedAction.OPEN, level=BreakerLevel.STOP)
@@ -176,7 +176,7 @@ def test_after_a_pause_liquidations_wait_for_the_grace(breaker: ContractEnv) -> 
     assert level(breaker, RestrictedAction.LIQUIDATE) == BreakerLevel.CLOSED
 
 
-def test_a_lane_is_the_token_bucket_of_the_model(breaker: ContractEnv) -> None:
+def test_a_lanes_rate_limit_matches_the_token_bucket_model(breaker: ContractEnv) -> None:
     capacity, rate = 1_000_000, 700
     breaker.call("Breaker", "set_lane", LANE, False, capacity, rate, sender="governor")
     bucket, rng = TokenBucket(capacity, rate, capacity, breaker.now), random.Random(5)

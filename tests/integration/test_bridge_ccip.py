@@ -106,7 +106,7 @@ async def test_the_real_ramps_read_and_write_our_messages(anvil_binary: Path) ->
             assert received(again) == []
 
 
-async def test_a_cursed_lane_stands_still_until_it_is_uncursed(anvil_binary: Path) -> None:
+async def test_a_cursed_lane_delivers_nothing_until_it_is_uncursed(anvil_binary: Path) -> None:
     async with joined(anvil_binary) as (home, away):
         name, raw = await dispatch(home, away, b"x")
         read = cursed_read(AWAY, away.parts["rmn"].raw, home.selector)

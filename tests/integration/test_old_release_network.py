@@ -102,7 +102,7 @@ async def publish(spec: NetworkSpec, chains: dict[ChainId, Anvil]) -> None:
         await trio.sleep(15)
 
 
-async def test_owners_take_everything_out_of_a_network_of_the_first_release(
+async def test_owners_withdraw_everything_from_a_network_of_the_first_release(
     anvil_binary: Path, tmp_path: Path
 ) -> None:
     home = unpacked(tmp_path)

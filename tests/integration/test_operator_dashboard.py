@@ -85,7 +85,9 @@ def visit(browser: Browser, url: str, shop: DashboardFixture) -> None:
     assert refused == "TypeError", "the browser must refuse markup made of data"
 
 
-async def test_a_newcomer_finds_every_answer(shop: DashboardFixture, tmp_path: Path) -> None:
+async def test_the_dashboard_answers_a_new_operators_questions(
+    shop: DashboardFixture, tmp_path: Path
+) -> None:
     def ask(url: str) -> None:
         with chromium(tmp_path) as browser:
             visit(browser, url, shop)

@@ -233,7 +233,9 @@ async def test_3_a_closed_socket_is_detected_at_once(monkeypatch: pytest.MonkeyP
     assert ended.reads > 50, "stock asks again and again"
 
 
-async def test_4_listening_comes_last(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_4_the_host_listens_only_after_its_services_start(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     order: list[str] = []
     ready, listen = HardenedPubsub.wait_until_ready, Swarm.listen
 
@@ -375,7 +377,7 @@ async def test_5_untrusted_peers_are_evicted_before_keepers() -> None:
     assert not any(scope.cancel_called for scope in keepers)
 
 
-async def test_5_a_port_is_taken_once() -> None:
+async def test_5_a_port_in_use_is_refused() -> None:
     async with hardened() as (network, _):
         again = Libp2pNetwork(seed_of(1), network.addresses[0])
         with pytest.raises(LocalError, match="in use"), fail_after(TIMEOUT_S):

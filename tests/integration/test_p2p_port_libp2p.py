@@ -15,7 +15,7 @@ pytestmark = pytest.mark.libp2p
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-async def test_port(scenario: Scenario) -> None:
+async def test_the_libp2p_network_passes_the_port_contract(scenario: Scenario) -> None:
     ports = free_ports(8)
 
     def make(index: int, limits: Limits) -> Node:

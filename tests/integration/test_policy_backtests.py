@@ -28,7 +28,7 @@ def series(tmp_path: Path) -> Path:
     return tmp_path / "eth.csv"
 
 
-def test_five_lines_of_a_notebook(series: Path, tmp_path: Path) -> None:
+def test_a_notebook_runs_backtests_and_exports_their_tables(series: Path, tmp_path: Path) -> None:
     results = policies.run(
         series, "closer", "liquidation@min_profit=0", rivals="crowd", seeds=2, opening=SMALL
     )
@@ -49,7 +49,7 @@ def test_five_lines_of_a_notebook(series: Path, tmp_path: Path) -> None:
     assert arrow.read_table(tmp_path / "closes.parquet").to_pydict() == closes
 
 
-def test_a_sweep_has_the_same_bytes_however_it_was_made(
+def test_a_resumed_sweep_writes_the_same_bytes_as_an_uninterrupted_one(
     series: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def swept(out: str, at_once: int) -> bytes:

@@ -67,7 +67,7 @@ def test_every_built_in_check_and_subcommand_is_on_the_page() -> None:
         assert f"keeper policy {name}" in PAGE + WORKBENCH, name
 
 
-def test_the_pages_sections_are_what_a_node_reads() -> None:
+def test_a_node_accepts_the_documented_sections() -> None:
     text = "\n".join(re.findall(r"```toml\n(.*?)```", PAGE + VENUES, re.DOTALL))
     sections = tomllib.loads(text.replace('"0x…"', '"0x' + "12" * 20 + '"'))
     assert {venue.name for venue in venues_of(sections["venues"], "the page")} == {
@@ -78,7 +78,7 @@ def test_the_pages_sections_are_what_a_node_reads() -> None:
     assert set(sections["policies"]) == set(sections["policy"]) <= set(POLICY_KINDS)
 
 
-def test_the_workbenchs_examples_run(tmp_path: Path) -> None:
+def test_the_documented_backtest_examples_run(tmp_path: Path) -> None:
     shell = "\n".join(re.findall(r"```sh\n(.*?)```", WORKBENCH, re.DOTALL))
     (python,) = re.findall(r"```python\n(.*?)```", WORKBENCH, re.DOTALL)
     (shown,) = re.findall(r"```text\n(.*?)```", WORKBENCH, re.DOTALL)

@@ -158,7 +158,9 @@ async def test_the_report_lists_accounts_that_the_policy_skipped(
         assert any("observing" in line.why for line in report.lines)
 
 
-async def test_a_moved_feed_answers_price_decimals_and_now(anvil_binary: Path) -> None:
+async def test_an_overridden_feed_returns_its_price_decimals_and_the_current_time(
+    anvil_binary: Path,
+) -> None:
     async with chain_of(anvil_binary, HUB) as anvil:
         where = "0x" + "77" * 20
         await anvil.rpc.call("anvil_setCode", [where, feed_code(PRICE)])

@@ -74,7 +74,7 @@ async def test_time_lost_to_machine_load_is_not_a_policy_fault(
         assert (await host.outcome(market_view())).source == "Slow"
 
 
-async def test_a_child_that_does_not_read_has_no_more_time_than_any_other(
+async def test_a_child_that_does_not_read_its_input_gets_the_usual_timeout(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -170,7 +170,7 @@ async def test_an_oversized_view_is_refused_before_it_blocks_the_loop() -> None:
     assert outcome.fault.startswith("oversize")
 
 
-async def test_a_number_no_frame_can_hold_is_answered_by_the_fall_back() -> None:
+async def test_a_number_too_large_for_a_frame_triggers_the_fallback_policy() -> None:
     view = market_view(accounts=1)
     huge = msgspec.structs.replace(view, bond_free=1 << 70)
     async with running("Honest", budget_ms=2000) as host:

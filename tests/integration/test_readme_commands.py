@@ -14,7 +14,9 @@ pytestmark = [pytest.mark.anvil, pytest.mark.npm]
 __all__ = ["anvil_binary"]
 
 
-async def test_four_lines_lead_to_a_first_decision(anvil_binary: Path, tmp_path: Path) -> None:
+async def test_the_readmes_commands_lead_to_a_first_decision(
+    anvil_binary: Path, tmp_path: Path
+) -> None:
     setup, init, add, run = lines()
     assert setup == "scripts/setup --minimal && source .venv/bin/activate"
     assert run == "keeper run --home ~/keeper"

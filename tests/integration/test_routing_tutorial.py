@@ -90,7 +90,7 @@ async def test_the_tutorials_checks_pass(tmp_path):
 
 
 @pytest.mark.long
-async def test_the_scenario_orders_holds(tmp_path):
+async def test_the_orders_scenario_passes(tmp_path):
     await Reader(tmp_path).types(
         "keeper devnet up --scenario orders --dir net --report report.json"
     )

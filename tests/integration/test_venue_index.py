@@ -182,7 +182,7 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
         assert book.packed(lost)
 
 
-async def test_an_auction_sees_past_large_loops_and_moves_derived_prices(anvil_binary):
+async def test_an_auction_skips_large_looped_positions_and_moves_derived_prices(anvil_binary):
     async with keeper_at(anvil_binary) as keeper:
         env, market = await Env().build(keeper), keeper.made
         loops = [

@@ -101,7 +101,7 @@ def test_nullify_and_finalize_together_are_unsafe() -> None:
 @pytest.mark.parametrize("kind_a", list(Kind))
 @pytest.mark.parametrize("kind_b", list(Kind))
 @pytest.mark.parametrize("same", [True, False])
-def test_votes_that_may_sign_allows_are_never_slashable(
+def test_votes_that_the_signing_rule_allows_are_never_slashable(
     kind_a: Kind, kind_b: Kind, same: bool
 ) -> None:
     """No two votes of an honest member form equivocation evidence."""

@@ -40,7 +40,9 @@ def repay_to_target(
 
 
 @given(MONEY, MONEY, st.integers(1, 990_000), RATE, st.integers(PPM, 2 * PPM))
-def test_repayments_agree(debt: int, collateral: int, lt: int, bonus: int, target: int) -> None:
+def test_repayment_sizes_match_the_nodes(
+    debt: int, collateral: int, lt: int, bonus: int, target: int
+) -> None:
     actual = sizing.min_repay(debt, collateral * lt, lt, bonus, target)
     reference = repay_to_target(debt, collateral, lt, bonus, target)
     if reference is None or target * PPM <= lt * (PPM + bonus):
@@ -50,7 +52,7 @@ def test_repayments_agree(debt: int, collateral: int, lt: int, bonus: int, targe
 
 
 @given(st.integers(-(10**15), 10**15), MONEY, MONEY, RATE, RATE, st.integers(PPM, 2 * PPM))
-def test_closes_agree(
+def test_close_sizes_match_the_nodes(
     equity: int, requirement: int, notional: int, margin: int, bonus: int, target: int
 ) -> None:
     actual = sizing.min_close(equity, requirement, notional, margin, bonus, target)

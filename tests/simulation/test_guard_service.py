@@ -38,7 +38,7 @@ async def until(condition):
 
 @pytest.mark.parametrize(("here", "there"), [(5_000, 0), (0, 5_000), (1_000, 5_000)])
 @pytest.mark.parametrize("helper", [False, True])
-async def test_one_danger_is_paid_once(autojump_clock, here, there, helper):
+async def test_an_account_at_risk_is_repaid_only_once(autojump_clock, here, there, helper):
     async with GuardEnv(here, there, helper=helper).run() as env:
         env.price = FALL
         await trio.sleep(60)
@@ -189,7 +189,7 @@ async def test_the_receipts_of_a_send_raise_the_routes_cost(autojump_clock, monk
     assert max(priced) >= 400_000
 
 
-async def test_a_stuck_bridge_gets_no_more_and_its_answer_is_shown(autojump_clock):
+async def test_a_stuck_bridge_gets_no_more_transfers_and_its_error_is_shown(autojump_clock):
     async with GuardEnv(0, 20_000).run() as env:
         env.service_status, env.price = 403, FALL
         await trio.sleep(200)
@@ -214,7 +214,7 @@ async def test_nothing_is_burnt_without_gas_at_the_destination(autojump_clock):
         assert dollars(env.repaid()) == NEED
 
 
-async def test_a_bridge_whose_delivery_brings_nothing_is_stopped(autojump_clock):
+async def test_a_bridge_whose_delivery_does_not_raise_the_health_factor_is_stopped(autojump_clock):
     async with GuardEnv(0, 20_000).run() as env:
         await trio.sleep(5)
         env.mints_nothing, env.price = True, FALL
@@ -241,7 +241,7 @@ async def test_an_expired_attestation_is_renewed(autojump_clock):
         assert dollars(env.repaid()) == NEED
 
 
-async def test_a_used_up_limit_is_named_before_it_matters_and_can_be_raised(autojump_clock):
+async def test_an_exhausted_limit_is_reported_early_and_can_be_raised(autojump_clock):
     limited = GuardSettings(1_250_000, 1_600_000, 1_000 * USD)
     async with GuardEnv(20_000, 0, [limited]).run() as env:
         env.price = FALL
@@ -266,7 +266,7 @@ async def test_a_commands_change_is_taken_up_within_a_second(autojump_clock):
                 assert len(env.guard.owners) == count
 
 
-async def test_the_start_of_a_rescue_is_no_all_clear(autojump_clock):
+async def test_starting_a_rescue_does_not_clear_the_alert(autojump_clock):
     async with GuardEnv().run() as env:
         env.price = FALL
         await trio.sleep(20)

@@ -12,7 +12,7 @@ from tests.support.p2p_port_contract import SCENARIOS, Cluster, Node, Scenario, 
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-def test_port(scenario: Scenario) -> None:
+def test_the_simulated_network_passes_the_port_contract(scenario: Scenario) -> None:
     async def main() -> None:
         env = SimulatedWire(seed=1)
 

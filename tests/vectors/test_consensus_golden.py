@@ -113,7 +113,7 @@ def test_message_bytes(name: str, golden: Golden) -> None:
     assert decode(raw) == MESSAGES[name]
 
 
-def test_hashes(golden: Golden) -> None:
+def test_hashes_match_their_golden_bytes(golden: Golden) -> None:
     block = proposal()
     golden("hash_config", COMMITTEE.config)
     golden("hash_vote", vote_hash(COMMITTEE, Kind.NOTARIZE, 9, DIGEST))

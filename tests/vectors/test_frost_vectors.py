@@ -48,7 +48,7 @@ def group_of(suite: Suite, inputs: dict[str, Any]) -> tuple[GroupKey, dict[int, 
 
 
 @pytest.mark.parametrize(("name", "suite"), SIGNING)
-def test_signing(name: str, suite: Suite) -> None:
+def test_signing_matches_the_published_vectors(name: str, suite: Suite) -> None:
     vector = load(name)
     inputs, group = vector["inputs"], suite.group
     key, shares = group_of(suite, inputs)

@@ -24,7 +24,7 @@ async def forge(attacker: Attacker) -> None:
         await trio.sleep(0.02)
 
 
-def test_forged_from(arena: AttackTarget) -> None:
+def test_a_forged_sender_penalises_the_signing_peer(arena: AttackTarget) -> None:
     outcome = arena.attack(forge, Role.BONDED, until=Reason.BAD_SIGNATURE)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.BAD_SIGNATURE)

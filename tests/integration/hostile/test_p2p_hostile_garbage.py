@@ -31,7 +31,9 @@ async def keep_sending(attacker: Attacker, protocol: str, junk: bytes) -> None:
     ],
     ids=["gossip", "frame kind", "not msgpack", "unknown channel", "addresses"],
 )
-def test_garbage(arena: AttackTarget, protocol: str, junk: bytes) -> None:
+def test_a_peer_that_sends_malformed_data_is_disconnected(
+    arena: AttackTarget, protocol: str, junk: bytes
+) -> None:
     outcome = arena.attack(
         lambda a: keep_sending(a, protocol, junk), Role.COMMITTEE, until=Reason.MALFORMED
     )

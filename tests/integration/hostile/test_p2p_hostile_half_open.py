@@ -30,6 +30,6 @@ async def half_open(attacker: Attacker) -> None:
         await trio.sleep_forever()
 
 
-def test_half_open(arena: AttackTarget) -> None:
+def test_half_open_connections_do_not_harm_honest_traffic(arena: AttackTarget) -> None:
     outcome = arena.attack(half_open, Role.BONDED)
     outcome.check_unharmed()

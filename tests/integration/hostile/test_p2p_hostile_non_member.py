@@ -31,7 +31,9 @@ async def vote(attacker: Attacker) -> None:
     [(publish, Role.FOLLOWER), (vote, Role.FOLLOWER), (vote, Role.BONDED)],
     ids=["follower publishes", "follower votes", "bonded votes"],
 )
-def test_non_member(arena: AttackTarget, attack: object, role: Role) -> None:
+def test_messages_of_a_non_member_are_refused(
+    arena: AttackTarget, attack: object, role: Role
+) -> None:
     assert callable(attack)
     outcome = arena.attack(attack, role, until=Reason.NOT_A_MEMBER)
     outcome.check_unharmed()

@@ -28,7 +28,9 @@ async def announce(attacker: Attacker, protocol: str, start: bytes) -> None:
     ],
     ids=["consensus", "request", "gossip", "varint without end"],
 )
-def test_oversized(arena: AttackTarget, protocol: str, start: bytes) -> None:
+def test_a_peer_that_sends_oversized_frames_is_disconnected(
+    arena: AttackTarget, protocol: str, start: bytes
+) -> None:
     outcome = arena.attack(
         lambda a: announce(a, protocol, start),
         Role.COMMITTEE,

@@ -30,6 +30,6 @@ async def ping_and_never_read(attacker: Attacker) -> None:
         await trio.sleep(0.05)
 
 
-def test_slow_reader(arena: AttackTarget) -> None:
+def test_a_slow_reader_does_not_harm_honest_traffic(arena: AttackTarget) -> None:
     outcome = arena.attack(ping_and_never_read, Role.BONDED)
     outcome.check_unharmed()

@@ -21,7 +21,7 @@ async def drip(attacker: Attacker) -> None:
         await trio.sleep(0.1)
 
 
-def test_slow_writer(arena: AttackTarget) -> None:
+def test_a_slow_writer_does_not_harm_honest_traffic(arena: AttackTarget) -> None:
     outcome = arena.attack(drip, Role.BONDED)
     outcome.check_unharmed()
 

@@ -31,6 +31,8 @@ async def stop_inside(attacker: Attacker, protocol: str, start: bytes) -> None:
     ],
     ids=["consensus body", "consensus length", "request", "gossip"],
 )
-def test_truncated(arena: AttackTarget, protocol: str, start: bytes) -> None:
+def test_truncated_frames_do_not_harm_honest_traffic(
+    arena: AttackTarget, protocol: str, start: bytes
+) -> None:
     outcome = arena.attack(lambda a: stop_inside(a, protocol, start), Role.BONDED)
     outcome.check_unharmed()

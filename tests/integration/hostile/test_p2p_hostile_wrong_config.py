@@ -37,7 +37,7 @@ async def wrong_config(attacker: Attacker) -> None:
         await trio.sleep(0.005)
 
 
-def test_wrong_config(arena: AttackTarget) -> None:
+def test_a_member_with_another_configuration_is_disconnected(arena: AttackTarget) -> None:
     outcome = arena.attack_as_member(wrong_config, until=Reason.WRONG_CONFIG)
     outcome.check_unharmed()
     outcome.check_cut_off(Reason.WRONG_CONFIG)

@@ -64,7 +64,7 @@ def read(**sections: dict[str, Any]) -> tuple[Bridge, ...]:
     return bridges_of(sections, VERIFIER, "keeper.toml")
 
 
-def test_a_section_is_a_route() -> None:
+def test_a_section_defines_a_route_in_both_directions() -> None:
     (route,) = read(usdc=section())
     assert isinstance(route, Hyperlane)
     usdc = symbol("USDC")

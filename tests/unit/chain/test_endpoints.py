@@ -45,7 +45,7 @@ def reverted(name: str) -> RpcError:
     return RpcError(name, 3, "execution reverted")
 
 
-async def test_the_quickest_is_asked_first(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_fastest_endpoint_is_called_first(autojump_clock: trio.testing.MockClock) -> None:
     slow, quick = Fake("slow", delay=0.2), Fake("quick", delay=0.01)
     endpoints = Endpoints([slow, quick])
     for _ in range(5):
@@ -102,7 +102,7 @@ async def test_an_outage_of_all_endpoints_is_reported(
     assert all(isinstance(answer, RemoteFault) for answer in answers)
 
 
-async def test_a_revert_is_an_answer(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_revert_is_not_an_endpoint_fault(autojump_clock: trio.testing.MockClock) -> None:
     endpoints = Endpoints([Fake("a", reverted("a")), Fake("b", reverted("b"), delay=0.3)])
     for ask in (endpoints.first_answer, endpoints.agree):
         with pytest.raises(RemoteFault) as caught:
@@ -128,7 +128,7 @@ async def test_the_majority_answer_wins_a_vote(autojump_clock: trio.testing.Mock
     assert caught.value.reason is Reason.NO_QUORUM
 
 
-async def test_a_quorum_does_not_wait_for_the_last(
+async def test_a_quorum_does_not_wait_for_the_slowest_endpoint(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     endpoints = Endpoints([Fake("a", 7), Fake("b", 7), Fake("stuck", 7, delay=1.9)])

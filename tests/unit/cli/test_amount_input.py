@@ -36,7 +36,7 @@ def test_a_dollar_sign_is_accepted_for_dollar_tokens_only(monkeypatch):
         withdrawn(monkeypatch, "$100", "ETH")
 
 
-def test_all_is_the_balance_of_the_only_vault_that_has_one(monkeypatch):
+def test_the_amount_all_withdraws_from_the_only_vault_with_a_balance(monkeypatch):
     assert withdrawn(monkeypatch, "all", balances=(0, 7)) == 7
     with pytest.raises(RefusedError, match="no USDC"):
         withdrawn(monkeypatch, "all", balances=(0,))

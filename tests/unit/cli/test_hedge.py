@@ -42,7 +42,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         ("explain", ("22:13:20", "filled", "short")),
     ],
 )
-def test_it_prints_the_nodes_hedging_status(
+def test_the_command_prints_the_nodes_hedging_status(
     node: dict[str, Any], command: str, words: tuple[str]
 ) -> None:
     done = CliRunner().invoke(hedge.app, [command])

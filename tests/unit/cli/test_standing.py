@@ -139,7 +139,7 @@ def test_a_claim_that_too_few_meet_is_reported_before_signing(tmp_path) -> None:
 
 
 @pytest.mark.usefixtures("node")
-def test_a_second_ask_keeps_the_statement_that_may_be_signed_already(tmp_path: Path) -> None:
+def test_a_second_request_keeps_the_earlier_statement(tmp_path: Path) -> None:
     folder, signed = tmp_path / "s", tmp_path / "signature"
     assert "earlier" not in ask(folder).stdout
     typed = json.loads((folder / "sign.json").read_text())

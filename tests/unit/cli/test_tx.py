@@ -87,7 +87,7 @@ def run(tmp_path: Path) -> Run:
     return invoke
 
 
-def test_list(run: Run) -> None:
+def test_list_shows_status_reason_and_fee(run: Run) -> None:
     rows = json.loads(run("list", "--json"))
     assert [(row["status"], row["reason"]) for row in rows] == [
         ("planned", None),
@@ -112,7 +112,7 @@ def test_show_finds_by_task_and_by_transaction(run: Run) -> None:
         run("show", "task")
 
 
-def test_explain(run: Run) -> None:
+def test_explain_gives_advice_for_each_status(run: Run) -> None:
     text = run("explain", "01")
     for expected in ("reason 1", "planned", "signed", "sent", "mined", "final", "It succeeded."):
         assert expected in text

@@ -32,7 +32,9 @@ def fetch(content: bytes, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 @pytest.mark.usefixtures("pinned")
-def test_it_is_fetched_once_and_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_anvil_binary_is_fetched_once_and_checked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     fetched_packages = fetch(CONTENT, monkeypatch)
     binary = chains.ensure_anvil(tmp_path)
     assert binary.read_bytes() == CONTENT

@@ -73,7 +73,7 @@ def actions(decision):
         (800_000, [replace(SELL, capacity=DEBT // 2)], Usage(), [], "would not raise"),
     ],
 )
-def test_decisions(health, sources, usage, expected, why):
+def test_the_planner_chooses_the_expected_actions(health, sources, usage, expected, why):
     decision = decide(health, sources, usage)
     assert actions(decision) == expected, decision.why
     assert why in decision.why
@@ -189,7 +189,7 @@ def test_the_liquidation_price_is_where_the_health_factor_reaches_one():
         (990_000, [HERE], Usage(True, pending=PENDING), {}, "overdue", "0.990"),
     ],
 )
-def test_protection(health, sources, usage, facts, state, reason):
+def test_the_protection_state_has_its_reason(health, sources, usage, facts, state, reason):
     account = PlannedAccount(FLOOR, loan(health), sources, usage)
     facts = {"age_s": 0, "now_s": 1_005, "live": True} | facts
     protection = assess(account, plan([account], RICH)[0], {}, **facts)

@@ -156,7 +156,7 @@ def test_the_plot_is_svg_with_both_curves() -> None:
 @pytest.mark.parametrize(
     ("amount", "text"), [(0, "0 $"), (1_500_000 * PPM, "1.5 M$"), (-2_000 * PPM, "-2.0 k$")]
 )
-def test_dollars_are_short(amount: int, text: str) -> None:
+def test_dollar_amounts_are_abbreviated(amount: int, text: str) -> None:
     assert compact_dollars(amount) == text
 
 
@@ -248,7 +248,7 @@ def test_a_corrupted_tick_file_raises_only_local_errors() -> None:
     assert 100 < refused < 600
 
 
-def test_a_book_of_numbers_beyond_the_guards_is_refused() -> None:
+def test_a_saved_book_with_numbers_out_of_range_is_refused() -> None:
     sample = tick(3)
     sample.book.size[1] = 2**62
     with pytest.raises(ValueError, match="62 bits"):

@@ -27,7 +27,7 @@ def offend(scores: Scores, reason: Reason, times: int, now: float = 0.0) -> Peer
     return scores.standing(PEER, now)
 
 
-def test_three_strikes() -> None:
+def test_repeated_offences_mute_and_then_ban_a_peer() -> None:
     scores = Scores()
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.GOOD
     assert offend(scores, Reason.MALFORMED, 1) is PeerStanding.MUTED
@@ -47,7 +47,7 @@ def test_a_ban_expires_and_doubles_up_to_a_limit() -> None:
     assert scores.standing(PEER, now + BAN_S) is not PeerStanding.BANNED
 
 
-def test_scores_halve() -> None:
+def test_a_score_halves_in_one_half_life() -> None:
     scores = Scores()
     offend(scores, Reason.MALFORMED, 1)
     before = scores.score(PEER, 0.0)
@@ -119,7 +119,7 @@ def test_the_score_table_is_bounded() -> None:
     assert len(scores.records()) == MAX_SCORED_PEERS
 
 
-def test_bucket_bursts_then_flows() -> None:
+def test_the_token_bucket_allows_a_burst_and_then_its_rate() -> None:
     bucket = PeerRateLimiter(rate=10.0, burst=5.0)
     assert [bucket.take(0.0) for _ in range(6)] == [True] * 5 + [False]
     assert bucket.take(0.1)

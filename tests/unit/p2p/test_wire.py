@@ -152,7 +152,7 @@ def test_every_field_of_a_block_is_in_its_digest() -> None:
     assert digest_of(replace(BLOCK, certificates=())) == base, "proofs are outside of it"
 
 
-def test_everything_a_committee_is_made_of_is_in_its_config() -> None:
+def test_the_config_hash_covers_every_field_of_a_committee() -> None:
     members = tuple(Member(bytes([i]) * 20, b"peer %d" % i) for i in range(4))
     base = Committee(H, 1, members, H)
     others = (

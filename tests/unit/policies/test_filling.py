@@ -81,7 +81,7 @@ def test_an_order_that_pays_is_delivered_by_one_step() -> None:
         ({"gas_units": 500_000}, 0),
     ],
 )
-def test_every_cost_is_counted_against_it(config: dict[str, int], profit: int) -> None:
+def test_every_cost_reduces_the_profit_of_a_fill(config: dict[str, int], profit: int) -> None:
     (act,) = decide(view(order()), msgspec.structs.replace(FREE, **config))
     assert (type(act), act.profit) == (Act, profit)
 
@@ -125,7 +125,7 @@ def test_an_order_is_skipped_with_its_reason(
     assert why in skip.why
 
 
-def test_it_waits_for_its_turn() -> None:
+def test_the_filler_waits_for_its_turn() -> None:
     (defer,) = decide(view(order(turn_ms=NOW + 1)))
     assert (type(defer), defer.until_ms) == (Defer, NOW + 1)
     (act,) = decide(view(order(turn_ms=NOW)))
@@ -159,7 +159,7 @@ def test_funds_are_spent_once_whatever_the_order_of_the_list() -> None:
 
 
 @pytest.mark.parametrize(("max_rebate", "rebate"), [(USD, 400_000), (7, 7)])
-def test_it_bids_the_profit_above_its_minimum(max_rebate, rebate) -> None:
+def test_the_filler_bids_the_profit_above_its_minimum(max_rebate, rebate) -> None:
     config = msgspec.structs.replace(FREE, least_profit=100_000)
     (act,) = decide(view(order(auctioned=True, max_rebate=max_rebate)), config)
     assert act.price == rebate

@@ -94,7 +94,7 @@ def test_exposure_sums_all_holdings_of_a_coin_across_chains() -> None:
     assert sum(size for _, _, size in trades(view(*legs, inventory=funds), without)) == -4
 
 
-def test_it_acts_beyond_the_start_and_comes_back_to_the_target() -> None:
+def test_the_policy_trades_outside_its_band_and_returns_to_the_target() -> None:
     config = HedgingConfig(band=10_000 * USD, start_ppm=800_000, target_ppm=200_000)
     assert trades(view(perp(1, 4)), config) == []
     assert "within its band" in why(view(perp(1, 4)), config)
@@ -167,7 +167,7 @@ def test_a_skipped_hedge_has_a_reason(changes: dict[str, Any], reason: str) -> N
     assert reason in why(seen)
 
 
-def test_it_never_trades_against_its_own_accounts() -> None:
+def test_the_policy_never_trades_against_its_own_accounts() -> None:
     both = (place(1), place(1, account=OTHER))
     other = Account(OTHER, 0, 0, 0, 0, 0, pack_legs([perp(1, 2)]))
     seen = view(perp(2, 5), venues=both)

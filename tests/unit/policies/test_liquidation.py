@@ -105,7 +105,7 @@ def skip(view: MarketView, **config: int | bool) -> str:
     return decision.why
 
 
-def test_a_perp_is_closed_as_little_as_restores_the_target() -> None:
+def test_a_perp_is_closed_by_the_smallest_size_that_restores_the_target() -> None:
     view = perp_view()
     bid = act(view)
     closed = int(bid.size) * 2000 // 10**12
@@ -118,7 +118,7 @@ def test_a_perp_is_closed_as_little_as_restores_the_target() -> None:
     assert bid.profit == closed * 2 // 100 - 800_000  # gas: 400,000 at 1 gwei, ETH at 2,000
 
 
-def test_a_task_that_was_sized_by_agreement_is_closed_in_full() -> None:
+def test_a_task_that_was_sized_by_consensus_is_closed_in_full() -> None:
     view = perp_view(equity=150_000_000)  # above its requirement: short only at the venue
     task = change(view.tasks[0], terms=(Term(WETH, 20_000),), max_size=Wide(3 * 10**17))
     bid = act(change(view, tasks=(task,)))
@@ -162,7 +162,7 @@ def test_the_best_collateral_after_its_sale_is_chosen() -> None:
     assert bid.steps[1].needs == ("liquidate",)
 
 
-def test_a_sale_is_no_larger_than_its_depth_pays_for() -> None:
+def test_a_sale_is_limited_by_the_market_depth() -> None:
     view = lending_view(1_700)
     curve = Depth(CHAIN, DEX, WETH, ((Wide(10**18), 5_000), (Wide(4 * 10**18), 45_000)))
     capped = act(change(view, depth=(curve,)), max_impact_ppm=10_000)

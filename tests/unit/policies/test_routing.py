@@ -43,7 +43,7 @@ def test_the_cheap_lane_is_used_unless_the_place_would_run_empty_first():
     assert moves((0, 100_000, 310_000), (10, 90_000, 310_000)) == [(FAST.bridge, 110_000)]
 
 
-def test_it_earns_more_than_an_even_split_and_misses_nothing_on_the_sample_day():
+def test_the_policy_beats_an_even_split_and_misses_nothing_on_the_sample_day():
     baseline = f"{even_split.__file__}:EvenSplit"
     (routing,), (simple,) = policies.run(
         "sample", "routing", baseline, opening=Opening(1, 1, 20)

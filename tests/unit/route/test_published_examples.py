@@ -58,7 +58,7 @@ def test_hundred_bridged_networks_equal_clarabel() -> None:
     assert duals >= 20
 
 
-def test_a_mixture_of_trades_is_better_than_each() -> None:
+def test_a_blend_of_trades_is_better_than_each_trade() -> None:
     market = market_of(route_markets.bridged(66))
     rough = [solve_conic(market, regularisation) for regularisation in REGULARISATIONS]
     mixed = blend(market, [candidate.flows for candidate in (*rough, solve_dual(market))])

@@ -127,7 +127,7 @@ def test_an_honest_leaf_that_is_delivered_late_is_no_forgery(honest):
 
 
 @pytest.mark.parametrize(("rule_set", "renewals"), [(1, 0), (2, 1)])
-def test_a_pool_gets_a_credit_of_zero_during_a_curse_to_show_that_keepers_live(rule_set, renewals):
+def test_a_pool_gets_a_credit_of_zero_during_a_curse_as_a_liveness_signal(rule_set, renewals):
     env = ClearingEnv(rule_set=rule_set)
     set_credit(env, HOUSE, 0, 1, env.chains[B].now + 60)
     env.deposit(ALICE, A, 1_000 * USD)

@@ -429,14 +429,14 @@ def never() -> bytes:
 
 
 @pytest.mark.parametrize("mode", [Mode.OFF, Mode.SHADOW, Mode.DRY])
-def test_only_live_reads_keys(mode: Mode) -> None:
+def test_only_live_mode_reads_keys(mode: Mode) -> None:
     equipment = modes.capabilities_for(mode, {(CHAIN, SenderRole.URGENT): never})
     assert not equipment.sends
     assert equipment.accepts == (mode is not Mode.OFF)
     assert equipment.simulates == (mode is Mode.DRY)
 
 
-def test_live_needs_a_key_per_lane() -> None:
+def test_live_mode_needs_a_key_per_sender() -> None:
     keys = {(CHAIN, role): (lambda n=n: bytes([n]) * 32) for n, role in enumerate(SenderRole, 1)}
     assert modes.capabilities_for(Mode.LIVE, keys).sends
     with pytest.raises(ConfigError, match="share an account"):

@@ -69,7 +69,7 @@ async def test_the_reserve_is_the_wallet_that_receives_deposits(client_of, kind,
 @pytest.mark.parametrize(
     ("error", "fault"), [(ExchangeError, ExchangeRefusal), (BaseError, RemoteFault)]
 )
-async def test_only_an_answer_is_a_refusal_and_no_error_shows_the_signature(
+async def test_only_a_response_counts_as_a_refusal_and_no_error_shows_the_signature(
     client_of, error, fault
 ):
     def transfer():

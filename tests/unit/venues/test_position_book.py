@@ -53,7 +53,7 @@ def test_an_older_read_does_not_replace_a_newer_one_until_a_reorg():
     assert book.legs(b"a") == {1: 4}
 
 
-def test_unsellable_giants_hide_no_paying_position_and_stop_costing_reads():
+def test_large_unsellable_positions_hide_no_profitable_one_and_stop_costing_reads():
     selector, count = CandidateSelector(), 200
     health, profit = np.full(count + 1, 0.5), np.full(count + 1, 1e9)
     health[count], profit[count] = 1.01, 100.0

@@ -14,7 +14,7 @@ DEX = uniswap_v3.Dex(CHAIN, ROUTER, QUOTER)
 WAY = uniswap_v3.encode_path((TOKEN, DOLLAR), (500,))
 
 
-def test_depth_counts_the_whole_cost_and_never_falls() -> None:
+def test_the_depth_curve_counts_the_whole_cost_and_is_monotone() -> None:
     shape = ["uint256", "uint160[]", "uint32[]", "uint256"]
     brings = [1_990 * 10**6, 2 * 2_005 * 10**6, 4 * 1_960 * 10**6]
     sizes = [10**18, 2 * 10**18, 4 * 10**18, 8 * 10**18, 16 * 10**18]

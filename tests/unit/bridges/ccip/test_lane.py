@@ -128,7 +128,7 @@ def test_a_missing_truncated_or_wrong_reply_is_a_fault(crossing: Crossing) -> No
 
 
 @given(st.integers(0, len(healthy_replies(HERE, THERE)) - 6), st.binary(max_size=400))
-def test_noise_is_a_fault_and_never_an_exception(place: int, noise: bytes) -> None:
+def test_random_replies_give_a_fault_and_never_an_exception(place: int, noise: bytes) -> None:
     good = healthy_replies(HERE, THERE)
     terms = LANE.quoted(OUT, [*good[:place], noise, *good[place + 1 :]])
     assert terms.fault or noise == good[place]

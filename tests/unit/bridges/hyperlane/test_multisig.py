@@ -227,7 +227,7 @@ def test_invalid_bridge_steps_are_rejected(given: Step, terms: LaneTerms, why: s
         step_calls([route()], given, ME, terms, 9)
 
 
-def test_a_lane_carries_the_terms() -> None:
+def test_a_lane_has_the_quoted_fee_and_capacity() -> None:
     crossing = Crossing(HOME, AWAY, USDC)
     lane = build_lane(route(), crossing, LaneTerms(3, 40, 9, 1000), native_cost=2)
     assert (lane.fee_fixed, lane.fee_ppm, lane.capacity, lane.p95_ms) == (5, 40, 1000, 9000)

@@ -128,7 +128,7 @@ def test_transactions_and_sighashes_match_embit() -> None:
     )
 
 
-def test_keys() -> None:
+def test_only_valid_public_keys_are_accepted() -> None:
     assert is_key(OWNER_KEY)
     assert not is_key(bytes(32))
     assert not is_key(OWNER_KEY[1:])

@@ -31,7 +31,7 @@ def test_rlp_agrees_with_the_reference(item: rlp.Item) -> None:
         "f8 01 01", "b7", "f8", "c2 83 01", "bf" + " ff" * 8, "c1 " * 40 + "01",
     ],
 )  # fmt: skip
-def test_rlp_has_one_spelling(raw: str) -> None:
+def test_non_canonical_rlp_is_rejected(raw: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         rlp.decode(bytes.fromhex(raw))
 
@@ -87,7 +87,7 @@ def test_every_flipped_byte_is_refused() -> None:
                 mpt.prove(root, keccak(key), [*proof[:index], bytes(forged), *proof[index + 1 :]])
 
 
-def test_only_the_exact_nodes_prove() -> None:
+def test_a_proof_needs_exactly_the_nodes_on_its_path() -> None:
     entries = {bytes([n]) * 20: bytes(40) for n in range(1, 60)}
     root, trie = build(entries)
     key = b"\x05" * 20
@@ -139,7 +139,7 @@ def test_malformed_accounts_are_refused(account: bytes) -> None:
         mpt.prove_account(root, address, proof_of(trie, address))
 
 
-def test_a_zero_that_is_stored_is_a_zero() -> None:
+def test_a_stored_zero_is_proven_as_zero() -> None:
     root, trie = build({(1).to_bytes(32, "big"): b"\x80"})
     assert mpt.prove_slot(root, 1, proof_of(trie, (1).to_bytes(32, "big"))) == 0
 

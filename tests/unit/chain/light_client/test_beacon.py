@@ -143,7 +143,7 @@ def test_an_equivocation_stops_the_client_for_good(env: BeaconEnv) -> None:
     assert client.finalized == before
 
 
-def test_a_stalled_chain_repeats_itself_and_its_trust_expires(env: BeaconEnv) -> None:
+def test_a_stalled_chain_finalizes_nothing_new_and_its_trust_expires(env: BeaconEnv) -> None:
     client = env.client()
     env.grow(8)
     assert client.process(env.update(), env.now).finalized
@@ -201,7 +201,7 @@ def test_a_bootstrap_of_another_block_or_too_old_is_refused(env: BeaconEnv) -> N
         assert refused.value.reason is reason
 
 
-def test_a_skipped_period_and_the_future_are_refused(env: BeaconEnv) -> None:
+def test_updates_that_skip_a_period_or_come_from_the_future_are_refused(env: BeaconEnv) -> None:
     client = env.client()
     env.grow(8)
     update = env.update()
@@ -224,7 +224,7 @@ def test_headers_and_committees_with_invalid_branches_are_refused(env: BeaconEnv
     assert client.process(late, env.now).reason is Reason.MALFORMED
 
 
-def test_force_takes_the_best_only_after_a_whole_period(env: BeaconEnv) -> None:
+def test_the_best_update_can_be_forced_only_after_a_whole_period(env: BeaconEnv) -> None:
     client = env.client()
     env.grow(8)
     env.beacon.faults.participation = 50

@@ -38,7 +38,9 @@ def env(request: pytest.FixtureRequest) -> BeaconEnv:
     return beacon
 
 
-async def test_it_follows_over_periods_and_anchors_the_newest_final_block(env: BeaconEnv) -> None:
+async def test_the_service_follows_over_periods_and_anchors_the_newest_final_block(
+    env: BeaconEnv,
+) -> None:
     service = _service(env)
     assert isinstance(service.finality, LightClientFinality)
     assert service.anchor() is None
@@ -50,7 +52,7 @@ async def test_it_follows_over_periods_and_anchors_the_newest_final_block(env: B
         env.grow(7)
 
 
-async def test_it_catches_up_after_a_long_absence(env: BeaconEnv) -> None:
+async def test_the_service_catches_up_after_a_long_downtime(env: BeaconEnv) -> None:
     service = _service(env)
     await service.step(env.header)
     env.grow(64 * 5 + 20)

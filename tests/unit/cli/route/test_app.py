@@ -141,7 +141,7 @@ def means(state: bytes) -> dict[int, int]:
     return {row.chain: int(row.mean) for row in decoder(RoutingMemory)(state).seen}
 
 
-def test_its_own_moves_do_not_count_as_demand() -> None:
+def test_the_routing_policys_own_moves_do_not_count_as_demand() -> None:
     policy = Routing(RoutingConfig(floor=10**8, weight_ppm=1_000_000))
     (act,), state = policy.decide(holdings(0, 10**10, 10**6), b"")
     assert isinstance(act, Act)

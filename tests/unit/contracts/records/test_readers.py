@@ -68,7 +68,7 @@ def test_short_data_reads_as_absent(cut: int) -> None:
     assert bonds.bonds(SPEC_A, EMPTY_TABLE.apply([bond])) == {}
 
 
-def test_peers_and_unknown_statuses() -> None:
+def test_peer_ids_are_read_and_unknown_statuses_are_ignored() -> None:
     keeper = b"\1" * 20
     table = EMPTY_TABLE.apply(
         [
@@ -125,7 +125,7 @@ def tables(*logs: IndexedLog) -> dict[ChainId, Table]:
     return {A: EMPTY_TABLE.apply(logs), B: EMPTY_TABLE.apply([realised(-30)])}
 
 
-def test_pending_changes_nothing_until_used_then_settles_once() -> None:
+def test_a_pending_transfer_settles_once_and_only_when_it_is_executed() -> None:
     ledger = LossLedger(pending=(TRANSFER,))
     waiting = ledger.advance(tables(), {A: 100})
     assert waiting == ledger
@@ -154,7 +154,7 @@ def test_a_queued_transfer_counts_and_is_reversed_when_stopped() -> None:
     assert (dict(done.settled)[KEY], done.queued) == (-30, ())
 
 
-def test_unsettled_is_a_leg_until_it_is_cleared() -> None:
+def test_an_unsettled_result_is_a_leg_until_it_is_cleared() -> None:
     market = log(B, "Perps", "Funding(bytes32,int256)", [ETH], words(0))
     before = {B: EMPTY_TABLE.apply([realised(-30), market])}
     (leg,) = accounts(NETWORK, before)[ALICE]

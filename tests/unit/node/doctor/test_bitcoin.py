@@ -82,7 +82,7 @@ async def test_a_busy_daemon_is_asked_again(failures, grade, autojump_clock) -> 
     assert "rpcworkqueue" in found.remedy
 
 
-def test_a_space_follows_the_grade(capsys) -> None:
+def test_a_space_separates_the_grade_from_the_checks_name(capsys) -> None:
     _print(failure("chain_9_daemon_0", "down", "start it"))
     assert capsys.readouterr().out.startswith("FAIL chain_9_daemon_0: down")
 

@@ -45,6 +45,6 @@ def test_a_halted_chain_delays_the_change() -> None:
     assert not may_begin(NETWORK, {A: indexed_block(A, 10_000), B: unheard}, EPOCH)
 
 
-def test_once_begun_on_one_chain_the_others_follow() -> None:
+def test_once_a_change_begins_on_one_chain_the_other_chains_follow() -> None:
     here = indexed_block(A, READY_AT, installed=True)
     assert may_begin(NETWORK, {A: here, B: indexed_block(B, READY_AT // 2 - 1)}, EPOCH)

@@ -36,7 +36,7 @@ async def splitters(pot, seconds):
     return len(sent)
 
 
-async def test_one_member_splits_a_full_pot_and_the_next_steps_in_later():
+async def test_one_member_distributes_accrued_fees_and_the_next_retries_later():
     least = min_pot(ClearingEnv().parameters)
     assert await splitters(least - 1, 30) == 0
     assert await splitters(least, 5) == 1

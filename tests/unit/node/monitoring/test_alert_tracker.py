@@ -63,6 +63,6 @@ def test_the_verdict_worsens_at_once_and_improves_later() -> None:
     assert overall_status(watch.active(RESOLVE_AFTER_S + 1), "All is well.").why == "All is well."
 
 
-def test_titles_fit_a_phone() -> None:
+def test_alert_titles_have_at_most_26_characters() -> None:
     for name, kind in ALERT_KINDS.items():
         assert len(kind.title) <= 26, name

@@ -29,7 +29,7 @@ async def notifications(settings: Any, store: Store) -> list[str]:
     return titles
 
 
-async def test_it_is_reported_once_and_not_again_after_a_restart(
+async def test_an_outage_is_reported_once_and_not_again_after_a_restart(
     tmp_path: Path, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings: Any = Settings(tmp_path, 0)

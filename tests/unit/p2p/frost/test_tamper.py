@@ -148,7 +148,7 @@ def test_a_repeated_request_gets_the_same_share_and_a_changed_one_none() -> None
     assert not any(isinstance(message, Share) for message in replies(effects))
 
 
-def test_a_nonce_is_promised_to_one_coordinator() -> None:
+def test_a_nonce_is_reserved_for_one_coordinator() -> None:
     net, request = net_with_a_request()
     effects = net.signers[2].receive(0, request, NOW)
     assert signer.ShareRefused(0, Reason.SPENT_NONCE) in effects
@@ -337,7 +337,7 @@ def test_every_set_of_culprits_is_named_exactly(name: str) -> None:
     assert aggregate(session, zero) == Culprits((Identifier(1),))
 
 
-def test_a_share_under_another_name_is_wrong() -> None:
+def test_a_share_with_another_identifier_is_invalid() -> None:
     group, shares, nonces = ready()
     session = session_of(group, nonces, (1, 2, 3))
     share = sign(session, shares[Identifier(1)], nonces[Identifier(1)])

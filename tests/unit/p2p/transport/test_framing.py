@@ -44,7 +44,7 @@ def test_a_varint_without_end_is_refused() -> None:
         read_varint(bytearray(b"\xff" * 11), 0)
 
 
-def test_seen_is_bounded_per_origin_and_over_all() -> None:
+def test_the_seen_cache_is_bounded_per_origin_and_in_total() -> None:
     seen = SeenIds()
     honest = b"h" * 38
     assert seen.add(honest + bytes(8))

@@ -132,7 +132,9 @@ async def test_a_peer_that_does_not_read_is_disconnected(
     await end.ended()
 
 
-async def test_a_silent_peer_is_pinged_and_then_gone(end: End, autojump_clock: MockClock) -> None:
+async def test_a_silent_peer_is_pinged_and_then_disconnected(
+    end: End, autojump_clock: MockClock
+) -> None:
     assert await end.ended() == pytest.approx(4 * IDLE_S)
     assert (PING, SYN, 0, 0) in end.wire.said
     assert end.faults == []

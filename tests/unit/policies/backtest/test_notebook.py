@@ -12,7 +12,7 @@ async def answer() -> int:
     return 42
 
 
-def test_it_answers_in_every_loop():
+def test_run_blocking_works_with_trio_asyncio_and_no_event_loop():
     async def asked() -> int:
         return run_blocking(answer)
 

@@ -149,7 +149,7 @@ def test_a_task_history_names_the_view_of_its_own_venue(tmp_path: Path) -> None:
     assert history_of(path, act.task).views == ((1, view_hash(view)),)
 
 
-def test_a_converted_record_is_none_of_a_node(tmp_path: Path) -> None:
+def test_a_converted_record_is_not_treated_as_a_nodes_record(tmp_path: Path) -> None:
     with RecordWriter(tmp_path / "a.fkrec") as record:
         record.append(StartingBook(market_view(1)))
     assert not is_recorded(tmp_path / "a.fkrec")
@@ -219,7 +219,7 @@ def decided(path: Path, desk: str, *views: MarketView) -> Path:
     return path
 
 
-def test_explain_asks_again_about_this_task_however_much_else_differs(tmp_path: Path) -> None:
+def test_explain_replays_the_task_even_if_other_decisions_differ(tmp_path: Path) -> None:
     views = [market_view(number, accounts=60) for number in range(1, 4)]
     path = decided(tmp_path / "a.fkrec", "aave", *views)
     arguments = ["explain", views[-1].tasks[-1].task.hex(), str(path), "--policy"]
@@ -232,7 +232,7 @@ def test_explain_asks_again_about_this_task_however_much_else_differs(tmp_path: 
     )
 
 
-def test_a_report_has_any_name_and_the_folder_is_looked_for_first(tmp_path: Path) -> None:
+def test_a_report_may_have_any_file_name_and_its_path_is_checked_first(tmp_path: Path) -> None:
     path = decided(tmp_path / "a.fkrec", "", market_view(1, accounts=2))
     done = CliRunner().invoke(app, ["backtest", str(path), "--html", str(tmp_path / "report.htm")])
     assert done.exit_code == 0, done.exception

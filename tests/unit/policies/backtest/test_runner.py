@@ -182,7 +182,7 @@ def test_the_other_series_convert(name: str, tmp_path: Path) -> None:
     assert all(price > 0 for tick in ticks for _, price in tick.prices)
 
 
-def test_reports_are_whole() -> None:
+def test_reports_escape_html_and_show_the_spread_over_seeds() -> None:
     curves = {name: [0, 5, -3] for name in CURVES} | {"at_ms": [0, 86_400_000, 2 * 86_400_000]}
     score = Score("<b>", ticks=3, net=1_234_567_890, curves=curves)
     text = page([[score], [score]], Settings(), "a&b")

@@ -124,7 +124,7 @@ def test_an_account_of_a_record_waits_for_all_its_prices(tmp_path: Path) -> None
     assert held_in(tmp_path / "late") == held_in(tmp_path / "whole")
 
 
-def test_a_name_is_one_however_its_accent_was_typed(tmp_path: Path) -> None:
+def test_account_names_are_unicode_normalised(tmp_path: Path) -> None:
     rows = "zoe\u0301,ETH,deposit,30\nzo\u00e9,USDC,debt,40000\n"
     (tmp_path / "it").write_text("account,asset,kind,amount\n" + rows)
     assert [name for name, *_ in held_in(tmp_path / "it")] == ["zo\u00e9"] * 2

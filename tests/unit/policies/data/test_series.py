@@ -131,7 +131,7 @@ NAMES = ("time", "open", "high", "low", "close")
         "a local time beside the true one",
     ],
 )
-def test_exchanges_forms_are_known(tmp_path: Path, text: str) -> None:
+def test_export_formats_of_exchanges_are_recognised(tmp_path: Path, text: str) -> None:
     assert rows_of(tmp_path, text) == ROWS[:2]
 
 
@@ -162,7 +162,7 @@ def test_trades_listed_newest_first_close_with_the_latest(tmp_path: Path) -> Non
     assert [row[4] // PRICE_UNIT for row in rows_of(tmp_path, text)] == [2, 4, 5]
 
 
-def test_a_market_is_one_however_it_is_written(tmp_path: Path) -> None:
+def test_spellings_of_a_market_name_are_normalised(tmp_path: Path) -> None:
     text = "snapped_at,btc-usd,WETH/USDC,volume_usd\n2023-08-17 00:00:00 UTC,9,8,7\n"
     (tmp_path / "it").write_text(text)
     assert [series.market for series in read(tmp_path / "it")] == ["BTC-USD", "ETH-USD"]

@@ -103,7 +103,7 @@ async def running(mode=Mode.LIVE):
         nursery.cancel_scope.cancel()
 
 
-async def test_it_bids_its_profit_and_delivers_only_after_the_award():
+async def test_the_filler_bids_its_profit_and_delivers_only_after_the_award():
     async with running() as node:
         order = node.env.open()
         (bid,) = await node.view()

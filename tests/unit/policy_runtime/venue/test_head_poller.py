@@ -10,7 +10,9 @@ from keeper.policy_runtime.venue.head_poller import HeadPoller
 
 
 @pytest.mark.parametrize(("block_s", "calls_a_day"), [(2, 54_000), (0.25, 45_000), (12, 9_500)])
-async def test_calls_and_delay(block_s, calls_a_day, autojump_clock):
+async def test_polling_stays_within_its_limits_on_calls_and_delay(
+    block_s, calls_a_day, autojump_clock
+):
     calls, delays = [], {}
 
     async def head():

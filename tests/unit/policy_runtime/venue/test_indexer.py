@@ -57,7 +57,7 @@ async def indexer_of(chain: History, store: Store) -> tuple[BorrowerIndexer, Bor
 
 
 @pytest.mark.parametrize("refuses", [2, 40])
-async def test_every_range_is_kept(refuses: int) -> None:
+async def test_scanned_ranges_survive_refusals_and_restarts(refuses: int) -> None:
     chain, store = History(65_000, refuses), Store(":memory:")
     indexer, borrowers = await indexer_of(chain, store)
     with pytest.raises(RemoteFault):

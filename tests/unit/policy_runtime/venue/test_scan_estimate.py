@@ -23,7 +23,7 @@ def endpoint(width, latency_s):
 
 
 @pytest.mark.parametrize(("width", "calls"), [(10, 4_000_000), (10_000, 4_000)])
-async def test_calls_and_time(width, calls, autojump_clock):
+async def test_the_estimate_gives_the_calls_and_the_time_of_a_scan(width, calls, autojump_clock):
     estimate = await estimate_scan(endpoint(width, 0.05), VENUE, 1)
     assert (estimate.calls, estimate.seconds) == (calls, calls // 20)
 

@@ -182,5 +182,5 @@ def test_a_proposal_waits_and_expires(now: int, wait: int | None) -> None:
 @pytest.mark.parametrize(
     ("new", "refused"), [(1_101, True), (899, True), (1_100, False), (900, False)]
 )
-def test_a_number_moves_by_a_share_of_itself(new: int, refused: bool) -> None:
+def test_the_step_limit_is_relative_to_the_current_value(new: int, refused: bool) -> None:
     assert (refused_step(1_000, new, LIMITS) is not None) == refused

@@ -45,11 +45,11 @@ def worst(limit, leg_cost=0):
     return worst_requirement(engine, (), {(margin_books.CHAINS[0], VENUE): limit})
 
 
-def test_only_a_limit_of_zero_requires_nothing():
+def test_only_a_credit_limit_of_zero_requires_no_margin():
     assert worst(0, USD) == 0 < worst(1, USD)
 
 
-def test_a_limit_requires_the_cost_of_one_leg_in_every_market():
+def test_a_credit_limit_requires_the_cost_of_one_leg_in_every_market():
     markets = len(margin_books.parameters().markets)
     assert worst(1_000 * USD, USD) - worst(1_000 * USD) == markets * USD
 

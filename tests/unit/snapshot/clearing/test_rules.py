@@ -158,7 +158,7 @@ def test_stable_asset_pays_first_then_the_other_less_its_haircut() -> None:
     assert env.balance(HOUSE, A, WETH) == paid
 
 
-def test_insurance_pays_when_the_collateral_is_gone_then_profits_share() -> None:
+def test_a_loss_beyond_the_collateral_falls_on_insurance_and_then_on_profits() -> None:
     env = ClearingEnv()
     env.deposit(ALICE, A, 200 * USD)
     env.deposit(BOB, A, 1_000 * USD)

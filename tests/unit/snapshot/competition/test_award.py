@@ -282,7 +282,7 @@ def test_someone_elses_vector_wins_nothing() -> None:
 
 
 @pytest.mark.parametrize("status", range(5))
-def test_only_bonds_that_stay_compete(status: int) -> None:
+def test_a_bond_that_is_unbonding_does_not_compete(status: int) -> None:
     env = liquidatable_env()
     env.bond(K[0], BOND, status)
     env.view()
@@ -311,7 +311,7 @@ def test_a_bond_is_not_used_twice() -> None:
     assert len(only(env, "Award")) == 1
 
 
-def test_high_bid_and_no_show_locks_what_it_risks() -> None:
+def test_a_high_bid_locks_its_price_and_a_no_show_forfeits_the_lock() -> None:
     env = liquidatable_env()
     (task,) = env.competition.tasks
     price, unit = task.bonus - USD, env.parameters.competition.bond_per_unit

@@ -102,7 +102,7 @@ def test_a_commit_of_another_epoch_config_network_or_view_is_refused() -> None:
 @pytest.mark.parametrize(
     "raw", [b"", b"\x90", b"\xc0", b"\x96\x01\x02\x03\x04\x05\x06", b"\xff" * 40, b"\x00" * 300]
 )
-def test_other_bytes_are_no_commit(raw: bytes) -> None:
+def test_malformed_bytes_do_not_decode_as_a_commit(raw: bytes) -> None:
     assert decode_commit(raw) is None
 
 

@@ -32,7 +32,7 @@ MAX_BY_RULE = {
 """Each rule's maximum number of decisions per view."""
 
 
-def test_no_view_can_make_more_than_a_proposal_carries() -> None:
+def test_the_decisions_of_any_view_fit_into_a_proposal() -> None:
     # More decisions would fail an assertion in every keeper at once.
     assert {rule.name for rule in rules()} == set(MAX_BY_RULE)
     assert sum(MAX_BY_RULE.values()) <= MAX_DECISIONS

@@ -118,7 +118,7 @@ def test_a_penalty_under_a_key_that_ended_is_sealed_by_the_next() -> None:
     assert second.leaf != first.leaf
 
 
-def test_a_void_on_its_way_is_attested_again() -> None:
+def test_a_void_in_flight_is_attested_again() -> None:
     env = liquidatable_env()
     award = auction(env, {K[0]: 10 * USD})
     assert award is not None

@@ -230,7 +230,7 @@ def test_a_rebate_that_expires_undelivered_is_sent_again(env):
     assert (len(env.made("Transfer")), balance_of(env, USER)) == (2, 5 * USD)
 
 
-def test_a_winner_is_excused_if_consensus_stood_still(env):
+def test_a_winner_is_excused_if_consensus_halted(env):
     env.awarded(BIDS)
     for chain in env.chains.values():
         chain.elapse(60)
@@ -238,7 +238,7 @@ def test_a_winner_is_excused_if_consensus_stood_still(env):
     assert (env.made("Penalty"), env.orders.awards[0].keeper) == ([], K1)
 
 
-def test_a_winner_is_excused_if_the_destination_stood_still(env):
+def test_a_winner_is_excused_if_the_destination_halted(env):
     for _ in range(70):  # the rules learn the chain's block rate
         env.view()
     env.awarded(BIDS)

@@ -71,7 +71,7 @@ def test_aave_reads_legs_and_terms() -> None:
     )
 
 
-def test_aave_closes_half_of_everything_or_all() -> None:
+def test_the_close_factor_is_half_of_the_total_debt_or_all_of_it() -> None:
     old, new, k = (
         Rules(has_grace_periods=False, has_liquid_emodes=False, forbids_dust=False),
         Rules(),

@@ -26,7 +26,7 @@ def log(address: bytes, topics: tuple[bytes, ...], data: bytes) -> Log:
     return Log(AT, 0, b"\0" * 32, address, topics, data)
 
 
-def test_perp_numbers_and_signs() -> None:
+def test_trader_values_are_decoded_and_a_liquidation_has_the_positions_sign() -> None:
     outputs = [encode(["int256"], [n]) for n in (7 * 10**18 + 1, 8 * 10**18 + 1, -5, 6 * 10**18)]
     trader = perp_v2.decode_trader(outputs)
     assert (trader.value, trader.requirement, trader.size) == (7_000_000, 8_000_001, -5)
