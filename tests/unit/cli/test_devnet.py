@@ -75,7 +75,7 @@ def test_a_failure_in_a_keepers_log_fails_the_scenario(monkeypatch, tmp_path):
         (folder / "keeper-1" / "keeper.log").write_text("\n".join(lines))
         return {"ok": True, "failed": []}
 
-    monkeypatch.setattr(devnet.basis, "run", run)
+    monkeypatch.setattr(devnet.guarded_basis_trade, "run", run)
     file = tmp_path / "report.json"
     assert up("--scenario=basis", f"--dir={tmp_path / 'net'}", f"--report={file}").exit_code == 1
     assert json.loads(file.read_text())["failed"] == [
