@@ -3,10 +3,11 @@
     import policies
     results = policies.run("sample", "closer", "liquidation")
 
-docs/how-to/backtest.md shows the rest. What a policy itself imports is `policies.api`.
+This backtests the built-in policies `closer` and `liquidation` on `sample`, a synthetic day of
+prices (docs/how-to/backtest.md). A policy itself imports `policies.api`.
 
-A view is a snapshot of prices, accounts and tasks. A task is a position that can be liquidated. A
-decision is an `Act`, which bids on a task or lists steps to execute, or a `Skip`.
+A market view holds the prices, accounts and tasks of one moment. A decision is an `Act`, which bids
+on a task or lists steps to execute, a `Skip` or a `Defer`.
 """
 
 from typing import TYPE_CHECKING, Any

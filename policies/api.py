@@ -1,14 +1,15 @@
 """The typed, versioned interface between a keeper and a policy. Policy authors import only this.
 
-    certified snapshot ──▶ MarketView ──▶ Policy.decide(view, state) ──▶ decisions, next state
-                                          │ no clock but now_ms, no randomness but seed,
-                                          │ no key, no socket, no file
+    sealed snapshot ──▶ MarketView ──▶ Policy.decide(view, state) ──▶ decisions, next state
 
 A policy is a pure function of agreed data, so any peer can replay it and a backtest runs the same
 code that trades. All values are integers or bytes: money in µUSD, prices in 10**-8 USD, sizes in
-10**-decimals of their asset, rates in ppm. Amounts that may exceed 64 bits are `Wide`. Frames are
-msgpack, and their layout has the version `API`. Appending a field with a default does not change
-the version, because older frames and records still decode.
+10**-decimals of their asset, rates in ppm. Amounts that may exceed 64 bits are `Wide`. A market or
+asset is its symbol, padded with zeros to 32 bytes. A venue or bridge is a 20-byte address.
+
+The keeper (the host) runs a policy in a child process without keys, sockets or files. They exchange
+msgpack messages (frames), whose layout has the version `API`. Appending a field with a default does
+not change the version, because older frames and recordings still decode.
 """
 
 from collections.abc import Callable, Sequence
@@ -54,7 +55,11 @@ class Kind(StrEnum):
 
 
 class Leg(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One holding of one account; `kind` is 0 collateral, 1 debt, 2 perp (size is signed)."""
+    """One holding of one account; `kind` is 0 collateral, 1 debt, 2 perp (size is signed).
+
+    Only a perp has a `quote`, the µUSD exchanged for its size (negative for a long), and `funding`,
+    the market's funding index at its last settlement.
+    """
 
     chain: int
     venue: bytes
@@ -71,8 +76,9 @@ COLLATERAL, DEBT, PERP = 0, 1, 2
 class Account(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One account near liquidation, in µUSD as the sealed snapshot computed it.
 
-    `legs` is packed, 109 bytes each in key order (see keeper/common/legs.py): most accounts of a
-    view are looked at only by their numbers, so their legs are unpacked on demand by `legs_of`.
+    `imr` and `mmr` are the initial and maintenance margin requirements, summed over venues.
+    `requirement` is the maintenance requirement after positions offset each other across venues.
+    `legs` is packed, because these totals suffice for most accounts. `legs_of` unpacks it.
     """
 
     account: bytes
@@ -92,6 +98,7 @@ class Price(msgspec.Struct, frozen=True, array_like=True, gc=False):
     decimals: int
     age_ms: int
     confidence_ppm: int = 0
+    """The spread between the price's reports; 0: unknown."""
     coin: bytes = b""
     """The underlying asset, if several markets and tokens track the same one; empty: itself."""
 
@@ -108,7 +115,7 @@ class Depth(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gas(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The gas price of a chain, and the price of its native token in 10**-8 USD."""
+    """The gas price of a chain. `coin_price` is the price of its native token in 10**-8 USD."""
 
     chain: int
     price_wei: int
@@ -116,7 +123,10 @@ class Gas(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Holding(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """This keeper's own funds of one asset on one chain."""
+    """This keeper's own funds of one asset on one chain.
+
+    `in_flight` is arriving over a bridge. `reserved` is the part of `available` that is committed.
+    """
 
     chain: int
     asset: bytes
@@ -128,7 +138,9 @@ class Holding(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BridgeQuote(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One lane of a bridge: its fee, latency quantiles, security class and remaining capacity.
+    """One direction (lane) of a bridge: its fee, latency quantiles and remaining capacity.
+
+    `security` is its trust model: 0 canonical, 1 optimistic, 2 bonded, 3 multisig.
 
     `fee_ppm` and `fee_fixed` are deducted from the amount sent. `coin_cost` is the gas and the
     bridge's fee in the native token, converted to the asset's unit.
@@ -148,10 +160,11 @@ class BridgeQuote(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Breaker(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A tripped breaker; no entry means closed.
+    """A tripped circuit breaker. An action without an entry is allowed.
 
-    `action` is 0 open, 1 increase, 2 withdraw, 3 reduce, 4 liquidate, 5 sign; `level` is 0 closed,
-    1 slower, 2 stopped; an all-zero `scope` means everywhere.
+    `action` is 0 open, 1 increase, 2 withdraw, 3 reduce, 4 liquidate, 5 sign. `level` is 0 allowed,
+    1 slowed, 2 stopped. `scope` is a 32-byte id, such as a market, an account or `chain:ID`, and is
+    all zero for a global breaker. An `until_ms` of 0 means no known end.
     """
 
     scope: bytes
@@ -184,8 +197,8 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
     """An open liquidation task. Every keeper derives the same tasks from the sealed snapshot.
 
     `max_size` is the most that one execution may close, in the market's unit. `min_left` is the
-    dust limit: leave at least that much, or close the whole position. `reserve` and `lock` are
-    µUSD.
+    dust limit: leave at least that much, or close the whole position. `reserve` is the minimum bid,
+    and `lock` is the part of the bond that a winner forfeits by not executing. Both are µUSD.
     """
 
     task: bytes
@@ -211,14 +224,15 @@ class Task(msgspec.Struct, frozen=True, array_like=True):
 class Order(msgspec.Struct, frozen=True, array_like=True):
     """An open cross-chain order in the sealed view. The keeper that fills it is paid.
 
-    Assets are symbols; `given` is paid on the origin for what is `asked` at the destination.
+    The user pays the input asset (`given`) on the origin chain, and receives the output asset
+    (`asked`) on the destination chain.
     """
 
     order: bytes
     origin: int
     destination: int
     settler: bytes
-    """The 20-byte address of the settler contract on the destination chain."""
+    """The 20-byte address of the ERC-7683 settler contract on the destination chain."""
     given: bytes
     given_amount: Wide
     asked: bytes
@@ -226,9 +240,9 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     deadline_ms: int
     """The last moment to deliver, by the destination's clock."""
     needed_ms: int = 0
-    """Until when the receiving margin account is surely safe; 0: it is healthy, or is none."""
+    """For a top-up of an account near liquidation: until when it is surely safe. Otherwise 0."""
     turn_ms: int = 0
-    """The start of this keeper's turn. An earlier fill would race other keepers and waste gas."""
+    """Keepers take turns to fill, and this one's starts then. An earlier fill would race others."""
     auctioned: bool = False
     """Whether an `Act` is a bid, whose `price` is the rebate for the user. If not, it fills now."""
     max_rebate: int = 0
@@ -245,7 +259,7 @@ class Venue(msgspec.Struct, frozen=True, array_like=True):
     venue: bytes
     market: bytes
     room: int
-    """µUSD of positions that its credit there still allows to open."""
+    """The notional in µUSD that the account's credit at the venue still allows it to open."""
     until_ms: int
     """When that credit ends."""
     fee_ppm: int
@@ -263,6 +277,7 @@ class MarketView(msgspec.Struct, frozen=True, array_like=True):
     """Everything that a policy may know: the sealed snapshot and this keeper's own funds."""
 
     view: int
+    """The number of the consensus view, or of the block on a third-party venue."""
     now_ms: int
     """The only clock."""
     seed: int
@@ -299,7 +314,11 @@ StepName = Literal[
 
 
 class PlanStep(msgspec.Struct, frozen=True, array_like=True):
-    """One effect on one chain (keeper/common/plan.py). It runs when all it `needs` are final."""
+    """One action on one chain, which the keeper turns into a transaction.
+
+    `numbers` and `blobs` are its named integer and bytes arguments. It runs when all steps whose
+    ids are in `needs` are final. `rollback` is the id of the step that undoes it, or empty.
+    """
 
     id: str
     chain: int
@@ -312,7 +331,11 @@ class PlanStep(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Act(msgspec.Struct, frozen=True, tag="act"):
-    """Bid `price` µUSD for the task, and run the steps if the bid wins."""
+    """Bid `price` µUSD for the task, and run the steps if the bid wins.
+
+    `size` is the amount to liquidate, trade or move. `why` is the reason that operators see. Only
+    a routing policy's `ttl_ms` has an effect: the keeper refuses a bridge that is slower.
+    """
 
     task: bytes
     price: int
@@ -346,8 +369,9 @@ class Manifest(msgspec.Struct, frozen=True):
     """A policy's description of itself, which is read in the policy's own process.
 
     `config` is a frozen msgspec struct whose fields carry ranges and descriptions; a field whose
-    `extra_json_schema` has `updatable: true` changes without a restart of the node. `mem_mb` is
-    informational: the host gives every policy 512 MiB of address space.
+    `extra_json_schema` has `updatable: true` changes without a restart of the node. `budget_ms` is
+    the timeout of `decide`. `wants` names the fields of `MarketView` that the policy reads. It and
+    `mem_mb` are informational: every policy gets the whole view and 512 MiB of address space.
     """
 
     kind: Kind
@@ -375,7 +399,7 @@ class Policy(Protocol):
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """Host to child."""
+    """Host to child: a view to decide on, with the state of the previous answer."""
 
     view: MarketView
     state: bytes
@@ -428,7 +452,7 @@ def encoder() -> msgspec.msgpack.Encoder:
 
 
 def decoder(kind: Any) -> Callable[..., Any]:
-    """Return the strict decoding function of a frame type, from anything that is bytes."""
+    """Return the function that strictly decodes a bytes-like object as the frame type `kind`."""
     return msgspec.msgpack.Decoder(kind, dec_hook=_decode_wide).decode
 
 
@@ -473,7 +497,7 @@ def pack_legs(legs: Sequence[Leg]) -> bytes:
 
 
 def plan_of(view: int, act: Act) -> "Plan":
-    """Return the plan an `Act` asks for, in the form keeper/transactions runs."""
+    """Convert an `Act` into the plan that the keeper's transaction executor runs."""
     from keeper.common.plan import Plan, Step, StepKind
     from keeper.common.units import ChainId
 

@@ -1,13 +1,13 @@
 """The built-in deleverage policy: reduce an account's positions before it can be liquidated.
 
-    requirement ≤ equity < start ─▶ reduce the perp leg that frees most per unit closed
-    no leg restores the target alone ─▶ reduce several, largest relief first
+When an account's health factor is below `start_ppm`, the policy reduces its perpetual positions,
+largest notional first, until the health factor reaches `target_ppm`.
 
 It acts only on the accounts in its configuration, whose owners have authorised this keeper. It
 opens no position, moves no collateral and makes no bid, so it is safe to leave running.
 
 Equity is an account's value after haircuts, and the requirement is the margin that it must keep.
-Health is their ratio, and `start` and `target` are configured levels of it. A leg is one position.
+The health factor is equity / requirement.
 """
 
 import hashlib
@@ -102,15 +102,15 @@ class Deleverage:
         legs = [leg for leg in legs_of(account) if leg.kind == PERP and leg.size]
         if not legs:
             return Skip(task, "the account holds no position to reduce")
-        fault = index.price_fault({leg.market for leg in legs}, self.config.max_age_ms)
-        if fault:
-            return Skip(task, fault)
+        price_problem = index.price_fault({leg.market for leg in legs}, self.config.max_age_ms)
+        if price_problem:
+            return Skip(task, price_problem)
         steps: list[PlanStep] = []
         equity, requirement = account.equity, account.requirement
         legs.sort(key=lambda leg: (-_notional(index, leg), leg.market, leg.venue))
         for leg in legs:
             notional = _notional(index, leg)
-            value = sizing.min_close(
+            notional_to_close = sizing.min_close(
                 equity,
                 requirement,
                 notional,
@@ -118,20 +118,22 @@ class Deleverage:
                 self.config.cost_ppm,
                 self.config.target_ppm,
             )
-            if value <= 0:
+            if notional_to_close <= 0:
                 break
             price = index.prices[leg.market]
-            size = min(abs(leg.size), sizing.size_for(value, price.price, price.decimals))
-            equity -= ppm_ceil(value, self.config.cost_ppm)
-            requirement -= value * self.config.margin_ppm // PPM
+            size = min(
+                abs(leg.size), sizing.size_for(notional_to_close, price.price, price.decimals)
+            )
+            equity -= ppm_ceil(notional_to_close, self.config.cost_ppm)
+            requirement -= notional_to_close * self.config.margin_ppm // PPM
             steps.append(
                 PlanStep(
-                    f"reduce-{len(steps)}",
-                    leg.chain,
-                    "reduce",
-                    leg.venue,
-                    (("size", Wide(size)),),
-                    (("account", account.account), ("market", leg.market)),
+                    id=f"reduce-{len(steps)}",
+                    chain=leg.chain,
+                    kind="reduce",
+                    venue=leg.venue,
+                    numbers=(("size", Wide(size)),),
+                    blobs=(("account", account.account), ("market", leg.market)),
                 )
             )
         if not steps:
@@ -139,7 +141,7 @@ class Deleverage:
         names = ", ".join(symbol_text(leg.market) for leg in legs[: len(steps)])
         reason = f"reduce {names}: health {account.health_ppm} ppm, target {self.config.target_ppm}"
         size = sum(int(step.numbers[0][1]) for step in steps)
-        return Act(task, 0, Wide(size), 5_000, reason, 0, tuple(steps))
+        return Act(task, price=0, size=Wide(size), ttl_ms=5_000, why=reason, steps=tuple(steps))
 
 
 def _notional(index: ViewIndex, leg: Leg) -> int:

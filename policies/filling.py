@@ -1,7 +1,9 @@
 """The built-in filling policy: fill orders that pay more than they cost.
 
-    orders ─▶ in time? enough here? priced? ─▶ payment − delivery − gas − return − time ─▶ profit
-    orders that an account needs soon come first, and are filled for a smaller profit
+    profit = payment − amount delivered − gas − fee to bridge the payment back − cost of capital
+
+An order's input (`given`) is the payment, and its output (`asked`) is delivered. An order with a
+`needed_ms` tops up an account near liquidation, so it comes first and may earn less.
 
 An order locks its payment on the origin chain. The keepers' attestation, a sealed statement of the
 fill, releases it to the filler that delivered on the destination chain. A filler therefore needs
@@ -98,7 +100,7 @@ class Filling:
         halted = any(breaker.scope == EVERYWHERE for breaker in active_stops(view))
         profits = {order.order: self._profit(view, order) for order in view.orders}
 
-        def first(open_order: Order) -> tuple[bool, int, int, bytes]:
+        def priority(open_order: Order) -> tuple[bool, int, int, bytes]:
             return (
                 open_order.needed_ms == 0,
                 open_order.needed_ms,
@@ -107,7 +109,7 @@ class Filling:
             )
 
         decisions: list[Decision] = []
-        for open_order in sorted(view.orders, key=first):
+        for open_order in sorted(view.orders, key=priority):
             if halted:
                 decisions.append(Skip(open_order.order, "a breaker stops everything"))
             else:
@@ -141,18 +143,17 @@ class Filling:
         key = (order.destination, order.asked)
         if free_funds.get(key, 0) < order.asked_amount:
             return Skip(order.order, f"{name} is more than the {free_funds.get(key, 0)} held there")
-        if order.turn_ms > view.now_ms:
+        if order.turn_ms > view.now_ms:  # keepers take turns, so that they do not race
             return Defer(order.order, order.turn_ms, "another keeper's turn")
         free_funds[key] -= order.asked_amount
         step = PlanStep(
-            "fill",
-            order.destination,
-            "fill",
-            order.settler,
-            (("amount", order.asked_amount),),
-            (("order", order.order), ("asset", order.asked)),
+            id="fill",
+            chain=order.destination,
+            kind="fill",
+            venue=order.settler,
+            numbers=(("amount", order.asked_amount),),
+            blobs=(("order", order.order), ("asset", order.asked)),
         )
-        ttl = order.deadline_ms - view.now_ms
         reason = (
             f"deliver {name} for {order.given_amount} {symbol_text(order.given)} on {order.origin}"
         )
@@ -161,7 +162,15 @@ class Filling:
         rebate = min(profit - min_profit, order.max_rebate)
         if rebate < profit - min_profit and order.auctioned:
             reason += f"; its account can pay a rebate of only {rebate} µUSD"
-        return Act(order.order, rebate, Wide(order.asked_amount), ttl, reason, profit, (step,))
+        return Act(
+            task=order.order,
+            price=rebate,
+            size=Wide(order.asked_amount),
+            ttl_ms=order.deadline_ms - view.now_ms,
+            why=reason,
+            profit=profit,
+            steps=(step,),
+        )
 
     def _value(self, view: MarketView, order: Order) -> int | None:
         """Return the value delivered in µUSD, rounded up, or None without a price."""
@@ -179,13 +188,14 @@ class Filling:
             return None
         income = sizing.value_floor(order.given_amount, given_price.price, given_price.decimals)
         gas_units = max(self.config.gas_units, order.gas_units)
-        cost = sizing.gas_cost(gas_units, gas.price_wei, gas.coin_price)
+        gas_cost = sizing.gas_cost(gas_units, gas.price_wei, gas.coin_price)
         return_cost = self._return_cost(view, order, income)
         rate = self.config.holding_ppm_per_day * self.config.settle_ms
-        return income - value - cost - return_cost - ceil_div(value * rate, PPM * DAY_MS)
+        capital_cost = ceil_div(value * rate, PPM * DAY_MS)
+        return income - value - gas_cost - return_cost - capital_cost
 
     def _return_cost(self, view: MarketView, order: Order, income: int) -> int:
-        """Return µUSD that bringing the income back costs over the cheapest lane."""
+        """Return the lowest cost in µUSD of bridging the payment back, including native fees."""
         if order.origin == order.destination:
             return 0
         given_price = next(row for row in view.prices if row.market == order.given)

@@ -1,15 +1,14 @@
 """The built-in hedging policy: keep the net exposure to each asset small.
 
-    positions, collateral, debts, own funds, waiting orders ─▶ net of each coin, over all chains
-    beyond the start of its band ─▶ the cheapest trades back to the target
-                                    fee, gas, depth, funding, time to wait
+    net exposure = positions + collateral − debts + own funds + pending orders, over all chains
+    cost of a trade = fee + gas + price impact + funding + cost of the delay
+
+The band is the tolerated net exposure to one underlying asset, such as ETH. Above `start_ppm` of
+the band, the policy makes the cheapest trades that bring the exposure back to `target_ppm` of it.
 
 A decision trades in one direction and first closes positions on the opposite side. In a basis
 trade, which is long on one venue and short on another, it grows the smaller side instead, because a
-closed leg would have to be reopened.
-
-A coin is an underlying asset, such as ETH, and its band is the net exposure that is tolerated. A
-leg is here one balance, debt or position, and a view is the policy's input.
+closed leg would have to be reopened. A `side` is +1 to buy and −1 to sell.
 """
 
 import hashlib
@@ -109,6 +108,7 @@ class Exposure:
         self.net: dict[bytes, int] = {}
         self.sizes: dict[PositionKey, int] = {}
         self.waiting: dict[PositionKey, int] = {}
+        """The net size of pending orders, which `sizes` includes."""
         self.unpriced: set[bytes] = set()
         """Holdings without a price, whose underlying asset is therefore unknown."""
         self.hedged_accounts = accounts or frozenset(venue.account for venue in view.venues)
@@ -205,58 +205,63 @@ class Hedging:
     ) -> Decision:
         """Return the trades for an asset, or the reason for making none."""
         config, task, name = self.config, task_of(asset), symbol_text(asset)
-        fault = index.price_fault(
+        price_problem = index.price_fault(
             {venue.market for venue in venues} | exposure.unpriced, config.max_age_ms
         )
-        if fault:
-            return Skip(task, fault)
+        if price_problem:
+            return Skip(task, price_problem)
         net = exposure.net.get(asset, 0)
         summary = f"{name} is {_usd(net)} USD {'short' if net < 0 else 'long'}"
         if abs(net) * PPM <= config.band * config.start_ppm:
             return Skip(task, f"{summary}, within its band of {_usd(config.band)}")
-        side, need = (1 if net < 0 else -1), abs(net) - config.band * config.target_ppm // PPM
-        choices, faults = self._choices(index, exposure, venues, side, need)
+        side, excess_uusd = (
+            (1 if net < 0 else -1),
+            abs(net) - config.band * config.target_ppm // PPM,
+        )
+        choices, refusals = self._choices(index, exposure, venues, side, excess_uusd)
         steps: list[PlanStep] = []
         descriptions: list[str] = []
         for choice in choices[:MAX_TRADES]:
-            worth = min(need, choice.max_value)
-            step = _step(len(steps), choice, exposure, worth, side)
+            notional = min(excess_uusd, choice.max_value)
+            step = _step(len(steps), choice, exposure, notional, side)
             if step is not None:
-                need -= worth
+                excess_uusd -= notional
                 steps.append(step)
-                descriptions.append(_trade_text(choice, worth, side))
-            if need <= 0:
+                descriptions.append(_trade_text(choice, notional, side))
+            if excess_uusd <= 0:
                 break
         if not steps:
-            return Skip(task, f"{summary}, and no venue takes a trade: {'; '.join(faults)}")
+            return Skip(task, f"{summary}, and no venue takes a trade: {'; '.join(refusals)}")
         size = sum(abs(int(step.numbers[0][1])) for step in steps)
         reason = f"{summary} of at most {_usd(config.band)}: {', '.join(descriptions)}"
-        return Act(task, 0, Wide(size), 60_000, reason, 0, tuple(steps))
+        return Act(task, price=0, size=Wide(size), ttl_ms=60_000, why=reason, steps=tuple(steps))
 
     def _choices(
-        self, index: ViewIndex, exposure: Exposure, venues: list[Venue], side: int, need: int
+        self, index: ViewIndex, exposure: Exposure, venues: list[Venue], side: int, excess_uusd: int
     ) -> tuple[list[HedgeOption], list[str]]:
         """Return the possible trades, best first, and the reasons that rule out the others."""
-        options, faults = list[HedgeOption](), list[str]()
+        options, refusals = list[HedgeOption](), list[str]()
         sizes = [exposure.size_at(venue) for venue in venues]
         longs, shorts = (sum(max(0, direction * size) for size in sizes) for direction in (1, -1))
-        basis = 0 < max(longs, shorts) <= MAX_BASIS_RATIO * min(longs, shorts)
+        is_basis_trade = 0 < max(longs, shorts) <= MAX_BASIS_RATIO * min(longs, shorts)
         closable = any(size * side < 0 for size in sizes)
         for venue, size in sorted(
             zip(venues, sizes, strict=True), key=lambda pair: position_key(pair[0])
         ):
             if venue.account not in exposure.hedged_accounts:
                 continue
-            twice = closable and basis == (size * side < 0)
-            choice = self._choice(index, exposure, venue, size, side, need, twice=twice)
+            reversed_later = closable and is_basis_trade == (size * side < 0)
+            choice = self._choice(
+                index, exposure, venue, size, side, excess_uusd, reversed_later=reversed_later
+            )
             if isinstance(choice, str):
-                faults.append(f"chain {venue.chain}: {choice}")
+                refusals.append(f"chain {venue.chain}: {choice}")
             else:
                 options.append(choice)
         options.sort(
-            key=lambda option: (option.cost_ppm, option.closes, -min(option.max_value, need))
+            key=lambda option: (option.cost_ppm, option.closes, -min(option.max_value, excess_uusd))
         )
-        return options, faults or ["none is known"]
+        return options, refusals or ["none is known"]
 
     def _choice(
         self,
@@ -265,19 +270,18 @@ class Hedging:
         venue: Venue,
         size: int,
         side: int,
-        need: int,
+        excess_uusd: int,
         *,
-        twice: bool,
+        reversed_later: bool,
     ) -> HedgeOption | str:
         """Return the possible trade at a venue with its cost, or the reason why there is none.
 
-        The fee counts `twice` if the trade must be reversed later: when it closes one side of a
-        basis
-        trade, or opens a position although one on the opposite side could be closed.
+        The fee counts twice if the trade must be `reversed_later`: when it closes one side of a
+        basis trade, or opens a position although one on the opposite side could be closed.
         """
         config, view, price = self.config, index.view, index.prices[venue.market]
         closes = size * side < 0
-        worth = sizing.value_floor(abs(size), price.price, price.decimals)
+        position_value = sizing.value_floor(abs(size), price.price, price.decimals)
         action = REDUCE if closes else INCREASE
         if index.stopped(action, venue.chain, venue.market, venue.account):
             return "a breaker stops it"
@@ -286,21 +290,25 @@ class Hedging:
         if not closes and (size - int(venue.waiting)) * side < 0:
             return "the position there is being closed"
         if closes:
-            max_value = worth + 1
+            max_value = position_value + 1  # the value is rounded down
         elif venue.until_ms <= view.now_ms + venue.latency_ms:
             return "the credit expires before the trade"
-        else:
-            max_value = min(venue.room, config.most_value - worth)
+        else:  # `room` is the notional that the account's credit still allows
+            max_value = min(venue.room, config.most_value - position_value)
         if max_value <= 0:
             return "the limit is reached"
-        value = min(need, max_value)
+        value = min(excess_uusd, max_value)
         gas = index.gas_cost(venue.chain, config.gas_units)
         if gas is None:
             return "the price of gas is not known"
         impact = self._impact(index, venue, sizing.size_for(value, price.price, price.decimals))
         if impact is None:
             return "the market is too thin"
-        cost = venue.fee_ppm * (1 + twice) + impact + ceil_div((venue.fee_fixed + gas) * PPM, value)
+        cost = (
+            venue.fee_ppm * (1 + reversed_later)
+            + impact
+            + ceil_div((venue.fee_fixed + gas) * PPM, value)
+        )
         cost += ceil_div(side * venue.funding_ppm * config.hold_ms, DAY_MS)
         cost += ceil_div(config.waiting_ppm * venue.latency_ms, HOUR_MS)
         if cost > config.max_cost_ppm:
@@ -318,33 +326,33 @@ class Hedging:
 
 
 def _step(
-    number: int, choice: HedgeOption, exposure: Exposure, worth: int, side: int
+    number: int, choice: HedgeOption, exposure: Exposure, notional: int, side: int
 ) -> PlanStep | None:
-    """Return the step of a trade, or nothing where it is less than one unit."""
+    """Return the step of a trade, or None if its size rounds to zero."""
     venue, price = choice.venue, exposure.prices[choice.venue.market]
-    size = sizing.size_within(worth, price.price, price.decimals)
+    size = sizing.size_within(notional, price.price, price.decimals)
     if choice.closes:
         size = min(size, abs(exposure.size_at(venue)))
     if not size:
         return None
     kind, signed = ("reduce", size) if choice.closes else ("open", side * size)
     return PlanStep(
-        f"{kind}-{number}",
-        venue.chain,
-        "reduce" if choice.closes else "open",
-        venue.venue,
-        (("size", Wide(signed)),),
-        (("account", venue.account), ("market", venue.market)),
+        id=f"{kind}-{number}",
+        chain=venue.chain,
+        kind="reduce" if choice.closes else "open",
+        venue=venue.venue,
+        numbers=(("size", Wide(signed)),),
+        blobs=(("account", venue.account), ("market", venue.market)),
     )
 
 
-def _trade_text(choice: HedgeOption, worth: int, side: int) -> str:
+def _trade_text(choice: HedgeOption, notional: int, side: int) -> str:
     """Describe a trade and the parts of its cost."""
     venue = choice.venue
     action = "close" if choice.closes else "open"
     direction = "short" if (side < 0) != choice.closes else "long"
     return (
-        f"{action} {_usd(worth)} {direction} on chain {venue.chain} for {choice.cost_ppm} ppm"
+        f"{action} {_usd(notional)} {direction} on chain {venue.chain} for {choice.cost_ppm} ppm"
         f" (fee {venue.fee_ppm}, funding {side * venue.funding_ppm} a day,"
         f" {venue.latency_ms // 1000} s)"
     )

@@ -1,9 +1,9 @@
 """The built-in liquidation policy: close just enough to restore health, and bid on the profit.
 
-    task ─▶ checks ─▶ size for target health ─▶ caps ─▶ cost ─▶ Act(price) | Skip(why)
-            price known and fresh    close factor, dust,   gas, slippage,
-            breaker closed           depth, volume,        expected slash
-            bond and funds free      inventory
+    1. check   prices are fresh, no circuit breaker is tripped, enough of the bond is unlocked
+    2. size    reach the target health factor, within the close factor, dust limits, market depth,
+               volume limit and own funds (`best_offer`)
+    3. bid     profit = bonus − price impact − gas − expected slashing
 
 The bid is a share of the expected profit. Auctions are second-price, so a high share costs little.
 The remainder covers estimation errors. Venues differ only in their terms: a perpetual pays a bonus
@@ -24,15 +24,15 @@ from policies.api import Act, Decision, Kind, Manifest, MarketView, Skip, Task, 
 from policies.lib.offers import CloseOffer, OfferLimits, best_offer
 from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
 
-_LIVE = {"updatable": True}
+_UPDATABLE = {"updatable": True}
 
 
 def _ppm(text: str) -> msgspec.Meta:
-    return msgspec.Meta(ge=0, le=PPM, description=text, extra_json_schema=_LIVE)
+    return msgspec.Meta(ge=0, le=PPM, description=text, extra_json_schema=_UPDATABLE)
 
 
 def _non_negative(text: str) -> msgspec.Meta:
-    return msgspec.Meta(ge=0, description=text, extra_json_schema=_LIVE)
+    return msgspec.Meta(ge=0, description=text, extra_json_schema=_UPDATABLE)
 
 
 class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -44,14 +44,14 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
             ge=1_000_000,
             le=2_000_000,
             description="Health to restore; 1020000 leaves a buffer of 2 %.",
-            extra_json_schema=_LIVE,
+            extra_json_schema=_UPDATABLE,
         ),
     ] = 1_020_000
     close_most: Annotated[
         bool,
         msgspec.Meta(
             description="Close as much as the venue allows, even beyond the target health.",
-            extra_json_schema=_LIVE,
+            extra_json_schema=_UPDATABLE,
         ),
     ] = False
     bid_share_ppm: Annotated[int, _ppm("Share of the profit above min_profit to bid.")] = 800_000
@@ -80,8 +80,10 @@ class Spending:
             msgspec.msgpack.decode(state, type=list[tuple[bytes, int, int]]) if state else []
         )
         self.bond = bond
+        """µUSD of the bond that is still unlocked."""
         self.funds: dict[tuple[int, bytes], int] = {}
         self._rows = [row for row in rows if row[1] > since_ms]
+        """(market, time, µUSD) of each bid in the window."""
 
     def volume(self, market: bytes) -> int:
         """Return µUSD already committed in a market within the window."""
@@ -145,7 +147,13 @@ class Liquidation:
             spending.funds[key] = spending.funds.get(key, 0) + own_funds
         reason = f"{offer.description}; profit {profit} µUSD before the price"
         return Act(
-            task.task, price, Wide(offer.size), self.config.ttl_ms, reason, profit, offer.steps
+            task.task,
+            price,
+            size=Wide(offer.size),
+            ttl_ms=self.config.ttl_ms,
+            why=reason,
+            profit=profit,
+            steps=offer.steps,
         )
 
     def _offer(self, index: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:
@@ -159,9 +167,9 @@ class Liquidation:
             return f"needs a bond lock of {task.lock} µUSD, {spending.bond} is free"
         legs = index.legs_at(account, task)
         markets = {task.market, *(leg.market for leg in legs)}
-        fault = index.breaker_fault(task) or index.price_fault(markets, self.config.max_age_ms)
-        if fault:
-            return fault
+        refusal = index.breaker_fault(task) or index.price_fault(markets, self.config.max_age_ms)
+        if refusal:
+            return refusal
         volume_left = None
         if self.config.max_volume:
             volume_left = self.config.max_volume - spending.volume(task.market)
@@ -170,16 +178,16 @@ class Liquidation:
             spent = spending.funds.get((task.chain, task.market), 0)
             funds = index.free(task.chain, task.market) - spent
         limits = OfferLimits(
-            self.config.target_ppm,
-            self.config.max_impact_ppm,
-            volume_left,
-            funds,
-            self.config.close_most,
+            target_ppm=self.config.target_ppm,
+            max_impact_ppm=self.config.max_impact_ppm,
+            value=volume_left,
+            funds=funds,
+            close_most=self.config.close_most,
         )
         return best_offer(index, task, account, legs, limits)
 
 
 def urgency(index: ViewIndex, task: Task) -> tuple[int, bytes]:
-    """Return the sort key of a task: largest requirement first, then its id."""
+    """Return the sort key of a task: largest maintenance margin (`mmr`) first, then its id."""
     account = index.accounts.get(task.account)
     return (0 if account is None else -account.mmr, task.task)

@@ -1,11 +1,10 @@
 """The built-in routing policy: keep this keeper's own funds where they will be needed.
 
-    inventory ─▶ reorder and target level per place ─▶ short and spare places ─▶ best lane
-
-A place is one asset on one chain. Its levels follow from a forecast of its outflow. A forecast
-cannot foresee a crash, and an empty place shows no outflow at all, so a place that was recently
-spent from also keeps a reserve. A transfer takes the cheapest lane (one-way bridge route) that
-arrives before the place runs empty, or otherwise the fastest lane.
+Each balance (one asset on one chain) has two levels, which follow from a forecast of its outflow.
+When it falls below `low`, the policy refills it to `high` from a balance that is above its own
+`high`. A forecast cannot foresee a crash, and an empty balance shows no outflow at all, so a
+balance that was recently spent from also keeps a reserve. A transfer takes the cheapest lane (one
+direction of a bridge) that arrives before the balance runs out, or otherwise the fastest lane.
 
 The policy bids for nothing. Funds in flight count as present, so a transfer is ordered only once.
 The keeper's own transfers do not count as demand. If a view (the policy's input) does not report
@@ -37,9 +36,11 @@ from policies.lib.inventory_levels import Demand, Levels, Stock, levels, order_q
 from policies.lib.view_index import EVERYWHERE, active_stops
 
 Key = tuple[int, bytes]
+"""(chain, asset) of a balance."""
 IN_USE_MS = 7 * 86_400_000
-"""How long a place keeps its reserve after funds were last spent there."""
+"""How long a balance keeps its reserve after it was last spent from."""
 _MAX_WIDE = (1 << 126) - 1
+"""A bound that fits `Wide`, the API's 128-bit integer."""
 
 
 class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -74,7 +75,7 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ObservedBalance(msgspec.Struct, frozen=True, array_like=True):
-    """One place in the previous view: its funds and its outflow forecast."""
+    """One balance in the previous view, with the mean and deviation of its outflow per 1,000 s."""
 
     chain: int
     asset: bytes
@@ -83,11 +84,11 @@ class ObservedBalance(msgspec.Struct, frozen=True, array_like=True):
     mean: Wide
     deviation: Wide
     used_ms: int | None = None
-    """When funds last left the place other than by the keeper's own transfer."""
+    """When funds last left other than by the keeper's own transfer."""
 
 
 class ProposedMove(msgspec.Struct, frozen=True, array_like=True):
-    """A move proposed in the view before."""
+    """A transfer that the policy proposed in the previous view."""
 
     origin: int
     destination: int
@@ -114,32 +115,38 @@ class Routing:
         self.config = config or RoutingConfig()
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
-        """Return one move per place that runs short, and the outflow seen so far."""
+        """Return one decision per balance that is too low, and the forecasts as the next state."""
         holdings = {(row.chain, row.asset): row for row in view.inventory}
-        demand, used = self._demand(view, holdings, _decode_state(state))
-        rules = {key: self._levels(key, demand[key], key in used, view) for key in holdings}
-        spare_funds = {key: spare(_stock(row), rules[key]) for key, row in holdings.items()}
+        demand, last_used_ms = self._demand(view, holdings, _decode_state(state))
+        targets = {
+            key: self._levels(key, demand[key], key in last_used_ms, view) for key in holdings
+        }
+        spare_funds = {key: spare(_stock(row), targets[key]) for key, row in holdings.items()}
         decisions: list[Decision] = []
         for key in sorted(holdings):
-            shortfall = order_quantity(_stock(holdings[key]), rules[key])
+            shortfall = order_quantity(_stock(holdings[key]), targets[key])
             if shortfall > 0:
-                lasts_ms = _lasts_ms(holdings[key], demand[key]) if key in used else _MAX_WIDE
+                lasts_ms = (
+                    _lasts_ms(holdings[key], demand[key]) if key in last_used_ms else _MAX_WIDE
+                )
                 decisions.append(self._replenish(key, shortfall, lasts_ms, view, spare_funds))
-        return decisions, _pack(view, demand, used, holdings, decisions)
+        return decisions, _pack(view, demand, last_used_ms, holdings, decisions)
 
     def _levels(self, key: Key, demand: Demand, in_use: bool, view: MarketView) -> Levels:
         lanes = [lane for lane in self._lanes(view) if (lane.destination, lane.asset) == key]
-        lead = min((lane.p95_ms for lane in lanes), default=0)
-        fixed = min((lane.fee_fixed + lane.coin_cost for lane in lanes), default=0)
-        base_levels = levels(demand, lead, fixed, self.config.holding_ppm_per_day)
+        lead_ms = min((lane.p95_ms for lane in lanes), default=0)
+        fixed_cost = min((lane.fee_fixed + lane.coin_cost for lane in lanes), default=0)
+        base_levels = levels(demand, lead_ms, fixed_cost, self.config.holding_ppm_per_day)
         lift = max(self.config.floor - base_levels.low, 0)
         base_levels = Levels(base_levels.low + lift, base_levels.high + lift)
         if not in_use:
             return base_levels
         funds = [_stock(row).position for row in view.inventory if row.asset == key[1]]
-        even = sum(funds) // len(funds)
-        reserve = even * self.config.reserve_ppm // PPM
-        return Levels(max(base_levels.low, reserve), max(base_levels.high, min(2 * reserve, even)))
+        even_share = sum(funds) // len(funds)
+        reserve = even_share * self.config.reserve_ppm // PPM
+        return Levels(
+            max(base_levels.low, reserve), max(base_levels.high, min(2 * reserve, even_share))
+        )
 
     def _lanes(self, view: MarketView) -> list[BridgeQuote]:
         """Return the usable lanes. A full lane is included, because its latency is still known."""
@@ -157,7 +164,10 @@ class Routing:
     def _replenish(
         self, key: Key, shortfall: int, lasts_ms: int, view: MarketView, spare_funds: dict[Key, int]
     ) -> Decision:
-        """Return the best transfer to a short place. Any remainder waits for the next view."""
+        """Return the best transfer to a balance that will run out in `lasts_ms`.
+
+        Any remainder of the shortfall waits for the next view.
+        """
         best: tuple[int, int, int, bytes, int, BridgeQuote] | None = None
         for lane in self._lanes(view):
             if (lane.destination, lane.asset) != key:
@@ -183,24 +193,31 @@ class Routing:
         spare_funds[(lane.origin, lane.asset)] -= amount
         min_out = amount - ceil_div(amount * lane.fee_ppm, PPM) - lane.fee_fixed
         step = PlanStep(
-            "move",
-            lane.origin,
-            "bridge",
-            lane.bridge,
-            (
+            id="move",
+            chain=lane.origin,
+            kind="bridge",
+            venue=lane.bridge,
+            numbers=(
                 ("amount", Wide(amount)),
                 ("destination", Wide(lane.destination)),
                 ("least_out", Wide(min_out)),
             ),
-            (("asset", lane.asset),),
+            blobs=(("asset", lane.asset),),
         )
         reason = f"{name} is {shortfall} short; {amount} from chain {lane.origin} at {rate} ppm"
-        return Act(task_id, 0, Wide(amount), self.config.deadline_ms, reason, 0, (step,))
+        return Act(
+            task_id,
+            price=0,
+            size=Wide(amount),
+            ttl_ms=self.config.deadline_ms,
+            why=reason,
+            steps=(step,),
+        )
 
     def _demand(
         self, view: MarketView, holdings: dict[Key, Holding], memory: RoutingMemory | None
     ) -> tuple[dict[Key, Demand], dict[Key, int]]:
-        """Return the outflow forecast of every place, and when those in use were last used."""
+        """Return the outflow forecast of every balance, and when those in use were last used."""
         demand = {key: Demand() for key in holdings}
         used: dict[Key, int] = {}
         if memory is None:
@@ -211,11 +228,12 @@ class Routing:
             row = holdings.get(key)
             if row is not None:
                 arrived = max(int(before.in_flight) - int(row.in_flight), 0)
-                own = arrived - moved.get(key, 0) if row.own is None else int(row.own)
-                outflow = int(before.held) + own - int(row.available)
+                # `row.own` is the net inflow from the keeper's own transfers, if it is known.
+                own_inflow = arrived - moved.get(key, 0) if row.own is None else int(row.own)
+                outflow = int(before.held) + own_inflow - int(row.available)
                 previous = Demand(int(before.mean), int(before.deviation))
-                span = view.now_ms - memory.now_ms
-                demand[key] = previous.updated(outflow, span, self.config.weight_ppm)
+                span_ms = view.now_ms - memory.now_ms
+                demand[key] = previous.updated(outflow, span_ms, self.config.weight_ppm)
                 used_ms = view.now_ms if outflow > 0 else before.used_ms
                 if used_ms is not None and view.now_ms - used_ms < IN_USE_MS:
                     used[key] = used_ms
@@ -223,7 +241,7 @@ class Routing:
 
 
 def _lasts_ms(row: Holding, demand: Demand) -> int:
-    """Return how long the funds at a place last if the outflow is one deviation above forecast."""
+    """Return how long a balance lasts if the outflow is one deviation above forecast."""
     rate = max(1, demand.mean + demand.deviation)
     return max(0, int(row.available) - int(row.reserved)) * 1_000_000 // rate
 

@@ -4,12 +4,12 @@
 accounts and tasks at one moment. A record is a file of views, and an act is a decision to bid or to
 execute steps.
 
-    run A  hash seed 1                  the reference
-    run B  hash seed 1 again            differs: it reads a clock or a random generator
-    run C  hash seed 2                  differs: it iterates over a set
-    run D  restarted in the middle      differs: it hides state outside `state`
-    run E  the clock and views shifted  differs: it knows the record (look-ahead)
-    run F  accounts and tasks shuffled  differs: it depends on how they are listed
+    run                          if its decisions differ from the reference run, the policy
+    the same again               reads a clock or a random generator
+    another PYTHONHASHSEED       iterates over a set
+    restarted in the middle      hides state outside `state`
+    times and numbers shifted    recognises the record (look-ahead)
+    accounts and tasks shuffled  depends on the order of the lists
 
 The reference run's actions are also checked for whether a node could execute them.
 
@@ -36,7 +36,7 @@ from policies.sandbox.discovery import body_of, source_of
 from policies.sandbox.process import EXIT_OUTPUT_S, ChildProcess, PolicyFault, PolicySpec
 
 TIMEOUT_S = 5.0
-"""A view that takes longer ends the check: no budget is that long."""
+"""A view that takes longer ends the check. A policy's own time limit (its budget) is shorter."""
 SHIFT_VIEWS, SHIFT_MS = 1_000_003, 86_400_000 * 7 + 1
 NONDETERMINISTIC_CALLS = frozenset(
     {
@@ -95,7 +95,7 @@ async def _run_views(
     """Return the answers of a fresh child to the views.
 
     Raises:
-        PolicyFault: the plug-in broke its contract.
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
     """
     encode = api.encoder().encode
     answers, times = [], []
@@ -214,23 +214,23 @@ def _first_semantic_difference(reference: _Run, other: _Run, shift_ms: int) -> i
 
 def extreme_views(view: api.MarketView) -> list[api.MarketView]:
     """Return views that a policy must survive: empty, without prices or funds, huge, and zero."""
-    change = msgspec.structs.replace
+    replace_fields = msgspec.structs.replace
     huge = tuple(
-        change(account, equity=-(1 << 62), requirement=1 << 62, mmr=1 << 62, imr=1 << 62)
+        replace_fields(account, equity=-(1 << 62), requirement=1 << 62, mmr=1 << 62, imr=1 << 62)
         for account in view.accounts
     )
     zero = tuple(
-        change(account, equity=0, requirement=0, mmr=0, imr=0) for account in view.accounts
+        replace_fields(account, equity=0, requirement=0, mmr=0, imr=0) for account in view.accounts
     )
     return [
         api.MarketView(view.view, view.now_ms, view.seed),
-        change(view, prices=()),
-        change(view, prices=tuple(change(price, price=0) for price in view.prices)),
-        change(view, accounts=()),
-        change(view, gas=(), inventory=(), bond_free=0),
-        change(view, accounts=huge),
-        change(view, accounts=zero),
-        change(view, tasks=view.tasks + view.tasks),
+        replace_fields(view, prices=()),
+        replace_fields(view, prices=tuple(replace_fields(price, price=0) for price in view.prices)),
+        replace_fields(view, accounts=()),
+        replace_fields(view, gas=(), inventory=(), bond_free=0),
+        replace_fields(view, accounts=huge),
+        replace_fields(view, accounts=zero),
+        replace_fields(view, tasks=view.tasks + view.tasks),
     ]
 
 
@@ -313,7 +313,7 @@ class _Checker:
         return await _run_views(replace(self.spec, hash_seed=seed), views, b"", step)
 
     async def judge(self, name: str, find_problem: Callable[[], Any], success_detail: str) -> None:
-        """Add a finding: `find_problem` returns the problem, or an empty string."""
+        """Run one check and add its result. `find_problem` returns an empty string if it passes."""
         if not self.all_passed:
             self.findings.append(CheckResult(name, None, "skipped: an earlier check failed"))
             return
@@ -344,33 +344,33 @@ async def check_policy(
     times: list[tuple[int, ...]] = []
     half = len(views) // 2
 
-    async def runs() -> str:
+    async def reference_run() -> str:
         reference.append(await checker.run("reference", views))
         times.append(reference[0].times_us)
         return ""
 
-    async def possible() -> str:
+    async def unexecutable_act() -> str:
         ready = reference[0].ready
         assert ready is not None
         pairs = zip(views, reference[0].answers, strict=True)
         return next(filter(None, (find_unexecutable_act(*pair, ready.kind) for pair in pairs)), "")
 
-    async def source() -> str:
+    async def calls_in_source() -> str:
         file = source_of(spec.target)
         return ", ".join(nondeterministic_calls(file.read_bytes())) if file is not None else ""
 
-    async def same(label: str, seed: int) -> str:
+    async def rerun(label: str, seed: int) -> str:
         other = await checker.run(label, views, seed)
         times.append(other.times_us)
         return _difference_message(views, first_difference(reference[0].answers, other.answers))
 
-    async def clock() -> str:
-        return await same("again", 1)
+    async def reads_clock_or_random() -> str:
+        return await rerun("again", 1)
 
-    async def sets() -> str:
-        return await same("hash seed", 2)
+    async def depends_on_set_order() -> str:
+        return await rerun("hash seed", 2)
 
-    async def hidden() -> str:
+    async def hides_state() -> str:
         first = reference[0].answers[:half]
         rest = await _run_views(
             replace(spec, hash_seed=1),
@@ -382,44 +382,50 @@ async def check_policy(
             views, first_difference(reference[0].answers, first + rest.answers)
         )
 
-    async def ahead() -> str:
+    async def looks_ahead() -> str:
         other = await checker.run("shifted", [shifted(view) for view in views])
         return _difference_message(views, _first_semantic_difference(reference[0], other, SHIFT_MS))
 
-    async def listed() -> str:
+    async def depends_on_list_order() -> str:
         other = await checker.run("shuffled", [shuffled(view) for view in views])
         return _difference_message(views, _first_semantic_difference(reference[0], other, 0))
 
-    async def hard() -> str:
+    async def run_extremes() -> str:
         await checker.run("extremes", extreme_views(views[-1]))
         return ""
 
-    async def described() -> str:
+    async def undocumented_settings() -> str:
         return ", ".join(schema_gaps(schema)) if schema is not None else ""
 
-    async def quick() -> str:
+    async def exceeds_budget() -> str:
         ready = reference[0].ready
         budget_ms = spec.budget_ms or (ready.budget_ms if ready else 50)
         p99 = quantile(_min_times(times), P99)
         return f"p99 {p99} µs of a budget of {budget_ms} ms" if p99 > budget_ms * 1000 else ""
 
-    await checker.judge("contract", runs, f"answered {len(views)} views")
-    await checker.judge("clock or chance", clock, "two equal runs agree")
-    await checker.judge("source", source, "calls no clock or random generator")
-    await checker.judge("set order", sets, "two hash seeds agree")
-    await checker.judge("hidden state", hidden, f"a restart after view {half} changes nothing")
-    await checker.judge("look-ahead", ahead, "a shifted clock changes nothing")
-    await checker.judge("permutation", listed, "the order of accounts changes nothing")
+    await checker.judge("contract", reference_run, f"answered {len(views)} views")
+    await checker.judge("clock or chance", reads_clock_or_random, "two equal runs agree")
+    await checker.judge("source", calls_in_source, "calls no clock or random generator")
+    await checker.judge("set order", depends_on_set_order, "two hash seeds agree")
+    await checker.judge("hidden state", hides_state, f"a restart after view {half} changes nothing")
+    await checker.judge("look-ahead", looks_ahead, "a shifted clock changes nothing")
     await checker.judge(
-        "extremes", hard, "survives views that are empty, huge, zero or lack prices"
+        "permutation", depends_on_list_order, "the order of accounts changes nothing"
     )
-    await checker.judge("schema", described, "every field has a default and a description")
-    await checker.judge("budget", quick, "p99 is within the budget")
+    await checker.judge(
+        "extremes", run_extremes, "survives views that are empty, huge, zero or lack prices"
+    )
+    await checker.judge(
+        "schema", undocumented_settings, "every field has a default and a description"
+    )
+    await checker.judge("budget", exceeds_budget, "p99 is within the budget")
     answers = reference[0].answers if reference else ()
     acted = any(
         isinstance(decision, api.Act) for answer in answers for decision in answer.decisions
     )
-    await checker.judge("acts", possible, "every act could be carried out" if acted else NO_ACTS)
+    await checker.judge(
+        "acts", unexecutable_act, "every act could be carried out" if acted else NO_ACTS
+    )
     boot_ms = reference[0].boot_ms if reference else 0.0
     return CheckReport(
         spec.name,

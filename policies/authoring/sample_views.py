@@ -1,6 +1,6 @@
 """Sample inputs (views) for `keeper policy check`: a crash with work for every kind of policy.
 
-Falling prices create tasks. The keeper's funds run low on one chain and are spare on another, with
+Falling prices create tasks. The keeper's funds run low on `CHAIN` and are spare on another, with
 lanes (one-way bridge routes) between them. Orders open and close, and a token accumulates that two
 venues can hedge. All of it is generated from a seed, identically on every machine, so no recorded
 data is needed.
@@ -24,8 +24,9 @@ USD = 10**6
 
 
 def crash_views(count: int = VIEWS, accounts: int = ACCOUNTS) -> list[MarketView]:
-    """Return the views of a fall by a quarter, one a second."""
-    simulator = MarketSimulator(generate_view(2_000 * PRICE_UNIT, 1_700_000_000_000, accounts, 7))
+    """Return one view per second while ETH falls from 2,000 USD by 12 USD per view."""
+    start = generate_view(2_000 * PRICE_UNIT, at_ms=1_700_000_000_000, accounts=accounts, seed=7)
+    simulator = MarketSimulator(start)
     views = []
     for step in range(count):
         prices = ((ETH, (2_000 - 12 * step) * PRICE_UNIT), (USDC, PRICE_UNIT))
@@ -38,9 +39,12 @@ def _with_devnet(view: MarketView) -> MarketView:
     """Return the view with a devnet's funds, and a lane in each direction between its chains."""
     funds = Wide(100_000 * USD)
     lanes = (
-        BridgeQuote(b"\x0d" * 20, origin, destination, USDC, 200, 0, 5_000, 10_000, 1, funds)
+        BridgeQuote(
+            b"\x0d" * 20, origin, destination, USDC, fee_ppm=200, fee_fixed=0, p50_ms=5_000,
+            p95_ms=10_000, security=1, capacity=funds,
+        )
         for origin, destination in (DEVNET, DEVNET[::-1])
-    )
+    )  # fmt: skip
     return msgspec.structs.replace(
         view,
         inventory=(*view.inventory, *(Holding(chain, USDC, funds) for chain in DEVNET)),
@@ -62,15 +66,16 @@ def with_inventory(view: MarketView, step: int) -> MarketView:
         gas=(*view.gas, Gas(OTHER_CHAIN, 10**7, 2_000 * PRICE_UNIT)),
         venues=tuple(
             Venue(
-                OWN_ACCOUNT, chain, bytes([chain]) * 20, ETH, 50_000 * USD, view.now_ms + 3_600_000,
-                fee_ppm, 20_000, 100 - 10 * step, 30_000,
+                OWN_ACCOUNT, chain, venue=bytes([chain]) * 20, market=ETH, room=50_000 * USD,
+                until_ms=view.now_ms + 3_600_000, fee_ppm=fee_ppm, fee_fixed=20_000,
+                funding_ppm=100 - 10 * step, latency_ms=30_000,
             )
             for chain, fee_ppm in ((CHAIN, 450), (OTHER_CHAIN, 500))
         ),
         bridges=tuple(
             BridgeQuote(
                 bridge, OTHER_CHAIN, CHAIN, USDC, fee_ppm, fee_fixed, p95_ms // 2, p95_ms, security,
-                Wide(500_000 * USD),
+                capacity=Wide(500_000 * USD),
             )
             for bridge, fee_ppm, fee_fixed, p95_ms, security in lanes
         ),

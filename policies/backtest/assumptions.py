@@ -49,8 +49,12 @@ def _gas(start: MarketView, chain: str, costs: ChainCosts | None) -> str:
             for gas in start.gas
         )
         return f"Gas is constant at {prices or 'zero'}. --chain gives realistic costs."
-    follows = costs.token == "ETH" and any(price.market == ETH for price in start.prices)
-    valuation = "at its replayed price" if follows else f"at {costs.token_price / PRICE_UNIT:g} USD"
+    price_is_replayed = costs.token == "ETH" and any(price.market == ETH for price in start.prices)
+    valuation = (
+        "at its replayed price"
+        if price_is_replayed
+        else f"at {costs.token_price / PRICE_UNIT:g} USD"
+    )
     return (
         f"Gas on {chain} costs {costs.calm_wei / GWEI:g} gwei when calm, rising to"
         f" {costs.crash_wei / GWEI:g} gwei when prices move by {CRASH_PPM // 10_000} % within"

@@ -1,11 +1,11 @@
-"""All accounts of a backtest as integer columns: exact, and a few array operations a tick.
+"""Value all accounts of a backtest exactly, with a few int64 array operations per tick.
 
 A tick is one price update. A leg is here one collateral balance, debt or perpetual position. Equity
 is an account's value after haircuts, requirement is the margin that it must keep, and worth is its
-value without haircuts. A limb is one digit of a large number.
+value without haircuts. Each is a sum over the account's legs.
 
-size · price as Horner's rule over limbs of base 10**5, floored at every limb = floored once
-equity, requirement, debt, worth per account = segment sums over its legs
+size · price overflows 64 bits, so a size is split into digits of base 10**5 (limbs) and multiplied
+by Horner's rule. Flooring after every limb gives the same result as flooring once.
 
 Most accounts are far from liquidation, and stay so while prices move little. A tick therefore
 computes only the accounts that could come close within `BAND_PPM` of the prices at which they were
@@ -22,30 +22,34 @@ from policies.api import DEBT, PERP, Leg
 
 LIMB, LIMBS = 10**5, 5
 MAX_INT64_UUSD = 9 * 10**12
-"""µUSD whose product with ppm fits 64 bits."""
+"""The largest value in µUSD whose product with a ppm rate fits 64 bits."""
 MAX_LEG_UUSD = 10**16
-"""µUSD of a leg: ten billion dollars, so that sums over accounts fit too."""
+"""The largest value of a leg: ten billion dollars, so that sums over accounts fit too."""
 NEAR_PPM = 200_000
-"""Watched: equity below requirement + 20 % of requirement and debt (a health factor of 1.2).
+"""An account is watched if equity < requirement + 20 % · (requirement + debt).
 
-On a network, the parameter `watch_health_ppm` plays this role.
+That is a health factor below 1.2. A network sets it with the parameter `watch_health_ppm`.
 """
 BAND_PPM = 5_000
 """Prices may move this far before the watched accounts are selected again."""
 Ints = np.ndarray[Any, np.dtype[np.int64]]
 _QUOTE, _WEIGHT, _MARGIN, _DEBT, _PRICE_INDEX = range(2 * LIMBS, 2 * LIMBS + 5)
-"""Rows of the table below the limbs of the size and of the gross size."""
+"""The table's rows after the limbs of the size and of a perp's negated absolute (gross) size.
+
+The quote is the µUSD exchanged for a perp's size, negative for a long. The weight is a collateral's
+liquidation threshold, and the margin is a perp's maintenance margin rate.
+"""
 
 
 class Columns:
     """Legs of all accounts as int64 columns.
 
-    A size is held as five limbs of base 10**5 (18 decimals, and the two that prices have more than
-    µUSD), because size · price does not fit 64 bits. Ceilings are floors of the negative. Amounts
-    are exact up to `MAX_LEG_UUSD` a leg, prices up to 900,000 USD.
+    Sizes have 18 decimals and prices 8, so µUSD = size · price / 10**20, which is one division by
+    10**5 between each two of the five limbs. To round up, the code uses ⌈x⌉ = −⌊−x⌋. Results are
+    exact up to `MAX_LEG_UUSD` per leg, and prices up to 900,000 USD.
 
-    Invariant: an account that is not among `accounts` is not near its limit at any prices between
-    `low` and `high`.
+    Invariant: `accounts` includes every account that is watched at any prices between `_low` and
+    `_high`.
     """
 
     def __init__(self, legs: Sequence[int]) -> None:

@@ -126,8 +126,8 @@ class MarketConditions:
     def _points(self, curve: Depth) -> tuple[tuple[Wide, int], ...]:
         share_ppm, sold = PPM - self.stress_ppm // 2, self._sold.get(curve.market, 0)
         thinned = [(size * share_ppm // PPM, impact) for size, impact in curve.points]
-        reached = impact_ppm(thinned, sold)
+        current_impact = impact_ppm(thinned, sold)
         rest = [(Wide(size - sold), impact) for size, impact in thinned if size > sold + 1]
-        if reached is None or not rest:
+        if current_impact is None or not rest:  # the depth is used up: any sale loses 100 %
             return ((Wide(1), PPM),)
-        return ((Wide(1), reached), *rest) if reached else tuple(rest)
+        return ((Wide(1), current_impact), *rest) if current_impact else tuple(rest)

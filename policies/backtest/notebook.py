@@ -2,10 +2,10 @@
 
     run(source, policy, …) ─▶ Results ─▶ print, tables for pandas and polars, one HTML page
 
-The source is a record, a node's folder of records, a price file, or a named day
-(policies/data/sources.py). A record is a file of prices and accounts, and a tick is one of its
-price updates. Rivals are simulated competing bidders, and a close is one liquidation. report.py
-formats the results, and score.py computes them.
+The source is a record, a node's folder of records, a price file, or a built-in scenario such as
+`sample`. A record is a file of prices and accounts, and a tick is one of its price updates. Rivals
+are simulated competing bidders, and a close is one liquidation. report.py formats the results, and
+score.py computes them.
 """
 
 import threading
@@ -62,7 +62,7 @@ class Results:
         for seeds in self.scores:
             for at, score in enumerate(seeds):
                 row = score.table()
-                del row["places"]
+                del row["places"]  # the nested results per market
                 rows.append({"seed": at + (self.settings.seed if self.settings else 0), **row})
         return export.columns_of(rows)
 
@@ -139,15 +139,15 @@ def run(
     """Run policies over a record or a price file, and return their results.
 
     Args:
-        source: a record, a price file, or a named day such as sample.
-        policies: names, `module:Class` or `file.py:Class`, optionally with `@close_most=true`.
+        source: a record, a price file, or a built-in scenario such as `sample`.
+        policies: names, `module:Class` or `file.py:Class`, optionally with `@setting=value`.
         config: settings of the first policy.
-        rivals: `one`, `crowd`, or a JSON file.
+        rivals: `one` fixed bidder, a `crowd` of three that vary, or a JSON file.
         seeds: the number of runs with different rivals' bids, starting at the settings' seed.
         settings: the simulator's settings.
         decisions: keep every decision, not only the liquidations.
         how: resolves ambiguities of a price file.
-        opening: the accounts that are opened at its first price.
+        opening: the number of accounts, their seed and the tick length for a price file.
         data: the folder with the files of real days; empty: the current one.
         accounts: a number of random accounts, or a file of accounts; 0: the source's.
         random_path: draw the path inside each candle from the settings' seed.
@@ -158,7 +158,7 @@ def run(
     Raises:
         LookupError: there is no such policy.
         OSError: a file cannot be read.
-        PolicyFault: a policy broke its contract.
+        PolicyFault: a policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
         ValueError: the source is neither a record nor prices, or policies are of several kinds.
     """
@@ -173,7 +173,7 @@ def run(
     name = Path(source).name
     path_seed = settings.seed if random_path else None
     with as_record(source, how, opening, data, accounts, path_seed) as record:
-        if recorded.is_recorded(record):
+        if recorded.is_recorded(record):  # a node wrote it, so nothing is simulated
             if settings.costs() is not None:
                 raise ValueError(f"{name} holds the gas prices that its node saw; omit --chain")
             rerun_scores = _rerun(specs, record, desk, progress)
@@ -243,7 +243,7 @@ def check_accounts_apply(accounts: int | Path | str, kind: Kind) -> None:
     """Refuse `accounts` for a kind of policy that uses none.
 
     Raises:
-        ValueError: it moves or delivers own funds.
+        ValueError: this kind works only with the keeper's own funds.
     """
     if str(accounts) != "0" and kind in (Kind.ROUTING, Kind.FILLING, Kind.HEDGING):
         hint = "" if kind is Kind.HEDGING else "; see --funds"
@@ -286,7 +286,7 @@ def run_blocking(work: Callable[[], Awaitable[T]]) -> T:
     def inside() -> None:
         try:
             results.append(trio.run(work))
-        except BaseException as error:  # noqa: BLE001  raised again where it was asked for
+        except BaseException as error:  # noqa: BLE001  raised again in the calling thread
             errors.append(error)
 
     thread = threading.Thread(target=inside)

@@ -1,7 +1,7 @@
 """Run many backtests in parallel, on this machine's cores or on a Ray cluster.
 
-    runs ─▶ a process each, as many as there are cores ─▶ scores, in the order of the runs
-         └▶ with a cluster address: Ray sends the record and policy there (the extra `cluster`)
+Locally there is one process per core. For a cluster, which needs `flowkeeper[cluster]`, Ray sends
+the record and the policy to its workers.
 
 A score depends only on the record, the policy and the settings, so it is the same on any machine.
 
@@ -72,13 +72,13 @@ async def run_local(
         decisions: also keep every decision.
 
     Raises:
-        PolicyFault: a policy broke its contract.
+        PolicyFault: a policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
     """
     waiting = iter(enumerate(runs))
-    fault: list[Exception] = []
+    errors: list[Exception] = []
 
-    async def whole(run_index: int, run: Run) -> None:
+    async def run_with_details(run_index: int, run: Run) -> None:
         report = partial(_report_progress, progress, run_index)
         score = await run_policy(
             run.policy, record, run.settings, ticks, report, decisions=decisions
@@ -89,7 +89,7 @@ async def run_local(
         try:
             if closes:
                 for run_index, run in waiting:
-                    await whole(run_index, run)
+                    await run_with_details(run_index, run)
             else:
                 await run_sequence(
                     (
@@ -98,15 +98,15 @@ async def run_local(
                     ),
                     on_score,
                 )
-        except Exception as error:  # noqa: BLE001  passed to the caller, without its group
-            fault.append(error)
+        except Exception as error:  # noqa: BLE001  raised below, outside an ExceptionGroup
+            errors.append(error)
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
         for _ in range(min(max_processes or cores(), len(runs))):
             nursery.start_soon(work, nursery)
-    if fault:
-        raise fault[0]
+    if errors:
+        raise errors[0]
 
 
 def _report_progress(progress: Progress, run_index: int, _name: str, done: int) -> None:
@@ -127,7 +127,7 @@ def run_on_cluster(
 
     Raises:
         ValueError: Ray is not installed, or a policy's folder is too large.
-        PolicyFault: a policy broke its contract.
+        PolicyFault: a policy crashed, timed out or gave an invalid answer.
     """
     try:
         ray: Any = import_module("ray")
@@ -138,7 +138,7 @@ def run_on_cluster(
         options = {} if address == "ray" else {"address": address}
         ray.init(**options, log_to_driver=False, include_dashboard=False, configure_logging=False)
     try:
-        raw = ray.put(record.read_bytes())
+        record_ref = ray.put(record.read_bytes())
         files = {run.policy.target: ray.put(_source_of(run.policy.target)) for run in runs}
         task = ray.remote(num_cpus=1)(_run_remote)
         waiting = list(enumerate(runs))[::-1]
@@ -147,7 +147,7 @@ def run_on_cluster(
         while waiting or in_flight:
             while waiting and len(in_flight) < max_in_flight:
                 at, run = waiting.pop()
-                handle = task.remote(raw, files[run.policy.target], _encode_run(run), ticks)
+                handle = task.remote(record_ref, files[run.policy.target], _encode_run(run), ticks)
                 in_flight[handle] = at
             for done in ray.wait(list(in_flight))[0]:
                 reply = msgspec.msgpack.decode(ray.get(done), type=TrialFinished | api.Fault)
@@ -174,12 +174,14 @@ def _source_of(target: str) -> Mapping[str, bytes]:
     return files
 
 
-def _run_remote(raw: bytes, files: Mapping[str, bytes], encoded_run: bytes, ticks: int) -> bytes:
+def _run_remote(
+    record_bytes: bytes, files: Mapping[str, bytes], encoded_run: bytes, ticks: int
+) -> bytes:
     """Run one backtest on a cluster worker, and return its encoded score."""
     run = msgspec.msgpack.decode(encoded_run, type=Run)
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
         record = Path(folder) / "record"
-        record.write_bytes(raw)
+        record.write_bytes(record_bytes)
         for name, text in files.items():
             (Path(folder) / name).write_bytes(text)
         policy = run.policy

@@ -8,10 +8,8 @@ at one moment. An entry's `desk` names its venue, and is empty for the network's
 A node's record is history, so the policy's decisions do not change later views. The policy wins a
 task if it bids at least the best price that another keeper revealed, or the award's price if no bid
 was received. It pays that price at the time of the recorded award, and is credited the profit that
-it predicted. On a venue without auctions, the first action on a task counts and costs
-nothing.
-
-A task is a position that can be liquidated, and an award names the winner of its auction.
+it predicted. A third-party venue has no auctions, so the first `Act` on a task wins it for free.
+A task's `reserve` is its minimum bid.
 """
 
 import hashlib
@@ -54,14 +52,14 @@ def is_recorded(path: Path | str) -> bool:
     """Return whether a node wrote this record, and not `keeper policy convert`.
 
     Raises:
-        RecordError: it is damaged before that shows.
+        RecordError: its header or first entry is damaged.
     """
     first = next(entries_in(path), None)
     return first is not None and not isinstance(first, StartingBook)
 
 
 def require_decisions(path: Path | str, *, awaited: bool = False) -> None:
-    """Refuse a record without a node's decisions, unless they are `awaited` while it is written.
+    """Refuse a record without a node's decisions. With `awaited`, the node may still write them.
 
     Raises:
         RecordError: it holds prices or nothing to decide on, or is damaged.
@@ -75,7 +73,7 @@ def require_decisions(path: Path | str, *, awaited: bool = False) -> None:
 
 
 def entries_of(path: Path | str, venue: str, limit: int | None = None) -> Iterator[Entry]:
-    """Yield a venue's views, and all bids and awards, among the first entries."""
+    """Yield a venue's views, and all bids and awards, among the first `limit` entries."""
     for entry in islice(entries_in(path), limit):
         if isinstance(entry, (RecordedBid, Awarded)) or (
             isinstance(entry, Viewed) and entry.desk == venue
@@ -116,7 +114,7 @@ def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
         sizes = [
             abs(leg.size)
             for leg in index.legs_at(account, task)
-            if leg.market == task.market and leg.kind >= DEBT
+            if leg.market == task.market and leg.kind >= DEBT  # a debt or a perp
         ]
         size = min(size, max(sizes, default=0) * task.close_ppm // PPM)
     value = sizing.value_floor(size, price.price, price.decimals)
@@ -132,6 +130,7 @@ class RecordedAuctions:
 
     score: Score
     me: str
+    """The address of the keeper that wrote the record, in hex."""
     has_auctions: bool
     seen_tasks: dict[bytes, Task] = field(default_factory=dict)
     acts: dict[bytes, Act] = field(default_factory=dict)
@@ -210,7 +209,7 @@ class RecordedAuctions:
         )  # fmt: skip
 
     def sample(self) -> None:
-        """Add a point to the curves."""
+        """Add a point to the score's time series, in the order of `score.CURVES`."""
         score = self.score
         now = (*self.now, score.net, score.bad_debt, self.regret(), self.equity)
         for curve, value in zip(score.curves.values(), now, strict=True):
@@ -237,17 +236,19 @@ async def rerun_policy(
     Args:
         spec: the policy.
         path: the record.
-        views: how many views it has, to space the curves.
+        views: its number of views, which sets the sampling interval of the time series.
         venue: the venue whose views are meant; empty: the network's own tasks.
         progress: receives (policy, views done).
         entries: how many to read, so that all policies see the same part of a growing record.
 
     Raises:
-        PolicyFault: it broke its contract.
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
     """
     score = Score(spec.name)
-    auctions = RecordedAuctions(score, str(head_of(files_in(path)[0]).get("keeper", "")), not venue)
+    auctions = RecordedAuctions(
+        score, me=str(head_of(files_in(path)[0]).get("keeper", "")), has_auctions=not venue
+    )
     encode, state, digest = api.encoder().encode, b"", hashlib.blake2b(digest_size=16)
     times: list[int] = []
     current_view, sample_interval = 0, max(1, views // MAX_POINTS)

@@ -5,7 +5,7 @@ without a network.
 
 A close is one liquidation, a rival is a simulated competing bidder, and a tick is one price update.
 A no-show is an award that was not executed. Regret is the best possible profit less the actual one.
-A place is a group of tasks that is scored separately, such as one market.
+`Score.places` holds the results per group of tasks, such as one market.
 """
 
 from collections.abc import Callable, Sequence
@@ -34,10 +34,10 @@ PLOTS = (
 )
 
 
-def format_usd(micro: int) -> str:
+def format_usd(uusd: int) -> str:
     """Return µUSD as dollars."""
-    sign = "-" if micro < 0 else ""
-    return f"{sign}{abs(micro) // UUSD_PER_USD:,}.{abs(micro) % UUSD_PER_USD // 10_000:02d}"
+    sign = "-" if uusd < 0 else ""
+    return f"{sign}{abs(uusd) // UUSD_PER_USD:,}.{abs(uusd) % UUSD_PER_USD // 10_000:02d}"
 
 
 def format_percent(ppm: int) -> str:
@@ -70,6 +70,7 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("bad_debt", "bad debt left", format_usd),
     ("regret", "regret", format_usd),
 )
+"""(field of `Score`, label, formatter) of each row for policies that bid."""
 
 
 OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
@@ -100,7 +101,7 @@ HEDGE_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
 )
 HEDGE_PLOTS = (
     ("price", "Price, USD"),
-    ("equity", "Net exposure, USD"),
+    ("equity", "Net exposure, USD"),  # the hedging simulator stores it in this series
     ("profit", "Result of hedging, USD"),
 )
 
@@ -209,7 +210,7 @@ def plot(title: str, curves: Sequence[tuple[str, Sequence[int]]], times: Sequenc
     for number, (colour, (_, values)) in enumerate(zip(cycle(COLOURS), curves, strict=False)):
         span, steps = max(1, high - low), max(1, len(values) - 1)
         points = [(at / steps, (value - low) / span) for at, value in enumerate(values)]
-        chart.curve(points, colour, 4 * number)  # with growing gaps, equal curves stay visible
+        chart.curve(points, colour, 4 * number)  # different dashes keep equal curves visible
     return f"<figure><figcaption>{escape(title)}</figcaption>{chart.svg(inline=True)}</figure>"
 
 
@@ -286,5 +287,5 @@ def page(
 
 
 def _curve_uusd(name: str, score: Score) -> Sequence[int]:
-    """Return a curve in µUSD; prices have two decimals more."""
+    """Return a curve in µUSD. Prices are stored in 10**-8 USD."""
     return [point // 100 for point in score.curves[name]] if name == "price" else score.curves[name]

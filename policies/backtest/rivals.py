@@ -1,13 +1,11 @@
 """The rival bidders of a backtest, each with its own bids, delay and rate of missed tasks.
 
-    a task opens ─▶ drawn for each rival: does it see it, how late, what share of the profit it bids
+For each task, a rival draws whether it bids, after how many ticks (price updates), and what share
+of the profit. The draws depend only on the seed, the rival and the task. Two policies therefore
+meet the same rivals on the same task, whatever they did before.
 
-The random draws depend only on the seed, the rival and the task. Two policies therefore meet the
-same rivals on the same task, whatever they did before. `fit` estimates rivals from the bids in a
-node's record.
-
-A record is the log that a node writes. A tick is one price update, and a close is one liquidation.
-A record entry's `desk` names its venue, and is empty for the network's own tasks.
+`fit` estimates rivals from the bids in a record, which is the log that a node writes. An entry's
+`desk` names its venue, and is empty for the network's own tasks.
 """
 
 import hashlib
@@ -45,16 +43,19 @@ class Rival(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 CROWD = (
-    Rival("quick", 450_000, 150_000, 0, 300_000),
-    Rival("usual", 600_000, 200_000, 3, 100_000),
-    Rival("patient", 850_000, 100_000, 10, 200_000),
+    Rival("quick", share_ppm=450_000, spread_ppm=150_000, delay=0, missed_ppm=300_000),
+    Rival("usual", share_ppm=600_000, spread_ppm=200_000, delay=3, missed_ppm=100_000),
+    Rival("patient", share_ppm=850_000, spread_ppm=100_000, delay=10, missed_ppm=200_000),
 )
-"""Varied rivals: an early bidder pays least, and a late one meets the highest bid."""
+"""Varied rivals. The slower ones bid more, so a policy that bids early pays least."""
 MAX_RIVALS = 100
+_NEVER = 1 << 62
 
 
 def read_rivals(text: str) -> tuple[Rival, ...]:
     """Return the rivals of a name, `one` or `crowd`, or of a JSON file.
+
+    `one` gives an empty tuple, for which the simulator uses its single default rival.
 
     Raises:
         OSError: the file cannot be read.
@@ -113,16 +114,14 @@ class RivalBidders:
             int.from_bytes(raw[at : at + 8], "big") for at in (0, 8, 16)
         )
         start = (
-            tick + delay_draw % (rival.delay + 1)
-            if miss_draw % PPM >= rival.missed_ppm
-            else 1 << 62
+            tick + delay_draw % (rival.delay + 1) if miss_draw % PPM >= rival.missed_ppm else _NEVER
         )
         offset = share_draw % (2 * rival.spread_ppm + 1) - rival.spread_ppm
         return start, min(PPM, max(0, rival.share_ppm + offset)), rival.name
 
 
 def fit(
-    path: Path, best_of: Callable[[MarketView, Account | None, Task], int]
+    path: Path, max_profit_of: Callable[[MarketView, Account | None, Task], int]
 ) -> tuple[Rival, ...]:
     """Return the keepers that bid in a node's record, as rivals.
 
@@ -133,7 +132,7 @@ def fit(
     shares: dict[str, list[int]] = {}
     waits: dict[str, list[int]] = {}
     tasks = 0
-    for bidder, share, wait in _bids(path, best_of):
+    for bidder, share, wait in _bids(path, max_profit_of):
         if not bidder:
             tasks += 1
             continue
@@ -144,17 +143,17 @@ def fit(
     return tuple(
         Rival(
             name,
-            sum(bid_shares) // len(bid_shares),
-            min(PPM, round(pstdev(bid_shares) * 3**0.5)),
-            max(waits[name]),
-            max(0, PPM - len(bid_shares) * PPM // max(tasks, len(bid_shares))),
+            share_ppm=sum(bid_shares) // len(bid_shares),
+            spread_ppm=min(PPM, round(pstdev(bid_shares) * 3**0.5)),  # uniform: half-width = σ·√3
+            delay=max(waits[name]),
+            missed_ppm=max(0, PPM - len(bid_shares) * PPM // max(tasks, len(bid_shares))),
         )
         for name, bid_shares in sorted(shares.items())[:MAX_RIVALS]
     )
 
 
 def _bids(
-    path: Path, best_of: Callable[[MarketView, Account | None, Task], int]
+    path: Path, max_profit_of: Callable[[MarketView, Account | None, Task], int]
 ) -> Iterator[tuple[str, int, int]]:
     """Yield (bidder, share of the profit, views waited) per bid, and an empty bidder per task."""
     shown: dict[bytes, tuple[int, int]] = {}
@@ -165,7 +164,7 @@ def _bids(
             views += 1
             accounts = {account.account: account for account in entry.view.accounts}
             for task in entry.view.tasks:
-                max_profit = best_of(entry.view, accounts.get(task.account), task)
+                max_profit = max_profit_of(entry.view, accounts.get(task.account), task)
                 first = shown.get(task.task, (views, 0))[0]
                 if task.task not in shown:
                     yield "", 0, 0

@@ -1,6 +1,7 @@
 """Run policies over recorded market data, each in its own simulator (`worker.py`).
 
-    run_policy ── Job ──▶ child: simulator, rivals, policy      ◀── progress, then score or Fault
+    run_policy ── TrialJob ──▶ child process: simulator, rivals, policy
+               ◀── TrialProgress …, then TrialFinished or Fault
 
 A backtest runs the policy's real code in the same sandbox as a node does. The same record, policy
 and settings give an identical report.
@@ -30,7 +31,7 @@ from policies.sandbox.process import (
 
 TIMEOUT_S = 5.0
 TRIAL_BOOT_S = 600.0
-"""Longest start of a trial, which first reads the record up to where it begins."""
+"""Timeout of a trial's start, which includes reading the record up to the trial's first tick."""
 Progress = Callable[[str, int], None]
 __all__ = ["MAX_POINTS", "TIMEOUT_S", "Score", "Settings", "count_ticks", "load", "run_policy"]
 
@@ -53,13 +54,13 @@ async def run_policy(
         spec: the policy.
         path: the record.
         settings: the simulator's settings.
-        ticks: the record's number of ticks, which spaces the points of the curves.
+        ticks: the record's number of ticks, which sets the sampling interval of the plots.
         progress: receives (policy, ticks done).
         closes: keep every liquidation and report progress; a sweep needs neither.
         decisions: keep every decision with its reason.
 
     Raises:
-        PolicyFault: it broke its contract.
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
     """
     child = await ChildProcess.open_backtest_worker(spec, quiet=False)
@@ -84,7 +85,7 @@ async def run_sequence(
     """Run backtests in sequence in one process, and pass each score to `on_score` with its index.
 
     Raises:
-        PolicyFault: a policy broke its contract.
+        PolicyFault: a policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
     """
     child: ChildProcess | None = None
@@ -111,17 +112,17 @@ def job_of(
 ) -> TrialJob:
     """Return the request for a backtest's process; see `run_policy`."""
     return TrialJob(
-        spec.name,
-        spec.target,
-        search_path(spec.target),
-        msgspec.json.encode(dict(spec.config)).decode(),
-        spec.memory_bytes,
-        TIMEOUT_S,
-        str(Path(path).absolute()),
-        settings,
-        ticks,
-        closes,
-        decisions,
+        name=spec.name,
+        target=spec.target,
+        path=search_path(spec.target),
+        config=msgspec.json.encode(dict(spec.config)).decode(),
+        memory=spec.memory_bytes,
+        alarm_s=TIMEOUT_S,
+        record=str(Path(path).absolute()),
+        settings=settings,
+        ticks=ticks,
+        closes=closes,
+        decisions=decisions,
     )
 
 

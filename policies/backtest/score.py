@@ -49,6 +49,7 @@ class ReportedDecision(msgspec.Struct, frozen=True, array_like=True):
     view: int
     task: str
     what: str
+    """act, skip or defer."""
     price: int
     size: int
     profit: int
@@ -65,7 +66,7 @@ class MarketScore:
     volume: int = 0
     net: int = 0
     possible: int = 0
-    """The profit of all its tasks at their best moments and at the reserve price."""
+    """The profit of all its tasks if each were won at its best moment for the minimum bid."""
 
 
 @dataclass(slots=True)
@@ -85,12 +86,16 @@ class Score:
     """Acts that a node would not try: without a size or steps, or above the own funds."""
     volume: int = 0
     gross: int = 0
+    """The profit before auction prices."""
     paid: int = 0
+    """Auction prices, or the fees of a policy that does not bid."""
     net: int = 0
     predicted: int = 0
+    """The net profit that the policy itself expected."""
     bad_debt: int = 0
     worst_bad_debt: int = 0
     max_inventory: int = 0
+    """The most own funds that were in use at once."""
     regret: int = 0
     """The best possible profit less the actual one."""
     gas: int = 0
@@ -108,11 +113,11 @@ class Score:
     funding: int = 0
     """Net funding received on positions."""
     inside_ppm: int = 0
-    """The share of views, outside announced stops, in which the exposure was within its band."""
+    """Hedging: the share of views with the exposure in bounds, while no venue was halted."""
     exposure: int = 0
     """The average absolute exposure to an asset."""
     tracking: int = 0
-    """Tracking error: the root of the summed squares of the unhedged result in each view."""
+    """Tracking error: √Σ (profit or loss of the unhedged exposure in one view)²."""
     reverted: int = 0
     """Liquidations that paid gas for nothing, because their sale would have lost money."""
     places: dict[str, MarketScore] = field(default_factory=dict)

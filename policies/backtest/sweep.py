@@ -1,13 +1,11 @@
 """Search for the most profitable settings, on a grid or at random, over seeds and periods.
 
-    settings × stretches × seeds ─▶ runs ─▶ OUT.part, a line a run ─▶ OUT, in the order of the runs
+A sweep runs one backtest for each combination of settings, period and seed. It appends each result
+to OUT.part, so that an interrupted sweep resumes, and finally writes the output file OUT in the
+order of the runs. OUT has the same bytes whether one machine or a cluster wrote it.
 
-An interrupted sweep resumes, and does not repeat the runs in OUT.part. OUT has the same bytes
-whether one machine or a cluster wrote it. A walk-forward test splits the record into periods, and
-scores the best settings of each period on the next.
-
-This tunes a policy by backtests. A record is a file of market data, a stretch is one of its
-periods, and rivals are simulated competing bidders.
+A record is a file of market data. A walk-forward test splits it into periods (`stretches`), and
+scores the best settings of each period on the next. Rivals are simulated competing bidders.
 """
 
 import hashlib
@@ -42,6 +40,7 @@ SCORE_COLUMNS = (
     "net", "return_ppm", "drawdown", "executed", "lost", "void", "no_shows", "win_ppm", "volume",
     "paid", "gas", "max_inventory", "bad_debt", "regret", "decisions_hash",
 )  # fmt: skip
+"""The fields of `Score` that a row reports. All but the last are numbers."""
 Row = dict[str, Any]
 
 
@@ -140,7 +139,7 @@ class Sweep:
         return sorted(means, key=lambda row: -row["net"])
 
     def forward(self) -> list[Row]:
-        """Return the profit of each period's best settings in the following period."""
+        """Return the walk-forward test: the profit of each period's best settings in the next."""
         last = max(row["stretch"] for row in self.rows)
         results = []
         for stretch in range(last):
@@ -182,15 +181,15 @@ def sweep(
     """Run a policy with many settings and return what each earned.
 
     Args:
-        source: a record of prices, a price file, or a named day.
+        source: a record of prices, a price file, or a built-in scenario such as `sample`.
         policy: a name, `module:Class` or `file.py:Class`.
         choices: the values of each setting.
         draw: the number of random combinations; 0: all combinations.
         seeds: runs per combination.
         stretches: the number of equal periods of the record, each run separately.
-        rivals: `one`, `crowd`, or a JSON file.
+        rivals: `one` fixed bidder, a `crowd` of three that vary, or a JSON file.
         settings: the simulator's settings.
-        opening: the accounts that are opened at a price file's first price.
+        opening: the number of accounts, their seed and the tick length for a price file.
         how: resolves ambiguities of a price file.
         data: the folder with the files of real days; empty: the current one.
         accounts: a number of random accounts, or a file of accounts; 0: the source's.
@@ -203,7 +202,7 @@ def sweep(
     Raises:
         LookupError: there is no such policy, or it has no such setting.
         OSError: a file cannot be read or written.
-        PolicyFault: the policy broke its contract.
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
         ValueError: there are no choices, or too many, or more periods than ticks.
     """
@@ -244,20 +243,20 @@ def sweep(
         if stretches > max(ticks, 1):
             raise ValueError(f"{source}: cannot split {ticks:,} ticks into {stretches:,} periods")
         spec = with_accounts(spec, description, record)
-        length = ticks // stretches
+        ticks_per_period = ticks // stretches
         plans: list[tuple[Row, Run]] = []
         for config, stretch, seed in itertools.product(configs, range(stretches), range(seeds)):
             plan_settings = msgspec.structs.replace(run_settings, seed=run_settings.seed + seed)
             if stretches > 1:
                 plan_settings = msgspec.structs.replace(
-                    plan_settings, first=stretch * length, ticks=length
+                    plan_settings, first=stretch * ticks_per_period, ticks=ticks_per_period
                 )
             row = {"run": len(plans), **config, "stretch": stretch, "seed": plan_settings.seed}
             plans.append((row, Run(replace(spec, config={**spec.config, **config}), plan_settings)))
         saved = _SavedRows(path, _digest(record, spec.target, plans))
         remaining = [at for at in range(len(plans)) if at not in saved.rows]
 
-        def note(run_index: int, score: Score) -> None:
+        def save_score(run_index: int, score: Score) -> None:
             at = remaining[run_index]
             saved.add(
                 at, {**plans[at][0], **{name: getattr(score, name) for name in SCORE_COLUMNS}}
@@ -267,10 +266,18 @@ def sweep(
         progress(len(saved.rows), len(plans))
         runs = [plans[at][1] for at in remaining]
         if on:
-            run_on_cluster(on, runs, record, length, note)
+            run_on_cluster(on, runs, record, ticks_per_period, save_score)
         elif runs:
             run_blocking(
-                partial(run_local, runs, record, length, note, max_processes=at_once, closes=False)
+                partial(
+                    run_local,
+                    runs,
+                    record,
+                    ticks_per_period,
+                    save_score,
+                    max_processes=at_once,
+                    closes=False,
+                )
             )
     rows = tuple(saved.rows[at] for at in range(len(plans)))
     if path is not None:

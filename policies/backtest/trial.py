@@ -9,7 +9,7 @@ close is one liquidation, and a no-show is an award that is not executed.
                  └── settle after `delay` ticks ◀── winner (or a rival, or a no-show)
 
 Rivals take the tasks that the policy leaves, so a low or late bid loses them. The regret of a task
-is its profit at its best moment and at the reserve price, less what the policy earned.
+is its profit at its best moment for the minimum bid (`reserve`), less what the policy earned.
 """
 
 import random
@@ -49,7 +49,7 @@ class Settings(msgspec.Struct, frozen=True):
         seed: the random seed for no-shows and rivals.
         rivals: several rivals, instead of the one above.
         funds: own funds in µUSD; 0: those of the record.
-        first: ticks of the record to leave out; accounts are reopened after them.
+        first: the number of ticks to skip; the accounts are then opened at the next tick's prices.
         ticks: how many to play; 0: all that follow.
         kind: the kind of policy, which selects the simulator.
         chain: a name in `costs.CHAINS`. Gas and depth then respond to a crash and to sales.
@@ -80,6 +80,8 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class _Pending(msgspec.Struct, frozen=True):
+    """An award that is executed at tick `due`. `act` is None if the winner (`by`) is a rival."""
+
     due: int
     task: Task
     size: int
@@ -118,7 +120,7 @@ def load_with_settings(
         if first is None:
             raise RecordError(f"{path}: has no tick {settings.first}")
         prices = {name: price for name, price in first.prices if name != USDC}
-        if ACCOUNTS_SOURCE_KEY in head_of(path):
+        if ACCOUNTS_SOURCE_KEY in head_of(path):  # the user's own accounts: rescale their sizes
             start = reopened(start, prices, first.at_ms)
         else:
             start = open_accounts(prices, first.at_ms, len(start.accounts), start.seed)
@@ -149,13 +151,14 @@ class LiquidationSimulator:
         self.simulator = MarketSimulator(start, settings.costs())
         self.score = Score(name, capital=_starting_capital(start))
         self.settings = settings
-        usual = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
-        self._rivals = RivalBidders(settings.rivals or usual, settings.seed)
+        default_rival = (Rival("rival", settings.rival_ppm),) if settings.rival_ppm else ()
+        self._rivals = RivalBidders(settings.rivals or default_rival, settings.seed)
         self._rng = random.Random(settings.seed)
         self._pending: dict[bytes, _Pending] = {}
         self._max_profit: dict[bytes, int] = {}
         """The maximum profit of each open task at the current prices."""
-        self._best: dict[bytes, int] = {}
+        self._peak_profit: dict[bytes, int] = {}
+        """The highest profit that each task has offered so far."""
         self._earned: dict[bytes, int] = {}
         self._market_scores: dict[bytes, MarketScore] = {}
         self._assets = {price.market: price for price in start.prices}
@@ -188,12 +191,12 @@ class LiquidationSimulator:
             name = f"{kind_of(task)} {symbol_text(task.market)}"
             market_score = self.score.places.setdefault(name, MarketScore())
             self._market_scores[task.task] = market_score
-            self._best[task.task] = 0
+            self._peak_profit[task.task] = 0
             self.score.tasks += 1
             market_score.tasks += 1
-        if profit > self._best[task.task]:
-            market_score.possible += profit - self._best[task.task]
-            self._best[task.task] = profit
+        if profit > self._peak_profit[task.task]:
+            market_score.possible += profit - self._peak_profit[task.task]
+            self._peak_profit[task.task] = profit
 
     def _with_reservations(self, holding: api.Holding) -> api.Holding:
         """Return a holding less the repayments of open awards."""
@@ -213,11 +216,11 @@ class LiquidationSimulator:
         score, task, act = self.score, pending.task, pending.act
         if not pending.executes:
             score.no_shows += 1
-            score.earn(-task.lock)
+            score.earn(-task.lock)  # the winner forfeits the locked part of its bond
             self._record_result(pending, "no-show", profit=-task.lock)
             return
         settled = self._execute(pending)
-        if settled is None:
+        if settled is None:  # the account is healthy again
             score.void += act is not None
             self._record_result(pending, "void")
             return
@@ -303,7 +306,7 @@ class LiquidationSimulator:
                 self._pending[task.task] = _Pending(due, task, int(task.max_size), price, bid, name)
 
     def sample(self) -> None:
-        """Add a point to the curves."""
+        """Add a point to the score's time series, in the order of `score.CURVES`."""
         simulator = self.simulator
         price = next(
             (simulator.prices[market] for market in simulator.markets if market != USDC), 0
@@ -321,7 +324,8 @@ class LiquidationSimulator:
 
     def _regret(self) -> int:
         return sum(
-            max(0, best - max(0, self._earned.get(task, 0))) for task, best in self._best.items()
+            max(0, best - max(0, self._earned.get(task, 0)))
+            for task, best in self._peak_profit.items()
         )
 
     def finish(self) -> Score:
@@ -339,8 +343,8 @@ def executable_acts(
     """Return the acts that a node would try, and how many it would refuse.
 
     A node tries one action per task, and all of them together repay no more than its funds. It
-    needs an act's steps on an `external` venue, which every lending market is. The network's awards
-    are executed without them.
+    needs an act's steps on a third-party (`external`) venue, which every lending market is. The
+    network's awards are executed without them.
     """
     if not decisions:
         return {}, 0

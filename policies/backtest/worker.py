@@ -1,15 +1,14 @@
 """The child process of backtests, which runs the simulator and the policy together.
 
-    TrialJob ─▶ Simulator.view ─▶ decide ─▶ Simulator.award ─▶ TrialProgress … TrialFinished
+    TrialJob ─▶ Simulator.view ─▶ decide ─▶ apply_decisions ─▶ TrialProgress … TrialFinished
 
 A trial is one backtest of one policy on a record, which is a file of market data. At each tick of
 the record, the policy receives a view: the prices, accounts and positions that it can act on. The
 host is the parent process.
 
-Each trial is a fork. It starts from a clean state, whatever an earlier policy kept in its module,
-and numpy and the simulator are loaded only once. It runs in the same sandbox as a policy on a node.
-Views do not cross a pipe, which is several times faster, but decisions are still encoded and
-validated as if they did.
+Each trial runs in a forked process, so no module state survives from an earlier policy, and numpy
+and the simulator are loaded only once. The sandbox is the same as on a node. Views are passed in
+memory, which is several times faster than a pipe, but decisions are still encoded and validated.
 """
 
 import gc
@@ -59,7 +58,7 @@ class TrialJob(msgspec.Struct, frozen=True):
     record: str
     settings: Settings
     ticks: int
-    """The record's number of ticks, which spaces the points of the curves."""
+    """The record's number of ticks, which sets the sampling interval of the plots."""
     closes: bool
     """Whether liquidations and progress are sent back in addition to the score."""
     decisions: bool
@@ -197,17 +196,16 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     gc.freeze()
     jobs = sys.stdin.buffer
-    current_view = memoryview(mmap.mmap(-1, 8)).cast(
-        "q"
-    )  # the view in progress, shared with the fork
+    # The number of the view in progress, in memory that is shared with the forked process.
+    current_view = memoryview(mmap.mmap(-1, 8)).cast("q")
     while head := jobs.read(4):
         job = msgspec.json.decode(jobs.read(int.from_bytes(head, "big")), type=TrialJob)
         current_view[0] = -1
-        trial = os.fork()
-        if not trial:
+        trial_pid = os.fork()
+        if not trial_pid:
             _run(job, current_view)
             return
-        if code := os.waitstatus_to_exitcode(os.waitpid(trial, 0)[1]):
+        if code := os.waitstatus_to_exitcode(os.waitpid(trial_pid, 0)[1]):
             if code == -signal.SIGALRM and current_view[0] >= 0:
                 message = f"no answer to view {current_view[0]} in {job.alarm_s:g} s"
                 sandbox.Pipe().send(api.Fault("slow", message))
@@ -217,12 +215,12 @@ def main() -> None:
             sys.exit(code)
 
 
-def _run(job: TrialJob, current: memoryview) -> None:
+def _run(job: TrialJob, current_view: memoryview) -> None:
     """Run one trial and report to the host."""
     pipe = sandbox.Pipe()
     sys.path[:] = job.path.split(os.pathsep)
     try:
-        start, market = load_with_settings(job.record, job.settings)
+        start, ticks = load_with_settings(job.record, job.settings)
         simulator = simulator_for(job.name, start, job.settings)
     except (RecordError, ValueError, LookupError) as error:
         pipe.send(api.Fault("record", str(error)))
@@ -235,7 +233,9 @@ def _run(job: TrialJob, current: memoryview) -> None:
     gc.collect()
     gc.freeze()
     try:
-        pipe.send(_run_ticks(pipe, simulator, market, _PolicyCaller(policy, hook), job, current))
+        pipe.send(
+            _run_ticks(pipe, simulator, ticks, _PolicyCaller(policy, hook), job, current_view)
+        )
     except RecordError as error:
         pipe.send(api.Fault("record", str(error)))
 
@@ -243,20 +243,20 @@ def _run(job: TrialJob, current: memoryview) -> None:
 def _run_ticks(
     pipe: sandbox.Pipe,
     simulator: Simulator,
-    market: Iterator[RecordedMarket],
+    ticks: Iterator[RecordedMarket],
     caller: _PolicyCaller,
     job: TrialJob,
-    current: memoryview,
+    current_view: memoryview,
 ) -> TrialFinished | api.Fault:
     """Run the policy on every tick and send progress. Return the score or the policy's fault."""
     sample_every = max(1, job.ticks // MAX_POINTS)
     closes, reported = simulator.score.closes, simulator.score.said
     clock, count = time.perf_counter_ns, 0
     digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()
-    for tick in market:
+    for tick in ticks:
         count += 1
         view = simulator.view(tick.at_ms, tick.prices)
-        current[0] = view.view
+        current_view[0] = view.view
         signal.setitimer(signal.ITIMER_REAL, job.alarm_s)
         before = clock()
         answer = caller.decide(view)

@@ -1,8 +1,8 @@
 """Read the accounts of a backtest from a file.
 
-    CSV, parquet   a row per holding: account, asset, kind, amount, and of a perp its entry price
-    JSON           the same rows, or holdings within their account
-    a record       of a node: every account that it saw near its limit, as it was then
+    CSV, Parquet   one row per holding: account, asset, kind, amount, and a perp's entry price
+    JSON           the same rows, or holdings nested in their account
+    node's record  every account that the node saw near liquidation, as it first saw it
 
 If a file gives an asset's price, `view_with_accounts` scales its sizes to keep their value, so an
 account starts as healthy as it was.
@@ -58,7 +58,7 @@ class HoldingsFile:
 
 
 def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
-    """Return the accounts of a file, whose fractions are written with a `decimal` point or comma.
+    """Return the accounts of a file. `decimal` is "point", "comma", or empty to detect it.
 
     Raises:
         OSError: it cannot be read.
@@ -93,7 +93,7 @@ def view_with_accounts(
 ) -> tuple[MarketView, list[str]]:
     """Return the accounts at the first prices of a backtest, and the omitted entries.
 
-    Loans are placed in the lending pool; perps and their margin are kept separately.
+    Loans are placed at the lending venue `POOL`, and perps and their margin at the venue `PERPS`.
 
     Raises:
         ValueError: none of them can be opened at these prices.
@@ -115,7 +115,7 @@ def view_with_accounts(
             if holding.market != USDC
             else holding.size
         )
-        quote = holding.quote
+        quote = holding.quote  # the µUSD exchanged for a perp's size, negative for a long
         if quote is None:
             quote = -size * price // 10 ** (COIN_DECIMALS + 2) if holding.kind == PERP else 0
         if abs(size) * price // 10 ** (decimals_of(holding.market) + 2) > MAX_LEG_UUSD:
@@ -131,19 +131,19 @@ def view_with_accounts(
         )
         legs = accounts.setdefault(holding.account, {})
         key = (venue, holding.market, holding.kind)
-        before = legs.get(key, Leg(CHAIN, *key, 0, 0, 0))
-        legs[key] = Leg(CHAIN, *key, before.size + size, before.quote + quote, 0)
+        before = legs.get(key, Leg(CHAIN, *key, size=0, quote=0, funding=0))
+        legs[key] = Leg(CHAIN, *key, before.size + size, before.quote + quote, funding=0)
     names = ", ".join(sorted({symbol_text(symbol) for symbol in missing.values()}))
     if not accounts:
         raise ValueError(
             f"{holdings_file.name}: every account holds {names}, of which there are no prices"
         )
-    rows = tuple(
+    rows = tuple(  # the simulator computes the totals, which are zero here
         Account(name, 0, 0, 0, 0, 0, pack_legs([legs[key] for key in sorted(legs)]))
         for name, legs in accounts.items()
     )
     owed = {key[1] for legs in accounts.values() for key in legs if key[2] == DEBT} - {USDC}
-    start = replace(open_accounts(prices, at_ms, 0, seed), accounts=rows)
+    start = replace(open_accounts(prices, at_ms, accounts=0, seed=seed), accounts=rows)
     start = with_non_dollar_loans(start, sorted(owed))
     unhealthy = {task.account for task in MarketSimulator(start).tick(at_ms, ()).tasks}
     remarks = (

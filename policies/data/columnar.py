@@ -1,4 +1,4 @@
-"""Read Parquet and Feather tables with pyarrow, which the extra `data` installs.
+"""Read Parquet and Feather tables with pyarrow, which `flowkeeper[data]` installs.
 
 Both formats compress so well that a small file can describe a huge table. The size of the table is
 therefore checked before any row is converted.

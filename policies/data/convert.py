@@ -43,7 +43,7 @@ MAX_TICKS = 20_000_000
 
 
 def _candle_durations(rows: Rows) -> Rows:
-    """Return how long each bar lasts: to the next one, or the usual step before a gap."""
+    """Return each candle's duration: until the next one, or the usual step before a gap."""
     intervals = np.diff(rows[:, 0])
     usual = usual_step(rows)
     lengths = np.where(intervals > usual * 3 // 2, usual, intervals)
@@ -51,23 +51,27 @@ def _candle_durations(rows: Rows) -> Rows:
 
 
 def path_of(
-    bars: Sequence[Candle] | Series, step_ms: int, seed: int | None = None
+    candles: Sequence[Candle] | Series, step_ms: int, seed: int | None = None
 ) -> Iterator[tuple[int, int]]:
     """Yield (time, price) every `step_ms` along the candles.
 
     Without a seed, the path runs straight through open, low, high and close. With a seed it is a
     random walk, and a series of single prices holds each price until the next one.
     """
-    rng = Random(f"{seed} {bars.market if isinstance(bars, Series) else ''}")
-    straight = isinstance(bars, Series) and bars.straight
+    rng = Random(f"{seed} {candles.market if isinstance(candles, Series) else ''}")
+    single_prices = isinstance(candles, Series) and candles.straight
     rows = (
-        bars.rows
-        if isinstance(bars, Series)
+        candles.rows
+        if isinstance(candles, Series)
         else np.array(
-            [(bar.at_ms, bar.open, bar.low, bar.high, bar.close) for bar in bars], dtype=np.int64
+            [
+                (candle.at_ms, candle.open, candle.low, candle.high, candle.close)
+                for candle in candles
+            ],
+            dtype=np.int64,
         )
     )
-    lengths = _candle_durations(rows)
+    lengths = _candle_durations(rows)  # a row is (time, open, low, high, close)
     for at in range(0, len(rows), 4_096):
         window = slice(at, at + 4_096)
         chunk = zip(rows[window].tolist(), lengths[window].tolist(), strict=True)
@@ -75,9 +79,11 @@ def path_of(
             times = range(at_ms, at_ms + length, step_ms)
             prices: Iterator[int]
             if seed is None:
-                prices = straight_path(corners[::3] if straight else corners, length, step_ms)
+                prices = straight_path(corners[::3] if single_prices else corners, length, step_ms)
             else:
-                prices = repeat(corners[3]) if straight else random_path(corners, len(times), rng)
+                prices = (
+                    repeat(corners[3]) if single_prices else random_path(corners, len(times), rng)
+                )
             yield from zip(times, prices, strict=False)
 
 
@@ -111,10 +117,10 @@ def _span(series: Series) -> tuple[int, int]:
 
 
 def merge_by_market(series: Sequence[Series]) -> list[Series]:
-    """Return one series per market, files of the same market one after the other.
+    """Concatenate the series of each market in time order.
 
     Raises:
-        ValueError: one has a single row, two files of a market overlap, or markets never do.
+        ValueError: a market has one row, two of its files overlap, or markets share no time.
     """
     merged: dict[str, Series] = {}
     for market_series in sorted(
@@ -182,6 +188,9 @@ def write(
 ) -> int:
     """Write the record of series, merged by market, and return its number of ticks.
 
+    `accounts` is a file's accounts, or how many to draw from `seed`. A `path_seed` makes the path
+    within each candle a random walk.
+
     Raises:
         ValueError: it would be too long, `out` exists and is not a record, or none of the
             accounts can be opened.
@@ -213,7 +222,7 @@ def write(
 
 
 def write_ticks(
-    market: Iterator[RecordedMarket],
+    price_ticks: Iterator[RecordedMarket],
     out: Path,
     accounts: int | HoldingsFile,
     head: Mapping[str, Any],
@@ -226,7 +235,7 @@ def write_ticks(
     """
     if isinstance(accounts, int) and accounts > MAX_ACCOUNTS:
         raise ValueError(f"{accounts:,} accounts are too many; the limit is {MAX_ACCOUNTS:,}")
-    first = next(market, None)
+    first = next(price_ticks, None)
     if first is None:
         raise ValueError("there is no time at which all markets have prices")
     prices = {market: price for market, price in first.prices if market != USDC}
@@ -244,7 +253,7 @@ def write_ticks(
     try:
         with RecordWriter(temporary, head) as record:
             record.append(StartingBook(start))
-            for tick in chain([first], market):
+            for tick in chain([first], price_ticks):
                 record.append(tick)
                 ticks += 1
         temporary.replace(out)
@@ -259,7 +268,7 @@ def convert(
     """Write the record of a series file and return how many ticks it has.
 
     Raises:
-        ValueError: the file has too few rows, or is no series.
+        ValueError: the file has too few rows, or holds no prices.
     """
     merged = merge_by_market(read(series, how or ReadOptions()))
     return write(merged, out, accounts, seed, step_ms, series.name)

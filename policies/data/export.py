@@ -22,12 +22,12 @@ def columns_of(rows: Iterable[Mapping[str, Any]]) -> Columns:
 
 
 def closes_of(scores: Sequence[Score]) -> Columns:
-    """Return every award of the runs, and how it ended; money in µUSD."""
+    """Return every award of the runs (`Score.closes`) and its outcome, with money in µUSD."""
     return _table(scores, AwardResult, "closes")
 
 
 def decisions_of(scores: Sequence[Score]) -> Columns:
-    """Return every decision of the runs, with its reason."""
+    """Return every decision of the runs (`Score.said`), with its reason."""
     return _table(scores, ReportedDecision, "said")
 
 

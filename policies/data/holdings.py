@@ -1,8 +1,8 @@
 """Read a backtest's account holdings from a file, with the column names of exchanges and wallets.
 
-account, asset, kind, amount          a deposit, a debt, or a perp with its entry price
-collateral asset, amount, debt …      a whole loan in one row
-JSON                                  the same rows, or holdings within their account
+A row is either one deposit, debt or perp (account, asset, kind, amount, entry price), or a whole
+loan (collateral asset and amount, debt asset and amount). JSON may hold the same rows, or nest the
+holdings in their account. Column names are recognised in English and German.
 """
 
 import re
@@ -39,7 +39,7 @@ _AMOUNTS = [
     "amount", "size", "quantity", "qty", "balance", "units", "contracts", "positionsize",
     "positionamt", "volume", "menge", "betrag", "anzahl",
 ]  # fmt: skip
-_ENTRIES = [
+_ENTRY_PRICES = [
     "entry", "entryprice", "avgprice", "avgentryprice", "averageprice", "openprice",
     "averageentryprice", "einstiegskurs",
 ]  # fmt: skip
@@ -63,6 +63,7 @@ _KIND_BY_LABEL = {
         (DEBT, 0),
     ),
 }  # fmt: skip
+"""(kind, sign of a perp or 0) by label. A final "s" is removed first, hence "liabilitie"."""
 _CONTRACT_ENDING = re.compile(r"(?<=.)(?: ?(?:PERPETUAL|PERP|SWAP)){1,2}$")
 
 
@@ -88,7 +89,7 @@ class AccountHolding:
 
 
 def id_of(name: str) -> bytes:
-    """Return an account's 32 bytes: an address or id as it is, else its name."""
+    """Return the 32-byte id of an account: its hex address or id decoded, or else its name."""
     digits = name[2:] if name[:2].lower() == "0x" else ""
     if len(digits) in (40, 64):
         try:
@@ -117,16 +118,16 @@ def market_of(text: str) -> bytes:
         raise ValueError(f"{text[:40]!r} is not an asset name") from None
 
 
-def _folded(name: str) -> str:
+def _normalized(name: str) -> str:
     return "".join(character for character in name.casefold() if character.isalnum())
 
 
 def _is_header(cells: Sequence[str], _line: int) -> bool:
-    names = {_folded(cell) for cell in cells}
-    return not (names.isdisjoint(_ASSETS) or names.isdisjoint(_AMOUNTS)) or _is_wide(names)
+    names = {_normalized(cell) for cell in cells}
+    return not (names.isdisjoint(_ASSETS) or names.isdisjoint(_AMOUNTS)) or _is_whole_loan(names)
 
 
-def _is_wide(names: set[str]) -> bool:
+def _is_whole_loan(names: set[str]) -> bool:
     """Return whether a row describes a whole loan, with both collateral and debt."""
     return any(_columns_of(names, "collateral") + _columns_of(names, "debt"))
 
@@ -152,16 +153,16 @@ def read_holdings(
 
     Raises:
         OSError: it cannot be read.
-        ValueError: a row makes no sense, or can be read in two ways.
+        ValueError: a row is invalid or ambiguous.
     """
     table = _json(path) or table_reader.read(path, _is_header, "assets and amounts")
-    names = [_folded(title) for title in table.header]
+    names = [_normalized(title) for title in table.header]
     if not _is_header(table.header, 0):
         raise ValueError(
             f"no columns of assets and amounts among {', '.join(table.header)}; name them `asset`"
             " and `amount`"
         )
-    numeric_names = [*_AMOUNTS, *_ENTRIES, *_PRICES, *_MARGINS]
+    numeric_names = [*_AMOUNTS, *_ENTRY_PRICES, *_PRICES, *_MARGINS]
     numeric_names += [_columns_of(names, prefix)[1] for prefix in ("collateral", "debt")]
     numeric_columns = [index for index, name in enumerate(names) if name in numeric_names]
     mark = DECIMAL_MARKS.get(decimal) or decimal_mark(
@@ -184,16 +185,18 @@ def read_holdings(
                 raise ValueError(f"row {line}: {error}") from None
 
 
-def _holdings(row: Mapping[str, str], mark: str, default_account: str) -> Iterator[AccountHolding]:
+def _holdings(
+    row: Mapping[str, str], decimal_separator: str, default_account: str
+) -> Iterator[AccountHolding]:
     """Yield a row's holdings: one asset, a loan and its collateral, or a perp and its margin."""
 
     def text(names: Sequence[str]) -> str:
         return next((row[name] for name in names if name in row), "")
 
-    def figure(names: Sequence[str], label: str) -> Decimal:
+    def number_in(names: Sequence[str], label: str) -> Decimal:
         cell = text(names)
         try:
-            value = number(cell, mark) if cell else Decimal()
+            value = number(cell, decimal_separator) if cell else Decimal()
         except ValueError as error:
             raise ValueError(f"its {label} {error}") from None
         if abs(value) >= MAX_AMOUNT:
@@ -201,43 +204,45 @@ def _holdings(row: Mapping[str, str], mark: str, default_account: str) -> Iterat
         return value
 
     account = id_of(text(_ACCOUNTS) or default_account)
-    if _is_wide(set(row)):
+    if _is_whole_loan(set(row)):
         for label, kind in (("collateral", COLLATERAL), ("debt", DEBT)):
             asset, amount = _columns_of(tuple(row), label)
-            if size := figure([amount], amount):
+            if size := number_in([amount], amount):
                 yield _make_holding(account, market_of(row[asset]), kind, size)
         return
-    size, asset_name = figure(_AMOUNTS, "amount"), text(_ASSETS)
+    size, asset_name = number_in(_AMOUNTS, "amount"), text(_ASSETS)
     if not size:
         return
     if not asset_name:
         raise ValueError("names no asset")
-    kind, sign = _kind(text(_KINDS), text(_SIDES), opened=bool(text(_ENTRIES)))
-    market, price = market_of(asset_name), figure(_PRICES, "price")
+    kind, sign = _kind(text(_KINDS), text(_SIDES), has_entry_price=bool(text(_ENTRY_PRICES)))
+    market, price = market_of(asset_name), number_in(_PRICES, "price")
     if kind != PERP:
         yield _make_holding(account, market, kind, size, price=price)
         return
     if market == USDC:
         raise ValueError(f"{asset_name} is a dollar token and cannot be a perp")
     size = abs(size) * sign if sign else size
-    yield _make_holding(account, market, kind, size, figure(_ENTRIES, "entry price"), price)
-    if margin := figure(_MARGINS, "margin"):
+    yield _make_holding(account, market, kind, size, number_in(_ENTRY_PRICES, "entry price"), price)
+    if margin := number_in(_MARGINS, "margin"):
         yield _make_holding(account, USDC, COLLATERAL, margin)
 
 
-def _kind(kind: str, side: str, *, opened: bool) -> tuple[int, int]:
+def _kind(kind: str, side: str, *, has_entry_price: bool) -> tuple[int, int]:
     """Return the kind of a holding, and its sign if the row gives one."""
     matches = [
-        _KIND_BY_LABEL.get(_folded(label).removesuffix("s"), _KIND_BY_LABEL.get(_folded(label)))
+        _KIND_BY_LABEL.get(
+            _normalized(label).removesuffix("s"), _KIND_BY_LABEL.get(_normalized(label))
+        )
         for label in (kind, side)
-        if label and _folded(label) != "both"
+        if label and _normalized(label) != "both"
     ]
     if None in matches:
         raise ValueError(f"{(kind or side)[:40]!r} is neither perp, collateral nor debt")
     known = [match for match in matches if match is not None]
     if known:
         return known[0][0], next((sign for _, sign in known if sign), 0)
-    if not opened:
+    if not has_entry_price:
         raise ValueError("is it a perp, collateral or debt? say so in a column `kind`")
     return PERP, 0
 
@@ -302,10 +307,10 @@ def _flatten(value: Any, inherited: Mapping[str, str]) -> Iterator[dict[str, str
     nested = {name: child for name, child in value.items() if isinstance(child, dict | list)}
     if not nested:
         yield {**inherited, **scalars}
-    elif titles := [name for name in scalars if _folded(name) in ("name", "id", "label")]:
+    elif titles := [name for name in scalars if _normalized(name) in ("name", "id", "label")]:
         scalars["account"] = scalars.get("account") or scalars.pop(titles[0])
     for name, child in nested.items():
-        folded_key = _folded(name).removesuffix("s")
+        folded_key = _normalized(name).removesuffix("s")
         fields = {**inherited, **scalars}
         if folded_key in _KIND_BY_LABEL and folded_key not in ("position", "balance", "holding"):
             fields["kind"] = folded_key
@@ -327,7 +332,7 @@ def _by_asset(value: Any) -> Any:
     """Return {ETH: 30} as rows, and everything else as it is."""
     if (
         not isinstance(value, dict)
-        or not {_folded(name) for name in value}.isdisjoint([*_ASSETS, *_AMOUNTS])
+        or not {_normalized(name) for name in value}.isdisjoint([*_ASSETS, *_AMOUNTS])
         or any(isinstance(child, dict | list) for child in value.values())
     ):
         return value

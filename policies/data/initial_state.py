@@ -4,8 +4,9 @@ Half of the accounts hold perpetuals, and half borrow dollars against an asset. 
 drawn from a seed, and is high enough for a price move to liquidate them. Position sizes and market
 depth have the same dollar value in every market.
 
-The state is a view, the type that a policy receives. A leg is here one balance, debt or position.
-The view's tasks are templates, from which the simulator opens a task for each unhealthy account.
+The state is a `MarketView`, the type that a policy receives. Its tasks are templates, from which
+the simulator opens a task for each unhealthy account. The simulator also computes the accounts'
+equity and margin, which are zero here. A perp's quote is the µUSD exchanged for its size.
 """
 
 import random
@@ -36,6 +37,7 @@ PRICE_UNIT = 10**8
 ETH, USDC = symbol("ETH-USD"), symbol("USDC")
 CHAIN = 137
 PERPS, POOL, DEX = b"\x01" * 20, b"\x02" * 20, b"\x03" * 20
+"""Placeholder addresses of the perpetuals venue, the lending pool and the swap pool."""
 KEEPER_FUNDS = 2_000_000 * 10**6
 """µUSD of own funds, of each asset that is lent."""
 _BY_DEBT = Wide(0)
@@ -47,7 +49,7 @@ _DEPTH = ((100, 3_500), (500, 6_000), (2_000, 15_000), (8_000, 50_000))
 """(lots sold, impact in ppm) of every market."""
 
 
-def _lots(market: bytes, price: int) -> int:
+def _lot_size(market: bytes, price: int) -> int:
     return _LOT if market == ETH else max(1, _LOT * _LOT_PRICE // price)
 
 
@@ -64,47 +66,49 @@ def open_accounts(prices: Mapping[bytes, int], at_ms: int, accounts: int, seed: 
     for _ in range(accounts):
         owner = rng.randbytes(32)
         market = markets[0] if len(markets) == 1 else rng.choice(markets)
-        size = rng.randrange(5, 500) * _lots(market, prices[market])
+        size = rng.randrange(5, 500) * _lot_size(market, prices[market])
         worth = size * prices[market] // 10**20
         if rng.random() < 0.5:
-            # Requirement 5 %: with collateral of 6 to 60 % of the notional, a price move of 1 to 55
-            # % liquidates.
+            # The margin rate is 5 % and the collateral 6 to 60 % of the notional, so a price move
+            # of 1 to 55 % liquidates.
             side = 1 if rng.random() < 0.7 else -1
             cash = worth * rng.randrange(60_000, 600_000) // 1_000_000
             legs = [
-                Leg(CHAIN, PERPS, market, PERP, side * size, -side * worth, 0),
-                Leg(CHAIN, PERPS, USDC, COLLATERAL, cash, 0, 0),
+                Leg(CHAIN, PERPS, market, PERP, side * size, quote=-side * worth, funding=0),
+                Leg(CHAIN, PERPS, USDC, COLLATERAL, cash, quote=0, funding=0),
             ]
         else:
-            # Threshold 82.5 %: with a debt of 40 to 80 % of the collateral, a price fall of 3 to 52
-            # % liquidates.
+            # The threshold is 82.5 % and the debt 40 to 80 % of the collateral, so a price fall of
+            # 3 to 52 % liquidates.
             debt = worth * rng.randrange(400_000, 800_000) // 1_000_000
             legs = [
-                Leg(CHAIN, POOL, market, COLLATERAL, size, 0, 0),
-                Leg(CHAIN, POOL, USDC, DEBT, debt, 0, 0),
+                Leg(CHAIN, POOL, market, COLLATERAL, size, quote=0, funding=0),
+                Leg(CHAIN, POOL, USDC, DEBT, debt, quote=0, funding=0),
             ]
         rows.append(Account(owner, 0, 0, 0, 0, 0, pack_legs(legs)))
     return MarketView(
-        0,
-        at_ms,
-        seed,
-        tuple(rows),
-        (
-            *(Price(market, prices[market], 18, 0) for market in markets),
-            Price(USDC, PRICE_UNIT, 6, 0),
+        view=0,
+        now_ms=at_ms,
+        seed=seed,
+        accounts=tuple(rows),
+        prices=(
+            *(Price(market, prices[market], decimals=18, age_ms=0) for market in markets),
+            Price(USDC, PRICE_UNIT, decimals=6, age_ms=0),
         ),
-        tuple(
+        depth=tuple(
             Depth(
                 CHAIN,
                 DEX,
                 market,
-                tuple((Wide(n * _lots(market, prices[market])), impact) for n, impact in _DEPTH),
+                tuple(
+                    (Wide(n * _lot_size(market, prices[market])), impact) for n, impact in _DEPTH
+                ),
             )
             for market in markets
         ),
-        (Gas(CHAIN, 30 * 10**9, PRICE_UNIT),),
-        (Holding(CHAIN, USDC, Wide(KEEPER_FUNDS)),),
-        (*(_perp_template(market) for market in markets), _loan_template(markets)),
+        gas=(Gas(CHAIN, price_wei=30 * 10**9, coin_price=PRICE_UNIT),),
+        inventory=(Holding(CHAIN, USDC, Wide(KEEPER_FUNDS)),),
+        tasks=(*(_perp_template(market) for market in markets), _loan_template(USDC, markets)),
         bond_free=10**12,
     )
 
@@ -116,14 +120,7 @@ def with_non_dollar_loans(start: MarketView, owed: Sequence[bytes]) -> MarketVie
     prices = {price.market: price.price for price in start.prices}
     loans, funds = [], []
     for asset in owed:
-        terms = tuple(
-            Term(collateral, 50_000, 825_000)
-            for collateral in sorted(prices)
-            if collateral != asset
-        )
-        loans.append(
-            Task(b"", b"", CHAIN, POOL, asset, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000)
-        )
+        loans.append(_loan_template(asset, sorted(prices.keys() - {asset})))
         funds.append(Holding(CHAIN, asset, Wide(KEEPER_FUNDS * 10**20 // prices[asset])))
     dollars = Depth(CHAIN, DEX, USDC, tuple((Wide(200 * 10**6 * n), ppm) for n, ppm in _DEPTH))
     return msgspec.structs.replace(
@@ -171,12 +168,16 @@ def name_of(account: bytes) -> str:
 
 
 def _perp_template(market: bytes) -> Task:
-    term = Term(market, 20_000, 50_000)
-    return Task(b"", b"", CHAIN, PERPS, market, Wide(2**100), (term,), 0, 0, 400_000)
-
-
-def _loan_template(markets: list[bytes]) -> Task:
-    terms = tuple(Term(market, 50_000, 825_000) for market in markets)
+    term = Term(market, bonus_ppm=20_000, threshold_ppm=50_000)
     return Task(
-        b"", b"", CHAIN, POOL, USDC, _BY_DEBT, terms, 0, 0, 450_000, close_ppm=500_000
+        task=b"", account=b"", chain=CHAIN, venue=PERPS, market=market, max_size=Wide(2**100),
+        terms=(term,), reserve=0, gas_units=400_000,
+    )  # fmt: skip
+
+
+def _loan_template(debt_asset: bytes, collaterals: list[bytes]) -> Task:
+    terms = tuple(Term(asset, bonus_ppm=50_000, threshold_ppm=825_000) for asset in collaterals)
+    return Task(
+        task=b"", account=b"", chain=CHAIN, venue=POOL, market=debt_asset, max_size=_BY_DEBT,
+        terms=terms, reserve=0, gas_units=450_000, close_ppm=500_000,
     )  # fmt: skip

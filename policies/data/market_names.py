@@ -16,7 +16,7 @@ DOLLARS = frozenset(
 )  # fmt: skip
 """The assets that count as one dollar."""
 _USUAL_QUOTES = ("USDT", "USDC", "BUSD", "USD")
-"""The dollars that are recognised after an unknown asset without a separator, in this order."""
+"""The quote currencies that are tried, in order, after an unknown asset without a separator."""
 _ENDING_IN_B = frozenset(["SHIB", "TRB", "CKB", "DGB", "OKB"])
 """Further assets whose pair with USD looks like a pair with BUSD."""
 _WRAPPED = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
@@ -77,10 +77,10 @@ def dollar_market(asset: str) -> str:
 
 
 def normalize_market(text: str) -> str:
-    """Return a market's name as views have it: BTC/USDT, XBTUSD, WBTC and btc are BTC-USD.
+    """Return a market's canonical name: BTC/USDT, XBTUSD, WBTC and btc are BTC-USD.
 
     Raises:
-        ValueError: it is quoted in something else than dollars.
+        ValueError: it is quoted in a currency other than dollars.
     """
     name = "".join(words_of(text))
     base = name if name in _COINS or name in DOLLARS else base_of_pair(text)

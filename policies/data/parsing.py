@@ -1,6 +1,6 @@
 """Parse numbers and times in local formats. The format is determined for a whole column.
 
-    2,990.50   2.990,50   $2990.5   4.2e4          which mark is the decimal one
+    2,990.50   2.990,50   $2990.5   4.2e4
     2023-08-17 21:45   17.08.2023   8/17/2023 9 PM   1692308700   1692308700000   45155.9
 
 One unambiguous cell determines the format of its column. If there is none, the error names the row,
@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal, InvalidOperation
 
-_SPACES = re.compile(r"[\s\u00a0\u2009\u202f'’_]|^\$|USD[TC]?$|\$$")
-_GROUPS = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}(\1\d{3})*")
+_IGNORED_CHARACTERS = re.compile(r"[\s\u00a0\u2009\u202f'’_]|^\$|USD[TC]?$|\$$")
+_THOUSANDS_GROUPS = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}(\1\d{3})*")
 _FIGURE = re.compile(r"[+-]?[.,]?\d[\d.,]*([eE][+-]?\d+)?")
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 
@@ -30,11 +30,11 @@ def decimal_mark(cells: Iterable[tuple[int, str]], separator: str) -> str:
     """Return the decimal mark of a column's cells, each with its row.
 
     Raises:
-        Ambiguous: every cell may be thousands or a fraction.
+        Ambiguous: in every cell, the mark could be a thousands separator or a decimal mark.
     """
     first_ambiguous: tuple[int, str] | None = None
     for row, cell in cells:
-        text = _SPACES.sub("", cell)
+        text = _IGNORED_CHARACTERS.sub("", cell)
         if not _FIGURE.fullmatch(text):  # "n.a." does not reveal the number format
             continue
         if "," in text and "." in text:
@@ -42,10 +42,10 @@ def decimal_mark(cells: Iterable[tuple[int, str]], separator: str) -> str:
         mark = "," if "," in text else "." if "." in text else ""
         if not mark:
             continue
-        groups = _GROUPS.fullmatch(text)
+        groups = _THOUSANDS_GROUPS.fullmatch(text)
         if groups is None:
             return mark
-        if groups[2]:
+        if groups[2]:  # the mark repeats, so it separates thousands
             return "." if mark == "," else ","
         first_ambiguous = first_ambiguous or (row, cell)
     if first_ambiguous is None or separator == ",":
@@ -65,7 +65,7 @@ def number(text: str, mark: str) -> Decimal:
     """
     if "€" in text or "£" in text:
         raise ValueError(f"is not in dollars: {text[:40]!r}")
-    normalized = _SPACES.sub("", text)
+    normalized = _IGNORED_CHARACTERS.sub("", text)
     normalized = normalized.replace("." if mark == "," else ",", "").replace(",", ".")
     if not _NUMBER.fullmatch(normalized):
         raise ValueError("is empty" if not text else f"is not a number: {text[:40]!r}")
@@ -77,8 +77,8 @@ def number(text: str, mark: str) -> Decimal:
 
 MIN_TIME, MAX_TIME = datetime(2000, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
 _FIRST_S, _LAST_S = int(MIN_TIME.timestamp()), int(MAX_TIME.timestamp())
-_EXCEL = datetime(1899, 12, 30, tzinfo=UTC)
-_SLASHED = re.compile(r"(\d{1,2})([-/.])(\d{1,2})\2(\d{4}|\d{2})(?!\d)[, T]*(.*)")
+_EXCEL_EPOCH = datetime(1899, 12, 30, tzinfo=UTC)
+_YEAR_LAST = re.compile(r"(\d{1,2})([-/.])(\d{1,2})\2(\d{4}|\d{2})(?!\d)[, T]*(.*)")
 _GROUPED_TIME = re.compile(r"\d{1,3}([.,\s'])\d{3}(\1\d{3}){2,}")
 _YEAR_FIRST = re.compile(r"(\d{4})([-/.])(\d{1,2})\2(\d{1,2})(?!\d)[, T]*(.*)")
 _MONTH_NAME_FORMATS = (
@@ -102,7 +102,7 @@ def day_first(cells: Iterable[tuple[int, str]]) -> bool:
     """
     first_ambiguous: tuple[int, str] | None = None
     for row, cell in cells:
-        match = _SLASHED.match(cell)
+        match = _YEAR_LAST.match(cell)
         if match is None:
             if _is_time(cell):
                 return False
@@ -160,7 +160,7 @@ def _parse_numeric_time(value: float) -> datetime | None:
         if _FIRST_S * unit <= value < _LAST_S * unit:
             return datetime.fromtimestamp(value / unit, UTC)
     if 36_526 <= value < 73_051:  # days since 1900, as spreadsheets count them
-        return _EXCEL + timedelta(seconds=round(value * 86_400))
+        return _EXCEL_EPOCH + timedelta(seconds=round(value * 86_400))
     digits = f"{value:.0f}"
     if len(digits) in (8, 12, 14):
         form = "%Y%m%d%H%M%S"[: {8: 6, 12: 10, 14: 12}[len(digits)]]
@@ -177,10 +177,10 @@ def _parse_text_time(text: str, days_first: bool) -> datetime | None:
     if year_first := _YEAR_FIRST.fullmatch(text):
         year, month, day = (int(year_first[at]) for at in (1, 3, 4))
         return _with_time_of_day(year, month, day, year_first[5])
-    if slashed := _SLASHED.fullmatch(text):
-        first, second, year = (int(slashed[at]) for at in (1, 3, 4))
+    if year_last := _YEAR_LAST.fullmatch(text):
+        first, second, year = (int(year_last[at]) for at in (1, 3, 4))
         day, month = (first, second) if days_first else (second, first)
-        return _with_time_of_day(year if year > 99 else 2000 + year, month, day, slashed[5])
+        return _with_time_of_day(year if year > 99 else 2000 + year, month, day, year_last[5])
     for form in _MONTH_NAME_FORMATS:
         if named := form.fullmatch(text):
             month = _MONTHS.index(named["m"].lower()) + 1

@@ -9,7 +9,8 @@ from random import Random
 def straight_path(corners: Sequence[int], length_ms: int, step_ms: int) -> Iterator[int]:
     """Yield a price every step along straight lines of equal duration between the corners.
 
-    The second price reveals the second corner, so a policy could read the low ahead of time.
+    The corners are the prices to pass through, usually open, low, high and close. The first step's
+    slope reveals the low, so a policy could read it ahead of time.
     """
     last = len(corners) - 1
     for offset in range(0, length_ms, step_ms):
@@ -32,12 +33,12 @@ def random_path(candle: Sequence[int], ticks: int, rng: Random) -> Iterator[int]
     first, low, high, close = candle
     extremes = sorted((low, high), key=lambda price: -abs(price - first))[: ticks - 1]
     anchors = dict(zip(rng.sample(range(1, ticks), len(extremes)), extremes, strict=True))
-    reach = abs(high - low) // isqrt(ticks)
+    max_noise = abs(high - low) // isqrt(ticks)
     for (start, price), (end, goal) in pairwise(
         [(0, first), *sorted(anchors.items()), (ticks, close)]
     ):
         yield price
-        for left in range(end - start, 1, -1):
-            price += (goal - price) // left + rng.randint(-reach, reach)
+        for ticks_left in range(end - start, 1, -1):
+            price += (goal - price) // ticks_left + rng.randint(-max_noise, max_noise)
             price = max(low, min(high, price))
             yield price

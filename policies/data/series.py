@@ -3,12 +3,12 @@
 The series are the prices of backtests. A bar is a candle: the open, high, low and close of a
 period.
 
-    columns by name ─▶ times, prices ─▶ sorted, equal rows once ─▶ Series(market, bars, notes)
+Columns are recognised by name, in English or German. Rows are sorted, and duplicates dropped.
 
-    open high low close     bars: ccxt, Binance (without a header too), Coinbase, Yahoo
-    price, indexPrice …     one price a row: a bar goes from the price before to this one
-    openTick … closeTick    Uniswap v3 ticks of USDC and an 18-decimals coin
-    BTC-USD ETH-USD …       a column a market
+    open high low close     candles of ccxt, Binance (also without a header), Coinbase and Yahoo
+    price, indexPrice …     one price per row; a candle runs from the previous price to this one
+    openTick … closeTick    Uniswap v3 ticks of a pool of USDC and an 18-decimals token
+    BTC-USD ETH-USD …       one column per market
 
 Corrections and warnings are listed in `notes`. An ambiguous or invalid value is refused with its
 row. Prices are in 10**-8 USD, and times in milliseconds.
@@ -40,6 +40,7 @@ eight recorded crash days without such a spike was 10.8 %."""
 WICK_MAX_STEP_MS = 3_600_000
 """Longer candles can have such a range in an ordinary crash, so they are not checked."""
 Rows = np.ndarray[Any, np.dtype[np.int64]]
+"""One row per bar, with the columns 0 time, 1 open, 2 low, 3 high and 4 close."""
 
 _TIMES = [
     "unix",
@@ -111,7 +112,7 @@ class Series:
         market: its name.
         rows: time, open, low, high and close of each.
         notes: the repairs made while reading.
-        straight: each goes from its open to its close, as no other price is known.
+        straight: the file has one price per row, so only a bar's open and close are known.
     """
 
     market: str
@@ -135,7 +136,7 @@ class ReadOptions:
         decimal: `point` or `comma`.
         dates: `day-first` or `month-first`.
         skip_bad: leave rows out that have no price or time, instead of refusing the file.
-        timed: whether rows need a time.
+        timed: whether rows need a time. If they have none, their line number replaces it.
     """
 
     market: str = ""
@@ -148,7 +149,7 @@ class ReadOptions:
 _DEFAULT_OPTIONS = ReadOptions()
 
 
-def _folded(name: str) -> str:
+def _normalized(name: str) -> str:
     return re.sub(r"[\W_]", "", name.casefold())
 
 
@@ -164,7 +165,7 @@ def _is_data_row(cells: Sequence[str]) -> bool:
 
 
 def _is_header(cells: Sequence[str], line: int, *, timed: bool) -> bool:
-    names = {_folded(cell) for cell in cells}
+    names = {_normalized(cell) for cell in cells}
     if timed and len(names - {""}) < 2:
         return False
     priced = any(not names.isdisjoint(known) for known in (_NAMES["close"], {"closetick"}))
@@ -188,8 +189,8 @@ class _Layout:
     """The indices of the columns that hold the date, the time of day, the market and the prices."""
 
     time: int | None
-    clock: int | None
-    name: int | None
+    time_of_day: int | None
+    market: int | None
     prices: tuple[tuple[str, tuple[int, ...]], ...]
     """Per market ("" if a column names it): the four OHLC columns, or its single price column."""
     ticks: bool = False
@@ -198,7 +199,7 @@ class _Layout:
 def _layout(header: Sequence[str]) -> _Layout:
     if _is_data_row(header):
         return _Layout(0, None, None, (("", (1, 3, 2, 4)),))
-    folded = [_folded(name) for name in header]
+    folded = [_normalized(name) for name in header]
 
     def first(names: Sequence[str]) -> int | None:
         return next((folded.index(name) for name in names if name in folded), None)
@@ -206,19 +207,21 @@ def _layout(header: Sequence[str]) -> _Layout:
     time = first(_TIMES)
     if time is None and folded[0] in ("", "unnamed0", "index"):
         time = 0
-    clock = folded.index("time") if "time" in folded and "date" in folded else None
-    if clock is not None and time is not None and folded[time] in ("date", "time"):
+    time_of_day = folded.index("time") if "time" in folded and "date" in folded else None
+    if time_of_day is not None and time is not None and folded[time] in ("date", "time"):
         time = folded.index("date")
     else:
-        clock = None
+        time_of_day = None
     if "closetick" in folded:
         ticks = tuple(folded.index(_TICKS[column]) for column in _NAMES if _TICKS[column] in folded)
-        return _Layout(time, clock, None, (("", ticks if len(ticks) == 4 else ticks[-1:]),), True)
+        return _Layout(
+            time, time_of_day, None, (("", ticks if len(ticks) == 4 else ticks[-1:]),), True
+        )
     ohlc = [first(_NAMES[column]) for column in _NAMES]
     if ohlc[3] is not None:
         present = tuple(column for column in ohlc if column is not None)
         columns = present if len(present) == 4 else (ohlc[3],)
-        return _Layout(time, clock, first(_MARKETS), (("", columns),))
+        return _Layout(time, time_of_day, first(_MARKETS), (("", columns),))
     by_market: dict[str, int] = {}
     for at, name in enumerate(header):
         if is_market(name):
@@ -227,7 +230,9 @@ def _layout(header: Sequence[str]) -> _Layout:
                 raise ValueError(f"{header[other]} and {name} are one market; leave one column out")
     if not by_market:
         raise ValueError(f"no column of prices among {', '.join(header)}; name one `price`")
-    return _Layout(time, clock, None, tuple((market, (at,)) for market, at in by_market.items()))
+    return _Layout(
+        time, time_of_day, None, tuple((market, (at,)) for market, at in by_market.items())
+    )
 
 
 class _Bars:
@@ -261,8 +266,8 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
     layout, header = _layout(table.header), table.header
     if layout.time is None and how.timed:
         raise ValueError(f"no column of times among {', '.join(header)}; name one `timestamp`")
-    bare = _is_data_row(header)
-    names = [f"column {at + 1}" for at in range(len(header))] if bare else header
+    headerless = _is_data_row(header)
+    names = [f"column {at + 1}" for at in range(len(header))] if headerless else header
     columns = [at for _, price_columns in layout.prices for at in price_columns]
     mark = DECIMAL_MARKS.get(how.decimal) or decimal_mark(
         ((line, row[at]) for line, row in table.rows() for at in columns if at < len(row)),
@@ -274,22 +279,22 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
         and time is not None
         and day_first((line, row[time]) for line, row in table.rows() if time < len(row))
     )
-    bars, skipped, sums = _Bars(), 0, 0
+    bars, skipped, total_rows = _Bars(), 0, 0
     market_names: dict[str, str] = {}
     rows = table.rows()
-    if bare:
+    if headerless:
         rows = chain([(table.line, header)], rows)
     for line, row in rows:
         if table_reader.is_total_row(row):
-            sums += 1
+            total_rows += 1
             continue
         try:
             if len(row) > len(header) and any(row[len(header) :]):
                 raise ValueError(f"{len(row)} cells under {len(header)} names")
             at_ms = line if time is None else _time(row, layout, days_first)
             for market, price_columns in layout.prices:
-                if layout.name is not None:
-                    text = row[layout.name] if layout.name < len(row) else ""
+                if layout.market is not None:
+                    text = row[layout.market] if layout.market < len(row) else ""
                     market = market_names.get(text) or market_names.setdefault(
                         text, market_in(text, how.market)
                     )
@@ -301,23 +306,23 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
             if not how.skip_bad:
                 raise ValueError(f"row {line}: {error}; correct it, or pass --skip-bad") from None
             skipped += 1
-    notes = [f"{sums} row of totals left out"] if sums else []
+    notes = [f"{total_rows} row of totals left out"] if total_rows else []
     notes += [f"{skipped} rows without a price or time left out"] if skipped else []
     return _build_series(
         partial(guess_market, path.name, table.titles),
         how,
         bars.by_market,
         notes,
-        single=len(layout.prices[0][1]) == 1,
-        bare=bare,
+        one_price_per_row=len(layout.prices[0][1]) == 1,
+        headerless=headerless,
     )
 
 
 def _time(row: Sequence[str], layout: _Layout, days_first: bool) -> int:
     assert layout.time is not None
     text = row[layout.time] if layout.time < len(row) else ""
-    if layout.clock is not None and layout.clock < len(row):
-        text = f"{text} {row[layout.clock]}"
+    if layout.time_of_day is not None and layout.time_of_day < len(row):
+        text = f"{text} {row[layout.time_of_day]}"
     try:
         return parse_time(text, days_first)
     except ValueError as error:
@@ -349,8 +354,8 @@ def _build_series(
     bars_by_market: Mapping[str, "array[int]"],
     notes: list[str],
     *,
-    single: bool,
-    bare: bool,
+    one_price_per_row: bool,
+    headerless: bool,
 ) -> tuple[Series, ...]:
     """Return the series sorted by market, or only the requested market."""
     requested = normalize_market(how.market) if how.market else ""
@@ -365,10 +370,15 @@ def _build_series(
         name = requested or market or default_name()
         rows = np.frombuffer(flat, dtype=np.int64).reshape(-1, 5)
         rows, order_notes = _sort_and_deduplicate(
-            _detect_column_order(rows) if bare else rows, single=single
+            _detect_column_order(rows) if headerless else rows, one_price_per_row=one_price_per_row
         )
         series.append(
-            Series(name, rows, (*notes, *order_notes, *_wick_warnings(rows)), straight=single)
+            Series(
+                name,
+                rows,
+                (*notes, *order_notes, *_wick_warnings(rows)),
+                straight=one_price_per_row,
+            )
         )
     return tuple(series)
 
@@ -409,7 +419,7 @@ def _detect_column_order(rows: Rows) -> Rows:
     raise ValueError("has no header, and its columns are in no known order; add a first row")
 
 
-def _sort_and_deduplicate(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]:
+def _sort_and_deduplicate(rows: Rows, *, one_price_per_row: bool) -> tuple[Rows, list[str]]:
     """Sort rows by time and drop duplicates. A single price opens at the previous one."""
     notes = []
     if np.any(np.diff(rows[:, 0]) < 0):
@@ -429,7 +439,7 @@ def _sort_and_deduplicate(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]
             rows[same_time[0] + 1, 4],
         )
         when = datetime.fromtimestamp(at / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
-        if not single:
+        if not one_price_per_row:
             raise ValueError(
                 f"two rows of {when} UTC close at {first_close / PRICE_UNIT:g} and"
                 f" {second_close / PRICE_UNIT:g};"
@@ -440,7 +450,7 @@ def _sort_and_deduplicate(rows: Rows, *, single: bool) -> tuple[Rows, list[str]]
         low, high = (extreme.reduceat(rows[:, 4], starts) for extreme in (np.minimum, np.maximum))
         rows = rows[last].copy()
         rows[:, 2], rows[:, 3] = low, high
-    if single:
+    if one_price_per_row:
         rows = rows.copy()
         rows[1:, 1] = rows[:-1, 4]
         rows[:, 2] = np.minimum(rows[:, 2], rows[:, 1])

@@ -57,7 +57,8 @@ def as_record(
     """Yield the path of a record: the source itself, or one made of its prices.
 
     Args:
-        source: text that names a day is that day; a path is a file first.
+        source: a file, folder or day. If a file has a day's name, a `Path` selects the file and a
+            `str` the day.
         how: resolves ambiguities of a price file or a file of accounts.
         opening: how its prices become a record.
         data: the folder with the files of real days.
@@ -66,10 +67,9 @@ def as_record(
 
     Raises:
         OSError: the source cannot be read.
-        ValueError: it is neither a record nor a series, nor the name of a day, or has no use for
-            accounts.
+        ValueError: it is not a record, a price file or a day, or `accounts` does not apply to it.
     """
-    own = accounts_or_count(accounts, how.decimal if how else "")
+    custom_accounts = accounts_or_count(accounts, how.decimal if how else "")
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
     if day is None and (path.is_dir() or (path.exists() and _is_record(path))):
@@ -78,12 +78,12 @@ def as_record(
                 f"{path} already holds its ticks; name the price file instead, or convert it with"
                 " --path random"
             )
-        if not own:
+        if not custom_accounts:
             yield path
             return
         with TemporaryDirectory(prefix="flowkeeper-") as folder:
             out = Path(folder) / path.name
-            _rewrite_with_accounts(path, out, own)
+            _rewrite_with_accounts(path, out, custom_accounts)
             yield out
         return
     with TemporaryDirectory(prefix="flowkeeper-") as folder:
@@ -100,7 +100,7 @@ def as_record(
         write(
             series,
             out,
-            own or opening.accounts,
+            custom_accounts or opening.accounts,
             opening.seed,
             opening.step_s * 1000,
             path.name,
@@ -112,7 +112,7 @@ def as_record(
 def accounts_or_count(accounts: int | Path | str, decimal: str = "") -> int | HoldingsFile:
     """Return `accounts` as a number, or the accounts in the file that it names.
 
-    Its fractions are written with a `decimal` point or comma.
+    `decimal` is the file's decimal mark: "point", "comma", or empty to detect it.
 
     Raises:
         OSError: there is no such file.
@@ -138,13 +138,13 @@ def _rewrite_with_accounts(record: Path, out: Path, accounts: int | HoldingsFile
         raise ValueError(
             f"{record}: --accounts needs a price file or converted record, not a node's record"
         )
-    _, market = load(record)
+    _, ticks = load(record)
     head = {
         key: value
         for key, value in head_of(record).items()
         if key not in (ACCOUNTS_SOURCE_KEY, NOTES_KEY)
     }
-    write_ticks(market, out, accounts, {"seed": 1, **head})
+    write_ticks(ticks, out, accounts, {"seed": 1, **head})
 
 
 def _is_record(path: Path) -> bool:
@@ -155,7 +155,7 @@ def _is_record(path: Path) -> bool:
 def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]:
     """Yield (unix seconds, price in 10**-8 USD) of one market of a record, by time.
 
-    A venue's record names assets as their tokens do: ETH is its WETH.
+    A lending venue's record uses token symbols, so the market ETH also matches WETH.
 
     Raises:
         RecordError: the record is damaged.
@@ -180,7 +180,7 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
 
 
 def _find_market(market: str, prices: Mapping[bytes, int]) -> bytes:
-    """Return the name under which a record has a market, or nothing where it has none."""
+    """Return the name under which a record has a market, or empty bytes if it has none."""
     names = {symbol_text(market_id): market_id for market_id in prices}
     same = (market_id for name, market_id in names.items() if market_of(name) == market_of(market))
     return names.get(market) or next(same, b"")

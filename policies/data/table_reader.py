@@ -36,12 +36,14 @@ _COMPRESSED: tuple[tuple[bytes, Callable[[IO[bytes]], Any]], ...] = (
     (b"\xfd7zXZ\x00", lzma.open),
     (b"BZh", bz2.open),
 )
-_SUMS = frozenset(["total", "totals", "sum", "summe", "gesamt", "average", "mean", "mittelwert"])
+_TOTAL_LABELS = frozenset(
+    ["total", "totals", "sum", "summe", "gesamt", "average", "mean", "mittelwert"]
+)
 
 
 def is_total_row(cells: Sequence[str]) -> bool:
     """Return whether a row is a spreadsheet's total of the rows above it."""
-    return not _SUMS.isdisjoint(cell.casefold() for cell in cells[:2])
+    return not _TOTAL_LABELS.isdisjoint(cell.casefold() for cell in cells[:2])
 
 
 def read(path: Path, is_header: HeaderTest, content_name: str = "prices") -> TextTable:

@@ -1,13 +1,14 @@
 """An (s, S) inventory rule that decides when to move funds, and how much.
 
-The routing policy applies it to each place: one asset on one chain. The lead time is the duration
-of a bridge transfer. K is a transfer's fixed cost, D the demand and h the cost of holding funds.
+The routing policy applies it to the keeper's balance of each asset on each chain. When the position
+falls below s (`low`), the rule orders up to S (`high`).
 
-    position = held + in flight − promised          the projected balance
-    s = need over the lead time + safety            below s: order up to S
-    S = s + what one fixed fee justifies            S − s = √(2·K·D/h), the economic lot size
+    position = balance + in flight − promised
+    s = demand during the lead time + safety stock
+    S = s + max(√(2·K·D/h), s/2)        the root is the economic order quantity
 
-    demand per second: an exponentially weighted mean and deviation of the outflow
+The lead time is the duration of a bridge transfer. K is a transfer's fixed cost, h the cost of
+holding funds, and D the demand: an exponentially weighted mean of the outflow.
 
 Funds in flight count as present, so an order is placed once and not again until it arrives.
 """
@@ -22,7 +23,7 @@ SECOND_MS = 1000
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """Net outflow of a place.
+    """The net outflow of one asset on one chain.
 
     Args:
         mean: amount per 1000 s (more digits than per second).
@@ -44,7 +45,7 @@ class Demand:
 
 @dataclass(frozen=True, slots=True)
 class Stock:
-    """One asset at one place."""
+    """One asset on one chain. `promised` is the part of the balance that is already committed."""
 
     balance: int
     in_flight: int = 0
@@ -71,18 +72,18 @@ def levels(
 
     Args:
         demand: expected net outflow.
-        lead_ms: 95th percentile latency of the bridge route that would refill the place.
+        lead_ms: 95th percentile latency of the bridge route that would refill the balance.
         fixed_cost: fee and gas of one transfer, in the asset's unit.
         holding_ppm_per_day: cost of funds that lie idle.
         safety: mean absolute deviations to cover, scaled by the root of the lead time.
     """
-    drift = max(demand.mean, 0)
-    need = ceil_div(drift * lead_ms, 1000 * SECOND_MS)
-    swing = ceil_div(safety * demand.deviation * isqrt(lead_ms * 1000), 1000 * SECOND_MS)
-    low = need + swing
-    per_day = drift * 86_400 // 1000
-    lot = isqrt(2 * fixed_cost * per_day * PPM // max(holding_ppm_per_day, 1))
-    return Levels(low, low + max(lot, low // 2))
+    mean_outflow = max(demand.mean, 0)
+    lead_demand = ceil_div(mean_outflow * lead_ms, 1000 * SECOND_MS)
+    safety_stock = ceil_div(safety * demand.deviation * isqrt(lead_ms * 1000), 1000 * SECOND_MS)
+    low = lead_demand + safety_stock
+    per_day = mean_outflow * 86_400 // 1000
+    economic_quantity = isqrt(2 * fixed_cost * per_day * PPM // max(holding_ppm_per_day, 1))
+    return Levels(low, low + max(economic_quantity, low // 2))
 
 
 def order_quantity(stock: Stock, targets: Levels) -> int:

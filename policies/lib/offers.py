@@ -1,16 +1,16 @@
-"""The possible liquidations of one account, each with its size and proceeds.
+"""Find the most profitable liquidation of one account. Each candidate is an offer.
 
-    perp     close the least notional that restores health; paid a bonus on it. A term without a
-             margin rate says that the task was sized for that already: close all of it
-    lending  repay the least debt that restores health, seize collateral, sell it
-             one offer per collateral and per point of its depth curve; the best is taken
+    perp     close the least notional that restores health, and earn a bonus on it
+    lending  repay the least debt that restores health, seize collateral and sell it;
+             there is one offer per collateral and per point of its depth curve
 
 A larger liquidation is not always better, because beyond some depth the sale costs more than the
 bonus. Every breakpoint of the depth curve is therefore tried.
 
-The liquidation policies bid on the best offer. A term holds a venue's bonus and threshold for one
-asset, a leg is one balance, debt or position, and a depth curve gives a sale's price impact by
-size.
+The liquidation policies bid on the best offer. A depth curve gives a sale's price impact by size. A
+`Term` holds a venue's parameters for one collateral or market: its bonus and threshold, its dust
+limit (`min_left`), the most that one call may repay (`cover`) and the collateral that the venue can
+pay out (`room`). A task's `loan` is the available flash loan, and `close_ppm` its close factor.
 """
 
 from collections.abc import Sequence
@@ -34,7 +34,7 @@ from policies.api import (
 from policies.lib import sizing
 from policies.lib.view_index import ViewIndex, is_lending, own_funds_needed
 
-SLIPPAGE_PPM = 995_000
+MIN_OUTPUT_PPM = 995_000
 """A sale's minimum output, as a share of the depth curve's quote."""
 
 
@@ -57,7 +57,10 @@ class OfferLimits(msgspec.Struct, frozen=True):
 
 
 class CloseOffer(msgspec.Struct, frozen=True):
-    """A possible liquidation: value and proceeds in µUSD, and size in the market's unit."""
+    """A possible liquidation: its size in the market's unit, and its value in µUSD.
+
+    `gross` is its profit in µUSD before gas and the bid.
+    """
 
     value: int
     size: int
@@ -82,12 +85,12 @@ def _liquidate(task: Task, size: int, collateral: bytes | None = None) -> PlanSt
     if collateral is not None:
         blobs.append(("collateral", collateral))
     return PlanStep(
-        "liquidate",
-        task.chain,
-        "liquidate",
-        task.venue,
-        (("size", Wide(size)),),
-        tuple(sorted(blobs)),
+        id="liquidate",
+        chain=task.chain,
+        kind="liquidate",
+        venue=task.venue,
+        numbers=(("size", Wide(size)),),
+        blobs=tuple(sorted(blobs)),
     )
 
 
@@ -106,8 +109,9 @@ def _perp(
     if leg is None or leg.size == 0:
         return "the account holds nothing in this market"
     price, term, position_size = index.prices[task.market], task.terms[0], abs(leg.size)
-    sized = term.threshold_ppm >= PPM
-    if not sized and account.equity >= account.requirement:
+    # A term without a margin rate means that the keepers already agreed on the task's size.
+    size_is_agreed = term.threshold_ppm >= PPM
+    if not size_is_agreed and account.equity >= account.requirement:
         return "the account is healthy"
     value = sizing.min_close(
         account.equity,
@@ -125,17 +129,21 @@ def _perp(
         )
         allowed = min(allowed, headroom)
     target_size = sizing.size_for(value, price.price, price.decimals)
-    size = min(position_size, position_size if limits.close_most or sized else target_size, allowed)
+    size = min(
+        position_size,
+        position_size if limits.close_most or size_is_agreed else target_size,
+        allowed,
+    )
     size = sizing.whole_if_dust(size, position_size, task.min_left, allowed)
     if size <= 0:
         return "the caps leave nothing to close"
     value = sizing.value_floor(size, price.price, price.decimals)
     return CloseOffer(
-        value,
-        size,
-        value * term.bonus_ppm // PPM,
-        (_liquidate(task, size),),
-        f"close {size} of {position_size} {symbol_text(task.market)}"
+        value=value,
+        size=size,
+        gross=value * term.bonus_ppm // PPM,
+        steps=(_liquidate(task, size),),
+        description=f"close {size} of {position_size} {symbol_text(task.market)}"
         f" at health {account.health_ppm} ppm",
     )
 
@@ -144,30 +152,39 @@ def _lending(
     index: ViewIndex, task: Task, legs: list[Leg], limits: OfferLimits
 ) -> CloseOffer | str:
     terms = {term.asset: term for term in task.terms}
-    debt, weighted, owed = 0, 0, 0
+    debt_uusd, weighted_collateral, owed = 0, 0, 0
     for leg in legs:
         price = index.prices[leg.market]
         if leg.kind == DEBT:
-            debt += sizing.value_ceil(leg.size, price.price, price.decimals)
+            debt_uusd += sizing.value_ceil(leg.size, price.price, price.decimals)
             owed += leg.size if leg.market == task.market else 0
         elif leg.kind == COLLATERAL and leg.market in terms:
             worth = sizing.value_floor(leg.size, price.price, price.decimals)
-            weighted += worth * terms[leg.market].threshold_ppm
+            weighted_collateral += worth * terms[leg.market].threshold_ppm
     if not owed:
         return "the account owes nothing in this market"
-    if weighted >= debt * PPM:
+    if weighted_collateral >= debt_uusd * PPM:
         return "the account is healthy"
     allowed = _max_close_size(task, owed, index.prices[task.market], limits)
     if limits.funds is not None:
         allowed = min(allowed, max(limits.funds, task.loan))
         if allowed <= 0:
             return f"no free {symbol_text(task.market)} on chain {task.chain}"
-    sums = (debt, weighted, owed, allowed)
     collateral = [leg for leg in legs if leg.kind == COLLATERAL and leg.market in terms]
     offers = [
         offer
         for leg in collateral
-        for offer in _seizures(index, task, leg, terms[leg.market], limits, sums)
+        for offer in _seizures(
+            index,
+            task,
+            leg,
+            terms[leg.market],
+            limits,
+            debt_uusd,
+            weighted_collateral,
+            owed,
+            allowed,
+        )
     ]
     if not offers:
         return _no_offer_reason(task, [(leg, terms[leg.market]) for leg in collateral])
@@ -190,14 +207,21 @@ def _seizures(
     leg: Leg,
     term: Term,
     limits: OfferLimits,
-    sums: tuple[int, int, int, int],
+    debt_uusd: int,
+    weighted_collateral: int,
+    owed: int,
+    allowed: int,
 ) -> list[CloseOffer]:
-    """Return offers against one collateral: at the target size, and at each depth point."""
-    debt, weighted, owed, allowed = sums
-    debt_price, collateral_price = index.prices[task.market], index.prices[leg.market]
-    value = sizing.min_repay(debt, weighted, term.threshold_ppm, term.bonus_ppm, limits.target_ppm)
+    """Return offers against one collateral: at the target size, and at each depth point.
 
-    def cover(seized: int) -> int:
+    `owed` is the debt in the task's asset, of which `allowed` may be repaid.
+    """
+    debt_price, collateral_price = index.prices[task.market], index.prices[leg.market]
+    value = sizing.min_repay(
+        debt_uusd, weighted_collateral, term.threshold_ppm, term.bonus_ppm, limits.target_ppm
+    )
+
+    def repayment_for(seized: int) -> int:
         """Return the debt to repay for a part of the collateral."""
         worth = sizing.value_floor(seized, collateral_price.price, collateral_price.decimals)
         return sizing.size_within(
@@ -207,11 +231,11 @@ def _seizures(
     if term.cover is not None:
         allowed = min(allowed, term.cover)
     if term.room is not None:
-        allowed = min(allowed, cover(term.room))
-    full_size = min(owed, cover(leg.size))
+        allowed = min(allowed, repayment_for(term.room))
+    full_size = min(owed, repayment_for(leg.size))
     max_partial = full_size
     if task.min_left or term.min_left:
-        max_partial = min(owed - task.min_left, cover(max(0, leg.size - term.min_left)))
+        max_partial = min(owed - task.min_left, repayment_for(max(0, leg.size - term.min_left)))
     target_size = (
         owed if limits.close_most else sizing.size_for(value, debt_price.price, debt_price.decimals)
     )
@@ -239,12 +263,12 @@ def _repay_sizes(
 ) -> list[int]:
     if curve is None:
         return [size]
-    edge = sizing.largest_within(curve.points, limits.max_impact_ppm)
+    max_sale = sizing.largest_within(curve.points, limits.max_impact_ppm)
     repays = {size}
-    for seized in {edge, *(int(at) for at, _ in curve.points if at <= edge)}:
+    for seized in {max_sale, *(int(at) for at, _ in curve.points if at <= max_sale)}:
         worth = sizing.value_floor(seized, collateral_price.price, collateral_price.decimals)
-        cover = worth * PPM // (PPM + term.bonus_ppm)
-        repays.add(min(size, sizing.size_within(cover, debt_price.price, debt_price.decimals)))
+        repay_uusd = worth * PPM // (PPM + term.bonus_ppm)
+        repays.add(min(size, sizing.size_within(repay_uusd, debt_price.price, debt_price.decimals)))
     return sorted(repays)
 
 
@@ -278,22 +302,25 @@ def _sale(
             return None
         loss = ceil_div(worth * impact, PPM)
         out = sizing.size_within(worth - loss, debt_price.price, debt_price.decimals)
+        min_out = out * MIN_OUTPUT_PPM // PPM
         steps.append(
             PlanStep(
-                "swap",
-                task.chain,
-                "swap",
-                curve.venue,
-                (("amount", Wide(seized)), ("least_out", Wide(out * SLIPPAGE_PPM // PPM))),
-                (("asset_in", leg.market), ("asset_out", task.market)),
-                ("liquidate",),
+                id="swap",
+                chain=task.chain,
+                kind="swap",
+                venue=curve.venue,
+                numbers=(("amount", Wide(seized)), ("least_out", Wide(min_out))),
+                blobs=(("asset_in", leg.market), ("asset_out", task.market)),
+                needs=("liquidate",),
             )
         )
     flash_loan_fee = 0 if own_funds_needed(task, repay) else ceil_div(cost * task.loan_ppm, PPM)
     return CloseOffer(
-        cost,
-        repay,
-        worth - loss - cost - flash_loan_fee,
-        tuple(steps),
-        f"repay {repay} {symbol_text(task.market)} for {seized} {symbol_text(leg.market)}",
+        value=cost,
+        size=repay,
+        gross=worth - loss - cost - flash_loan_fee,
+        steps=tuple(steps),
+        description=(
+            f"repay {repay} {symbol_text(task.market)} for {seized} {symbol_text(leg.market)}"
+        ),
     )

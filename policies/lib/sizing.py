@@ -1,14 +1,14 @@
 """The smallest liquidations that reach a target health, and the price impact of a sale.
 
     HF = Σ C·LT / Σ D          k = LT·(1 + bonus)
-    least repay for HF ≥ h:    r = (h·ΣD − ΣC·LT) / (h − k)        only if HF > k; else all of it
+    least repay for HF ≥ h:    r = (h·ΣD − ΣC·LT) / (h − k)        if HF > k, otherwise ΣD
     perp: closing a share f of a leg with notional N and margin m moves
           equity by −f·N·bonus and the requirement by −f·m
 
-This repeats the arithmetic of keeper/margin/liquidation.py, which a child process would need 100 ms
-to import. A property test keeps the two equal. A loan whose health factor is at or below k gets
-worse with a partial liquidation, so it is closed completely. Amounts to close are rounded up, and
-proceeds are rounded down.
+This repeats the arithmetic of keeper/margin/liquidation.py, which would add 100 ms to the start of
+a policy's process. A property test keeps the two equal. A loan whose health factor is at or
+below k gets worse with a partial liquidation, so it is closed completely. Amounts to close are
+rounded up, and proceeds are rounded down.
 
 HF is the health factor, h its target, C collateral, D debt and LT the liquidation threshold. A leg
 is here one position, and the requirement is the margin that an account must keep.
@@ -90,7 +90,7 @@ def min_close(
 
 
 def impact_ppm(points: Sequence[tuple[int, int]], size: int) -> int | None:
-    """Return the price impact of selling `size`, linear between points; None beyond the last."""
+    """Interpolate a sale's price impact between (size, impact) points; None beyond the last."""
     below_size, below_impact = 0, 0
     for point_size, impact in points:
         if size <= point_size:

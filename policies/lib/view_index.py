@@ -3,8 +3,8 @@
 A view is here a policy's input: prices, accounts, tasks and own funds at one moment. A leg is one
 balance, debt or position of an account.
 
-A check returns the reason for a refusal, or an empty text. A missing price is always a refusal,
-never a reason to skip the check.
+A check (`price_fault`, `breaker_fault`) returns the reason not to act, or an empty string. A
+missing price always fails the check.
 """
 
 from collections.abc import Collection
@@ -30,6 +30,7 @@ INCREASE, REDUCE, LIQUIDATE = 1, 3, 4
 STOPPED = 2
 """The level at which a circuit breaker stops an action."""
 EVERYWHERE = bytes(32)
+"""The scope of a global circuit breaker."""
 WEI_PRICE = 10**20
 """wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
 
@@ -68,7 +69,7 @@ class ViewIndex:
         return 0 if holding is None else max(0, holding.available - holding.reserved)
 
     def sale_curves(self, task: Task, asset: bytes) -> list[Depth]:
-        """Return the curves along which an asset can be sold for what the task repays."""
+        """Return the price impact curves for selling an asset into the task's debt asset."""
         curves = self.depth.get((task.chain, asset), ())
         return [curve for curve in curves if curve.bought in (b"", task.market)]
 
@@ -116,7 +117,7 @@ def active_stops(view: MarketView) -> list[Breaker]:
 
 
 def own_funds_needed(task: Task, size: int) -> int:
-    """Return the own funds that a liquidation spends. A flash loan pays all of it or nothing."""
+    """Return the own funds that a liquidation spends: none if the flash loan covers all of it."""
     return size if is_lending(task) and size > task.loan else 0
 
 

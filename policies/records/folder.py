@@ -1,7 +1,7 @@
 """A node's folder of records: a bounded sequence of short files.
 
 A record logs a policy's inputs (market views) and decisions, for replays and backtests
-(`format.py`). A market view's `desk` is the name of its venue, or empty for the network's own
+(`format.py`). A `Viewed` entry's `desk` is the name of its venue, or empty for the network's own
 tasks. Its `state` is the memory that the policy keeps between views. Each file stores that state
 only with a venue's first view, because a replay computes the later states.
 """

@@ -34,7 +34,7 @@ ACCOUNTS_SOURCE_KEY = "accounts_of"
 NOTES_KEY = "notes"
 """In the header of a converted record: corrections and warnings about its prices and accounts."""
 PATH_SEED = "path_seed"
-"""In the header of a converted record: the seed of the paths inside candles, if they are random."""
+"""In the header of a converted record: the seed of the random walk within each candle, if any."""
 ORDERS = "orders"
 """In place of a venue's name: the entry is about cross-chain orders."""
 MAX_HEAD = 2 << 20
@@ -48,7 +48,7 @@ class RecordError(Exception):
 
 
 class Sealed(msgspec.Struct, frozen=True, tag="sealed"):
-    """A sealed snapshot: header, decision root and group signature as they went over the wire."""
+    """A sealed snapshot: its header, Merkle root and threshold signature in their wire format."""
 
     view: int
     at_ms: int
@@ -95,7 +95,7 @@ class RecordedBid(msgspec.Struct, frozen=True, tag="bid"):
 
 
 class UncertifiedBid(msgspec.Struct, frozen=True, tag="uncertified"):
-    """A bid of this keeper that took no part in its auction, and the cause."""
+    """A bid of this keeper that did not enter its auction, for example for lack of free bond."""
 
     view: int
     task: bytes
@@ -104,7 +104,7 @@ class UncertifiedBid(msgspec.Struct, frozen=True, tag="uncertified"):
 
 
 class Awarded(msgspec.Struct, frozen=True, tag="awarded", omit_defaults=True):
-    """The winners of a task, and its price in µUSD.
+    """The winners of a task (`ranks`, best first), and its price in µUSD.
 
     `desk` names the venue, and is empty for network tasks. For an order, it is `ORDERS` and the
     price is the winner's rebate.
@@ -141,7 +141,7 @@ class ReceiptEntry(msgspec.Struct, frozen=True, tag="received"):
 
 
 class RecordedMarket(msgspec.Struct, frozen=True, tag="market"):
-    """A tick of market data only: prices in 10**-8 USD; backtests make views of it."""
+    """One tick of a converted record: (market, price in 10**-8 USD) for every market."""
 
     at_ms: int
     prices: tuple[tuple[bytes, int], ...]
@@ -181,14 +181,16 @@ def _without_defaults(entry: Entry) -> Entry:
 
 def _view_without_defaults(view: MarketView) -> tuple[Any, ...]:
     tasks = tuple(
-        _row(msgspec.structs.replace(task, terms=tuple(map(_row, task.terms))))
+        _trimmed_fields(
+            msgspec.structs.replace(task, terms=tuple(map(_trimmed_fields, task.terms)))
+        )
         for task in view.tasks
     )
-    prices = tuple(map(_row, view.prices))
-    return _row(msgspec.structs.replace(view, tasks=tasks, prices=prices))
+    prices = tuple(map(_trimmed_fields, view.prices))
+    return _trimmed_fields(msgspec.structs.replace(view, tasks=tasks, prices=prices))
 
 
-def _row(struct: MarketView | Price | Task | Term) -> tuple[Any, ...]:
+def _trimmed_fields(struct: MarketView | Price | Task | Term) -> tuple[Any, ...]:
     row, defaults = msgspec.structs.astuple(struct), struct.__struct_defaults__
     length = len(row)
     while (
@@ -218,7 +220,7 @@ def _link(before: bytes, body: bytes) -> bytes:
     return hashlib.blake2b(before + body, digest_size=LINK_BYTES).digest()
 
 
-def _length(size: int) -> bytes:
+def _checked_length(size: int) -> bytes:
     return size.to_bytes(4, "big") + (size ^ 0xFFFFFFFF).to_bytes(4, "big")
 
 
@@ -256,7 +258,8 @@ def head_of(path: Path | str) -> dict[str, object]:
 class RecordReader:
     """Iterates over the entries of a record, checking every link.
 
-    After the iteration `torn` says whether a crash cut the last entry.
+    After the iteration, `torn` says whether a crash left the last entry incomplete, and `end` is
+    the offset after the last complete one.
     """
 
     def __init__(self, path: Path | str) -> None:
@@ -281,12 +284,12 @@ class RecordReader:
         """Yield the bytes of each entry.
 
         Raises:
-            RecordError: an entry does not follow from those before it.
+            RecordError: an entry's length or link is wrong.
         """
         with self._file as file:
             while head := file.read(8):
                 size = int.from_bytes(head[:4], "big")
-                if len(head) == 8 and (head != _length(size) or size > MAX_BODY):
+                if len(head) == 8 and (head != _checked_length(size) or size > MAX_BODY):
                     raise RecordError(f"{self.path}: byte {self.end}: the length is damaged")
                 body = file.read(size) if len(head) == 8 else b""
                 link = file.read(LINK_BYTES)
@@ -318,14 +321,14 @@ class RecordReader:
 
 
 class RecordWriter:
-    """Appends entries to a record; opening an existing one checks it and cuts a torn end."""
+    """Appends to a record. It verifies an existing one, and drops an incomplete last entry."""
 
     def __init__(self, path: Path | str, head: Mapping[str, object] | None = None) -> None:
         """Open or create a record.
 
         Args:
             path: the file.
-            head: facts for a new record's head (network, keeper, policy).
+            head: the fields of a new record's header (network, keeper, policy).
 
         Raises:
             RecordError: an existing file is damaged before its end.
@@ -351,7 +354,7 @@ class RecordWriter:
         """Write one entry and hand it to the operating system."""
         body = self._encode(_without_defaults(entry))
         self._link = _link(self._link, body)
-        self._file.write(_length(len(body)) + body + self._link)
+        self._file.write(_checked_length(len(body)) + body + self._link)
         self._file.flush()
 
     @property

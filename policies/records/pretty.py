@@ -19,7 +19,7 @@ from policies.records.format import views_of
 
 
 def views_in(path: Path) -> Iterator[MarketView]:
-    """Yield the views of a node's record, or those that a record of prices gives without a policy.
+    """Yield the views that a node recorded, or simulate them from a record of prices.
 
     Raises:
         RecordError: the record is damaged.
@@ -34,7 +34,7 @@ def views_in(path: Path) -> Iterator[MarketView]:
 
 
 def readable(value: Any) -> Any:
-    """Return frames as plain data: ids of markets as their symbols, other bytes in hex."""
+    """Return API structs as plain data, with market ids as symbols and other bytes in hex."""
     if isinstance(value, msgspec.Struct):
         row = {name: readable(getattr(value, name)) for name in value.__struct_fields__}
         if isinstance(value, Account):

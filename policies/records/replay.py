@@ -4,7 +4,7 @@ A record is a node's log of its policy's inputs (views) and decisions. An entry'
 venue, and is empty for the network's own tasks. The fallback decides while a policy is down.
 
 `history_of` collects everything that a record holds about one task. `replay` checks whether a
-policy decides as it did then. `compare` sets a policy that sends nothing beside the actual winners.
+policy decides as it did then. `compare` checks whether its bids would have won the real awards.
 """
 
 import hashlib
@@ -45,11 +45,13 @@ class TaskHistory:
     task: bytes
     decisions: tuple[tuple[Decided, Decision], ...]
     views: tuple[tuple[int, bytes], ...]
+    """(number, hash) of the view of each decision."""
     bids: tuple[RecordedBid, ...]
     awards: tuple[Awarded, ...]
     sent: tuple[Sent, ...]
     received: tuple[ReceiptEntry, ...]
     uncertified: tuple[UncertifiedBid, ...] = ()
+    """This keeper's bids that did not enter their auction."""
 
 
 def tasks_with_prefix(path: Path, prefix: bytes | str) -> list[bytes]:
@@ -67,7 +69,7 @@ def tasks_with_prefix(path: Path, prefix: bytes | str) -> list[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class TaskSummary:
-    """One task of a record, in a line."""
+    """One task of a record. `last` describes the last decision, and `realised` is the profit."""
 
     task: bytes
     desk: str
@@ -93,7 +95,14 @@ def tasks_of(path: Path) -> list[TaskSummary]:
         if isinstance(entry, Decided):
             for decision in entry.decisions:
                 row = summaries.get(decision.task) or TaskSummary(
-                    decision.task, entry.desk, entry.view, 0, "", 0, None, None
+                    decision.task,
+                    entry.desk,
+                    entry.view,
+                    decisions=0,
+                    last="",
+                    bid=0,
+                    price=None,
+                    realised=None,
                 )
                 bid = decision.price if isinstance(decision, Act) else row.bid
                 if isinstance(decision, Act):
@@ -253,7 +262,7 @@ async def replay(
     listed for all tasks, or only for `task`.
 
     Raises:
-        PolicyFault: it broke its contract.
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
         RecordError: the record is damaged.
     """
     require_decisions(path)
@@ -284,7 +293,7 @@ async def replay(
 
 @dataclass(frozen=True, slots=True)
 class Shadow:
-    """The bids that a policy would have made on awarded tasks."""
+    """A policy's bids compared with the real awards. `unseen` counts awards it did not bid on."""
 
     views: int
     bids: int
@@ -302,7 +311,7 @@ async def compare(spec: PolicySpec, entries: Iterator[Entry]) -> Shadow:
     in a backtest, the policy wins a tie.
 
     Raises:
-        PolicyFault: it broke its contract.
+        PolicyFault: the policy crashed, timed out or gave an invalid answer.
     """
     best: dict[bytes, Act] = {}
     views = awarded = win = lose = unseen = profit = 0

@@ -18,7 +18,7 @@ REQUIRED_NUMBERS = {
     "swap": ("amount", "least_out"),
     "bridge": ("amount", "destination", "least_out"),
 }
-"""The numbers that each kind of step needs."""
+"""The integer arguments that each kind of step needs. `least_out` is the minimum output."""
 SIZES = ("size", "amount")
 
 

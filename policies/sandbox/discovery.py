@@ -3,7 +3,8 @@
     [project.entry-points."keeper.policies"]
     half_close = "acme_policies.half:HalfClose"
 
-A policy's manifest is read in a sandboxed child process, so not even `schema` imports untrusted
+A target is a policy's location, `module:Class` or `file.py:Class`. Its manifest (kind, limits and
+settings) is read in a sandboxed child process, so not even `keeper policy schema` imports untrusted
 code here.
 """
 
@@ -98,7 +99,7 @@ def spec_of(
 ) -> PolicySpec:
     """Return the spec of a policy by name or path.
 
-    `name@close_most=true,min_profit=0` and `name@FILE` supply settings that `config` omits.
+    `name@setting=value,other=value` and `name@FILE` supply settings that `config` omits.
 
     Raises:
         LookupError: there is no such policy.
@@ -205,7 +206,7 @@ def fields_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def body_of(schema: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the object a schema describes, behind its reference."""
+    """Return a JSON schema's top-level object, following its `$ref` if it has one."""
     if "$ref" not in schema:
         return schema
     definition: Mapping[str, Any] = schema["$defs"][schema["$ref"].rpartition("/")[2]]

@@ -30,6 +30,7 @@ WINDOW_S = 60.0
 BREAKER_OPEN_S = 300.0
 REPLAY_VIEWS = 50
 """Views kept to compare an old child with a new one on a reload."""
+DEFAULT_BUDGET_MS = 50
 __all__ = ["ChildProcess", "Outcome", "PolicyFault", "PolicyHost", "PolicySpec", "Reload"]
 
 
@@ -60,8 +61,8 @@ class PolicyHost:
     """Supervises one policy and restarts it after a fault.
 
     Invariants: at most one request is in flight. `decide` returns within the budget plus the time
-    to kill the child and ask the fallback, or within `MAX_BUDGET_MULTIPLE` budgets if the child
-    waits for a CPU. A child always receives the state of the last accepted answer.
+    to kill the child and ask the fallback, or within `process.MAX_BUDGET_MULTIPLE` (20) budgets if
+    the child waits for a CPU. A child always receives the state of the last accepted answer.
     """
 
     def __init__(
@@ -71,7 +72,8 @@ class PolicyHost:
 
         Args:
             spec: the policy.
-            fallback: safe built-in that decides in this process meanwhile; it must be quick.
+            fallback: a fast, trusted policy that decides in this process while the child is down.
+                The default, `Observer`, skips every task.
             state: the final state of this policy's previous run.
         """
         self.spec = spec
@@ -90,7 +92,7 @@ class PolicyHost:
         self.backoff_until = 0.0
         """When the policy is asked again after a fault, on trio's clock."""
         self._busy = trio.Lock()
-        self._up = trio.Event()
+        self._started = trio.Event()
 
     @property
     def child(self) -> ChildProcess | None:
@@ -113,12 +115,12 @@ class PolicyHost:
 
     @property
     def budget_s(self) -> float:
-        """Time for one view: the operator's, else the manifest's, else 50 ms."""
+        """The time for one view: as the operator set it, or else as the policy declares it."""
         return self._budget_of(self._child)
 
     def _budget_of(self, child: ChildProcess | None) -> float:
         ready = None if child is None else child.ready
-        requested_ms = ready.budget_ms if ready is not None else 50
+        requested_ms = ready.budget_ms if ready is not None else DEFAULT_BUDGET_MS
         return (self.spec.budget_ms or requested_ms) / 1000
 
     @property
@@ -139,18 +141,18 @@ class PolicyHost:
                     await self._start()
                 except PolicyFault as fault:
                     await self._record_fault(fault)
-                self._up.set()
+                self._started.set()
                 task_status.started()
                 await trio.sleep_forever()
             finally:
-                self._up = trio.Event()
+                self._started = trio.Event()
                 if self._child is not None:
                     await self._child.close()
                     self._child = None
                 self._nursery = None
 
     async def decide(self, view: api.MarketView) -> tuple[api.Decision, ...]:
-        """Return decisions on a view: the policy's, or the safe fall-back's. Never raises."""
+        """Return decisions on a view: the policy's, or the fallback's. Never raises."""
         return (await self.outcome(view)).decisions
 
     async def outcome(self, view: api.MarketView) -> Outcome:
@@ -158,8 +160,8 @@ class PolicyHost:
 
         Waits for `run` to be up; the budget counts from then on.
         """
-        if not self._up.is_set():
-            await self._up.wait()
+        if not self._started.is_set():
+            await self._started.wait()
         async with self._busy:
             started = trio.current_time()
             try:
@@ -172,7 +174,12 @@ class PolicyHost:
                 if self._fault_times and started - self._fault_times[-1] > WINDOW_S:
                     self._backoff_step = 0
                 result = Outcome(
-                    view.view, answer.decisions, answer.state, self.spec.name, "", _us(started)
+                    view.view,
+                    answer.decisions,
+                    answer.state,
+                    self.spec.name,
+                    "",
+                    _elapsed_us(started),
                 )
             self.last = result
             return result
@@ -186,7 +193,7 @@ class PolicyHost:
             raise PolicyFault("quiet", f"{reason} after {self.last_fault}")
         try:
             body = self._encode(api.Request(view, self._state))
-        except OverflowError as error:  # a chain's number, not the policy's fault
+        except OverflowError as error:  # on-chain data is too large; the policy is not at fault
             raise PolicyFault("oversize", f"the view does not fit a frame: {error}") from error
         try:
             if self._child is None:
@@ -202,6 +209,7 @@ class PolicyHost:
 
     async def _open(self, spec: PolicySpec) -> ChildProcess:
         assert self._nursery is not None, "PolicyHost.run is not running"
+        # The child ends itself after this long on one view, even if this process has died.
         alarm_s = 2 * (spec.budget_ms or 1000) / 1000 + 1
         child = await ChildProcess.open(spec, alarm_s)
         self._nursery.start_soon(child.drain)
@@ -222,7 +230,9 @@ class PolicyHost:
 
     def _fall_back(self, view: api.MarketView, started: float, fault: str) -> Outcome:
         decisions, self._fallback_state = self._fallback.decide(view, self._fallback_state)
-        return Outcome(view.view, tuple(decisions), self._state, "fallback", fault, _us(started))
+        return Outcome(
+            view.view, tuple(decisions), self._state, "fallback", fault, _elapsed_us(started)
+        )
 
     async def reload(self, config: Mapping[str, Any]) -> Reload:
         """Swap in a child with another configuration, after both replayed the recent views.
@@ -266,5 +276,5 @@ class PolicyHost:
             return None
 
 
-def _us(started: float) -> int:
+def _elapsed_us(started: float) -> int:
     return int((trio.current_time() - started) * 1_000_000)

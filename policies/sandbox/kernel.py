@@ -25,7 +25,9 @@ from policies.sandbox.readable import readable
 
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 """Numbers of Landlock's system calls."""
+_QUERY_VERSION, _RULE_PATH_BENEATH = 1, 1
 _READ_FILE, _READ_DIR = 1 << 2, 1 << 3
+_F_SETFL, _F_DUPFD_CLOEXEC = 4, 1030
 _FILE_RIGHTS = {1: 13, 2: 14, 3: 15, 4: 15}
 """Number of file system rights by Landlock version. Later versions have at least 16."""
 _PR_SET_NO_NEW_PRIVS = 38
@@ -120,7 +122,7 @@ def _restrict_files(libc: ctypes.CDLL, search_path: list[str]) -> int:
         )
         return int(libc.syscall(*c_arguments))
 
-    version = call(_CREATE_RULESET, None, 0, 1)
+    version = call(_CREATE_RULESET, None, 0, _QUERY_VERSION)
     if version < 1:
         return 0
     handled = struct.pack("=Q", (1 << _FILE_RIGHTS.get(version, 16)) - 1)
@@ -135,7 +137,10 @@ def _restrict_files(libc: ctypes.CDLL, search_path: list[str]) -> int:
             rights &= _READ_FILE
         if rights:
             rule = struct.pack("=Qi", rights, descriptor)
-            _checked(call(_ADD_RULE, ruleset, 1, rule, 0), f"landlock_add_rule for {path}")
+            _checked(
+                call(_ADD_RULE, ruleset, _RULE_PATH_BENEATH, rule, 0),
+                f"landlock_add_rule for {path}",
+            )
         os.close(descriptor)
 
     for path in search_path:
@@ -174,8 +179,8 @@ def _restrict_calls(library: ctypes.CDLL) -> bool:
     rule("open", (1, _MASKED_EQUAL, writing, 0))
     rule("openat", (2, _MASKED_EQUAL, writing, 0))
     for name in ("fcntl", "fcntl64"):  # flags and duplicates; no locks, no signals to an owner
-        rule(name, (1, _LESS_OR_EQUAL, 4, 0))
-        rule(name, (1, _EQUAL, 1030, 0))
+        rule(name, (1, _LESS_OR_EQUAL, _F_SETFL, 0))
+        rule(name, (1, _EQUAL, _F_DUPFD_CLOEXEC, 0))
     rule("clone", (0, _MASKED_EQUAL, _CLONE_THREAD, _CLONE_THREAD))
     rule("prlimit64", (0, _EQUAL, 0, 0), (2, _EQUAL, 0, 0))  # read its own limits, never set them
     for name in ("kill", "tgkill"):

@@ -136,10 +136,10 @@ def child_command(target: str, code: str, *arguments: str) -> list[str]:
     """Return the command line of a child that can import `target` and runs `code`."""
     return [
         sys.executable,
-        "-S",
-        "-s",
-        "-P",
-        "-B",
+        "-S",  # no `site` module
+        "-s",  # no user site-packages
+        "-P",  # no current directory on the path
+        "-B",  # no .pyc files
         "-c",
         _BOOT + code,
         search_path(target),
@@ -151,7 +151,7 @@ def _enlarge_pipes(process: trio.Process) -> None:
     """Give both pipes a megabyte, so that a large view crosses in a few context switches."""
     for stream in (process.stdin, process.stdout):
         if isinstance(stream, trio.lowlevel.FdStream) and hasattr(fcntl, "F_SETPIPE_SZ"):
-            with contextlib.suppress(PermissionError):  # over this user's share: keep 64 KiB
+            with contextlib.suppress(PermissionError):  # above the user's limit: keep 64 KiB
                 fcntl.fcntl(stream.fileno(), fcntl.F_SETPIPE_SZ, 1 << 20)
 
 
@@ -161,6 +161,7 @@ class ChildProcess:
     def __init__(self, process: trio.Process, ready: api.Ready | None = None) -> None:
         self.process = process
         self.ready = ready
+        """The child's first message, with its policy's kind and budget."""
         self.prints = b""
         self._buffer, self._unsent = bytearray(), memoryview(b"")
         self._decode = api.decoder(_Reply)
@@ -273,7 +274,7 @@ class ChildProcess:
         return api.Answer(reply.view, await self._decisions(view, reply.decisions), reply.state)
 
     async def _exchange_within(self, budget_s: float) -> bytes:
-        """Send what is left, and return the next frame.
+        """Send the pending request, and return the next frame.
 
         Time that the child spent waiting for a CPU does not count against the budget.
         """
@@ -290,7 +291,7 @@ class ChildProcess:
 
     def _cpu_wait_s(self) -> float:
         """Return how long the child has waited for a CPU, or 0 if the kernel does not report it."""
-        try:  # for every view, so without the cost of a buffered text file
+        try:  # this runs for every view, and `os.open` is faster than `open`
             descriptor = os.open(f"/proc/{self.process.pid}/schedstat", os.O_RDONLY)
             try:
                 return int(os.read(descriptor, 128).split()[1]) / 1e9

@@ -47,6 +47,7 @@ DENIED = (
     ("os.chmod", "file"),
     ("os.putenv", "process"),
 )
+"""(prefix of a Python audit event, the cause that is reported for it)."""
 MAX_DETAIL = 400
 
 
@@ -63,7 +64,7 @@ class AuditHook:
         """Check one audit event.
 
         Raises:
-            PermissionError: the event is not for a policy.
+            PermissionError: a policy may not do this.
         """
         if self.suspended:
             return
@@ -114,7 +115,7 @@ class NumpyFinder:
         self._hook = hook
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
-        """Return numpy's spec; nothing for any other module, which the usual finders find."""
+        """Return numpy's spec, or None to leave any other module to the usual finders."""
         spec = PathFinder.find_spec(name, path, target) if name == "numpy" else None
         if spec is None or spec.loader is None:
             return None
@@ -127,7 +128,7 @@ class NumpyFinder:
             finally:
                 hook.suspended = False
 
-        setattr(spec.loader, "exec_module", trusted)  # noqa: B010  of this one loader
+        setattr(spec.loader, "exec_module", trusted)  # noqa: B010  patches only this loader
         return spec
 
 
@@ -156,9 +157,9 @@ def load(target: str, hook: AuditHook) -> type[Any]:
     return policy_class
 
 
-def configure(policy_class: type[Any], raw: bytes) -> Any:
+def configure(policy_class: type[Any], config_json: bytes) -> Any:
     """Return the policy made from its class and a JSON configuration, checked by its schema."""
-    return policy_class(msgspec.json.decode(raw, type=policy_class.manifest.config))
+    return policy_class(msgspec.json.decode(config_json, type=policy_class.manifest.config))
 
 
 def address_space() -> int:
@@ -258,11 +259,11 @@ def decide(policy: Any, view: api.MarketView, state: bytes) -> tuple[tuple[Any, 
     return tuple(iterator), state
 
 
-def start(pipe: Pipe, target: str, raw: bytes, hook: AuditHook) -> Any:
+def start(pipe: Pipe, target: str, config_json: bytes, hook: AuditHook) -> Any:
     """Load the policy in the sandbox and report to the host. Return None if loading failed."""
     try:
         policy_class = load(target, hook)
-        policy = configure(policy_class, raw)
+        policy = configure(policy_class, config_json)
     except BaseException as error:  # noqa: BLE001  a plug-in's import may raise anything
         pipe.send(denied_call_fault(hook) or describe_fault(error))
         return None
@@ -287,19 +288,19 @@ def _answer(policy: Any, body: bytearray, decode: Any, hook: AuditHook) -> api.R
     return denied_call_fault(hook, view) or reply
 
 
-def main(target: str, raw: bytes, memory_bytes: int, alarm_s: float) -> None:
+def main(target: str, config_json: bytes, memory_bytes: int, alarm_s: float) -> None:
     """Serve views until the host closes the pipe.
 
     Args:
         target: `module:Class` or `file.py:Class`.
-        raw: the configuration as JSON.
+        config_json: the policy's settings.
         memory_bytes: address space limit.
         alarm_s: a view that takes longer ends this process even when the host has died.
     """
     pipe = Pipe()
     limit(memory_bytes)
     hook = AuditHook()
-    policy = start(pipe, target, raw, hook)
+    policy = start(pipe, target, config_json, hook)
     if policy is None:
         return
     decode = api.decoder(api.Request)

@@ -1,14 +1,13 @@
 """The simulator for deleverage policies, which must reduce accounts before liquidators do.
 
-    own accounts near their limit ─▶ policy ─▶ reduce at a small cost
-                                  └▶ short ─▶ liquidated after `delay` ticks, at the venue's bonus
+The policy can reduce a position at a small cost. An account whose equity is below its margin
+requirement is liquidated after `delay` ticks, and pays the venue's bonus.
 
 The accounts that hold a perpetual belong to this keeper. The result is the negative sum of trading
 fees and liquidation bonuses, so closer to zero is better. A policy that does nothing shows how much
 there was to save.
 
-An account is short when its equity is below its margin requirement. A tick is one price update, and
-a view is the policy's input at that tick.
+A tick is one price update, and a view is the policy's input at that tick.
 """
 
 from itertools import islice
@@ -28,7 +27,7 @@ MAX_OWN_ACCOUNTS = 1_000
 
 
 def own_accounts(start: MarketView) -> list[bytes]:
-    """Return the accounts that a policy is given to look after."""
+    """Return the accounts that the policy manages: those with a perpetual position."""
     perps = (
         account.account
         for account in start.accounts
@@ -108,12 +107,12 @@ class DeleverageSimulator:
             AwardResult(
                 self.simulator.now_ms, result, "perp", symbol_text(market), name_of(account),
                 act.task.hex() if act else "", score.policy if act else "liquidator",
-                volume, 0, cost, 0, -cost, 0, "" if act is None else act.why,
+                volume, price=cost, profit=-cost, why="" if act is None else act.why,
             )
         )  # fmt: skip
 
     def sample(self) -> None:
-        """Add a point to the curves; `equity` is that of the own accounts."""
+        """Sample time, price, profit, bad debt, regret and own accounts' equity for the plots."""
         simulator, score = self.simulator, self.score
         price = next(
             (simulator.prices[market] for market in simulator.markets if market != USDC), 0

@@ -1,15 +1,15 @@
 """The simulator for hedging policies: the keeper's holdings drift, and venues offer hedges.
 
-    coins come for some hours, and go for others ─▶ own funds ───┐
-    policy ─▶ orders ─▶ filled after a venue's latency ─▶ perps ─┴▶ net of each coin: in its band?
+    hours of inflow or outflow ─▶ own funds ─────────────────────┐
+    policy ─▶ orders ─▶ filled after a venue's latency ─▶ perps ─┴▶ net exposure to each asset
 
 Three venues on three chains differ in fee and latency, and their funding rates drift. Each is
 stopped once by a circuit breaker, and congested once, with many times its usual gas and latency.
 The result is the cost of hedging: fees, gas and funding. The profit or loss of the unhedged rest is
 reported as the tracking error.
 
-A coin is a volatile asset, and its band is the net exposure that is tolerated. A wave is a period
-of steady inflow or outflow, and a view is the policy's input after each price update.
+The band is the net exposure that is tolerated. A wave is a period of steady inflow or outflow, and
+a view is the policy's input after each price update.
 """
 
 import random
@@ -46,12 +46,12 @@ OWN_ACCOUNT = b"own".ljust(32, b"\0")
 BAND = 10_000 * USD
 """The band that the score uses, which equals the built-in policy's default."""
 VENUE_CAPACITY = 200_000 * USD
-"""Positions that the credit at each venue allows."""
+"""The total notional that the account's credit allows at each venue."""
 WAVE_MS, TRANSFER_INTERVAL_MS = 2 * HOUR_MS, 20_000
 """The typical duration of a wave of inflow or outflow, and the interval of its transfers."""
-MAX_FLOW = 60_000 * USD
+MAX_HOURLY_FLOW = 60_000 * USD
 """The maximum value that a wave moves in an hour: six times the band."""
-GAS_UNITS, GAS_WEI, START_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
+GAS_UNITS, GAS_WEI, NATIVE_TOKEN_PRICE = 300_000, 2 * 10**7, 2_000 * PRICE_UNIT
 ORDER_FEE = 20_000
 CONGESTION_FACTOR = 20
 """The factor by which congestion multiplies a chain's latency and gas price."""
@@ -68,7 +68,8 @@ class _SimulatedVenue:
     latency_ms: int
     stopped_ms: int
     """The start of the hour in which the venue is stopped."""
-    busy_ms: int
+    congested_ms: int
+    """The start of its congestion."""
     funding_ppm: int = 0
     sizes: dict[bytes, int] = field(default_factory=dict)
     orders: list[tuple[int, bytes, int]] = field(default_factory=list)
@@ -78,7 +79,8 @@ class _SimulatedVenue:
         return self.stopped_ms <= now_ms < self.stopped_ms + STOP_MS
 
     def congestion_factor(self, now_ms: int) -> int:
-        return CONGESTION_FACTOR if self.busy_ms <= now_ms < self.busy_ms + CONGESTION_MS else 1
+        congested = self.congested_ms <= now_ms < self.congested_ms + CONGESTION_MS
+        return CONGESTION_FACTOR if congested else 1
 
 
 class HedgingSimulator:
@@ -90,9 +92,9 @@ class HedgingSimulator:
     def __init__(self, name: str, start: MarketView, seed: int) -> None:
         self._start, self._rng = start, random.Random(seed)
         self._prices = {price.market: price for price in start.prices}
-        self._assets = tuple(sorted(price for price in self._prices if price != USDC))
+        self._assets = tuple(sorted(asset for asset in self._prices if asset != USDC))
         self._balances = dict.fromkeys(self._assets, 0)
-        self._flow_rates = dict.fromkeys(self._assets, MAX_FLOW // 2)
+        self._flow_rates = dict.fromkeys(self._assets, MAX_HOURLY_FLOW // 2)
         self._now, self._view_number = start.now_ms, start.view
         event_times = [start.now_ms + HOUR_MS * self._rng.randrange(2, 20) for _ in range(6)]
         self.venues = [
@@ -101,7 +103,7 @@ class HedgingSimulator:
             _SimulatedVenue(42161, b"\x13" * 20, 450, 30_000, event_times[4], event_times[5]),
         ]
         self._markets = {asset: MarketScore() for asset in self._assets}
-        self._in_band_samples = self._band_samples = self._exposure = self._squares = 0
+        self._in_band_samples = self._band_samples = self._exposure_sum = self._squared_pnl_sum = 0
         places = {symbol_text(asset): market_score for asset, market_score in self._markets.items()}
         self.score = Score(name, places=places)
 
@@ -128,24 +130,24 @@ class HedgingSimulator:
         for name, price in prices:
             previous = self._prices[name]
             change = before.get(name, 0) * (price - previous.price) // previous.price
-            self._squares += change * change
+            self._squared_pnl_sum += change * change
             self._prices[name] = msgspec.structs.replace(previous, price=price)
         for asset in self._assets:
-            self._apply_flow(asset, span)
+            self._apply_wave(asset, span)
         for venue in self.venues:
             self._advance_venue(venue, span)
         is_any_stopped = any(venue.is_stopped(at_ms) for venue in self.venues)
         for value in self.net().values():
-            self._exposure += abs(value)
+            self._exposure_sum += abs(value)
             if not is_any_stopped:
                 self._band_samples += 1
                 self._in_band_samples += abs(value) <= BAND
         return self._build_view()
 
-    def _apply_flow(self, asset: bytes, span_ms: int) -> None:
+    def _apply_wave(self, asset: bytes, span_ms: int) -> None:
         """Apply the next inflow or outflow of a wave. Holdings never become negative."""
         if self._rng.randrange(WAVE_MS) < span_ms:
-            self._flow_rates[asset] = self._rng.randrange(-MAX_FLOW, MAX_FLOW)
+            self._flow_rates[asset] = self._rng.randrange(-MAX_HOURLY_FLOW, MAX_HOURLY_FLOW)
         if self._rng.randrange(TRANSFER_INTERVAL_MS) < span_ms:
             value = self._flow_rates[asset] * max(span_ms, TRANSFER_INTERVAL_MS) // HOUR_MS
             value = value * self._rng.randrange(200) // 100
@@ -167,7 +169,7 @@ class HedgingSimulator:
 
     def _build_view(self) -> MarketView:
         legs = [
-            Leg(venue.chain, venue.venue, asset, PERP, size, 0, 0)
+            Leg(venue.chain, venue.venue, asset, PERP, size, quote=0, funding=0)
             for venue in self.venues
             for asset, size in venue.sizes.items()
             if size
@@ -178,12 +180,12 @@ class HedgingSimulator:
             view=self._view_number,
             now_ms=self._now,
             seed=self._view_number,
-            accounts=(Account(OWN_ACCOUNT, 0, 0, 0, 0, 0, pack_legs(legs)),),
+            accounts=(Account(OWN_ACCOUNT, 0, 0, 0, 0, 0, legs=pack_legs(legs)),),
             tasks=(),
             depth=(),
             prices=tuple(self._prices[price.market] for price in self._start.prices),
             gas=tuple(
-                Gas(venue.chain, GAS_WEI * venue.congestion_factor(self._now), START_PRICE)
+                Gas(venue.chain, GAS_WEI * venue.congestion_factor(self._now), NATIVE_TOKEN_PRICE)
                 for venue in self.venues
             ),
             inventory=tuple(
@@ -244,7 +246,7 @@ class HedgingSimulator:
             return
         congestion_factor = venue.congestion_factor(self._now)
         venue.orders.append((self._now + venue.latency_ms * congestion_factor, asset, size))
-        gas = sizing.gas_cost(GAS_UNITS, GAS_WEI * congestion_factor, START_PRICE)
+        gas = sizing.gas_cost(GAS_UNITS, GAS_WEI * congestion_factor, NATIVE_TOKEN_PRICE)
         self._record_trade(act, asset, value, ceil_div(value * venue.fee_ppm, PPM) + ORDER_FEE, gas)
 
     def _record_trade(self, act: Act, asset: bytes, value: int, fee: int, gas: int) -> None:
@@ -258,7 +260,7 @@ class HedgingSimulator:
         score.closes.append(
             AwardResult(
                 self._now, "executed", "perp", symbol_text(asset), "own", act.task.hex(),
-                score.policy, value, 0, fee, gas, -fee - gas, 0, act.why,
+                score.policy, volume=value, price=fee, gas=gas, profit=-fee - gas, why=act.why,
             )
         )  # fmt: skip
         self._earn(asset, -fee - gas)
@@ -268,7 +270,7 @@ class HedgingSimulator:
         self._markets[asset].net += amount
 
     def sample(self) -> None:
-        """Add a point to the curves; `equity` is the net of all coins."""
+        """Add a point to `score.CURVES`. Its last series, `equity`, is the total net exposure."""
         score, price = self.score, self._prices[self._assets[0]].price if self._assets else 0
         now = (self._now, price, score.net, 0, 0, sum(self.net().values()))
         for curve, value in zip(score.curves.values(), now, strict=True):
@@ -277,7 +279,7 @@ class HedgingSimulator:
     def finish(self) -> Score:
         """Return the score."""
         self.score.inside_ppm = self._in_band_samples * PPM // max(1, self._band_samples)
-        self.score.exposure = self._exposure // max(1, self.score.ticks * len(self._assets))
-        self.score.tracking = isqrt(self._squares)
+        self.score.exposure = self._exposure_sum // max(1, self.score.ticks * len(self._assets))
+        self.score.tracking = isqrt(self._squared_pnl_sum)
         self.score.conclude()
         return self.score

@@ -4,9 +4,9 @@ A routing policy moves funds between chains over lanes (one-way bridge routes). 
 delivers users' cross-chain orders, in competition with simulated rivals. A view is the policy's
 input after each price update.
 
-    routing   liquidations spend dollars on one chain as prices fall, and bring 1 %; what they
-              seize is sold on another, so funds must come back over lanes that cost and take time
-    filling   orders ask for dollars here and give more of them there; rivals deliver them too
+    routing   As prices fall, liquidations spend USDC on `CHAIN` and earn 1 %. The collateral is
+              sold on `OTHER_CHAIN`, so the funds must be bridged back, with a fee and a delay.
+    filling   Orders ask for USDC on `CHAIN`, and pay a little more on `OTHER_CHAIN`.
 
 A liquidation that lacks funds counts as missed. The result is what the funds earned, less all fees.
 A policy that does nothing runs out of funds.
@@ -15,6 +15,7 @@ A policy that does nothing runs out of funds.
 import hashlib
 import random
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import msgspec
 
@@ -29,7 +30,7 @@ OTHER_CHAIN = 10
 """The chain on which seized collateral is sold and orders pay."""
 USD = 10**6
 SPENT_PER_PPM = 5 * USD
-"""Dollars that liquidations need for each ppm a price falls by."""
+"""The funds that liquidations need for each ppm of a price fall."""
 BONUS_PPM = 10_000
 SALE_MS, PAYMENT_MS = 600_000, 600_000
 """The delays from a liquidation to its proceeds, and from a fill to its payment."""
@@ -37,12 +38,23 @@ REBALANCE_FEE_PPM = 500
 ORDER_EVERY_MS = 120_000
 LANES = (
     BridgeQuote(
-        b"\x0a" * 20, OTHER_CHAIN, CHAIN, USDC, 400, 0, 450_000, 900_000, 1, Wide(500_000 * USD)
+        b"\x0a" * 20, OTHER_CHAIN, CHAIN, USDC, fee_ppm=400, fee_fixed=0, p50_ms=450_000,
+        p95_ms=900_000, security=1, capacity=Wide(500_000 * USD),
     ),
     BridgeQuote(
-        b"\x0b" * 20, OTHER_CHAIN, CHAIN, USDC, 900, USD, 45_000, 90_000, 0, Wide(500_000 * USD)
+        b"\x0b" * 20, OTHER_CHAIN, CHAIN, USDC, fee_ppm=900, fee_fixed=USD, p50_ms=45_000,
+        p95_ms=90_000, security=0, capacity=Wide(500_000 * USD),
     ),
-)
+)  # fmt: skip
+
+
+class _Arrival(NamedTuple):
+    """Funds that will reach a chain."""
+
+    at_ms: int
+    chain: int
+    amount: int
+    is_own_transfer: bool = False
 
 
 @dataclass(slots=True)
@@ -68,8 +80,7 @@ class InventorySimulator:
         self._rng = random.Random(seed)
         own = sum(int(holding.available) for holding in start.inventory if holding.asset == USDC)
         self._balances = {CHAIN: own // 4, OTHER_CHAIN: own - own // 4}
-        self._arrivals: list[tuple[int, int, int, bool]] = []
-        """Pending arrivals: (time, chain, amount, whether it is this keeper's own transfer)."""
+        self._arrivals: list[_Arrival] = []
         self._own_inflows = {CHAIN: 0, OTHER_CHAIN: 0}
         self._orders: dict[bytes, _OfferedOrder] = {}
         self._prices = {price.market: price.price for price in start.prices}
@@ -83,10 +94,10 @@ class InventorySimulator:
         self.score.ticks += 1
         self._view_number += 1
         span, self._now = max(0, at_ms - self._now), at_ms
-        for arrival in [pending for pending in self._arrivals if pending[0] <= at_ms]:
+        for arrival in [pending for pending in self._arrivals if pending.at_ms <= at_ms]:
             self._arrivals.remove(arrival)
-            self._balances[arrival[1]] += arrival[2]
-            self._own_inflows[arrival[1]] += arrival[2] if arrival[3] else 0
+            self._balances[arrival.chain] += arrival.amount
+            self._own_inflows[arrival.chain] += arrival.amount if arrival.is_own_transfer else 0
         if self._kind is Kind.FILLING:
             self._update_orders(span)
         else:
@@ -99,12 +110,12 @@ class InventorySimulator:
             Holding(
                 chain,
                 USDC,
-                Wide(balance),
-                Wide(
+                available=Wide(balance),
+                in_flight=Wide(
                     sum(
-                        arrival[2]
+                        arrival.amount
                         for arrival in self._arrivals
-                        if arrival[1] == chain and arrival[3]
+                        if arrival.chain == chain and arrival.is_own_transfer
                     )
                 ),
                 own=Wide(self._own_inflows[chain]),
@@ -139,7 +150,7 @@ class InventorySimulator:
         needed = fall * SPENT_PER_PPM
         served = min(needed, self._balances[CHAIN])
         self._balances[CHAIN] -= served
-        self._arrivals.append((self._now + SALE_MS, OTHER_CHAIN, served, False))
+        self._arrivals.append(_Arrival(self._now + SALE_MS, OTHER_CHAIN, served))
         self.score.tasks += 1
         self._market_score.tasks += 1
         self._market_score.possible += needed * BONUS_PPM // PPM
@@ -161,8 +172,9 @@ class InventorySimulator:
         spread = asked_amount * self._rng.randrange(6_000) // PPM
         name = hashlib.blake2b(self._view_number.to_bytes(8, "big"), digest_size=32).digest()
         order = Order(
-            name, OTHER_CHAIN, CHAIN, b"\x0c" * 20, USDC, Wide(asked_amount + spread), USDC,
-            Wide(asked_amount), self._now + 600_000,
+            name, origin=OTHER_CHAIN, destination=CHAIN, settler=b"\x0c" * 20, given=USDC,
+            given_amount=Wide(asked_amount + spread), asked=USDC, asked_amount=Wide(asked_amount),
+            deadline_ms=self._now + 600_000,
         )  # fmt: skip
         self._orders[name] = _OfferedOrder(order, self._now + self._rng.randrange(5_000, 300_000))
         self.score.tasks += 1
@@ -193,7 +205,9 @@ class InventorySimulator:
         latency_ms = self._rng.randrange(lane.p50_ms, lane.p95_ms)
         self._balances[lane.origin] -= amount
         self._own_inflows[lane.origin] -= amount
-        self._arrivals.append((self._now + latency_ms, lane.destination, amount - fee, True))
+        self._arrivals.append(
+            _Arrival(self._now + latency_ms, lane.destination, amount - fee, is_own_transfer=True)
+        )
         self._record_execution(amount, fee, -fee, act)
 
     def _deliver(self, order: Order, act: Act) -> None:
@@ -206,7 +220,7 @@ class InventorySimulator:
         fee += ceil_div(given_amount * REBALANCE_FEE_PPM, PPM)
         self._balances[order.destination] -= asked_amount
         paid_at_ms = self._now + PAYMENT_MS + LANES[0].p95_ms
-        self._arrivals.append((paid_at_ms, order.destination, given_amount - fee, False))
+        self._arrivals.append(_Arrival(paid_at_ms, order.destination, given_amount - fee))
         self._record_execution(asked_amount, fee, given_amount - asked_amount - fee, act)
 
     def _record_execution(self, volume: int, fee: int, profit: int, act: Act) -> None:
@@ -220,7 +234,7 @@ class InventorySimulator:
         score.closes.append(
             AwardResult(
                 self._now, "executed", self._kind.value, "USDC", "", act.task.hex(), score.policy,
-                volume, 0, fee, 0, profit, act.profit, act.why,
+                volume, price=fee, profit=profit, predicted=act.profit, why=act.why,
             )
         )  # fmt: skip
         self._earn(profit)
@@ -231,10 +245,10 @@ class InventorySimulator:
         self._market_score.net += amount
 
     def sample(self) -> None:
-        """Add a point to the curves; `equity` is this keeper's net worth."""
+        """Sample time, price, profit, bad debt (0), regret and the keeper's funds for the plots."""
         score = self.score
         price = next((price for name, price in self._prices.items() if name != USDC), 0)
-        own = sum(self._balances.values()) + sum(arrival[2] for arrival in self._arrivals)
+        own = sum(self._balances.values()) + sum(arrival.amount for arrival in self._arrivals)
         now = (self._now, price, score.net, 0, self._market_score.possible - score.net, own)
         for curve, value in zip(score.curves.values(), now, strict=True):
             curve.append(value)

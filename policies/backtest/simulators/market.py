@@ -1,17 +1,16 @@
 """A simulated market in which accounts follow prices, tasks open and liquidations settle.
 
-    price tick ─▶ accounts near their limit ─▶ view (numbers, open tasks) ─▶ policy
-    award ─▶ after `delay` ticks: still short? ─▶ legs change, profit and bad debt are booked
+    tick:    new prices ─▶ view with the accounts near liquidation and their open tasks
+    settle:  if the account is still liquidatable, its legs change and the profit is returned
 
-All accounts are computed at every tick, exactly, as integer columns; only those near their limit
-are shown to the policy.
+Account values are exact (columns.py computes them with integer arrays).
 
     perp     E = Σ (size·p + quote) + cash         R = Σ |size|·p·margin
     lending  E = Σ C·p·LT − Σ D·p                   R = 0,  health = ΣC·LT / ΣD
 
 E is equity, R the margin requirement, p a price, C collateral, D debt and LT the liquidation
-threshold. An account is short when E < R. A leg is here one balance, debt or position, a tick is
-one price update, and a view is the policy's input at that tick.
+threshold. A perp's quote is the µUSD exchanged for its size, negative for a long. An account is
+liquidatable when E < R. A tick is one price update, and a view is the policy's input at that tick.
 """
 
 import hashlib
@@ -30,7 +29,7 @@ from policies.backtest.costs import ChainCosts, MarketConditions
 from policies.lib import sizing
 
 TARGET_PPM = 1_020_000
-"""The health that a perp liquidation restores, as the venue's certificate would bound it."""
+"""A perp liquidation may close only as much as restores this health factor, as on a network."""
 GRACE_TICKS = 30
 """Ticks an account may owe more than it has before the insurance fund takes it over."""
 
@@ -41,7 +40,9 @@ class SimulatedAccount:
 
     id: bytes
     legs: dict[tuple[bytes, bytes, int], Leg]
+    """By (venue, market, kind)."""
     packed: bytes = b""
+    """The legs as a view holds them."""
     tasks_opened: int = 0
     insolvent_ticks: int = 0
     """Consecutive ticks with a negative net worth."""
@@ -51,7 +52,7 @@ class SimulatedAccount:
 
 @dataclass(frozen=True, slots=True)
 class Margin:
-    """An account at the current prices, µUSD; `worth` has no thresholds: below 0 is bad debt."""
+    """An account's totals in µUSD. `worth` is equity without haircuts; below 0 it is bad debt."""
 
     equity: int
     requirement: int
@@ -112,6 +113,7 @@ class MarketSimulator:
         self.markets = tuple(sorted(self.decimals))
         self.prices = {price.market: price.price for price in start.prices}
         self.templates = {(task.venue, task.market): task for task in start.tasks}
+        """The starting view's tasks, which hold each market's liquidation parameters (terms)."""
         self.thresholds = {
             (task.venue, term.asset): term.threshold_ppm
             for task in start.tasks
@@ -123,6 +125,7 @@ class MarketSimulator:
             for task in start.tasks
             if task.terms[0].asset == task.market
         }
+        """The maintenance margin rate of each perpetual market."""
         self.accounts = [
             SimulatedAccount(
                 account.account,
@@ -138,6 +141,7 @@ class MarketSimulator:
             self._sync_account(index)
         self.bad_debt = 0
         self.insured = 0
+        """The bad debt that the insurance fund has taken over."""
         self.now_ms = start.now_ms
         self.view_number = start.view
 
@@ -189,11 +193,11 @@ class MarketSimulator:
         if self.conditions is not None:
             self.conditions.advance(at_ms, self.prices)
             self.gas, self.depth = self.conditions.gas(), self.conditions.depth()
-        return self._view(1)
+        return self._view(ticks_passed=1)
 
     def current_view(self) -> MarketView:
         """Return the view of the same moment after a liquidation."""
-        return self._view(0)
+        return self._view(ticks_passed=0)
 
     def _view(self, ticks_passed: int) -> MarketView:
         """Return the view of accounts near liquidation, `ticks_passed` ticks after the last."""
@@ -209,8 +213,8 @@ class MarketSimulator:
             Account,
             [holder.id for holder in watched],
             equity.tolist(),
-            (2 * requirement).tolist(),
-            requirement.tolist(),
+            (2 * requirement).tolist(),  # initial margin
+            requirement.tolist(),  # maintenance margin
             requirement.tolist(),
             _health(equity, requirement, debt),
             [holder.packed for holder in watched],
@@ -225,7 +229,7 @@ class MarketSimulator:
             accounts=tuple(accounts),
             prices=tuple(
                 [
-                    Price(market, self.prices[market], self.decimals[market], 0)
+                    Price(market, self.prices[market], self.decimals[market], age_ms=0)
                     for market in self.markets
                 ]
             ),
@@ -317,7 +321,7 @@ class MarketSimulator:
         return min(abs(leg.size), sizing.size_for(value, price, decimals))
 
     def slippage(self, market: bytes, size: int) -> int:
-        """Return ppm lost by selling a size on the deepest curve; all of it beyond the curve."""
+        """Return a sale's lowest price impact in ppm, or 100 % if it exceeds every depth curve."""
         impacts = [
             sizing.impact_ppm(curve.points, size) for curve in self.depth if curve.market == market
         ]
@@ -334,7 +338,7 @@ class MarketSimulator:
         return 0
 
     def settle(self, task: Task, size: int) -> ExecutionResult | None:
-        """Execute a close at the current prices; None when the account has healed."""
+        """Liquidate at the current prices. Return None if the account is healthy again."""
         index = self._index[task.account]
         holder = self.accounts[index]
         margin = self.margin(holder)
@@ -362,7 +366,7 @@ class MarketSimulator:
         return ExecutionResult(gross - self.gas_cost(task), volume, healed)
 
     def reduce(self, account: bytes, venue: bytes, market: bytes, size: int, cost_ppm: int) -> int:
-        """Close part of a perp for its owner, at a cost; return its µUSD, 0 where there is none."""
+        """Close part of a perp for its owner, at a cost, and return the notional closed in µUSD."""
         index = self._index[account]
         holder = self.accounts[index]
         leg = holder.legs.get((venue, market, PERP))
