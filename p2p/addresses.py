@@ -1,9 +1,9 @@
-"""Peer address records. Each is signed by its own peer, so any node can forward it.
+"""Sign, exchange and store peers' address records. Any node can forward a signed record.
 
     joining keeper ── my record ──► bootstrap keeper
                    ◄── records of every member it knows ──
 
-The record with the highest counter wins. Only records of admitted peers are stored, so untrusted
+The record with the highest counter wins. Only records of bonded keepers are stored, so untrusted
 peers cannot grow the address book.
 """
 
@@ -42,7 +42,7 @@ def _message(peer: bytes, counter: int, addresses: Iterable[str]) -> bytes:
 def make_record(
     seed: bytes, peer: bytes, counter: int, addresses: tuple[str, ...]
 ) -> AddressRecord:
-    """Return our own record, signed."""
+    """Return our own record, signed with the Ed25519 key of `seed`."""
     signature = sign(seed, _message(peer, counter, addresses))
     return AddressRecord(peer, counter, addresses, signature)
 
@@ -149,7 +149,7 @@ class AddressBook:
             yield from record.addresses
 
     def bootstrap(self) -> tuple[bytes, ...]:
-        """Return the configured peers, sorted."""
+        """Return the bootstrap peers, which the operator configured, sorted."""
         return tuple(sorted(self._configured))
 
     def records(self) -> tuple[AddressRecord, ...]:

@@ -1,7 +1,8 @@
 """Admission control and rate limits for inbound traffic, shared by all transports.
 
 A peer is a committee member, another bonded keeper, or a follower, which has no bond and only
-reads. A verdict (`p2p.scoring`) judges one message and may cost the peer penalty points.
+reads. A frame is the bytes of one message. A verdict (`p2p.scoring`) judges one message and may
+cost the peer penalty points. Its score sets its standing: good, muted or banned.
 
     admitted? ─► not banned? ─► size ─► token bucket ─► inbox ─► node ─► report(verdict)
        │              │           │          │                                 │
@@ -52,7 +53,9 @@ FOLLOWER_FRAME_BYTES = 1024
 """Frame limit for followers on the consensus protocol, so that partial frames use little memory."""
 
 RATE_REASONS = frozenset({Reason.RATE_LIMITED, Reason.RECONNECTING, Reason.REFUSED})
-"""Reasons that concern the rate of a peer's messages, not their content."""
+"""Reasons that concern the rate of a peer's messages, not their content. `REFUSED` is the reason
+for any message that is dropped because its sender is muted or banned.
+"""
 BURST_FRAME_COST = 5.0
 """Token cost of a frame from a member that is sending a burst. It limits the member to 100 frames a
 second, the honest rate in the largest committee. One CPU core can process about 1,000.
@@ -140,7 +143,7 @@ class Gate:
         self._frames = metrics.counter(
             "keeper_p2p_frames_total",
             "Frames that reached the inbox, by peer and protocol.",
-            ["peer", "road"],
+            ["peer", "road"],  # the released label "road" holds the protocol
         )
         self._bytes = metrics.counter(
             "keeper_p2p_bytes_total", "Payload bytes, by peer and direction.", ["peer", "direction"]
@@ -196,7 +199,7 @@ class Gate:
         return 1 / self.limits.follower_share if self.role(peer) is Role.FOLLOWER else 1.0
 
     def _frame_cost(self, peer: bytes, traffic: PeerTraffic) -> float:
-        """Return the token cost of a frame; it rises once a member has sent a full queue."""
+        """Return the token cost of a frame; it rises once a member's burst exceeds one queue."""
         threshold = self.limits.frames_burst - self.limits.queue_frames
         if peer in self.committee and traffic.frames.tokens < threshold:
             return BURST_FRAME_COST
@@ -263,7 +266,7 @@ class Gate:
         return verdict.reason is Reason.RATE_LIMITED and self._in_grace_period()
 
     def _limit_bans(self) -> None:
-        """Shorten the bans of members to the limit, and lift all but the latest f."""
+        """Shorten members' bans to the limit, and lift all but the latest f (at least one)."""
         now = self.clock()
         banned = [
             (self.scores.banned_until(peer), peer)
@@ -325,12 +328,12 @@ class Gate:
         return True
 
     def count_flood_drops(self, peer: bytes, dropped: int) -> None:
-        """Count messages that were dropped unread after one that exceeded the rate limit."""
+        """Count the messages that followed one over the rate limit and were dropped unread."""
         if dropped:
             self.report(peer, Ignore(Reason.RATE_LIMITED), dropped)
 
     def is_muted(self, peer: bytes) -> bool:
-        """Return whether a peer's messages are currently neither relayed nor answered."""
+        """Return whether we refuse to forward a peer's messages and to answer its requests."""
         return self.scores.standing(peer, self.clock()) is not PeerStanding.GOOD
 
     def admit_request(self, peer: bytes) -> bool:
@@ -422,7 +425,7 @@ class Gate:
         return None if peer_traffic is None else peer_traffic.min_round_trip_s
 
     def record_lateness(self, peer: bytes, seconds: float) -> None:
-        """Record how late a peer's vote arrived."""
+        """Record how long after the first vote of its view and kind a peer's vote arrived."""
         traffic = self.traffic(peer)
         traffic.lateness_s = _smooth(traffic.lateness_s, seconds)
         self._lateness.labels(self._label(peer)).set(traffic.lateness_s)

@@ -1,4 +1,4 @@
-"""Inbound frames that wait to be processed: one bounded queue per peer, served round-robin.
+"""Queue inbound frames (encoded messages): one bounded queue per peer, served round-robin.
 
     peer a ▮▮▮▮▮▮▮▮ (full: oldest dropped, counted)
     peer b ▮                                          ──► a, b, c, a, c, a, a …

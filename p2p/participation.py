@@ -1,8 +1,8 @@
 """Record which members vote for blocks, so that an operator can see whose votes are missing.
 
-Certificates cannot show this, because they hold only the first votes of a quorum. A member that
-cannot validate blocks still sends heartbeats and nullify votes, which end a view without a block.
-Only notarize votes, which accept a block, therefore count. The record is informational: signatures
+Only notarize votes, which accept a block, count. A member that cannot validate blocks still sends
+heartbeats and nullify votes, which end a view without a block. A quorum certificate cannot show who
+is missing, because it holds only the first votes to arrive. The record is informational: signatures
 are not checked, and consensus does not use it.
 """
 

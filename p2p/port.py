@@ -29,22 +29,29 @@ class StreamProtocol(StrEnum):
 
     CONSENSUS = "/flowkeeper/consensus/1"
     SYNC = "/flowkeeper/sync/1"
+    """Final blocks, for a peer that is behind."""
     NEED = "/flowkeeper/need/1"
+    """The proposal and votes of one view."""
     STATE = "/flowkeeper/state/1"
     STATE_PARTS = "/flowkeeper/state/2"
+    """The margin accounts after a final block: whole in version 1, in parts in version 2."""
     RECOVERY = "/flowkeeper/recovery/1"
+    """The public record of a key generation, from which a member recovers its key share."""
     PEERS = "/flowkeeper/peers/1"
     DIAL_BACK = "/flowkeeper/dialback/1"
+    """A check of whether the requester's port can be reached from outside."""
 
 
 class Topic(StrEnum):
     """Gossip topics. The list is fixed, so a peer cannot make us allocate state for new ones."""
 
     OBSERVATIONS = "flowkeeper/observations/1"
+    """Members' signed reports of chain heads and prices."""
     BIDS = "flowkeeper/bids/1"
     CERTIFICATES = "flowkeeper/certificates/1"
     SEALS = "flowkeeper/seals/1"
     MESSAGES = "flowkeeper/messages/1"
+    """Signatures of bridge messages."""
 
 
 class Role(StrEnum):
@@ -64,12 +71,13 @@ class Limits:
     with a burst of 1,000, and 8 MiB/s. Queue sizes are frames per peer; a full queue drops its
     oldest frame.
 
-    A link is pinged every second and times out after 5 s without a reply. A process on a busy
-    machine can stall for seconds, and reconnecting costs more than keeping the link. Consensus does
-    not wait for a dead member's link to time out.
+    A link, the consensus stream to one peer, is pinged every 1 to 2 s (`keep_alive_s`) and times
+    out after 5 s without a reply (`dead_s`). A process on a busy machine can stall for seconds, and
+    reconnecting costs more than keeping the link. Consensus does not wait for that timeout.
 
-    A follower gets a quarter of every rate. It sends little besides requests, any peer can be one,
-    and `followers` of them together must leave the node enough time for its committee.
+    At most `followers` followers may connect, and each gets a quarter of every rate. A follower
+    sends little besides requests. Anyone can be one, so together they must leave the node enough
+    time for its committee.
     """
 
     frame_bytes: int = 512 * 1024 + 1
@@ -189,7 +197,7 @@ class Network(Protocol):
     ) -> None:
         """Queue a frame on a topic; it is sent at the gossip rate limit.
 
-        It is not delivered to this node or to the peers in `already_have`, which already have it.
+        It is not delivered to this node or to the peers in `already_have`.
         """
         ...
 
@@ -214,7 +222,7 @@ class Network(Protocol):
         ...
 
     def record_lateness(self, peer: bytes, seconds: float) -> None:
-        """Record how late a peer's vote arrived, for `keeper peers`."""
+        """Record how long after the first vote of its view and kind a peer's vote arrived."""
         ...
 
     def min_round_trip(self, peer: bytes) -> float | None:

@@ -1,14 +1,15 @@
 """Delay the rebroadcast of other members' messages, and skip it when it is redundant.
 
-A certificate is a quorum (q) of equal consensus votes. Up to f members may be Byzantine.
+A certificate is a quorum (q) of equal consensus votes. A notarize vote accepts a block, and a
+finalize vote follows the block's notarize certificate. Up to f members may be Byzantine.
 
     own messages, replies ──────────────────────────────────────▶ sent at once
     certificates, others' messages ─┬─ to a distant member ─────▶ sent at once
                                     └─ to a near one ─ after a delay ─▶ sent if it may lack them
 
-A rebroadcast can overtake a slow link, and reaches members that a Byzantine sender
-skipped. On fast links every member has already received the original, so two thirds of a view's
-messages would be redundant.
+A rebroadcast can overtake a slow link, and reaches members that a Byzantine sender skipped. On fast
+links every member has already received the original, so two thirds of a view's messages would be
+redundant.
 
 A member has a certificate if it sent it or cast a vote that requires it, and has a block if it
 voted for it. No member lacks a certificate once q + f members have sent us the same vote, because q
@@ -25,7 +26,7 @@ from p2p.types import Certificate, Committee, Kind, Message, Proposal, Vote
 from p2p.wire import digest_of
 
 REBROADCAST_DELAY_S = 0.1
-"""Shorter than the smallest consensus delay bound, so a member that needs it votes in time."""
+"""Shorter than any message delay that consensus allows for, so the recipient votes in time."""
 NEAR_ROUND_TRIP_S = 0.01
 """Round trip below which a member is near. Only more distant members gain time from a copy."""
 MAX_FACTS = 64

@@ -1,7 +1,7 @@
 """Relay signed frames between two members that have no direct link, such as two behind NAT.
 
     origin ── envelope ──▶ a member connected to both ── the same envelope ──▶ target
-    envelope = origin ‖ target ‖ timestamp ‖ signature ‖ frame
+    envelope = origin ‖ target ‖ timestamp ‖ signature ‖ frame (one consensus message)
 
 Each keeper reports its connections to its neighbours, so an origin knows which members can relay.
 An envelope travels through one relay only. A relay can drop or delay it, but cannot alter or
@@ -20,8 +20,9 @@ DOMAIN = b"flowkeeper-relay-1"
 _SIGNED_BYTES = 2 * PEER_ID_BYTES + 8
 HEADER_BYTES = _SIGNED_BYTES + 64
 SHORT_ID_BYTES = 8
+"""A report identifies a peer by the last bytes of its peer id."""
 MAX_REPORTED = 120
-"""Connections in one report: 960 bytes, which even a follower may send."""
+"""Connections in one report: 960 bytes, within the frame limit of a peer without a bond."""
 MAX_RELAYS = 3
 """An envelope goes to f + 1 relays, so that one is honest, but to no more than this: every copy
 uses the origin's upload."""
@@ -48,6 +49,7 @@ class Envelope:
 @dataclass(slots=True)
 class _ReplayWindow:
     floor: int = 0
+    """The highest timestamp evicted from `stamps`. No envelope at or below it is accepted."""
     stamps: dict[int, None] = field(default_factory=dict)
 
 
@@ -114,7 +116,7 @@ class Relay:
         return known is not None and other[-SHORT_ID_BYTES:] not in known
 
     def routes(self, target: bytes, linked: Iterable[bytes], members: int) -> list[bytes]:
-        """Return the first of the `linked` members that are connected to the target."""
+        """Return the first `linked` peers that reach the target, in a committee of `members`."""
         short = target[-SHORT_ID_BYTES:]
         relays = [peer for peer in linked if short in self._connections.get(peer, ())]
         return relays[: min(faults(members) + 1, MAX_RELAYS)]

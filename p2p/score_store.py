@@ -8,6 +8,7 @@ from p2p.scoring import PeerScore
 _TABLE = """CREATE TABLE peer_score (
     peer BLOB PRIMARY KEY, score REAL NOT NULL, at REAL NOT NULL,
     refusals INTEGER NOT NULL, refused_until REAL NOT NULL)"""
+# The columns `refusals` and `refused_until` hold the number of bans and the end of the last one.
 
 
 class StoredScores:

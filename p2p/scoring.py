@@ -1,11 +1,12 @@
-"""Verdicts on single messages, and the penalty score that they add up to.
+"""Score peers: each verdict on a message adds penalty points, which can mute or ban its sender.
 
     ACCEPT: no points      IGNORE(reason): few points      REJECT(reason): many points
                             the score halves every minute
     good ──≥ 35──► muted ──≥ 50──► disconnected and banned, 10 s doubling to 10 min ──► good
 
-A muted peer is neither relayed nor answered. Its messages are still validated and processed,
-because consensus may need them, so further violations count and the third one bans it.
+The node does not forward a muted peer's messages or answer its requests. It still validates and
+processes those messages, because consensus may need them, so further violations count. Of protocol
+violations in quick succession, the second mutes a peer and the third bans it.
 
 Network faults (timeouts, resets, our own full queues) never cost points. Scores are kept by peer id
 across reconnects and restarts. `p2p.gater` defines the more lenient rules for committee members.
@@ -39,8 +40,10 @@ POINTS: dict[Reason, float] = {
     Reason.BELOW_QUORUM: 20.0,
     Reason.WRONG_LEADER: 20.0,
     Reason.EQUIVOCATION: 20.0,
-    # Applies to muxer floods. A message over the rate limit is only ignored, for 0.1 points.
+    # 20 if rejected (a flood of yamux frames or streams). A message over the rate limit is only
+    # ignored, which caps its points at `IGNORED_POINTS_MAX`.
     Reason.RATE_LIMITED: 20.0,
+    # the peer runs another committee or other network parameters
     Reason.WRONG_CONFIG: 2.0,
     # an honest keeper may be an epoch behind or ahead for a while
     Reason.OTHER_EPOCH: 0.02,
@@ -49,6 +52,7 @@ POINTS: dict[Reason, float] = {
     Reason.DUPLICATE: 0.02,
     Reason.TOO_FAR_AHEAD: 0.05,
     Reason.UNKNOWN_PARENT: 0.05,
+    # a flood of handshakes; a reconnection within the rate limit costs nothing
     Reason.RECONNECTING: 10.0,
     # a request from a peer that is muted or banned
     Reason.REFUSED: 2.0,

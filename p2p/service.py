@@ -4,9 +4,10 @@
     timer ───────────► core.tick ────┼─► effects, in order: persist, send, notify
     own observation ─► core.observe ─┘                               └─ rebroadcasts may be delayed
 
-The first byte of a consensus frame selects a channel, so sealing shares the links with voting. This
-module only does I/O; the state machine (the core) validates the messages. An observation is a
-member's signed report of the chain heads and prices that it sees.
+This module only does I/O. The state machine (the core) validates the messages and returns effects:
+what to persist, send and report. A frame is the bytes of one message. Its first byte selects a
+channel, so threshold signing shares the members' streams with voting. An observation is a member's
+signed report of the chain heads and prices that it sees.
 """
 
 import math
@@ -66,7 +67,8 @@ BENIGN_REASONS = frozenset(
     }
 )
 """Reasons that an honest keeper can cause. After a restart it sends many requests and duplicates,
-and its peers use nonces from its previous run. These cost a member no points and others few.
+and its peers use signing nonces from its previous run. These cost a member no penalty points, and
+other peers few.
 """
 MAX_BATCH = 32
 """Maximum frames processed before effects are performed and other tasks can run."""
@@ -87,7 +89,7 @@ class Channel(IntEnum):
 
 CoreCall = Callable[[], Sequence[Effect]]
 FrameHandler = Callable[[bytes, bytes], Verdict]
-"""take(peer, frame) -> verdict."""
+"""handler(peer, frame) -> verdict, which accepts, ignores or rejects the frame."""
 
 
 def verdict_of(reason: Reason) -> Verdict:
@@ -129,20 +131,20 @@ class ConsensusService:
         Args:
             core: the state machine, not started.
             network: carries frames; the caller runs it.
-            log: the core's log.
-            on_effect: gets every `Finalized`, `Jumped`, `Equivocated`, `Refused` and `Noted`.
+            log: the core's write-ahead log.
+            on_effect: gets every final block (`Finalized`), skip past missing blocks (`Jumped`),
+                double vote (`Equivocated`), rejected message (`Refused`) and event (`Noted`).
             accept: whether the application accepts an observation's body.
             others: handlers for the frames of other topics and channels.
             clock: unix time in seconds; a clock jump can cost views but not safety.
-            in_thread: write the log in a thread; False on virtual time.
+            in_thread: write the log in a thread; False under a simulated clock.
         """
         self._core, self._network, self._log = core, network, log
         self._on_effect, self._accept = on_effect, accept
         self._handlers = dict(others or {})
         self._clock, self._in_thread = clock, in_thread
-        self._calls, self._call_receiver = trio.open_memory_channel[CoreCall](
-            0
-        )  # callers block until served
+        # Without a buffer, callers block until they are served.
+        self._calls, self._call_receiver = trio.open_memory_channel[CoreCall](0)
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
@@ -157,7 +159,8 @@ class ConsensusService:
     async def observe(self, observation: SignedObservation) -> None:
         """Send this keeper's observation to the next leaders, and pass it to the core.
 
-        It goes to the leaders of f + 1 views. The other members read it in the block.
+        It goes to the leaders of the next f + 1 views, where f is the number of Byzantine members
+        tolerated. The other members read it in the block.
         """
         core, frame = self._core, _frame(observation)
         views = range(core.view, core.view + core.committee.faults + 1)

@@ -4,7 +4,8 @@
                                         one random stream for the whole simulation
 
 Timers are trio sleeps, so under `MockClock(autojump_threshold=0)` hours pass in milliseconds.
-Inbound frames pass the same checks as on the real host (`Gate`): admission, size, rate and score.
+Inbound frames (encoded messages) pass the real host's checks (`Gate`): admission, size, rate and
+penalty score. A follower is a peer without a bond, which may only read.
 """
 
 import inspect
@@ -144,8 +145,8 @@ class SimulatedNetwork:
             self.limits,
             metrics or Metrics(),
             trio.current_time,
-            lambda _peer, _reason: None,
-            score_store,
+            disconnect=lambda _peer, _reason: None,
+            score_store=score_store,
         )
         self.inbox = self.gate.inbox
         self._handlers: dict[StreamProtocol, Handler] = {}

@@ -3,9 +3,9 @@
     follower ── certificates topic ──► quorum of signatures? ──► Sync(from view) ──► keeper
              ◄── History: blocks and one certificate ── hash chain valid? ──► deliver each block
 
-The sender is not trusted. One finality certificate is verified, and the parent digests extend that
-proof to every block. A follower is a node that reads consensus without voting. It needs no bond or
-key, and serves the blocks that it has.
+A follower, unlike Raft's, reads consensus without voting. It needs no bond or key, and serves the
+blocks that it has. It does not trust the sender: it verifies one certificate (a quorum's votes to
+finalize the last block), and the parent digests extend that proof to every earlier block.
 """
 
 from collections.abc import Callable, Sequence
@@ -35,7 +35,7 @@ POLL_S = 5.0
 
 
 class HistoryServer:
-    """Serves `/sync/1` and `/need/1` from a log, on keepers and followers alike."""
+    """Answers `Sync` (a run of final blocks) and `Need` (one view) requests from a node's log."""
 
     def __init__(self, log: VoteLog, epoch: Callable[[], int]) -> None:
         """Create a server. `epoch()` returns the epoch to which a `Need` refers."""
@@ -59,7 +59,7 @@ class HistoryServer:
         return b"" if history is None else encode(history)
 
     def need(self, peer: bytes, frame: bytes) -> bytes:
-        """Return the encoded messages that justify a view, as a msgpack list.
+        """Return a view's encoded proposal, certificates and own votes, as a msgpack list.
 
         Raises:
             RemoteFault: the request is not a `Need`.
@@ -99,7 +99,7 @@ class Follower:
             on_seal_frame: handles frames of the seals topic.
             on_consensus_frame: handles consensus frames, because a follower may be invited to
                 generate the next committee's key.
-            in_thread: write the log in a thread; False on virtual time.
+            in_thread: write the log in a thread; False under a simulated clock.
         """
         self.committee, self._network, self._log = committee, network, log
         self._on_final, self._on_seal_frame, self._on_consensus_frame = (
@@ -110,6 +110,7 @@ class Follower:
         self._verifier, self._in_thread = Ecdsa(), in_thread
         restored = log.restore(committee.epoch, committee.config)
         self.view = restored.final.view if restored.final is not None else 0
+        # `committee.config`, the committee's hash, is the parent of an epoch's first block.
         self._digest = restored.final.digest if restored.final is not None else committee.config
         self._highest_seen = self.view
         self._behind = trio.Event()

@@ -8,7 +8,7 @@ At the start of each, a member signs an observation: the chain heads and prices 
     SignedObservation ─┐
                        ├─▶ Proposal ──▶ Vote N, Z, F ──▶ Certificate ──▶ final
     Certificate ───────┘
-    Need, Sync, History, Heartbeat: repair and catch-up, authenticated by the link, never signed
+    Need, Sync, History, Heartbeat: for catching up; unsigned, as the stream is authenticated
 
 Messages carry application bytes that are opaque to this package. A value of these types is well
 formed but not authenticated; the consensus core checks the signatures. Hashes follow EIP-712, so
@@ -99,8 +99,9 @@ class Committee:
 class SignedObservation:
     """A keeper's observation at the start of a tick: three signed roots and the body.
 
-    `heads_root` is a Merkle root, so a single `Head` leaf can be proven on its chain. The
-    application checks that the body matches the roots.
+    `heads_root` is the Merkle root of the chain heads, so a contract can check a single one.
+    `rest_root` is the hash of the whole content. The application checks that the body matches the
+    roots.
     """
 
     epoch: int
@@ -145,9 +146,10 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A block and its justification; `signature` is the leader's own notarize vote.
+    """A proposed block. `signature` is the leader's own notarize vote.
 
-    `certificates` (that of the parent, those of skipped views) are outside of the digest.
+    `certificates` prove the parent and the skipped views, and are not part of the digest.
+    `payload` is the application's data, and `root` the Merkle root of the view's decisions.
     """
 
     epoch: int
@@ -165,7 +167,7 @@ class Proposal:
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """A request for everything that justifies a view: its proposal, certificates and votes.
+    """A request for the proposal, certificates and votes of one view.
 
     The highest view, 2⁶³ − 1, requests the sender's own latest vote, which it may have lost.
     """

@@ -34,11 +34,12 @@ from p2p.types import (
 )
 
 MAX_FRAME = 512 * 1024
-"""Maximum message size: the largest payload, the certificates, and a quorum of observations at n =
-31 at their honest size in a market crash (8 KiB each). Most messages are far smaller.
+"""Maximum message size. It fits a proposal of a committee of 31: the largest payload, the
+certificates, and a quorum of observations (members' reports of chain heads and prices). An honest
+observation takes 8 KiB in a market crash. Most messages are far smaller.
 """
 MAX_PAYLOAD = 256 * 1024
-"""Maximum payload of a proposal: all decisions possible in one view, plus the opened bids."""
+"""Maximum payload of a proposal: all decisions possible in one view, plus the revealed bids."""
 MAX_BODY = 16 * 1024
 """Bytes of an observation's body."""
 MAX_MEMBERS = 256
@@ -101,6 +102,7 @@ def _kind(value: Any) -> Kind:
 
 def _digest(kind: Kind, value: Any) -> bytes:
     digest = as_bytes(value, 32)
+    # A nullify vote ends a view without a block, so only its digest is zero.
     if (kind is Kind.NULLIFY) != (digest == bytes(32)):
         raise MalformedField
     return digest
@@ -215,6 +217,7 @@ _CODECS: tuple[_Codec, ...] = (
     # tag, type, largest frame, pack, unpack
     (1, SignedObservation, MAX_BODY + SMALL_FRAME, _pack_observation, _observation),
     (2, Vote, SMALL_FRAME, _pack_vote, _vote),
+    # msgpack encodes a 64-byte signature in 66 bytes
     (3, Certificate, MAX_MEMBERS * 66 + SMALL_FRAME, _pack_certificate, _certificate),
     (4, Proposal, MAX_FRAME, _pack_proposal, _proposal),
     (5, Need, SMALL_FRAME, lambda m: [m.view], lambda v: Need(_view(_fields(v, 1)[0]))),

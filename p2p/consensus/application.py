@@ -5,10 +5,9 @@
     both       adopt(digest, …): the block can be a parent from now on
 
 A payload is a pure function of the parent's state and the attached signed observations, so a
-validator recomputes it and compares bytes. The first block's parent is the committee's `config`.
-
-An observation is a member's signed report for one tick, a fixed time step. `config` is the hash
-that identifies the committee.
+validator recomputes it and compares bytes. An observation is a member's signed report of chain
+heads and prices for one tick, a fixed time step. The first block's parent is the hash of the
+committee. The caller is the consensus state machine (the core).
 """
 
 from dataclasses import dataclass
@@ -44,7 +43,7 @@ def candidate_of(block: Proposal) -> Candidate:
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
-    """A payload that a leader made, and the 32-byte root that it commits to."""
+    """A payload that a leader made, and the 32-byte Merkle root of its decisions."""
 
     payload: bytes
     root: bytes
@@ -92,7 +91,7 @@ class Application(Protocol):
     def adopt(self, digest: bytes, candidate: Candidate) -> None:
         """Remember the state after this block under `digest`, for children to build on.
 
-        The core calls this for each block that it validated or that a quorum certified, parents
+        The core calls this for each block that it validated or that a quorum voted for, parents
         first. It repeats the call on each retry until the block is final, because a derivation that
         failed earlier may now succeed. An adopted block does not always become final.
         """
@@ -103,5 +102,5 @@ def safe_validate(application: Application, candidate: Candidate) -> Verdict:
     """Return the application's verdict, treating an exception as an invalid payload."""
     try:
         return application.validate(candidate)
-    except Exception as error:  # noqa: BLE001 - around one peer's message: it must cost one view only
+    except Exception as error:  # noqa: BLE001 - a peer's block must cost at most one view
         return Wrong(Reason.MALFORMED, f"validate raised {type(error).__name__}: {error}")

@@ -6,9 +6,9 @@ which ends it without a block (Z), or to finalize a block. A tick is a fixed tim
     final ── view 8 N ── view 9 Z ── view 10 N ── (view 11: a leader builds on 10)
                 body                    body
 
-A view is *justified* once it is notarized or nullified. A block may extend a notarized block if all
-views between them are nullified. Bodies may be missing, because certificates arrive without them.
-This module only keeps records; the voting rules are in `p2p.consensus.core`.
+A block may extend a notarized block if all views between them are nullified. A body is a block's
+content, which may be missing, because certificates arrive without it. A block is adopted once the
+application holds the state after it. The voting rules are in `p2p.consensus.core`.
 """
 
 from collections.abc import Set
@@ -29,7 +29,7 @@ class BlockId:
 class Start:
     """The start of an epoch: the view and tick of the block that closed the previous epoch.
 
-    The first block of the epoch follows that view, and names the committee's config as its parent.
+    The first block of the epoch follows that view, and names the committee's hash as its parent.
     """
 
     view: int = 0
@@ -111,15 +111,15 @@ class ConsensusChain:
         )
 
     def proofs(self, parent: BlockId, view: int, limit: int) -> tuple[Certificate, ...]:
-        """Return the certificates that prove that a block of `view` may follow `parent`."""
+        """Return up to `limit` certificates that show why a block of `view` may follow `parent`."""
         nullifications = [self.nullified[between] for between in range(parent.view + 1, view)]
         notarization = self.notarized.get(parent.view)
         return ((notarization,) if notarization else ()) + tuple(nullifications[-(limit - 1) :])
 
     def first_gap(self, view: int) -> int | None:
-        """Return the highest view below `view` that is not justified, if any matters.
+        """Return the highest view below `view` that is neither notarized nor nullified, or None.
 
-        Views below the highest notarized one do not matter to a keeper that enters a view.
+        The search stops at the highest notarized view, because the next block builds on it.
         """
         below = view - 1
         while below > self.final.view and below not in self.notarized:

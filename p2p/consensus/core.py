@@ -3,11 +3,15 @@
                  proposal valid          q × N                     q × F
     enter v ───────────────────▶ N(v,d) ───────▶ F(v,d), enter v+1 ───────▶ final, with ancestors
        │  deadline, wrong, silent leader
-       └────────────▶ Z(v) ── q × Z ──▶ enter v+1          (f+1 × Z: join; any certificate: follow)
+       └────────────▶ Z(v) ── q × Z ──▶ enter v+1          (after f+1 × Z, vote Z too)
 
 The votes are N (notarize block d of view v), F (finalize it) and Z (nullify: end v without a
 block). At most f members are Byzantine, q is a quorum, and q equal votes form a certificate. A tick
-is a fixed time step. A block carries a quorum's observations, their signed reports for one tick.
+is a fixed time step. A block carries a quorum's observations: their signed reports of chain heads
+and prices for one tick. D is the bound on message delay. The application builds and validates a
+block's payload, and adopts the block by keeping the state after it. The driver does the I/O.
+`committee.config` is the committee's hash, and the parent of an epoch's first block. A keeper that
+is behind requests one view with a `Need`, or a run of final blocks (a `History`) with a `Sync`.
 
 Keep two things apart when changing it. Input handlers only record facts: a vote, a certificate, a
 block or a timeout. All reactions to facts are in `RULES`. After each input, the first applicable
@@ -111,7 +115,7 @@ VIEWS_AHEAD = 8
 VIEWS_KEPT = 16
 """Past views whose votes are still counted, so that a late conflicting vote is detected."""
 VIEW_BOUNDS = 3
-"""A view's deadline in message bounds D: observations, proposal and votes each take one."""
+"""A view's timeout in units of D: observations, proposal and votes each take one."""
 OWN_VOTE_VIEW = 2**63 - 1
 """A `Need` for this unreachable view requests the sender's own latest vote. Older releases find no
 such view and send no reply.
@@ -187,7 +191,9 @@ class Consensus:
         """This keeper signs nothing below this view, because it no longer knows its votes there."""
         self._logged_blocks: set[BlockId] = set()
         self._doppelganger: DoppelgangerProtection | None = None
+        """Blocks signing while the log may lack votes of this key, until they cannot matter."""
         self._own_vote_check: OwnVoteCheck | None = None
+        """Blocks signing after a start, while the others return this keeper's latest vote."""
         self._unlogged_vote_view = 0
         # state of the current view
         self._first_view = 1
@@ -200,7 +206,7 @@ class Consensus:
         """The candidate that the application is computing for this keeper's proposal."""
         self._view_started_at = 0.0
         self._to_finalize: dict[int, bytes] = {}
-        """View → digest of certified blocks that this keeper has not answered with F yet."""
+        """View → digest of notarized blocks for which this keeper has not voted F yet."""
         self._changed = False
         """The state changed, so the rules must be evaluated."""
         self._writes: list[Record] = []
@@ -245,7 +251,7 @@ class Consensus:
         )  # fmt: skip
 
     def start(self, now: float) -> tuple[Effect, ...]:
-        """Resume from the log. If it was not opened for this config, start without voting."""
+        """Resume from the log. If it does not cover this committee's epoch, wait before voting."""
         return self.step(Started(), now)
 
     def receive(self, sender: int, message: Message, now: float) -> tuple[Effect, ...]:
@@ -260,7 +266,7 @@ class Consensus:
         return self.step(Observed(observation), now)
 
     def tick(self, now: float) -> tuple[Effect, ...]:
-        """Handle the timers that are due."""
+        """Handle the timers that are due. This is unrelated to the ticks of observations."""
         return self.step(Ticked(), now)
 
     def retry(self, now: float) -> tuple[Effect, ...]:
@@ -274,7 +280,7 @@ class Consensus:
     def jump(self, history: History, now: float) -> tuple[Effect, ...]:
         """Adopt a certified tail of the chain without the blocks before it, for state sync.
 
-        A `Jumped` goes before the final blocks; the application has, or will fetch, the state
+        A `Jumped` effect precedes the final blocks. The application has, or will fetch, the state
         after the first block's parent.
         """
         return self.step(Jump(history), now)
@@ -305,7 +311,7 @@ class Consensus:
                 if verify_history(self.committee, self._signer, history):
                     self._skip_to(history)
                     self._apply_history(history, now)
-            case Shown(heads):
+            case Shown(heads):  # from `set_heads`
                 self.heads = heads
         self._apply_rules(now)
         if isinstance(core_input, Ticked) and self._timers.pop_if_due(TimerKind.HEARTBEAT, now):
@@ -861,7 +867,7 @@ class Consensus:
     def _adopt(self, ref: BlockId, body: Proposal) -> None:
         self._application.adopt(ref.digest, candidate_of(body))
 
-    # repair
+    # resending, and requests for missing messages
 
     def _resend(self, now: float) -> None:
         """Resend the messages that others may need in order to leave this view."""
@@ -944,6 +950,7 @@ class Consensus:
         self._effects.append(Refused(member, reason, detail))
 
     def _note(self, view: int, event: str, members: tuple[int, ...] = (), detail: str = "") -> None:
+        """Report an event for `keeper explain`. Recordings hash its words, so they are fixed."""
         self._effects.append(Noted(view, event, members, detail))
 
 

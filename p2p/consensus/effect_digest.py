@@ -1,7 +1,7 @@
-"""The digests by which a flight record checks that a replay has the same effects.
+"""Hash the consensus state machine's effects, so that a replay can be compared with a recording.
 
-A flight record is a recording of the consensus core's inputs. Effects are the core's outputs, such
-as messages to send.
+Effects are its outputs, such as messages to send. `keeper run --record` stores their digest after
+each input, so the strings below are part of the file format.
 """
 
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ def effects_digest(effects: Sequence[Effect]) -> bytes:
 
 
 def repr_digest(effects: Sequence[Effect]) -> bytes:
-    """Return the digest of 0.1.0 records, which covers class names, field names and details."""
+    """Return the digest in recordings of release 0.1.0: of class names, fields and details."""
     return keccak(repr(tuple(effects)).encode())
 
 

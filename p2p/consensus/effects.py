@@ -34,8 +34,8 @@ class Timing:
     """A leader that has been silent for this long is skipped."""
     heartbeat_s: float = 1.0
     beat_s: float = 0.0
-    """Heartbeats are sent at multiples of this, so that a member reads them all in one wake-up. At
-    0, as in old recordings for replay, each is sent `heartbeat_s` after the previous one.
+    """Heartbeats are sent when the clock is a multiple of this, so that a member reads them all in
+    one wake-up. If it is 0, as in old recordings, each is sent `heartbeat_s` after the last one.
     """
 
     def tick_at(self, now: float) -> int:
@@ -79,7 +79,8 @@ class Send:
 class Finalized:
     """A finalized block. Blocks are reported in chain order, once each.
 
-    `certificate` belongs to this view, or to the descendant that finalized it.
+    `root` is the Merkle root of its decisions. `certificate` holds a quorum's finalize votes for
+    this block, or for the descendant that finalized it.
     """
 
     epoch: int
@@ -120,7 +121,7 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """An event in a view; `members` are the members involved."""
+    """An event in a view, such as "entered" or "deadline"; `members` are those involved."""
 
     view: int
     event: str

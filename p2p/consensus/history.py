@@ -3,8 +3,9 @@
     Need(view)        ──▶ proposal, certificates, own votes
     Sync(from_view)   ──▶ History: blocks in chain order and one finalize certificate for the last
 
-The core uses this for members, and the sync protocol for followers, which do not vote. A receiver
-verifies one certificate, and the parent digests extend that proof to the oldest block.
+The consensus state machine uses this for members, and `p2p.sync` for nodes that do not vote. A
+certificate is a quorum's votes of one kind: notarize, finalize, or nullify (no block in this view).
+A receiver verifies one certificate, and the parent digests extend that proof to the oldest block.
 """
 
 from collections.abc import Iterator, Sequence
@@ -43,10 +44,10 @@ def answer_need(log: VoteLog, epoch: int, view: int) -> tuple[Message, ...]:
 def answer_sync(
     log: VoteLog, epoch: int, from_view: int, limit: int = MAX_BLOCKS
 ) -> History | None:
-    """Return final blocks after `from_view` that fit a frame, up to a directly certified one.
+    """Return final blocks after `from_view` that fit one message; the last has a certificate.
 
     The response starts later if this keeper lacks the blocks after `from_view`, or if they do not
-    fit in a frame with the certificate that proves them. Single blocks can be requested instead.
+    fit in a message with the certificate that proves them. `Need` can request those one by one.
     """
     blocks: list[Proposal] = []
     best: History | None = None

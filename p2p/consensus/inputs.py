@@ -1,7 +1,6 @@
-"""The inputs of the consensus core, as values that can be queued and recorded.
+"""The inputs of the consensus state machine (the core), as values that can be recorded.
 
-Received  Observed  Retry  Close  Jump  Shown   ── from others
-Started   Ticked                                ── made by the loop itself
+The application is the code that builds and validates the blocks' payloads.
 """
 
 from dataclasses import dataclass
@@ -11,12 +10,12 @@ from p2p.types import History, Message, SignedObservation
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The machine starts."""
+    """The core starts, and resumes from its log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A member's message arrived over its authenticated link."""
+    """A member's message arrived over its authenticated stream."""
 
     member: int
     message: Message
@@ -24,7 +23,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """A signed observation of one tick arrived, from this keeper or from gossip."""
+    """A signed report of chain heads and prices arrived, from this keeper or another member."""
 
     observation: SignedObservation
 
@@ -48,14 +47,14 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class Jump:
-    """A certified tail of the chain, for a keeper that is too far behind to fetch all of it."""
+    """Recent final blocks and their proof, for a keeper too far behind to fetch every block."""
 
     history: History
 
 
 @dataclass(frozen=True, slots=True)
 class Shown:
-    """The driver set what heartbeats carry: (chain, height) pairs."""
+    """The node set the chain heads that its heartbeats report, as (chain, height) pairs."""
 
     heads: tuple[tuple[int, int], ...]
 

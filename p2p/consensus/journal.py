@@ -1,7 +1,8 @@
 """Store each view's events and each epoch's committee, for `keeper explain` and `evidence`.
 
-The journal does not affect safety, so it is not fsynced and a crash may lose the last few notes.
-Only the newest `VIEWS_KEPT` views are kept.
+A note is one consensus event, such as a timeout. The journal does not affect safety, so it is not
+fsynced and a crash may lose the last few notes. Only the newest `VIEWS_KEPT` views are kept.
+"Agreement" in the table names means consensus, and a config is the hash of a committee.
 """
 
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from p2p.consensus.effects import Noted
 from p2p.types import Committee, Member
 
 VIEWS_KEPT = 20_000
-"""About five hours at one view a second, some 30 MB at n = 31."""
+"""About five hours at one view a second, some 30 MB with 31 members."""
 _SCHEMA = (
     "CREATE TABLE agreement_journal (id INTEGER PRIMARY KEY, epoch INTEGER, view INTEGER,"
     " at_ms INTEGER, event TEXT, members BLOB, detail TEXT)",

@@ -3,8 +3,8 @@
 ReplyRateLimit  limits each member's requests, since replies are 100 times larger
 Presence        skips a leader that was silent while a quorum was active
 DoppelgangerProtection
-                a keeper without its log signs nothing until a view is final that is more than n
-                views above a quorum's highest view, so that its lost votes cannot matter
+                a keeper without its log signs nothing until its lost votes cannot matter:
+                final view > (highest view that a quorum is in) + n
 OwnVoteCheck    a starting keeper asks the others for own votes that its log lacks
 ViewTimeout     estimates the message delay bound from recent views
 SyncRotation    chooses the member that a lagging keeper syncs from next
@@ -18,7 +18,7 @@ from p2p.types import Committee
 MAX_REQUESTS = 16
 """Requests allowed per member in a window of 2D. An honest one sends two `Need` and one `Sync`."""
 HISTORY_COST = 8
-"""Cost of a `Sync` in requests. Its reply fills a frame, like this many single views."""
+"""Cost of a `Sync` in requests. Its reply can be as large as the replies to this many `Need`."""
 
 
 class Presence:
@@ -73,9 +73,9 @@ class ReplyRateLimit:
 class ViewTimeout:
     """The adaptive message delay bound D, estimated from the duration of views.
 
-    A failed view multiplies D by 1.5, up to `STEPS` times (25 ×). D shrinks only after a view takes
-    less than half the time that the smaller D would allow. A consistently slow network or a busy
-    machine therefore keeps the timeout that worked.
+    A failed view multiplies D by 1.5, up to `STEPS` times (a factor of 25). D shrinks only after a
+    view takes less than half the time that the smaller D would allow. A consistently slow network
+    or a busy machine therefore keeps the timeout that worked.
     """
 
     GROWTH, STEPS = 1.5, 8
@@ -93,13 +93,16 @@ class ViewTimeout:
         self._step = min(self._step + 1, self.STEPS)
 
     def succeeded(self, bounds: int, took_s: float) -> None:
-        """Note how long a view took that was given `bounds` times D."""
+        """Record the duration of a view whose timeout was `bounds` × D."""
         if self._step and took_s < bounds * self.bound_s / self.GROWTH / 2:
             self._step -= 1
 
 
 class SyncRotation:
-    """Rotates history requests among members, so that two of f + 2 turns go to honest ones."""
+    """Rotates `Sync` requests: a member is asked at most once in `turns` turns.
+
+    With f + 2 turns, at least two go to honest members.
+    """
 
     def __init__(self, turns: int) -> None:
         self._turns = turns
@@ -125,7 +128,7 @@ class SyncRotation:
 
 
 class OwnVoteCheck:
-    """Tracks the members that a starting keeper has asked for its votes, in case its log is a copy.
+    """Tracks the members that a starting keeper has asked for its votes, in case its log is stale.
 
     With an empty log, the wait ends as soon as a quorum, including this keeper, has no final block.
     The epoch is then new, so there are no earlier votes.
@@ -156,8 +159,8 @@ class OwnVoteCheck:
 class DoppelgangerProtection:
     """The waiting period of a keeper that has a new log in an epoch that may be under way.
 
-    A member's claimed view counts only once certificates prove that it was reached, so Byzantine
-    members cannot prolong the wait.
+    A member's claimed view counts only once a quorum's votes prove that it was reached, so
+    Byzantine members cannot prolong the wait.
     """
 
     def __init__(self, committee: Committee) -> None:

@@ -1,14 +1,14 @@
 """The file format of a flight record: checksummed entries and their encodings.
 
 A flight record logs every input of the consensus state machine (the core), so that a run can be
-replayed. In its header, `me` is this member's index and `begins` is the view and
-tick (time step) at which the previous epoch ended.
+replayed. In its header, `me` is this member's index and `epoch_start` is the view and tick (time
+step) at which the previous epoch ended. `p2p.consensus.inputs` describes the inputs.
 
     file    = entry …            entry = length (4) ‖ crc32 (4) ‖ msgpack
-    header  ["flowkeeper-record", 1, committee, me, timing, begins]
+    header  ["flowkeeper-record", 1, committee, me, timing, epoch_start]
     input   ["in", now, name, arguments…]
-    answer  ["ans", question, value]       the application, the log and the signer, in order
-    output  ["effects", digest]            0.1.0 wrote ["out", digest]; see `effect_digest.py`
+    answer  ["ans", query, value]          the result of a call to the application, log or signer
+    output  ["effects", digest]            of the core's outputs; release 0.1.0 wrote ["out", …]
 
 A truncated last entry, as left by a crash, is ignored, but a wrong checksum is an error. The file
 is untrusted: any content that does not match this format raises `StoreError`.

@@ -1,7 +1,7 @@
-"""An append-only flight recorder of the core's inputs and the results of its queries.
+"""Record the consensus state machine's inputs and the results of its queries, for replay.
 
-The core is the consensus state machine. The driver feeds it inputs and performs the effects that it
-returns. `p2p.consensus.replay` repeats a recorded run.
+A driver feeds the state machine (the core) inputs and performs the effects that it returns. The
+core queries its log, its signer and the application, which builds and validates payloads.
 
     driver ─► RecordedConsensus ─► core ─► Recording{Application, Log, Signer} ─► the real ones
                     └─ inputs, effects ──► Recorder ◄── answers ──┘

@@ -3,7 +3,7 @@
 A flight record (`p2p.consensus.recorder`) logs the inputs of the consensus state machine (the
 core), the answers to its queries, and a hash of the effects that it returned.
 
-record ─► inputs ─► core ─► effects ═?═ what was recorded
+record ─► inputs ─► core ─► effects, compared with the recorded hash
              answers ─┘ in recorded order, or `ReplayMismatch`
 """
 
@@ -81,6 +81,8 @@ def replay(
 ) -> Iterator[tuple[float, Input, tuple[Effect, ...]]]:
     """Yield (now, input, effects) of a record, each compared with what was recorded.
 
+    `where` names the file in errors, and `scheme` verifies signatures (ECDSA by default).
+
     Raises:
         ReplayMismatch: the core behaves differently from the record.
         StoreError: the file is damaged or is not a flight record.
@@ -99,6 +101,7 @@ def replay(
             case ["effects" | "out" as kind, bytes() as digest] if pending is not None:
                 now, core_input = pending
                 effects = core.step(core_input, now)
+                # Release 0.1.0 wrote "out" entries, with a hash of the effects' `repr`.
                 digest_of = repr_digest if kind == "out" else effects_digest
                 if playback.answers or digest_of(effects) != digest:
                     raise ReplayMismatch(

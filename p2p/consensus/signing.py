@@ -6,10 +6,11 @@
                 bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)
 
 Without chain and contract in the domain, one vote is evidence on every chain. The consensus state
-machine sees only `VoteSigner`; simulations hand it a cheap one.
+machine sees only `VoteSigner`; simulations pass it a faster implementation.
 
 `config` is the hash of the committee and its parameters. An observation is a member's report of
-chain heads and prices at one tick, the fixed time step of consensus.
+chain heads and prices at one tick, the fixed time step of consensus. `restRoot` is the hash of the
+whole report.
 """
 
 from functools import lru_cache
@@ -96,8 +97,8 @@ def _address(key: PublicKey) -> bytes:
 def recover(digest: bytes, signature: bytes) -> bytes | None:
     """Return the signer of a compact signature, or None. A high s is rejected.
 
-    This calls libsecp256k1 directly: recovery is most of a view's CPU time, and the wrapper adds
-    50%.
+    This calls libsecp256k1 directly: recovery is most of a view's CPU time, and coincurve's
+    wrapper adds 50%.
     """
     if len(signature) != 64 or len(digest) != 32:
         return None

@@ -34,10 +34,11 @@ _PERMUTATION_CACHE_SIZE = 64
 
 @lru_cache(maxsize=_PERMUTATION_CACHE_SIZE)
 def permutation(config: bytes, span: int, members: int) -> tuple[int, ...]:
-    """Return the order in which the members lead the `members` views of a span.
+    """Return the order in which the members lead the views of a span.
 
-    Every member leads once in a span, so f dead members cost a known share of views. The config is
-    the key of the permutation, so no schedule repeats for an attacker to wait for.
+    A span is a run of n views, where n = `members` and span = view // n. Every member leads once in
+    it, so f dead members cost a known share of views. The config and the span seed the permutation,
+    so an attacker cannot wait for a schedule to repeat.
     """
     seed = config + span.to_bytes(8, "big")
     return tuple(sorted(range(members), key=lambda index: keccak(seed + index.to_bytes(2, "big"))))
@@ -71,7 +72,7 @@ VOTING_RULES: Mapping[tuple[Kind, Kind], MayFollow] = {
     (Z, F): MayFollow.NEVER,
     (Z, Z): MayFollow.NEVER,
 }
-"""(signed, next) → whether it may follow. No kind is signed twice."""
+"""(vote already signed, next vote) → whether the next may follow. No kind is signed twice."""
 
 
 def may_sign(own_votes: Mapping[Kind, bytes], kind: Kind, digest: bytes) -> bool:

@@ -2,14 +2,14 @@
 
     votes         every own vote, written before it is sent                   fsync
     proposals     the body of every block that it voted for or holds          fsync
-    certificates  of every view
+    certificates  a quorum's votes, for every view
     finals        the final chain: view → digest
     evidence      a few conflicting pairs of votes per equivocator            fsync
     opened        the configs in which it may vote without first waiting       fsync
 
 A config is the hash of a committee and its parameters. If the log was not opened for a config,
 because it was lost or never created, the consensus state machine (the core) waits until it cannot
-contradict a vote that the log lacks.
+contradict a vote that the log lacks. "Agreement" in the table names means consensus.
 """
 
 import contextlib
@@ -46,7 +46,7 @@ class Final:
 
 @dataclass(frozen=True, slots=True)
 class OpenedLog:
-    """Voting under `config` is safe: this keeper has no earlier votes, or waited them out."""
+    """Voting under `config` is safe: this keeper has no earlier votes that can still matter."""
 
     config: bytes
 
@@ -59,11 +59,13 @@ class Restored:
     """The state that the core needs to resume: everything after the last final view."""
 
     opened: bool
+    """Whether the log holds an `OpenedLog` for the config."""
     votes: tuple[Vote, ...]
     proposals: tuple[Proposal, ...]
     certificates: tuple[Certificate, ...]
     final: Final | None
     final_tick: int
+    """The time step in which the final block's prices and chain heads were observed."""
 
 
 class VoteLog(Protocol):
@@ -137,6 +139,7 @@ class StoreLog:
     def write(self, records: Sequence[Record]) -> None:
         """Append records, all or none."""
         store = self._store
+        # `durable` commits with fsync, and `cached` without.
         with store.durable() if needs_fsync(records) else store.cached() as connection:
             for record in records:
                 if isinstance(record, Evidence) and not has_space_for(record, self.evidence()):

@@ -3,9 +3,11 @@
     z = Σ z_i      verify (R, z) once; only if that fails check every share  z_i·G = R_i + λ_i·c·Y_i
 
 One `Signature` has a Bitcoin form (`bip340()`, 64 bytes) and an Ethereum form (`evm()`, with the Y
-coordinate of R as a hint for the ecrecover trick of `Committee.vy`).
+coordinate of R, which `Committee.vy` needs to verify a Schnorr signature through `ecrecover`).
 
-The symbols are those of RFC 9591 and `p2p.frost.round2`.
+G is the generator, P the group key, R the nonce point and c the challenge hash (RFC 9591). Signer i
+has the share z_i, the nonce point R_i, the public key share Y_i and the Lagrange coefficient λ_i.
+`session.weight(i)` is λ_i·c, and a suite is a curve with its hash functions.
 """
 
 from collections.abc import Mapping
@@ -19,7 +21,7 @@ from p2p.frost.suite import Identifier, Suite
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """A Schnorr signature (R, z); under BIP340 R is the even-Y half."""
+    """A Schnorr signature (R, z); under BIP340, R has an even Y coordinate."""
 
     suite: Suite
     nonce_point: Element
@@ -37,14 +39,14 @@ class Signature:
         return self.encode()
 
     def evm(self) -> tuple[int, int, int]:
-        """Return (rx, ry, s), the arguments of `Committee.verify_seal`."""
+        """Return (x of R, y of R, z), the arguments of `Committee.verify_seal`."""
         if self.suite.group is not SECP256K1_GROUP:
             raise ValueError(f"{self.suite.name} has no EVM verifier")
         return (*SECP256K1_GROUP.coordinates(self.nonce_point), self.z)
 
     @classmethod
     def decode(cls, suite: Suite, raw: bytes) -> "Signature":
-        """Return the signature of its bytes. Raises ValueError unless canonical."""
+        """Parse a signature. Raises ValueError unless canonical."""
         head = raw[: -suite.group.scalar_size]
         point = suite.group.decode(b"\x02" + head if suite.even_y else head)
         return cls(suite, point, suite.group.decode_scalar(raw[-suite.group.scalar_size :]))
@@ -90,7 +92,7 @@ def _equation_holds(suite: Suite, z: int, nonce_point: Element, key: Element, fa
 
 
 def verify_share(session: SigningSession, share: SignatureShare) -> bool:
-    """Return whether one share fits its signer's commitments and verifying share."""
+    """Return whether one share satisfies z_i·G = R_i + λ_i·c·Y_i."""
     if share.identifier not in session.identifiers:
         return False
     point = session.nonce_point(share.identifier)
@@ -109,7 +111,7 @@ def aggregate(
         ValueError: the shares are not exactly the session's signers.
     """
     if tuple(sorted(shares)) != session.identifiers:
-        raise ValueError("shares of other signers than the session's")
+        raise ValueError(f"the shares of {sorted(shares)} do not match the session's signers")
     suite = session.group.suite
     z = sum(share.z for share in shares.values()) % suite.group.order
     nonce_point = suite.normalize(session.group_commitment)

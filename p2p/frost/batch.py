@@ -2,7 +2,8 @@
 
 Bitcoin payments use this pure state machine: a job is one transaction, with a digest for each
 input. A tweak is the offset that derives an input's key from the group key (BIP341). One member
-coordinates a job and needs signature shares from t members.
+coordinates a job and needs signature shares from t members. A member's FROST `Identifier` is its
+index + 1, and `Points` are its public nonce commitments.
 
     coordinator                                   signers
        │ ◀──────── Offer(a nonce for each digest) ─┤ kept in memory, for this attempt only
@@ -40,7 +41,9 @@ TIMEOUT_S, MAX_TIMEOUT_S = 1.0, 32.0
 ASKS_PER_S, ASK_BURST = 4.0, 32.0
 """Rate limit of a coordinator's attempts. An offer of 32 nonces costs a few milliseconds."""
 MAX_EARLY_JOBS: Final = 64
-"""Jobs for which early offers are kept (a few megabytes). Other offers are requested again."""
+"""Most jobs whose offers are kept (a few megabytes) until this member starts to coordinate them.
+Other offers are requested again.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +129,7 @@ class BatchSigner:
         self._coordinated: dict[bytes, _CoordinatedJob] = {}
         self._early_offers: dict[bytes, dict[Identifier, Points]] = {}
         self._offered: dict[tuple[int, bytes], tuple[int, list[SigningNonces]]] = {}
+        """(coordinator, job name) → the attempt and the secret nonces offered for it."""
         self._ask_limits = {
             member: PeerRateLimiter(ASKS_PER_S, ASK_BURST)
             for member in range(self._group.max_signers)
@@ -133,7 +137,7 @@ class BatchSigner:
 
     @property
     def key(self) -> bytes:
-        """The group's own key, x-only."""
+        """The untweaked group key, as its 32-byte X coordinate (BIP340)."""
         return self._group.x_only
 
     @property
@@ -168,7 +172,8 @@ class BatchSigner:
         """Offer nonces to the member that will coordinate a job first."""
         if name not in self._jobs or member == self.me:
             return ()
-        return (Send(member, Offer(self.epoch, name, 1, self._commit_nonces(member, name, 1))),)
+        points = self._commit_nonces(member, name, attempt=1)
+        return (Send(member, Offer(self.epoch, name, attempt=1, points=points)),)
 
     def coordinate(self, now: Instant, name: bytes) -> tuple[Effect, ...]:
         """Start coordinating an allowed job, unless this member already does."""

@@ -23,11 +23,11 @@ from p2p.frost.suite import Identifier
 
 VERSION: Final = 1
 MAX_FRAME: Final = 320 * 1024
-"""A share request for 32 digests to 128 signers."""
+"""Enough for the largest message: a share request for 32 digests to 128 signers."""
 _PAIR, _SCALAR = 2 * GROUP.element_size, GROUP.scalar_size
 
 Points = tuple[tuple[Element, Element], ...]
-"""A (hiding, binding) pair for each digest of a job."""
+"""FROST's two public nonce commitments (hiding, binding) for each digest of a job."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,9 @@
 """A distributed key generation among n members, as a pure state machine (after ChillDKG).
 
 The ceremony creates the committee's FROST key. Its terms are the agreed members and threshold, and
-a host is a member's peer id. A dealer sends every member a secret share, encrypted in a box.
+a host is a member's peer id. A dealer sends every member a secret share, encrypted in a box. The
+session is a hash of all hellos, and every later signature covers it. A member's FROST `Identifier`
+is its index + 1.
 
     HELLO        every operator signs the hash of the terms      all n ──▶
                  a restarted member's new hello restarts the members that have not confirmed
@@ -13,7 +15,7 @@ a host is a member's peer id. A dealer sends every member a secret share, encryp
     CERTIFICATE  all n confirms; completes a member that received a different confirm
 
 With `hello_number`, which all members must use or none, a hello's nonce begins with that number.
-The highest number counts, and two different hellos with one number convict their author. A member
+The highest number counts, and two different hellos with one number prove equivocation. A member
 that is stuck in a step also relays the hellos and the previous step's messages of the others. A
 member that sends different messages to different peers, or withholds one, then cannot make an
 honest member appear absent.
@@ -68,7 +70,7 @@ _STEPS = (MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL, MessageKind.C
 MAX_RESTARTS = 8
 """Restarts allowed per member in one ceremony. A member that exceeds this is blamed."""
 RELAY_AFTER = 3
-"""Resend intervals in one step after which other members' messages are relayed, and again."""
+"""A member that stays in one step relays the others' messages every this many resend intervals."""
 _NUMBER_BYTES = 8
 
 
@@ -94,7 +96,7 @@ class Broadcast:
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """All n members confirmed; the share is ready to be saved, then used."""
+    """All n members confirmed. Save the share, and the public record that can restore it."""
 
     share: KeyShare
     recovery: Recovery
@@ -149,11 +151,13 @@ class Ceremony:
         self._old_hellos: dict[int, list[bytes]] = {}
         """The superseded hellos of members that restarted."""
         self._early: dict[tuple[MessageKind, int], CeremonyMessage] = {}
+        """Messages that arrived before the session was known, and so are not verified yet."""
         self._messages: dict[tuple[MessageKind, int], CeremonyMessage] = {}
         self._disputes: list[CeremonyMessage] = []
         self._box_secrets: dict[int, Secret] = {}
         self._revealed_shares: dict[tuple[int, int], Secret | None] = {}
         self._accusers: dict[int, set[int]] = {}
+        """Dealer → the members that complained about its share."""
         self._disagreeing: set[int] = set()
         self._step = MessageKind.HELLO
         self._share: KeyShare | None = None
@@ -581,7 +585,7 @@ class Ceremony:
             if signed_message.kind not in _STEPS[1:] or not signed_message.is_signed_by(
                 self.terms.hosts[dealer], self._session
             ):
-                raise ValueError("shows what the dealer did not sign")
+                raise ValueError("the dispute quotes a message that the dealer did not sign")
             if effects := self._store(dealer, signed_message):
                 return effects
         if message.kind is MessageKind.EXPOSE or member in self._accusers.get(dealer, ()):
@@ -602,7 +606,7 @@ class Ceremony:
         """Decrypt the disputed box with the secret that the dealer revealed."""
         accuser, ephemeral = unpack(body)
         if type(accuser) is not int or not 0 <= accuser < len(self.terms.hosts):
-            raise ValueError("other fields")
+            raise ValueError("the reveal names an unknown member")
         deal = self._messages.get((MessageKind.DEAL, dealer))
         if deal is None or type(ephemeral) is not bytes:
             raise ValueError("reveals a box it did not deal")

@@ -7,12 +7,14 @@ sign. Sources: SimplPedPop, the Zcash Foundation's `keys::dkg`, RFC 9591 appendi
     round2(packages)    checks every package; one secret share f(j) per other participant
     finalize(shares)    checks every share;  s_i = Σ f_j(i),  P = Σ φ_0
 
-    Participant: NEW → ROUND1 → ROUND2 → DONE
+f is a dealer's secret polynomial with coefficients a_k, and G is the generator. s_i is participant
+i's signing share, and P is the group key.
 
 A commitment must have exactly t points, or its dealer could raise the threshold. Under BIP340 the
-result is normalised to even Y and TapTweaked with an empty root, so no dealer can hide a script
-path. The caller must encrypt the shares and have all n sign the transcript before the key is used;
-`p2p.frost.ceremony` does both. Invalid input from a peer returns a `Blame` and never raises.
+key gets an even Y and the Taproot tweak of an empty script tree (BIP341), so no dealer can hide a
+Bitcoin script in it. The caller must encrypt the shares and have all n sign the transcript before
+the key is used; `p2p.frost.ceremony` does both. Invalid input from a peer returns a `Blame` and
+never raises.
 """
 
 import hashlib
@@ -68,7 +70,10 @@ def prove(
     random_bytes: RandomBytes,
     context: bytes = b"",
 ) -> Signature:
-    """Return the proof of knowledge (R, μ = k + a_0·c) with c = HDKG(i ‖ φ_0 ‖ R ‖ context)."""
+    """Return a Schnorr proof of knowledge of `secret` = a_0, where `public` = φ_0.
+
+    It is (R = k·G, k + a_0·c) for a random k, with c = hash(identifier ‖ φ_0 ‖ R ‖ context).
+    """
     group = suite.group
     nonce = random_secret(group, random_bytes)
     point = group.base_multiply_secret(nonce)
@@ -220,7 +225,7 @@ class Participant:
 
 
 def share_fits(suite: Suite, commitment: polynomial.Commitment, x: int, share: Secret) -> bool:
-    """Return whether f(x)·G = F(x)."""
+    """Return whether a share f(x) matches its commitment: f(x)·G = Σ φ_k·x^k."""
     return suite.group.base_multiply_secret(share) == polynomial.evaluate(
         suite.group, commitment, x
     )

@@ -1,4 +1,4 @@
-"""Prime-order groups for FROST: secp256k1 over coincurve's raw CFFI, Ed25519 over libsodium.
+"""Prime-order groups for FROST: secp256k1 through coincurve's C binding, Ed25519 by libsodium.
 
     secret scalar   Secret      only `base_multiply_secret`, `multiply_add`, `scale`, `add`,
                                 `polynomial`, `negate_secret` and `reduce_secret`: constant time
@@ -7,8 +7,8 @@
     element         Element     never the identity; decoding checks curve and subgroup
 
 `coincurve._libsecp256k1` is a private API: the release is pinned, only this module touches it, and
-`_self_test` runs at import. Measured: `ec_pubkey_tweak_mul` shows a 4.5 times timing spread over
-scalars, so no secret may reach `multiply`; a test reads the syntax tree to keep it so.
+`_self_test` runs at import. The measured run time of `ec_pubkey_tweak_mul` varies 4.5-fold with the
+scalar, so no secret may reach `multiply`. A test checks that on the syntax tree.
 """
 
 import hmac
@@ -66,7 +66,7 @@ class Group(Protocol):
         ...
 
     def decode(self, raw: bytes) -> Element:
-        """Return an element. Raises ValueError if off the curve, small or the identity."""
+        """Return an element. Raises ValueError if off the curve, of small order or the identity."""
         ...
 
     def sum(self, elements: Sequence[Element]) -> Element:
@@ -114,13 +114,14 @@ class Group(Protocol):
         ...
 
     def reduce_secret(self, wide: bytes) -> Secret:
-        """Return the suite's wide hash output as a secret scalar, in constant time."""
+        """Return a hash of 48 or 64 bytes modulo the order, as a secret, in constant time."""
         ...
 
 
 _CONTEXT: Final = coincurve.GLOBAL_CONTEXT.ctx
 _BUFFER: Final = ffi.typeof("unsigned char[]")
 _POINT: Final = ffi.typeof("secp256k1_pubkey *")
+# SECP256K1_EC_COMPRESSED and SECP256K1_EC_UNCOMPRESSED of secp256k1.h
 _COMPRESSED: Final = 258
 _UNCOMPRESSED: Final = 2
 

@@ -1,6 +1,6 @@
 """Store a member's FROST key share in a passphrase-encrypted file with mode 0600.
 
-    ┌ header: label, version, argon2id work, salt, nonce, group digest   (authenticated, readable)
+    ┌ header: label, version, argon2id cost, salt, nonce, group digest   (authenticated, readable)
     └ XChaCha20-Poly1305(key = argon2id(passphrase, salt), [identifier, signing share, group key])
 
 The file is created atomically (written to a temporary name, synced, then linked). An existing file

@@ -3,7 +3,9 @@
     GroupKey   public   t of n, the verifying key P, one verifying share Y_i = s_i·G per member
     KeyShare   secret   identifier i and signing share s_i
 
-`min_signers` is the consensus quorum, because with fewer signers two conflicting seals could exist.
+G is the curve's generator. `min_signers` (t) is the consensus quorum, because with fewer signers
+two conflicting seals could exist. A suite is a curve with its hash functions.
+
 Members compare group keys by `GroupKey.digest()`. A key share never prints its secret, and only
 `p2p.frost.keyfile` stores it.
 """
@@ -20,7 +22,7 @@ from p2p.frost.secret import Secret
 from p2p.frost.suite import SUITES, Identifier, Suite
 
 MAX_SIGNERS = 128
-"""The DKG's security against adaptive corruption is only argued up to this size (BIP445)."""
+"""BIP445 argues the key generation's security against adaptive corruption only up to this size."""
 _VERSION = 1
 
 
@@ -55,7 +57,7 @@ class GroupKey:
 
     @property
     def x_only(self) -> bytes:
-        """The 32-byte BIP340 key; the `groupKey` a contract keeps is this as a uint256."""
+        """The key's 32-byte X coordinate (BIP340), which a contract stores as a uint256."""
         if not self.suite.even_y:
             raise ValueError(f"{self.suite.name} has no x-only keys")
         return self.verifying_key.raw[1:]
@@ -71,7 +73,7 @@ class GroupKey:
 
     @classmethod
     def decode(cls, raw: bytes) -> "GroupKey":
-        """Return the group key of canonical bytes.
+        """Parse a group key from its canonical encoding.
 
         Raises:
             ValueError: the bytes are not a group key.
@@ -124,7 +126,7 @@ class KeyShare:
 
 
 def lagrange(identifier: int, identifiers: Sequence[int], order: int, at: int = 0) -> int:
-    """Return the interpolating value λ of one identifier at x (RFC 9591 §4.2; x = 0 signs)."""
+    """Return an identifier's Lagrange coefficient at x = `at` (RFC 9591 §4.2); signing uses 0."""
     numerator = denominator = 1
     for other in identifiers:
         if other != identifier:

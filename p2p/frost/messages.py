@@ -9,8 +9,8 @@ process starts.
     signer → coordinator   Nonces           points published ahead
     coordinator → signer   SignRequest      "sign the root of your final block of this view"
     signer → coordinator   Share            one scalar, with fresh points for the next time
-    signer → coordinator   Refusal          that nonce is gone (a restart); fresh points
-    coordinator → signer   WantNonces       nothing left to spend
+    signer → coordinator   SigningRefusal   that nonce was lost in a restart; fresh points
+    coordinator → signer   WantNonces       all of the signer's points are used
     coordinator → all      Seal             the signature
 
 A value of these types is well formed: points are on the curve, scalars are canonical and counts are
@@ -50,7 +50,7 @@ class Nonces:
     points: Points
 
     def batch(self, identifier: Identifier) -> NonceBatch:
-        """Return the batch as this signer's."""
+        """Return the points as a batch of the signer with this identifier."""
         commitments = tuple(SigningCommitments(identifier, *pair) for pair in self.points)
         return NonceBatch(self.boot, self.first, commitments)
 

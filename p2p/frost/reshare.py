@@ -3,8 +3,8 @@
 A dealer is a member that splits its FROST signing share s_i among the receivers. t is the signing
 threshold, and λ_i is the dealer's Lagrange coefficient.
 
-    t old members deal polynomials with f(0) = λ_i·s_i to any new set and threshold
-    (Desmedt–Jajodia, Wong–Wing): replaces a dead keeper, or gives one its lost share back
+At least t old members each deal a polynomial with f(0) = λ_i·s_i, to any set of receivers and with
+any threshold (Desmedt–Jajodia, Wong–Wing). This replaces a dead keeper, or a lost share.
 
 Resharing keeps the group key, so members that unbond could sign forever with their old shares. That
 is why a committee change needs a new key. Every dealt value is committed to, so each check
@@ -30,9 +30,6 @@ class Dealing:
     dealer: Identifier
     commitment: tuple[Element, ...]
     shares: Mapping[Identifier, Secret] = field(repr=False)
-
-
-# ---- reshare
 
 
 def reshare(
@@ -90,8 +87,8 @@ def accept_reshare(
 class ReshareParticipant:
     """One member's side of a reshare, with the steps of `p2p.frost.dkg.Participant`.
 
-    A dealer holds an old share; any other receiver only checks and takes. Identifiers keep their
-    meaning: identifier i is the same participant in the old set and in the new one.
+    A dealer holds an old share; any other receiver only verifies and keeps its shares.
+    Identifier i is the same participant in the old set and in the new one.
     """
 
     def __init__(

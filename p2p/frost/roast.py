@@ -2,15 +2,16 @@
 
 A coordinator needs FROST signature shares from t of the n members. An attempt asks one set of t.
 
-    ready ── open(): t of them ──▶ attempt k ── all shares right ──▶ signature
+    ready ── t are chosen ───────▶ attempt k ── all shares right ──▶ signature
       ▲                              │  │
       │  share arrived               │  └─ share wrong, or refused ──▶ excluded for good
       └──────────────────────────────┘
     a signer is pending until it answers, and joins no other attempt
 
-A new attempt opens after the caller's timeout or when a culprit is found. Each failed attempt is
-caused by a member that can disrupt no other, so n − t faulty members cost at most n − t + 1
-attempts. Shares are verified individually only when an attempt is late or its sum is invalid.
+A new attempt opens after the caller's timeout or when a culprit is found. A faulty member stays
+pending or is excluded, so it disrupts only one attempt. n − t faulty members therefore cost at most
+n − t + 1 attempts. Shares are verified individually only when an attempt is late or its sum is
+invalid. A signer is ready if the coordinator holds an unused nonce commitment of it.
 """
 
 from collections.abc import Sequence

@@ -1,12 +1,10 @@
 """Round one of FROST signing: nonces and their commitments (RFC 9591 §5.1).
 
-    d, e = H3(random ‖ s_i)  twice         SigningNonces: secret, used once, never stored
+    d, e = H3(random ‖ s_i) each           SigningNonces: secret, used once, never stored
     D, E = d·G, e·G                        SigningCommitments: published
 
-Three signatures with one pair give away the signing share, so a pair is consumed when it is taken:
-`SigningNonces.take` works once.
-
-d is the hiding nonce, e the binding nonce, s_i the signing share, and G the group's generator.
+d is the hiding nonce, e the binding nonce, s_i the signing share, H3 a hash, and G the generator.
+Three signatures with one pair would reveal the signing share, so `SigningNonces.take` works once.
 """
 
 from collections.abc import Sequence
@@ -65,7 +63,7 @@ class SigningNonces:
 
 
 def generate_nonces(share: KeyShare, random_bytes: RandomBytes) -> SigningNonces:
-    """Return a fresh pair, hedged with the signing share against weak randomness."""
+    """Return a fresh pair. Hashing in the signing share protects against weak randomness."""
     suite = share.group.suite
     secret = share.signing_share.reveal()
     hiding = suite.h3(random_bytes(32) + secret)

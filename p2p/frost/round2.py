@@ -11,7 +11,8 @@ signing shares if P is odd.
 
 P is the group key, m the message, and `list` holds every signer's nonce commitments (D_i, E_i).
 Signer i has the nonces d_i and e_i, the signing share s_i, and the Lagrange coefficient λ_i.
-In the code, D_i and d_i are `hiding`, and E_i and e_i are `binding`.
+In the code, D_i and d_i are `hiding`, and E_i and e_i are `binding`. H1 to H5 are the suite's hash
+functions, and a point is odd if its Y coordinate is.
 """
 
 from dataclasses import dataclass

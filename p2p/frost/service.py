@@ -1,11 +1,13 @@
 """Run one member's `SealSigner` on trio.
 
-A seal is the committee's threshold signature of the decisions of one consensus round (a view).
+`SealSigner` is the pure state machine that produces each final view's seal with the other members.
+It returns effects, which this service performs.
 
     inbox ─ frames from members, views that became final ─▶ SealSigner ─▶ effects in order
-    PersistLock   the database, before anything later        RootSigned ─▶ on_seal
+    PersistLock ─▶ the view's digest is stored before a share is sent, against double signing
+    RootSigned  ─▶ on_seal
 
-The service addresses members by index, and a `FrameTransport` delivers the frames.
+The service addresses members by index, and a `FrameTransport` delivers the encoded messages.
 """
 
 import math

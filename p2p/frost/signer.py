@@ -1,7 +1,8 @@
 """Seal final views: one member's signer and coordinator, as a pure state machine.
 
-A view is one round of consensus. Its seal is the committee's FROST signature of the Merkle root of
-its decisions, which contracts verify.
+A seal is a FROST signature by t of the members. The coordinator is the member that collects their
+shares. Each share uses up a one-time nonce, whose public commitment the signer publishes ahead. A
+member's FROST `Identifier` is its index + 1, and `boot` numbers its process starts.
 
     start(now)                     → nonces published ahead to every member
     on_final_view(now, view, root) the block of this view is final here
@@ -16,13 +17,15 @@ its decisions, which contracts verify.
           │ ◀────────── Share + fresh nonce │            one round trip
           │ Seal ──────────────────────────▶│ every member checks the signature
 
-The first of `leaders(view)` coordinates at once, and the k-th takes over after k · fallback_s
-without a seal. Each runs `p2p.frost.roast`. A nonce is reserved for one coordinator, so several can
-work concurrently. A leader's first attempt is free. Every retry and takeover spends from one
-budget, which successful seals refund and which otherwise refills slowly, so a backlog does not
-increase the traffic. A member signs only a digest that it computed from its own final block, and
-only if the sign lock, a durable table of one digest per view, allows it. t is the signing
-threshold. Usage (members are indices from 0):
+`leaders(view)[0]` coordinates at once, and `leaders(view)[k]` takes over after k · fallback_s
+without a seal. Each retries with other signers (`p2p.frost.roast`). A nonce is reserved for one
+coordinator, so several can work concurrently.
+
+Every retry and takeover takes a token from one bucket, the retry budget. A seal refunds its view's
+tokens, and otherwise the bucket refills slowly, so a backlog does not increase the traffic.
+
+A member signs only a digest that it computed from its own final block, and only if the sign lock, a
+durable table of one digest per view, allows it. Usage:
 
     lock = SqliteSignLock(store)
     signer = SealSigner(SealSignerSetup(share, network, epoch, leaders),
@@ -59,7 +62,7 @@ from p2p.frost.suite import Identifier
 from p2p.scoring import PeerRateLimiter
 
 VIEW_WINDOW = 64
-"""Views kept below the newest: more than the backlog of seals that can await a repair."""
+"""Views kept below the newest: more than the backlog of views that can await their seals."""
 MAX_EARLY_REQUESTS = 4
 """Requests kept per member for views that are not final here yet."""
 NONCE_REQUESTS_PER_S, NONCE_REQUEST_BURST = 4.0, 16.0
@@ -68,7 +71,7 @@ asks after a restart or lost messages. It is never refused for long, because it 
 nonces."""
 RETRIES_PER_S, RETRIES_BURST = 1.0, 8.0
 """Retries and takeovers of one coordinator that have not led to a seal. The burst equals the nonces
-held ahead. The rate is what a stall of 30 s may queue and a busy peer can read in a few seconds."""
+published ahead. At this rate, a busy peer reads the backlog of a 30 s stall in a few seconds."""
 NONCE_RETRY_S, NONCE_RETRY_MAX_S = 1.0, 8.0
 """Longest backoff of a nonce request to a member that sends messages, and to a silent one."""
 MIN_WAIT_S = 0.001
@@ -88,7 +91,7 @@ class SigningTiming:
     """Durations in seconds, and how many nonces each coordinator holds ahead."""
 
     timeout_s: float = 0.3
-    """How long an attempt may take before another is opened; about two message bounds."""
+    """How long an attempt may take before another is opened; about two message delays."""
     fallback_s: float = 1.0
     """How much longer each next leader waits before it coordinates too."""
     nonces_ahead: int = 8
@@ -103,7 +106,7 @@ class SealSignerSetup:
     network: bytes
     epoch: int
     leaders: Callable[[int], Sequence[int]]
-    """View → member indices, best first; those absent come last, all at once."""
+    """View → member indices in takeover order. Unlisted members take over last, all at once."""
     timing: SigningTiming = field(default_factory=SigningTiming)
 
 
@@ -203,6 +206,7 @@ class SealSigner:
         self._commitments = CommitmentStore()
         self._locks = dict(locks.digests) if locks else {}
         self._floor = locks.floor if locks else 0
+        """The sign lock refuses all views below this one."""
         self._views: dict[int, _View] = {}
         self._seals: dict[int, Seal] = {}
         self._early_requests: dict[int, list[SignRequest]] = {}

@@ -5,9 +5,9 @@ The lock keeps a member from helping to seal two different roots for one view, e
     acquire(epoch, view, digest)    none yet → write, sync     same → nothing     other → refuse
 
 All views below a moving floor are refused, so the table stays small (as EIP-3076 does for
-validators). For a finished epoch only the floor is kept. `next_boot` numbers the signer's runs, for
-its nonces. If the database is lost, the keeper waits until its committee has moved past everything
-that it may have signed.
+validators). For a finished epoch only the floor is kept. `next_boot` numbers the signer's process
+starts, so that peers can discard the signing nonces of earlier ones. If the database is lost, the
+keeper waits until its committee has moved past everything that it may have signed.
 """
 
 import sqlite3
@@ -98,9 +98,8 @@ class SqliteSignLock:
         floor = max(0, highest - LOCKS_KEPT)
         connection.execute("DELETE FROM frost_lock WHERE epoch = ? AND view < ?", (epoch, floor))
         connection.execute("INSERT OR REPLACE INTO frost_floor VALUES (?, ?)", (epoch, floor))
-        previous_epoch = (
-            epoch - 1,
-        )  # the previous epoch may still await the seal of its last view
+        # The previous epoch keeps its locks, because it may still await the seal of its last view.
+        previous_epoch = (epoch - 1,)
         connection.execute(
             "INSERT OR REPLACE INTO frost_floor"
             " SELECT epoch, MAX(view) + 1 FROM frost_lock WHERE epoch < ? GROUP BY epoch",

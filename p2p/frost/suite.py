@@ -1,12 +1,12 @@
 """FROST ciphersuites: a group and the hashes around it (RFC 9591 §6).
 
-    TR         FROST-secp256k1-SHA256-TR-v1   challenge of BIP340; key and nonce have even Y
-    SECP256K1  FROST-secp256k1-SHA256-v1      RFC 9591 §6.5
-    ED25519    FROST-ED25519-SHA512-v1        RFC 9591 §6.1; the output is plain RFC 8032
+    TAPROOT_SUITE  FROST-secp256k1-SHA256-TR-v1   challenge of BIP340; key and nonce have even Y
+    SECP256K1      FROST-secp256k1-SHA256-v1      RFC 9591 §6.5
+    ED25519        FROST-ED25519-SHA512-v1        RFC 9591 §6.1; the output is plain RFC 8032
 
-TR stands for Taproot. The hashes are H1 (binding factor), H3 (nonce), H4 (message), H5 (commitment
-list) and "dkg" (proof of knowledge). H2, the challenge, is what a verifier computes. A group key
-belongs to one suite. Using a key with two challenge hashes has no known weakness, but is refused.
+The hashes are H1 (binding factor), H3 (nonce), H4 (message), H5 (commitment list) and "dkg" (proof
+of knowledge in key generation). H2, the challenge, is what a verifier computes. A group key belongs
+to one suite. Using a key with two challenge hashes has no known weakness, but is refused.
 """
 
 import hashlib
@@ -52,7 +52,7 @@ class Suite:
     name: str
     group: Group
     even_y: bool
-    """BIP340: a point stands for its even-Y half."""
+    """BIP340: of a point and its negation, only the one with an even Y coordinate is used."""
     hash: Callable[[bytes], bytes]
     xmd: bool
     """Hash to a scalar by expand_message_xmd (secp256k1) or by one wide hash (Ed25519)."""
@@ -91,7 +91,7 @@ class Suite:
         return self._scalar(self._wide(message, b"dkg"))
 
     def challenge(self, group_commitment: Element, verifying_key: Element, message: bytes) -> int:
-        """Return c = H2(R ‖ P ‖ m), with x-only points under BIP340."""
+        """Return H2(group commitment ‖ key ‖ message); BIP340 hashes only X coordinates."""
         if self.even_y:
             points = group_commitment.raw[1:] + verifying_key.raw[1:]
             return self._scalar(_sha256(_BIP340_TAG + points + message))
@@ -101,11 +101,11 @@ class Suite:
         return self._scalar(self.hash(points + message))
 
     def is_even(self, element: Element) -> bool:
-        """Return whether an element is the half that the suite signs with."""
+        """Return whether a point's Y is even; always true in a suite that does not require it."""
         return not self.even_y or element.raw[0] == 2
 
     def normalize(self, element: Element) -> Element:
-        """Return the even-Y half under BIP340, the element itself elsewhere."""
+        """Negate a point with an odd Y under BIP340; return any other point unchanged."""
         return element if self.is_even(element) else self.group.negate(element)
 
     def taptweak(self, verifying_key: Element) -> int:

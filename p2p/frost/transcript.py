@@ -2,7 +2,7 @@
 
 `p2p.frost.ceremony` runs the steps: each member sends a Hello, each dealer commits to a polynomial
 and deals one encrypted share (a box) per member, and each member confirms what it saw. A host is a
-member's libp2p peer id, and the host key is the key behind it. A seat is an index into the hosts.
+member's libp2p peer id, and the host key is the key behind it.
 
     Hello = [digest of the terms, nonce], signed first by every operator
     session = hash of the terms and all nonces ──▶ inside every later signature, against replay
@@ -71,7 +71,7 @@ class CeremonyTerms:
     network: bytes
     epoch: int
     config: bytes
-    """Digest of whatever else the operators agree on: the committee's config."""
+    """The hash of the committee and its parameters, on which the operators also agree."""
     old: GroupKey | None = None
     """The key to reshare, or None to generate a new key."""
     dealers: tuple[int, ...] = ()
@@ -89,7 +89,7 @@ class CeremonyTerms:
             set(self.dealers) & {i - 1 for i in self.old.identifiers} if self.old else set()
         )
         if not same_suite or self.old is None or list(self.dealers) != sorted(old_dealers):
-            raise ValueError("dealers must be seats of the old key, ascending")
+            raise ValueError("dealers must be indices of the old key's members, ascending")
         if len(self.dealers) < self.old.min_signers or self.dealers[-1] >= len(self.hosts):
             raise ValueError("too few of the old members can deal")
 
@@ -112,7 +112,7 @@ class CeremonyTerms:
 
     @classmethod
     def decode(cls, raw: bytes) -> "CeremonyTerms":
-        """Return the terms of canonical bytes. Raises ValueError."""
+        """Parse the terms from their canonical encoding. Raises ValueError."""
         try:
             version, name, t, hosts, network, epoch, config, old, dealers = unpack(raw)
             key = GroupKey.decode(old) if old else None
@@ -155,7 +155,7 @@ class CeremonyMessage:
 
     @classmethod
     def decode(cls, raw: bytes, culprit: str = "peer") -> "CeremonyMessage":
-        """Return the message of a frame.
+        """Parse a message.
 
         Raises:
             RemoteFault: OVERSIZE or MALFORMED.
@@ -183,7 +183,7 @@ def unpack_hello(body: bytes) -> tuple[bytes, bytes]:
     """Return (digest of the terms, nonce) of a Hello. Raises ValueError."""
     digest, nonce = (_bytes(field) for field in _fields(unpack(body), 2))
     if len(digest) != 32 or len(nonce) != 32:
-        raise ValueError("hello has other fields")
+        raise ValueError("a hello must hold a digest and a nonce of 32 bytes each")
     return digest, nonce
 
 
@@ -199,7 +199,7 @@ def pack(value: Any) -> bytes:
 
 
 def unpack(raw: bytes) -> Any:
-    """Return the list of canonical msgpack. Raises ValueError."""
+    """Parse a list from canonical msgpack. Raises ValueError."""
     try:
         value = msgpack.unpackb(raw, raw=False, max_map_len=0, max_ext_len=0)
         canonical = msgpack.packb(value) == raw
@@ -219,7 +219,7 @@ def unpack_package(suite: Suite, identifier: Identifier, body: bytes) -> Round1P
     """Return the package of a Commit. Raises ValueError."""
     points, proof = _fields(unpack(body), 2)
     if type(points) is not list or not 1 <= len(points) <= MAX_SIGNERS or type(proof) is not bytes:
-        raise ValueError("commit has other fields")
+        raise ValueError("a commit must hold a list of points and a proof")
     commitment = tuple(suite.group.decode(_bytes(point)) for point in points)
     return Round1Package(identifier, commitment, Signature.decode(suite, proof))
 
@@ -231,7 +231,7 @@ def unpack_deal(terms: CeremonyTerms, body: bytes) -> tuple[bytes, ...]:
     if len(encrypted_shares) != len(terms.hosts) or any(
         len(box) != size for box in encrypted_shares
     ):
-        raise ValueError("deal has other boxes")
+        raise ValueError(f"a deal must hold one box of {size} bytes per host")
     return encrypted_shares
 
 
@@ -239,13 +239,13 @@ def unpack_confirm(terms: CeremonyTerms, body: bytes) -> tuple[bytes, ...]:
     """Return a Confirm's digest of each dealer's messages. Raises ValueError."""
     digests = tuple(_bytes(digest) for digest in unpack(body))
     if len(digests) != len(terms.hosts) or any(len(item) != 32 for item in digests):
-        raise ValueError("confirm has other digests")
+        raise ValueError("a confirm must hold one 32-byte digest per host")
     return digests
 
 
 def _fields(value: Any, count: int) -> list[Any]:
     if type(value) is not list or len(value) != count:
-        raise ValueError("other number of fields")
+        raise ValueError(f"expected a list of {count} fields")
     return value
 
 
@@ -318,7 +318,7 @@ class Recovery:
 
     @classmethod
     def decode(cls, raw: bytes) -> "Recovery":
-        """Return the record of canonical bytes. Raises ValueError."""
+        """Parse a record from its canonical encoding. Raises ValueError."""
         try:
             version, terms, *signed = _fields(unpack(raw), 6)
             if version != VERSION:

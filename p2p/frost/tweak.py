@@ -1,13 +1,15 @@
 """Derive keys from the group key by public tweaks, so that the same members can sign for them.
 
 A tweak is a public offset added to a key, as Bitcoin's Taproot addresses require. P is the group
-key, Q the derived key, s a signing share and Y its public point.
+key, Q the derived key, G the generator, s a signing share and Y its public point. T is the signed
+sum of the tweaks, λ are the Lagrange coefficients, and even(Q) is Q or −Q, whichever has an
+even y coordinate.
 
     for each tweak t (BIP341, BIP327's x-only tweak)      Q = even(Q) + t·G
     over all of them                                      Q = g·P + T·G            g = ±1
     every share moves by the same constant, as Σλ = 1     s' = g·s + T       Y' = g·Y + T·G
 
-The result is an ordinary `GroupKey` and `KeyShare`, so sessions, nonces and blame work unchanged.
+The result is an ordinary `GroupKey` and `KeyShare`, so signing works unchanged.
 The challenge and the binding factors hash the tweaked key, so a signature under one key is useless
 under another. That argument requires tweaks that are *hashes* (docs/how-to/deposit-bitcoin.md), so
 a signer derives them itself and never accepts one from a peer.

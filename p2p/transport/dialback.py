@@ -1,4 +1,4 @@
-"""Let a peer check whether this keeper's port can be reached from outside.
+"""Ask a peer to check whether this keeper's port can be reached from outside, and answer others.
 
     request: port (2 bytes)        response: reached (1 byte) ‖ the requester's IP address as text
 

@@ -1,18 +1,17 @@
 """Gossipsub 1.2 with a faster, hardened read loop.
 
     bytes ─► split by varint length ─► size ─► parse ─► per message, in order, no task spawned:
-       topic known? ─► rate of the forwarder ─► origin a keeper? ─► seen? ─► signature ─► inbox
-                                                                                   └─► relay
+       rate of the forwarder ─► topic known? ─► seen? ─► origin bonded? ─► signature ─► inbox
+                                                                                 └─► forward
 
 The origin signs each message (StrictSign) and is accountable for its content. The forwarder is
-accountable for messages that it should have dropped. Stock py-libp2p reads lengths byte by byte,
-acknowledges every read, re-verifies a signed record in every message and sends IDONTWANT to every
-peer. That costs 3.7 ms per delivery, against 0.7 ms here.
+accountable for messages that it should have dropped. Upstream py-libp2p reads lengths byte by byte,
+acknowledges every read, verifies a signed peer record in every message, and sends IDONTWANT ("do
+not send me this message") to every peer. That costs 3.7 ms per delivery, against 0.7 ms here.
 
-docs/reference/wire-protocol.md lists the defences against py-libp2p's weaknesses by name. A
-follower is a peer without a bond, and the gate (`p2p.gater`) applies admission and rate limits.
-The gate mutes a peer with a bad score: its messages are not relayed. The hello is the first
-gossipsub message on a stream.
+`Gate`, the connection gater, applies admission and rate limits. It mutes a peer with a bad score,
+whose messages are then not forwarded. A follower, unlike Raft's, is a peer without a bond that only
+reads. An RPC is gossipsub's unit on the wire: messages, subscriptions and control entries.
 """
 
 import time
@@ -41,7 +40,7 @@ from p2p.transport.links import FLOOD_PAUSE_S
 
 PROTOCOLS = [TProtocol(PROTOCOL_ID_V12), TProtocol(PROTOCOL_ID_V11)]
 DEGREE = 64
-"""At least the committee size, because a smaller degree with backoff partitions the mesh."""
+"""Mesh peers per topic. With fewer than the committee size, prune backoffs partition the mesh."""
 MIN_IDONTWANT_BYTES = 4096
 """Below this size, a duplicate costs less than the IDONTWANT that prevents it."""
 SEEN_PER_ORIGIN = 2048
@@ -49,7 +48,7 @@ MAX_ORIGINS = 512
 ORIGIN_MESSAGES_PER_S, ORIGIN_MESSAGES_BURST = 100.0, 400.0
 ORIGIN_BYTES_PER_S, ORIGIN_BYTES_BURST = 1024.0 * 1024, 4.0 * 1024 * 1024
 RPC_OVERHEAD_BYTES = 8192
-"""Allowance for control messages and the hello's signed record, in addition to one message."""
+"""Allowance beyond one message, for control entries and the first RPC's signed peer record."""
 SEQNO_BYTES = 8
 MAX_SUBSCRIPTIONS_PER_RPC = 64
 
@@ -80,11 +79,11 @@ class SeenIds:
 
 
 class LeanGossipSub(GossipSub):
-    """The gossipsub router with its costly and unsafe defaults disabled (low-overhead gossip).
+    """The gossipsub router with its costly and unsafe defaults disabled.
 
     A keeper sends its messages to every keeper itself. They are therefore forwarded only to
-    followers, and to keepers for which `lacks(peer, origin)` reports no connection to the origin.
-    That is a seventh of the traffic at n = 7.
+    followers, and to keepers for which `lacks_connection(peer, origin)` is true. With 7 keepers,
+    this cuts the traffic to 1/7.
     """
 
     def __init__(
@@ -134,7 +133,7 @@ class LeanGossipSub(GossipSub):
             await super()._emit_idontwant_for_message(msg_id, topic_ids)
 
     def send_rpc(self, peer_id: ID, rpc: rpc_pb2.RPC, priority: bool = False) -> None:
-        """Send without the signed record: the hello carried it."""
+        """Send without the signed peer record, which the stream's first RPC carried."""
         if rpc.HasField("senderRecord"):
             rpc.ClearField("senderRecord")
         super().send_rpc(peer_id, rpc, priority)
@@ -146,10 +145,10 @@ class LeanGossipSub(GossipSub):
             peers.pop(peer_id, None)
 
     def _check_equivocation(self, msg: rpc_pb2.Message) -> bool:
-        return True  # ids are checked in `SeenIds`; stock keeps 1,000 full messages for this
+        return True  # `SeenIds` checks ids; py-libp2p would keep 1,000 full messages for this
 
     async def publish(self, msg_forwarder: ID, pubsub_msg: rpc_pb2.Message) -> None:
-        """Relay a message, and clear the delivery times that py-libp2p would keep forever."""
+        """Send a message on, and clear the delivery times that py-libp2p would keep forever."""
         await super().publish(msg_forwarder, pubsub_msg)
         self.recent_message_deliveries.clear()
 
@@ -157,7 +156,7 @@ class LeanGossipSub(GossipSub):
 class HardenedPubsub(Pubsub):
     """Pubsub with a custom read loop, and sequence numbers above those of earlier runs.
 
-    It implements the defences exception isolation, startup order and increasing sequence numbers.
+    It reads a stream only once the pubsub service runs. py-libp2p would crash on an earlier one.
     """
 
     def __init__(self, host: IHost, router: LeanGossipSub, gate: Gate) -> None:
@@ -197,7 +196,7 @@ class HardenedPubsub(Pubsub):
                 if len(buffer) - start < size:
                     break
                 offset = start + size
-                while pause := self._gate.throttle_delay(peer, size):  # noqa: ASYNC110  # time is what it waits for
+                while pause := self._gate.throttle_delay(peer, size):  # noqa: ASYNC110  # no event signals a refill
                     await trio.sleep(pause)
                 admitted = admitted and self._gate.admit_message(peer, size, limit)
                 dropped += not admitted
@@ -212,9 +211,10 @@ class HardenedPubsub(Pubsub):
     async def _handle(self, forwarder: ID, raw: bytes) -> None:
         peer = forwarder.to_bytes()
         rpc = rpc_pb2.RPC()
-        rpc.ParseFromString(raw)  # if malformed, `hardening.guarded` penalises the peer
+        rpc.ParseFromString(raw)  # if malformed, `isolate_exceptions` penalises the peer
         rpc.ClearField("senderRecord")  # no automatic dialling: ignore gossiped addresses
         for index, message in enumerate(rpc.publish):
+            # `_read` counted the RPC's bytes and its first message against the rate limits.
             if index == 0 or self._gate.admit_message(peer, size=0, limit=0):
                 await self._on_message(forwarder, message)
         for subscription in rpc.subscriptions[:MAX_SUBSCRIPTIONS_PER_RPC]:

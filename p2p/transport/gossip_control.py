@@ -1,12 +1,14 @@
 """Filter and bound a peer's gossip control messages before they reach the router.
 
-    graft, prune   one per known topic; peer exchange is removed from prunes
-    ihave          the first `MAX_IHAVE_IDS` ids
-    iwant          each id once, because a 46-byte id can trigger a 64 KiB response
-    idontwant      only as many ids as py-libp2p stores
+    entry       meaning                  kept
+    graft       join a topic's mesh      one per known topic
+    prune       leave a topic's mesh     those of known topics, without their lists of peers
+    ihave       offer messages by id     the first `MAX_IHAVE_IDS` ids
+    iwant       request messages         each id once: 46 bytes can trigger a 64 KiB response
+    idontwant   decline messages         only as many ids as py-libp2p stores
 
-Stock py-libp2p allocates an entry for every topic that a peer names, dials every peer that a prune
-lists, and answers a repeated id every time.
+Upstream py-libp2p allocates an entry for every topic that a peer names, dials every peer that a
+prune lists, and answers a repeated id every time.
 """
 
 from libp2p.pubsub.pb import rpc_pb2

@@ -1,10 +1,11 @@
 """Defences that make py-libp2p 0.8.1 safe to expose to untrusted peers, one per weakness.
 
-    TCP accept ─► HandshakeSlots (newest win, per source) ─► GatedNoise (Noise only; admitted?)
-               ─► yamux ─► isolate_exceptions (an exception costs the peer, never the process)
+    TCP accept ─► HandshakeSlots (bounded) ─► GatedNoise (encrypts, then admits or refuses the peer)
+               ─► yamux (the stream muxer) ─► isolate_exceptions (an exception ends one stream)
 
-Each defence has a regression test that shows the stock library failing without it. Their names
-are those of the table in docs/reference/wire-protocol.md.
+Each defence has a regression test that shows the upstream library failing without it. A docstring
+that opens with a label, such as "Passive identify:", names a row of the table in
+docs/reference/wire-protocol.md.
 """
 
 import errno
@@ -64,7 +65,7 @@ NETWORK_FAULTS = (
     trio.ClosedResourceError,
     trio.TooSlowError,
 )
-"""Connection failures that are not the peer's fault and cost no points."""
+"""Connection failures that are not the peer's fault and cost it no penalty points."""
 
 AdmissionCheck = Callable[[bytes], Reason | None]
 StreamHandler = Callable[[INetStream], Awaitable[None]]
@@ -73,7 +74,7 @@ StreamHandler = Callable[[INetStream], Awaitable[None]]
 class GatedNoise(Noise):
     """Noise-only admission: check the peer id before a muxer or stream is created.
 
-    Stock py-libp2p also offers SECIO and PLAINTEXT, and PLAINTEXT allows impersonation.
+    Upstream py-libp2p also offers SECIO and PLAINTEXT, and PLAINTEXT allows impersonation.
     """
 
     def __init__(
@@ -119,10 +120,10 @@ def cache_listen_addresses(host: BasicHost) -> None:
 class HandshakeSlots:
     """Handshake slots: a bounded, fair set of connections that are still in their handshake.
 
-    Stock py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
+    Upstream py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
     sockets, lock out every peer. Here a slot is held only during the handshake. When all slots are
-    taken, the oldest handshake of the busiest source is evicted. The addresses of known keepers are
-    evicted last, so an attacker with many addresses cannot partition the committee.
+    taken, the oldest handshake of the busiest source IP address is evicted. Those of known keepers
+    are evicted last, so an attacker with many addresses cannot partition the committee.
     """
 
     def __init__(
@@ -240,8 +241,8 @@ def install_muxer(
 class NoDialler:
     """No automatic dialling: a no-op replacement for py-libp2p's automatic connector.
 
-    The stock connector dials any known address while connections are below its target. That
-    includes addresses from untrusted peers, and members to which we already have a link.
+    That connector dials any known address while connections are below its target. This includes
+    addresses from untrusted peers, and members to which we are already connected.
     """
 
     async def start(self) -> None:
@@ -261,15 +262,15 @@ class NoDialler:
 
 
 def disable_auto_dial(swarm: Swarm) -> None:
-    """Disable automatic dialling, so that only our links dial."""
+    """Disable automatic dialling, so that only `p2p.transport.links` dials."""
     setattr(swarm, "auto_connector", NoDialler())  # noqa: B010  # no public switch exists
 
 
 def make_identify_passive(host: BasicHost) -> None:
     """Passive identify: answer identify requests, but send none and accept no pushes.
 
-    Stock py-libp2p queries every peer in tasks outside any nursery, and lets a peer write unbounded
-    data to the address store. Addresses come from signed records instead.
+    Upstream py-libp2p queries every peer in tasks outside any nursery, and lets a peer write
+    unbounded data to the address store. Addresses come from signed records instead.
     """
     host.multiselect.handlers.pop(ID_PUSH, None)
 
@@ -284,8 +285,8 @@ def isolate_exceptions(
 ) -> StreamHandler:
     """Exception isolation: a handler's exception resets the stream and counts against the peer.
 
-    In stock py-libp2p it would stop the swarm and the process. A `LocalError`, such as a failure of
-    the database, is this node's own and costs the peer nothing.
+    In upstream py-libp2p it would stop the process. A `LocalError`, such as a failure of the
+    database, is this node's own and costs the peer nothing.
     """
 
     async def handle(stream: INetStream) -> None:

@@ -1,4 +1,4 @@
-"""The real network: libp2p over TCP, Noise and yamux, with the limits of `hardening.py`.
+"""Run the real network: libp2p over TCP, with Noise encryption and yamux stream multiplexing.
 
     run ─► supervisor ─► services first, then listen ─┬─ links      one task per member (links.py)
              ▲ restart, 0.2 … 5 s                     ├─ publisher  paced gossip (gossip.py)
@@ -7,8 +7,8 @@
 
 A crash in the library does not stop the keeper: it is counted and the host restarts.
 
-A link is the consensus stream to one peer, and the gate (`p2p.gater`) applies admission and rate
-limits.
+A link is the consensus stream to one peer, and a frame is the bytes of one message. `Gate`, the
+connection gater, applies admission and rate limits. A follower is a peer without a bond.
 """
 
 import logging
@@ -410,7 +410,7 @@ class Libp2pNetwork:
                 await link.maintain(self, self._dials_first(link.peer))
 
     def _dials_first(self, peer: bytes) -> bool:
-        # The peer dials us only if both of us are members.
+        # Of two members, the lower peer id dials first. A non-member may never dial us.
         return peer not in self.gate.committee or self.me < peer
 
     def is_linked(self, peer: bytes) -> bool:
@@ -424,7 +424,7 @@ class Libp2pNetwork:
 
     def _connection_changed(self, peer: bytes) -> None:
         connections = self.connections(peer)
-        # several may have been admitted at once, or admitted before the peer was cut off
+        # several may have been admitted at once, or admitted before the peer was banned
         refused = bool(connections) and self.gate.refusal_reason(peer) is not None
         self.close_soon(
             connections if refused else connections[: -self.limits.connections_per_peer]
@@ -467,7 +467,7 @@ class Libp2pNetwork:
             self.address_book.set_resolved(address, targets)
             for target in targets:
                 try:
-                    # not `connect`: it waits 250 ms and refuses a peer for 60 s after one failure
+                    # `host.connect` would wait 250 ms, and block a peer for 60 s after one failure
                     with trio.fail_after(DIAL_TIMEOUT_S):
                         await swarm.dial_addr(Multiaddr(target), ID(peer))
                 except NETWORK_FAULTS:
@@ -476,7 +476,7 @@ class Libp2pNetwork:
         raise LinkDown("no address answers")
 
     async def open_link(self, peer: bytes) -> INetStream:
-        """Open a consensus stream: of version 2 if the peer has it, otherwise of version 1."""
+        """Open a consensus stream, in the version that can relay if the peer supports it."""
         return await self._open(peer, RELAYING_PROTOCOL, StreamProtocol.CONSENSUS)
 
     async def _open(self, peer: bytes, *protocols: str) -> INetStream:
@@ -592,7 +592,7 @@ class Libp2pNetwork:
                     if not all(map(self.is_linked, self.gate.committee)):
                         break
 
-    # verdicts
+    # peer scores and statistics
 
     def report(self, peer: bytes, verdict: Verdict) -> None:
         """Record the verdict on a peer's frame."""
@@ -621,7 +621,7 @@ class Libp2pNetwork:
 
 
 async def _close(connections: Sequence[INetConn]) -> None:
-    # Per-connection close: `disconnect` loses track of connections that the peer opens meanwhile.
+    # py-libp2p's `disconnect` would lose track of connections that the peer opens meanwhile.
     for connection in connections:
         with trio.move_on_after(CLOSE_TIMEOUT_S):
             try:

@@ -1,17 +1,16 @@
-"""Consensus links: one outgoing stream per peer, which is either alive or known to be dead.
+"""Maintain a link to each peer: one outgoing consensus stream, redialled when pings fail.
 
-    queue (newest win) ─► one writer ─► stream ─► their reader ─► gate
+    queue (drops oldest) ─► one writer ─► stream ─► their reader ─► gate
         ping, with a message ─────────►        ◄───────────── pong on the same stream
                      no pong for 5 s: dead, close, dial again after 0.1 … 5 s
 
 A frame is 4 bytes of length, big endian, then one byte of kind, then the body. Version 2 of the
-protocol adds two kinds for `p2p.relay`. There is one writer task per stream, because two writers of
-more than 64 KiB interleave. The lower peer id dials first and the other waits briefly, so
-a pair ends up with one connection. A failed dial closes nothing.
+protocol adds two kinds for `p2p.relay`: ENVELOPE, a message that a third member relays, and
+CONNECTIONS, a report of the peers to which the sender can relay.
 
-The gate (`p2p.gater`) applies admission and rate limits. An envelope is a frame that a third member
-relays. This module implements the defences "single writer" and "reconnection" of
-docs/reference/wire-protocol.md.
+There is one writer task per stream, because concurrent writes of more than 64 KiB interleave. The
+lower peer id dials first and the other waits briefly, so a pair ends up with one connection. A
+failed dial closes nothing. `Gate`, the connection gater, applies admission and rate limits.
 """
 
 import math
@@ -38,13 +37,13 @@ from p2p.transport.yamux import first_error
 RELAYING_PROTOCOL = "/flowkeeper/consensus/2"
 PING, PONG, MESSAGE, ENVELOPE, CONNECTIONS = range(5)
 FORWARDED_FRAMES = 64
-"""Envelopes of other members that wait behind our own frames: several views of two members."""
+"""Most envelopes queued behind our own frames: what two members send in several views."""
 DIAL_GRACE_S = 0.5
 """How long a dial may go on once a connection exists: the connection may be the dial's own."""
 LENGTH_BYTES = 4
 READ_BYTES = 65536
 WRITE_BYTES = 60_000
-"""Bytes of frames batched into one write; below the muxer's largest frame."""
+"""Bytes of frames batched into one write; below yamux's largest frame."""
 PING_BYTES = 8
 HEAD_START_S = 1.0
 """How long the higher peer id waits for the lower one to dial."""
@@ -252,9 +251,8 @@ class Link:
         count = random.getrandbits(32)
         while True:
             now = trio.current_time()
-            if (
-                now - self._next_ping > self._limits.keep_alive_s
-            ):  # we stalled; a pong may be unread
+            if now - self._next_ping > self._limits.keep_alive_s:
+                # This process stalled, so a pong may be waiting unread.
                 self._last_pong_at = now
             if now - self._last_pong_at > self._limits.dead_s:
                 raise LinkDown("no pong")
@@ -264,9 +262,8 @@ class Link:
                 token = struct.pack(">Q", count)
                 self._pinged.append((token, now))
                 out += frame(PING, token)
-                self._next_ping = (
-                    now + 2 * self._limits.keep_alive_s
-                )  # sent earlier if it can accompany a message
+                # The next ping is sent up to `keep_alive_s` earlier if it can accompany a message.
+                self._next_ping = now + 2 * self._limits.keep_alive_s
             if self.can_relay and self._sent_report != self._report:
                 self._sent_report = self._report
                 out += self._report
@@ -316,7 +313,7 @@ async def serve_link(
 
     On a link of version 2, `on_relay_frame(peer, kind, body)` gets the two additional kinds.
 
-    A member over its rate limit is throttled: its window fills, and the remaining frames wait at
+    A member over its rate limit is read more slowly, so flow control holds its remaining frames at
     the sender. For any other peer over its limit, `on_message` returns False and the remaining
     frames of that read are dropped.
 

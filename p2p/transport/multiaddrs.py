@@ -1,4 +1,4 @@
-"""Parse and resolve TCP multiaddrs with an IP address or a DNS name.
+"""Parse and resolve TCP multiaddrs (libp2p's addresses) with an IP address or a DNS name.
 
     /dns4/keeper.example/tcp/4001/p2p/12D3KooW… ─▶ peer, address ─▶ /ip4/192.0.2.7/tcp/4001
 

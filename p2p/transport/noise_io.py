@@ -2,11 +2,9 @@
 
     muxer ─► SecureSession ─► Packets: length ‖ ciphertext ─► Socket ─► kernel
 
-Stock py-libp2p makes two reads per packet through six layers, and yields to the scheduler after
+Upstream py-libp2p makes two reads per packet through six layers, and yields to the scheduler after
 every read and write even if it did not block. That is half the cost of a message. It also retries a
 closed socket 100 times, which costs 5 ms for each connection that a peer opens and drops.
-
-This is part of the defence "handshake slots and socket I/O" in docs/reference/wire-protocol.md.
 """
 
 import os

@@ -1,7 +1,8 @@
 """Carry the envelopes and connection reports of `p2p.relay` over consensus links.
 
 An envelope is a signed frame that a third member forwards between two members without a direct
-connection. A report lists a keeper's connections, so that others know where it can forward.
+connection. A report lists a keeper's connections, so that others know where it can forward. A
+link is the consensus stream to one peer, and `Gate` applies admission and rate limits.
 """
 
 import time

@@ -4,14 +4,12 @@ Yamux is the multiplexer (muxer) that carries many libp2p streams over one conne
 
     read loop ─┬─ DATA ─────► stream buffer, at most one window; beyond it the connection ends
                ├─ WINDOW ───► send window; FIN and RST end a stream
-               ├─ SYN ──────► a new stream, unless the peer has its share: then RST
+               ├─ SYN ──────► a new stream, or RST if the peer is at its stream limit
                └─ PING ─────► answered
 
-Stock py-libp2p buffers data beyond the window, accepts unlimited streams, sends a window
+Upstream py-libp2p buffers data beyond the window, accepts unlimited streams, sends a window
 update for every read, and polls for send capacity. Here an update is sent once half the window has
 been read, and writers wait on an event. Source: hashicorp/yamux spec.md.
-
-This is part of the defence "bounded muxer and port check" in docs/reference/wire-protocol.md.
 """
 
 import itertools
@@ -53,7 +51,7 @@ buffer a window, and its reader a frame of half a MiB.
 STREAMS_PER_S, STREAMS_BURST = 20.0, 64.0
 """Streams a peer may open: negotiating one costs milliseconds, a request takes one."""
 FRAMES_PER_S, FRAMES_BURST = 2_000.0, 5_000.0
-"""Frames of any type; a keeper at its message limit sends a tenth."""
+"""Frames of any type; a keeper at its message rate limit sends a tenth as many."""
 PINGS_PER_S, PINGS_BURST = 5.0, 50.0
 """Pings of the muxer; an honest one comes every ten seconds or so."""
 FRAMES_PER_YIELD = 64
@@ -270,7 +268,8 @@ class Muxer(IMuxedConn):
             conn: the connection, after its handshake.
             peer_id: the remote peer.
             fault: called with the peer and the reason after a protocol violation.
-            cost: the current token cost of a frame or stream; it also divides the stream limit.
+            cost: the rate limit tokens that a frame or stream takes: 1 for a keeper, and more for
+                a peer without a bond. It also divides the stream limit.
         """
         self._cost = cost
         self.secured_conn, self.peer_id, self._on_fault = conn, peer_id, fault

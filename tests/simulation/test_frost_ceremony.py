@@ -414,5 +414,5 @@ def test_too_few_dealers_are_refused() -> None:
     for dealers in ((0, 1), (0, 1, 9), (1, 0, 2), (0, 0, 1)):
         with pytest.raises(ValueError, match="deal"):
             Ceremonies(3, 4, seed=6, old=old_shares(), dealers=dealers)
-    with pytest.raises(ValueError, match="seats of the old"):
+    with pytest.raises(ValueError, match="indices of the old"):
         Ceremonies(3, 4, dealers=(0, 1, 2))

@@ -344,7 +344,7 @@ def test_a_share_with_another_identifier_is_invalid() -> None:
     assert verify_share(session, share)
     assert not verify_share(session, SignatureShare(Identifier(2), share.z))
     assert not verify_share(session, SignatureShare(Identifier(5), share.z))
-    with pytest.raises(ValueError, match="other signers"):
+    with pytest.raises(ValueError, match="do not match the session's signers"):
         aggregate(session, {share.identifier: share})
 
 
