@@ -157,15 +157,21 @@ class BitcoinChain:
         """Describe a catch-up or the error that keeps it from starting; empty otherwise."""
         if self.daemons is None:
             return self._open_error
-        if self.daemons.configuration_error:
+        if not self.is_catching_up:
             return self.daemons.configuration_error
         if (top := self.daemons.catching_up_to) is not None:
             return f"catching up: validated header {self.daemons.branch.height:,} of {top:,}"
-        if self._is_scan_behind(self.daemons.branch) and not self._waits_for_hub:
-            scanned = max(self.scan.height, self.spec.start_block)
-            final = self.daemons.branch.height - self.spec.finality_depth
-            return f"catching up: scanned block {scanned:,} of {final:,}"
-        return ""
+        scanned = max(self.scan.height, self.spec.start_block)
+        final = self.daemons.branch.height - self.spec.finality_depth
+        return f"catching up: scanned block {scanned:,} of {final:,}"
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether `progress` reports the validation of past headers or the scan of past blocks."""
+        if self.daemons is None or self.daemons.configuration_error:
+            return False
+        is_scanning = self._is_scan_behind(self.daemons.branch) and not self._waits_for_hub
+        return self.daemons.catching_up_to is not None or is_scanning
 
     async def run(self, emit: Emit) -> None:
         """Follow the chain until cancelled, or until a reorg is deeper than the tracked headers."""

@@ -128,7 +128,7 @@ class Watcher:
         self._finalized, self._sampled = trio.Event(), trio.Event()
         self._feeds = PriceFeeds(spec, chain, self._health)
         self._audit_error, self._finality_error, self.unproven = "", "", ""
-        self._index_error = ""
+        self._index_error = self._history_progress = ""
         self.waiting = ""
         """Describes an expected wait for the next final block, which is not an error."""
         self._lag = CutLag()
@@ -152,11 +152,17 @@ class Watcher:
             self._audit_error
             or self._finality_error
             or self._index_error
+            or self._history_progress
             or self._health.stall_error
             or self._health.finality_error
             or self._feeds.error
             or ("" if self.index.newest else "no final block is read yet")
         )
+
+    @property
+    def is_reading_history(self) -> bool:
+        """Whether `last_error` only reports the progress of reading past events."""
+        return bool(self._history_progress) and not (self._audit_error or self._finality_error)
 
     @property
     def behind(self) -> str:
@@ -224,7 +230,7 @@ class Watcher:
                     return True
                 await self._append(self.index, following)
         except BlockNotDue as wait:
-            self._index_error = ""
+            self._index_error = self._history_progress = ""
             if wait.readable is not None:
                 await self._index_up_to(wait.readable)
             self.waiting = wait.detail
@@ -232,9 +238,9 @@ class Watcher:
         except RemoteFault as fault:
             if self._index_error != str(fault):
                 log.warning("index_waits", chain=self.spec.id, error=str(fault))
-            self._index_error, self.waiting = str(fault), ""
+            self._index_error, self._history_progress, self.waiting = str(fault), "", ""
             return False
-        self._index_error = ""
+        self._index_error = self._history_progress = ""
         return True
 
     def _resume(self) -> None:
@@ -273,7 +279,8 @@ class Watcher:
                 read = await self.chain.span(self._addresses, self._store.until + 1, ref)
             until, logs = await self._with_successors(*read)
             self._store.add(until, logs, ref.hash if until == ref.number else b"")
-            self._index_error = f"reading history: block {until} of {ref.number}"
+            self._index_error = ""
+            self._history_progress = f"reading history: block {until} of {ref.number}"
         table = self._store.table(ref.number)
         at = SeenHead(ref.chain, ref.number, ref.hash, table.root, header.timestamp)
         return self._begin(index, at, table)

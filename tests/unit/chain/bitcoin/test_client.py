@@ -100,6 +100,7 @@ async def test_a_refused_password_is_shown_until_it_is_accepted(monkeypatch, aut
     with capture_logs() as logs, trio.move_on_after(30), suppress(RemoteFault):
         await chain.head()
     assert "refuses the user name or password" in chain.progress
+    assert not chain.is_catching_up
     assert [entry["error"] for entry in logs] == [chain.progress]
     del daemon.call
     assert ((await chain.head()).ref.number, chain.progress) == (start, "")
@@ -203,10 +204,13 @@ async def test_an_outage_is_no_longer_reported_once_the_scan_continues(connect, 
                     break
                 await trio.sleep(0.1)
             assert condition()
+            assert watcher.is_reading_history == ("503" not in watcher.last_error)
         assert "503" not in watcher.last_error
         assert chain.progress.endswith("of 398")
+        assert (chain.is_catching_up, watcher.is_reading_history) == (True, True)
         await trio.sleep(5)
         assert (watcher.index.newest.number, watcher.last_error, chain.progress) == (398, "", "")
+        assert (chain.is_catching_up, watcher.is_reading_history) == (False, False)
         nursery.cancel_scope.cancel()
 
 

@@ -69,14 +69,20 @@ async def test_a_catch_up_shows_the_headers_and_then_the_scan(monkeypatch, autoj
 
 
 @pytest.mark.parametrize(
-    ("progress", "error", "shown"),
+    ("progress", "is_catching_up", "error", "is_reading_history", "shown"),
     [
-        ("catching up: block 9", "reading history: block 8 of 9", "catching up: block 9"),
-        ("refused", "no answer for 10 s: refused", "no answer for 10 s: refused"),
-        ("", "reading history: block 8 of 9", "reading history: block 8 of 9"),
+        ("block 9", True, "block 8 of 9", True, "block 9"),
+        ("refused", False, "no answer for 10 s: refused", False, "no answer for 10 s: refused"),
+        ("", False, "block 8 of 9", True, "block 8 of 9"),
+        ("refused", False, "block 8 of 9", True, "refused; block 8 of 9"),
+        ("catching up", True, "reading history fails", False, "catching up; reading history fails"),
     ],
 )
-def test_a_cause_is_shown_once(progress, error, shown):
-    parts = MagicMock(watchers={A: MagicMock(last_error=error, **{"chain.progress": progress})})
+def test_a_cause_is_shown_once_whatever_its_wording(
+    progress, is_catching_up, error, is_reading_history, shown
+):
+    chain = MagicMock(BitcoinChain, progress=progress, is_catching_up=is_catching_up)
+    watcher = MagicMock(chain=chain, last_error=error, is_reading_history=is_reading_history)
+    parts = MagicMock(watchers={A: watcher})
     status = network_status.NetworkStatus(parts, MagicMock(), MagicMock(work=None), {}, list, int)
     assert status.last_error(A) == shown
