@@ -48,11 +48,11 @@ HEAVY_TIMEOUT_S = 15.0
 """Timeout for wide log queries, receipts and proofs. Providers themselves give up after 10 s."""
 _MAX_BACKOFF_S = 3600.0
 """An endpoint is used again within an hour after its plan was topped up."""
-_SLOW_S = 0.5
+_SLOW_RESPONSE_S = 0.5
 """A longer response time is named among the causes of slow reading."""
-_PROBE_S = 30.0
+_PROBE_INTERVAL_S = 30.0
 """With failover, a failing endpoint is probed this often, so that its recovery is noticed."""
-_UNUSED_S = 1200.0
+_SPARE_PROBE_INTERVAL_S = 1200.0
 """With failover, a spare endpoint is probed this often, so that its failure is noticed."""
 
 
@@ -149,7 +149,7 @@ class Endpoints:
                 causes.append(f"the provider {name} is rate-limiting")
             elif endpoint.problem:
                 causes.append(f"{name} fails: {endpoint.problem.removeprefix(name + ': ')}")
-            elif endpoint.latency_s >= _SLOW_S:
+            elif endpoint.latency_s >= _SLOW_RESPONSE_S:
                 causes.append(f"{name} takes {endpoint.latency_s:.1f} s to answer")
         return causes
 
@@ -177,8 +177,11 @@ class Endpoints:
 
     async def _probe(self, endpoint: EndpointHealth) -> None:
         while True:
-            await trio.sleep(_PROBE_S)
-            if endpoint.failures or trio.current_time() - endpoint.answered_at > _UNUSED_S:
+            await trio.sleep(_PROBE_INTERVAL_S)
+            if (
+                endpoint.failures
+                or trio.current_time() - endpoint.answered_at > _SPARE_PROBE_INTERVAL_S
+            ):
                 with suppress(RemoteFault):
                     await self._attempt(endpoint, lambda rpc: rpc.call("eth_blockNumber"))
 
@@ -205,11 +208,11 @@ class Endpoints:
         attempt_s: float | None = None,
     ) -> T:
         """Ask one endpoint, and update its health."""
-        urgent = (
+        ignores_cooldown = (
             endpoint.cooldown_cause is EndpointRefusal.RATE
             and current_priority() is Priority.EXECUTOR
         )
-        if endpoint.cooldown_s and not urgent:
+        if endpoint.cooldown_s and not ignores_cooldown:
             detail = f"in cooldown for {endpoint.cooldown_s:.0f} s: {endpoint.backoff_reason}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_DOWN, detail)
         started = trio.current_time()
@@ -282,17 +285,17 @@ class Endpoints:
         """
         answers: list[T] = []
         faults: list[RemoteFault] = []
-        progress = trio.Event()
+        next_failure = trio.Event()
 
         async def ask(endpoint: EndpointHealth, scope: trio.CancelScope) -> None:
-            nonlocal progress
+            nonlocal next_failure
             try:
                 answers.append(await self._attempt(endpoint, action, attempt_s))
                 scope.cancel()
             except RemoteFault as fault:
                 faults.append(fault)
-                progress.set()
-                progress = trio.Event()
+                next_failure.set()
+                next_failure = trio.Event()
                 if fault.reason is Reason.REVERTED:
                     scope.cancel()
 
@@ -301,7 +304,7 @@ class Endpoints:
         async with trio.open_nursery() as nursery:
             for endpoint in self.ranked():
                 failed_before, hedge_delay_s = (
-                    progress,
+                    next_failure,
                     max(_HEDGE_FLOOR_S, _HEDGE_FACTOR * endpoint.latency_s),
                 )
                 nursery.start_soon(ask, endpoint, nursery.cancel_scope)
@@ -376,14 +379,14 @@ class Endpoints:
         if not winners and self.failover and len(votes) == 1:  # the others lag or lack that state
             winners.extend(votes)
         if not winners:
-            seen = [f"{len(voters)}×{_short(key)}" for key, voters in votes.items()]
+            seen = [f"{len(voters)}×{_short_repr(key)}" for key, voters in votes.items()]
             detail = f"need {self._quorum}: {', '.join(seen + [str(fault) for fault in faults])}"
             if refusals:
                 raise TooFewAnswers(detail, frozenset(refusals))
             raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
         for key, voters in votes.items():
             for endpoint in voters if key != winners[0] else ():
-                self.mark_dishonest(endpoint, f"outvoted: returned {_short(key)}")
+                self.mark_dishonest(endpoint, f"outvoted: returned {_short_repr(key)}")
         if winners[0] in errors:
             raise errors[winners[0]]
         return values[winners[0]]
@@ -494,6 +497,6 @@ class Endpoints:
         return await self.first_answer(lambda rpc: rpc.batch(requests))
 
 
-def _short(key: Any) -> str:
+def _short_repr(key: Any) -> str:
     text = repr(key)
     return text if len(text) <= 60 else text[:57] + "..."

@@ -43,7 +43,7 @@ _ROLLBACK_POLLS = 3
 """Polls that must agree before an older head counts as a rollback. An endpoint may balance its load
 over several nodes, some of which lag.
 """
-_SLOW_S = 1.5
+_SLOW_BLOCK_TIME_S = 1.5
 """From this block time on, the cached head is served to other callers."""
 UNANSWERED_S = 10.0
 """The chain counts as unreachable after this long without a response, whatever its block time."""
@@ -52,7 +52,7 @@ _FINAL_READS_PER_LAG = 16
 MAX_FINALITY_LAG_S = 3600
 """All known chains finalize within an hour, so an older final block needs the operator's attention.
 """
-_MAX_SAMPLE_S = 8.0
+_MAX_SAMPLE_INTERVAL_S = 8.0
 """The longest time between two samples. Prices are read at the head, and this keeps them fresher
 than on Ethereum with its 12 s blocks."""
 _SAMPLES_TO_FINALITY = 100
@@ -112,9 +112,9 @@ class ChainFollower:
         and
         at which that block may have appeared at the earliest.
         """
-        self._spacing: deque[float] = deque(maxlen=8)
+        self._block_times_s: deque[float] = deque(maxlen=8)
         self._rollback_candidate = b"", 0
-        self._final_due = 0.0
+        self._final_read_due_at = 0.0
         self._finality_stalled_at: float | None = None
         """The time at which finality stalled, or None while it advances."""
 
@@ -130,27 +130,27 @@ class ChainFollower:
         """Read the final block with the next head if others have seen a later one become final."""
         final = self.tracker.final
         if final is not None and final.ref.number < number:
-            self._final_due = 0.0
+            self._final_read_due_at = 0.0
 
     @property
     def block_s(self) -> float:
         """Return the shortest recent time between blocks, 0 before it is known."""
-        return min(self._spacing, default=0.0)
+        return min(self._block_times_s, default=0.0)
 
     @property
     def is_final_due(self) -> bool:
         """Whether the final block will be asked for right after the head."""
-        due = trio.current_time() >= self._final_due
+        due = trio.current_time() >= self._final_read_due_at
         return due and isinstance(self._finality, Tag) and self.tracker.head is not None
 
     def cached_head(self, level: Level) -> Header | None:
         """Return the cached newest block of a level, unless a newer one is due."""
         now = trio.current_time()
-        if self.block_s < _SLOW_S:
+        if self.block_s < _SLOW_BLOCK_TIME_S:
             return None
         if level is Level.UNSAFE and now < self._new_block_at + _POLL_AFTER_SHARE * self.block_s:
             return self.tracker.head
-        if level is Level.FINAL and now < self._final_due:
+        if level is Level.FINAL and now < self._final_read_due_at:
             return self.tracker.final
         return None
 
@@ -203,7 +203,7 @@ class ChainFollower:
                 now - self._block_earliest_at,
             )
             elapsed = min(max(head.timestamp - before.timestamp, min_elapsed), max_elapsed)
-            self._spacing.append(elapsed / (head.ref.number - before.ref.number))
+            self._block_times_s.append(elapsed / (head.ref.number - before.ref.number))
         self._block_earliest_at, self._new_block_at, self._empty_poll_at = (
             self._empty_poll_at,
             now,
@@ -227,8 +227,8 @@ class ChainFollower:
             )
             return is_new and await self._emit(emit, self.tracker.jump(head))
         if self.tracker.head is None:
-            moved = await self._emit(emit, await self._offer(await self._start(head)))
-        if self._lags(head):
+            moved = await self._emit(emit, await self._offer(await self._first_block(head)))
+        if self._may_be_lagging(head):
             return moved
         while (
             tracked_head := self.tracker.head
@@ -261,9 +261,11 @@ class ChainFollower:
         self._may_sample = False
         if head.ref.number - final.ref.number > self._window:
             lag_s = head.timestamp - final.timestamp
-            self.sample_s = max(self._poll_s, min(_MAX_SAMPLE_S, lag_s / _SAMPLES_TO_FINALITY))
+            self.sample_s = max(
+                self._poll_s, min(_MAX_SAMPLE_INTERVAL_S, lag_s / _SAMPLES_TO_FINALITY)
+            )
 
-    def _lags(self, head: Header) -> bool:
+    def _may_be_lagging(self, head: Header) -> bool:
         """Return whether a head that is older than ours may come from a lagging node."""
         tracked_head = self.tracker.head
         if (
@@ -293,7 +295,7 @@ class ChainFollower:
             answer = self.tracker.offer(parent)
         return answer
 
-    async def _start(self, head: Header) -> Header:
+    async def _first_block(self, head: Header) -> Header:
         """Return the first block to track: the final block, if the window reaches it."""
         depth = (
             self._finality.blocks if isinstance(self._finality, DepthFinality) else self._window - 1
@@ -301,7 +303,7 @@ class ChainFollower:
         number = max(head.ref.number - min(depth, self._window - 1), 0)
         if not isinstance(self._finality, DepthFinality):
             try:
-                final = await self._final()
+                final = await self._read_final()
             except RemoteFault:
                 final = None  # heads are followed anyway, and `_settle` reports why
             if final is not None:
@@ -313,11 +315,11 @@ class ChainFollower:
     async def _update_finality(self, emit: Emit) -> None:
         """Emit the new final block, or report that finality has stalled."""
         now, head = trio.current_time(), self.tracker.head
-        if now < self._final_due or head is None:
+        if now < self._final_read_due_at or head is None:
             return
         reason = "no block is final yet"
         try:
-            final = await self._final()
+            final = await self._read_final()
         except RemoteFault as fault:
             final, reason = None, str(fault)
         if final is not None:
@@ -325,7 +327,7 @@ class ChainFollower:
             lag = head.timestamp - final.timestamp
             # Count blocks, because timestamps are misleading after a chain has halted.
             lag_s = (head.ref.number - final.ref.number) * self.block_s
-            self._final_due = now + (
+            self._final_read_due_at = now + (
                 lag_s / _FINAL_READS_PER_LAG if isinstance(self._finality, Tag) else 0
             )
             reason = f"the newest final block is {lag} s older than the head"
@@ -339,7 +341,7 @@ class ChainFollower:
             self._finality_stalled_at = float("inf")  # reported once, until a block is final again
             await emit(Unfinal(self._chain, reason))
 
-    async def _final(self) -> Header | None:
+    async def _read_final(self) -> Header | None:
         match self._finality:
             case DepthFinality(blocks):
                 return self.tracker.at_depth(blocks)

@@ -23,7 +23,7 @@ from keeper.chain.rpc import Request
 from keeper.common import endpoint_url
 
 _JSON = "application/json"
-_CONNECTIONS = 16
+_MAX_CONNECTIONS = 16
 """Per endpoint: enough to hide latency, few enough for public providers' limits."""
 
 _Connection = tuple[trio.abc.Stream, h11.Connection]
@@ -66,7 +66,7 @@ class HttpRpc:
         self.name = self._url.name
         self._headers = [("Host", self._url.netloc), ("Content-Type", _JSON), *self._url.headers]
         self._idle: list[_Connection] = []
-        self._limit = trio.CapacityLimiter(_CONNECTIONS)
+        self._limit = trio.CapacityLimiter(_MAX_CONNECTIONS)
         self._ids = itertools.count(1)
 
     async def run(self) -> None:
@@ -85,8 +85,8 @@ class HttpRpc:
         frames = [
             rpc.frame(index, method, params) for index, (method, params) in enumerate(requests)
         ]
-        again = all(rpc.retryable(method) for method, _ in requests)
-        answer = await self._exchange(rpc.encode(frames), again)
+        retryable = all(rpc.retryable(method) for method, _ in requests)
+        answer = await self._exchange(rpc.encode(frames), retryable)
         responses = self._decoded(answer)
         return rpc.outcomes(self.name, responses, 0, len(requests), self._context(answer))
 
@@ -189,7 +189,7 @@ class HttpRpc:
                 raise trio.BrokenResourceError("connection closed")
 
 
-async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio.abc.Stream:
+async def dial(url: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio.abc.Stream:
     """Return an open connection to a URL.
 
     Raises:
@@ -197,9 +197,9 @@ async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio
     """
     stream: trio.abc.Stream
     try:
-        stream = await trio.open_tcp_stream(at.host, at.port)
+        stream = await trio.open_tcp_stream(url.host, url.port)
         if tls is not None:
-            wrapped = trio.SSLStream(stream, tls, server_hostname=at.host, https_compatible=True)
+            wrapped = trio.SSLStream(stream, tls, server_hostname=url.host, https_compatible=True)
             try:
                 await wrapped.do_handshake()
             except BaseException:
@@ -207,7 +207,7 @@ async def dial(at: endpoint_url.EndpointUrl, tls: ssl.SSLContext | None) -> trio
                 raise
             stream = wrapped
     except (OSError, trio.BrokenResourceError, ssl.SSLError) as error:
-        raise rpc.endpoint_down(at.name, str(error)) from error
+        raise rpc.endpoint_down(url.name, str(error)) from error
     return stream
 
 

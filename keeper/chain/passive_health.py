@@ -17,7 +17,7 @@ from keeper.common.errors import RemoteFault
 
 IDLE_S = 1200.0
 """A chain that nothing else reads is checked this often."""
-_FINAL_S = 3600.0
+_FINAL_READ_INTERVAL_S = 3600.0
 """The final block is only displayed here. The transaction executor reads it when it needs it."""
 _RETRY_S, _MAX_RETRY_S = 1.0, 30.0
 _HALTED_S = 60.0
@@ -32,7 +32,11 @@ class PassiveChainHealth:
         self.final: BlockRef | None = None
         self.startup_error = ""
         """The error if no endpoint answered at startup, or an empty string."""
-        self._finality_error, self._suspect, self._final_due = "", False, -math.inf
+        self._finality_error, self._last_check_failed, self._final_read_due_at = (
+            "",
+            False,
+            -math.inf,
+        )
 
     @property
     def head(self) -> int | None:
@@ -73,7 +77,7 @@ class PassiveChainHealth:
         if latest.error or trio.current_time() - latest.seen_at >= interval:
             with suppress(RemoteFault):  # `latest` has recorded it
                 await self.chain.head()
-        if not latest.error and trio.current_time() >= self._final_due:
+        if not latest.error and trio.current_time() >= self._final_read_due_at:
             await self._check_final()
 
     async def _check_final(self) -> None:
@@ -88,7 +92,9 @@ class PassiveChainHealth:
                 lag >= MAX_FINALITY_LAG_S
             )
         self._finality_error = (
-            f"nothing becomes final: {problem}" if problem and self._suspect else ""
+            f"nothing becomes final: {problem}" if problem and self._last_check_failed else ""
         )
-        self._suspect = bool(problem)
-        self._final_due = trio.current_time() + (_MAX_RETRY_S if problem else _FINAL_S)
+        self._last_check_failed = bool(problem)
+        self._final_read_due_at = trio.current_time() + (
+            _MAX_RETRY_S if problem else _FINAL_READ_INTERVAL_S
+        )

@@ -60,7 +60,7 @@ _PAUSE_S = {
     Priority.HISTORY: 2.0,
 }
 """Pause after a refusal. Urgent requests resume first and get the capacity that has come back."""
-_CREDIT_S = {
+_BURST_ALLOWANCE_S = {
     Priority.EXECUTOR: math.inf,
     Priority.GUARD: 3.0,
     Priority.CONSENSUS: 2.0,
@@ -76,7 +76,7 @@ _LAST_RESORT_RETRIES, _LAST_RESORT_RETRY_AFTER_S = 10, 30.0
 _CONSENSUS_WAIT_S = 1.0
 """The first waiting request of a member's index is sent after this time, unless a Retry-After
 forbids it. Transactions and their refusals could otherwise hold it back without end."""
-_STEP_S = 0.5
+_MAX_SLEEP_S = 0.5
 """A waiting request raises the rate at least this often."""
 
 
@@ -123,8 +123,8 @@ class RateLimiter:
         if self._delay(level) > 0 or self._queues[level].locked():
             async with self._queues[level]:
                 wait_s = _CONSENSUS_WAIT_S if level is Priority.CONSENSUS else math.inf
-                latest = self._clock() + wait_s
-                while (delay := self._delay(level, latest)) > 0:
+                deadline = self._clock() + wait_s
+                while (delay := self._delay(level, deadline)) > 0:
                     await trio.sleep(delay)
                     self._grow(level, delay)
         self._reserve(calls)
@@ -154,9 +154,9 @@ class RateLimiter:
             failures: the request's refusals in a row, without any progress.
             last_resort: the caller has no other endpoint, and does not retry by itself.
         """
-        served = bool(self._accepted) and self._clock() - self._accepted[-1][0] < 60
+        served_recently = bool(self._accepted) and self._clock() - self._accepted[-1][0] < 60
         longest_s = _LAST_RESORT_RETRY_AFTER_S if last_resort else _MAX_RETRY_AFTER_S
-        if (retry_after_s or 0) > longest_s or not (served or last_resort):
+        if (retry_after_s or 0) > longest_s or not (served_recently or last_resort):
             return False
         self._slow_down(retry_after_s)
         return failures <= (_LAST_RESORT_RETRIES if last_resort else _RETRIES)
@@ -182,17 +182,19 @@ class RateLimiter:
         booked = max(self._reserved_until, now) + calls / self.rate
         self._reserved_until = min(booked, now + _MAX_BACKLOG_S)
 
-    def _delay(self, level: Priority, latest: float = math.inf) -> float:
-        due = max(self._refused_at + _PAUSE_S[level], self._reserved_until - _CREDIT_S[level])
-        delay = max(min(due, latest), self._refused_at + self._retry_after_s) - self._clock()
-        return min(delay, _STEP_S) if delay > 1e-6 else 0.0
+    def _delay(self, level: Priority, deadline: float = math.inf) -> float:
+        due = max(
+            self._refused_at + _PAUSE_S[level], self._reserved_until - _BURST_ALLOWANCE_S[level]
+        )
+        delay = max(min(due, deadline), self._refused_at + self._retry_after_s) - self._clock()
+        return min(delay, _MAX_SLEEP_S) if delay > 1e-6 else 0.0
 
     def _grow(self, level: Priority, waited_s: float) -> None:
         """Raise the rate for the part of a wait that was not the pause after a refusal."""
         self._waited_at = now = self._clock()
         quiet_s = now - self._refused_at - max(_PAUSE_S[level], self._retry_after_s)
-        first, doubling_s = _HISTORY_GROWTH if level is Priority.HISTORY else _GROWTH
-        growth = min(_MAX_GROWTH, first * 2 ** min(quiet_s / doubling_s, 10))
+        initial_growth, doubling_s = _HISTORY_GROWTH if level is Priority.HISTORY else _GROWTH
+        growth = min(_MAX_GROWTH, initial_growth * 2 ** min(quiet_s / doubling_s, 10))
         factor = 1 + growth * max(0.0, min(waited_s, quiet_s))
         self.rate *= factor
         self._reserved_until = now + max(0.0, self._reserved_until - now) / factor

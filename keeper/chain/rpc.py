@@ -108,9 +108,9 @@ def malformed(endpoint: str, detail: str) -> RemoteFault:
     return RemoteFault(endpoint, Reason.MALFORMED, detail)
 
 
-def frame(number: int, method: str, params: Sequence[Any]) -> dict[str, Any]:
+def frame(request_id: int, method: str, params: Sequence[Any]) -> dict[str, Any]:
     """Return one request object."""
-    return {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
+    return {"jsonrpc": "2.0", "id": request_id, "method": method, "params": params}
 
 
 encode = msgspec.json.encode
@@ -212,10 +212,11 @@ def outcomes(
     by_id: dict[int, Any] = {}
     for answer in answers:
         value = outcome(endpoint, answer, context)
-        number = answer.get("id")
-        if not isinstance(number, int) or number in by_id:
-            raise malformed(endpoint, f"unexpected answer id {context.redact(repr(number)):.80}")
-        by_id[number] = value
+        request_id = answer.get("id")
+        if not isinstance(request_id, int) or request_id in by_id:
+            shown = context.redact(repr(request_id))
+            raise malformed(endpoint, f"unexpected answer id {shown:.80}")
+        by_id[request_id] = value
     try:
         return [by_id[first + index] for index in range(count)]
     except KeyError as error:

@@ -81,7 +81,7 @@ class SimulatedChain(SimulatedNode):
     async def run(self, emit: Emit) -> None:
         """Follow the chain until cancelled; return only after a DeepReorg beyond the window."""
         while True:
-            moved = self._moved
+            head_changed = self._head_changed
             before = self.tracker.head
             for event in self._new_events():
                 await emit(event)
@@ -89,10 +89,10 @@ class SimulatedChain(SimulatedNode):
                 return
             wait = self._stall_s if self.tracker.head is not before else float("inf")
             with trio.move_on_after(wait) as scope:
-                await moved.wait()
+                await head_changed.wait()
             if scope.cancelled_caught:
                 await emit(Stalled(self.id, int(self._stall_s), "no new block"))
-                await moved.wait()
+                await head_changed.wait()
 
     def _new_events(self) -> list[Event]:
         events: list[Event] = []
@@ -105,7 +105,7 @@ class SimulatedChain(SimulatedNode):
         for header in path or [self._blocks[-1].header]:
             answer = self.tracker.offer(header)
             while isinstance(answer, NeedsParent):
-                answer = self.tracker.offer(self._all[answer.hash].header)
+                answer = self.tracker.offer(self._blocks_by_hash[answer.hash].header)
             events += answer
             if self.tracker.head is None:
                 return events
@@ -137,7 +137,7 @@ class SimulatedChain(SimulatedNode):
     async def block(self, block_hash: bytes) -> Header | None:
         """Return the header with this hash, or None."""
         await self._begin_request()
-        block = self._all.get(block_hash)
+        block = self._blocks_by_hash.get(block_hash)
         return None if block is None else block.header
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
@@ -265,7 +265,7 @@ class SimulatedChain(SimulatedNode):
         receipts = await self.receipts(transactions)
         return tuple(
             [
-                receipt is not None or transaction in self._pool
+                receipt is not None or transaction in self._mempool
                 for transaction, receipt in zip(transactions, receipts, strict=True)
             ]
         )

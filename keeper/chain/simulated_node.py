@@ -120,17 +120,17 @@ class SimulatedNode:
     ) -> None:
         self.id, self.contracts = chain, contracts
         self.base_fee, self.tip = Wei(10**9), Wei(10**9)
-        self._salt = 0
-        self._moved = trio.Event()
-        self._pool: dict[bytes, _Transaction] = {}
-        self._all: dict[bytes, SimulatedBlock] = {}
+        self._reorg_count = 0
+        self._head_changed = trio.Event()
+        self._mempool: dict[bytes, _Transaction] = {}
+        self._blocks_by_hash: dict[bytes, SimulatedBlock] = {}
         self._blocks: list[SimulatedBlock] = []
         self._append(ChainState(balances=dict(balances)), {}, ())
 
     def poke(self) -> None:
         """Look for a new head now."""
-        self._moved.set()
-        self._moved = trio.Event()
+        self._head_changed.set()
+        self._head_changed = trio.Event()
 
     def mine(self, blocks: int = 1, *, empty: bool = False) -> BlockRef:
         """Append blocks. The first includes the mempool's transactions, unless `empty`."""
@@ -150,10 +150,10 @@ class SimulatedNode:
         """
         gone = self._blocks[-depth:]
         self._blocks = self._blocks[:-depth]
-        self._salt += 1
+        self._reorg_count += 1
         if keep:
             for block in gone:
-                self._pool.update(
+                self._mempool.update(
                     {transaction.hash: transaction for transaction in block.transactions}
                 )
         for _ in range(depth if blocks is None else blocks):
@@ -162,7 +162,7 @@ class SimulatedNode:
 
     def forget(self) -> None:
         """Empty the mempool."""
-        self._pool.clear()
+        self._mempool.clear()
 
     def _append(
         self, state: ChainState, receipts: dict[bytes, Receipt], mined: tuple[_Transaction, ...]
@@ -183,20 +183,20 @@ class SimulatedNode:
         )
         block = SimulatedBlock(header, state, receipts, mined)
         self._blocks.append(block)
-        self._all[ref.hash] = block
+        self._blocks_by_hash[ref.hash] = block
 
     def _hash(self, number: int, parent: bytes, mined: tuple[_Transaction, ...]) -> bytes:
         content = keccak(b"".join(transaction.hash for transaction in mined))
         return abi_hash(
             ("uint64", "uint64", "bytes32", "bytes32", "uint64", "uint256"),
-            (self.id, number, parent, content, self._salt, self.base_fee),
+            (self.id, number, parent, content, self._reorg_count, self.base_fee),
         )
 
     def _next_transactions(self) -> tuple[_Transaction, ...]:
         """Return the transactions for the next block: in nonce order, each paying the base fee."""
         nonces = dict(self._blocks[-1].state.nonces)
         chosen: list[_Transaction] = []
-        for transaction in sorted(self._pool.values(), key=lambda t: (t.sender, t.nonce)):
+        for transaction in sorted(self._mempool.values(), key=lambda t: (t.sender, t.nonce)):
             if (
                 transaction.nonce == nonces.get(transaction.sender, 0)
                 and transaction.max_fee >= self.base_fee
@@ -230,7 +230,9 @@ class SimulatedNode:
             receipts[transaction.hash] = Receipt(transaction.hash, ref, ok, gas, Wei(price), logs)
         self._append(state, receipts, chosen)
         nonces = state.nonces
-        self._pool = {h: t for h, t in self._pool.items() if t.nonce >= nonces.get(t.sender, 0)}
+        self._mempool = {
+            h: t for h, t in self._mempool.items() if t.nonce >= nonces.get(t.sender, 0)
+        }
 
     def _execute(
         self, state: ChainState, call: Call
@@ -265,16 +267,16 @@ class SimulatedNode:
         """Add a signed transaction to the mempool by a node's rules, and return its hash."""
         new = _decode(self.id, raw)
         state = self._blocks[-1].state
-        if new.hash in self._pool or any(new.hash in b.receipts for b in self._blocks):
+        if new.hash in self._mempool or any(new.hash in b.receipts for b in self._blocks):
             return new.hash
         if new.nonce < state.nonces.get(new.sender, 0):
             raise RemoteFault("simulated", Reason.TX_REFUSED, "nonce too low")
         if state.balances.get(new.sender, 0) < new.gas * new.max_fee + new.call.value:
             raise RemoteFault("simulated", Reason.TX_REFUSED, "insufficient funds for gas")
-        for old in list(self._pool.values()):
+        for old in list(self._mempool.values()):
             if (old.sender, old.nonce) == (new.sender, new.nonce):
                 if new.tip * 10 < old.tip * 11 or new.max_fee * 10 < old.max_fee * 11:
                     raise RemoteFault("simulated", Reason.TX_REFUSED, "replacement underpriced")
-                del self._pool[old.hash]
-        self._pool[new.hash] = new
+                del self._mempool[old.hash]
+        self._mempool[new.hash] = new
         return new.hash

@@ -31,13 +31,13 @@ from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
 
-_PAUSE_S = 0.2
-_MAX_PAUSE_S = 5.0
-_OPEN_S = 10.0
+_RECONNECT_PAUSE_S = 0.2
+_MAX_RECONNECT_PAUSE_S = 5.0
+_OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a websocket, enough for TLS and one request over any distance."""
 _READ_TIMEOUT_S = 20.0
 """The read timeout. It exceeds the slowest response, and heads are polled every few seconds."""
-_MESSAGES = 64
+_MAX_QUEUED_MESSAGES = 64
 """Messages the websocket library may queue before it stops reading from the network."""
 
 
@@ -53,7 +53,7 @@ class MessageSocket(Protocol):
         ...
 
 
-_BROKEN = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError)
+_CONNECTION_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, ssl.SSLError)
 
 
 class WebsocketLink:
@@ -120,7 +120,7 @@ async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterat
     try:
         async with trio.open_nursery() as nursery:
             try:
-                with trio.fail_after(_OPEN_S):
+                with trio.fail_after(_OPEN_TIMEOUT_S):
                     stream = await dial(at, tls)
                     connection = await trio_websocket.wrap_client_stream(
                         nursery,
@@ -131,11 +131,11 @@ async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterat
                             (name.encode(), value.encode()) for name, value in at.headers
                         ],
                         max_message_size=rpc.MAX_BODY,
-                        message_queue_size=_MESSAGES,
+                        message_queue_size=_MAX_QUEUED_MESSAGES,
                     )
                 yield WebsocketLink(connection)
             except trio.TooSlowError:
-                fault = rpc.endpoint_down(at.name, f"no websocket within {_OPEN_S:g} s")
+                fault = rpc.endpoint_down(at.name, f"no websocket within {_OPEN_TIMEOUT_S:g} s")
             except Exception as error:  # noqa: BLE001 raised below; in here it would become a group
                 fault = error
             nursery.cancel_scope.cancel()
@@ -188,30 +188,30 @@ class SocketRpc:
         self._link: MessageSocket | None = None
         self._connected, self._closed = trio.Event(), trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Any]]] = {}
-        self._batches: set[int] = set()
-        self._pokes: dict[str, Poke] = {}
-        self._early: set[str] = set()
+        self._pending_batch_ids: set[int] = set()
+        self._head_callbacks: dict[str, Poke] = {}
+        self._notified_early: set[str] = set()
         self._last_error, self._cannot_connect = "not connected", False
         self._unanswered_since = math.inf
         """The time of the first request that was sent after the last received message."""
 
     async def run(self) -> None:
         """Stay connected until cancelled."""
-        pause = _PAUSE_S
+        pause = _RECONNECT_PAUSE_S
         while True:
             try:
                 async with self._open() as link:
-                    self._link, pause = link, _PAUSE_S
+                    self._link, pause = link, _RECONNECT_PAUSE_S
                     self._connected.set()
                     await self._read(link)
-            except _BROKEN as error:
+            except _CONNECTION_ERRORS as error:
                 self._last_error = printable(self._redact(str(error))) or type(error).__name__
             except RemoteFault as fault:
                 self._last_error = fault.detail
             finally:
                 self._drop()
             await trio.sleep(pause)
-            pause = min(2 * pause, _MAX_PAUSE_S)
+            pause = min(2 * pause, _MAX_RECONNECT_PAUSE_S)
 
     def _drop(self) -> None:
         """Fail all pending calls, because their responses can no longer arrive."""
@@ -220,8 +220,8 @@ class SocketRpc:
         self._connected.set()  # wakes the tasks that waited for an attempt that failed
         self._closed.set()
         self._connected, self._closed = trio.Event(), trio.Event()
-        self._pokes.clear()
-        self._early.clear()
+        self._head_callbacks.clear()
+        self._notified_early.clear()
         for event, _ in self._waiting.values():
             event.set()
         self._waiting.clear()
@@ -244,36 +244,36 @@ class SocketRpc:
             elif not isinstance(message, dict):
                 raise rpc.malformed(self.name, "message is neither an object nor a list")
             elif message.get("id", 0) is None and "error" in message:
-                self._refused(message)
+                self._fail_pending_batches(message)
                 continue
             elif "id" in message:
                 waiter = self._waiting.pop(_response_id(message), None)
             else:
-                self._notified(message)
+                self._on_notification(message)
                 continue
             if waiter is not None:
                 waiter[1].append(message)
                 waiter[0].set()
 
-    def _refused(self, message: dict[str, Any]) -> None:
+    def _fail_pending_batches(self, message: dict[str, Any]) -> None:
         """Deliver an error without an id to every pending batch.
 
         The refusal of a whole batch has no id. Batches that it did not concern are retried.
         """
-        for number in self._batches & self._waiting.keys():
+        for number in self._pending_batch_ids & self._waiting.keys():
             event, responses = self._waiting.pop(number)
             responses.append(message)
             event.set()
 
-    def _notified(self, message: dict[str, Any]) -> None:
+    def _on_notification(self, message: dict[str, Any]) -> None:
         parameters = message.get("params")
         key = parameters.get("subscription") if isinstance(parameters, dict) else None
         if not isinstance(key, str):
             return
-        if key in self._pokes:
-            self._pokes[key]()
-        elif len(self._early) < _MESSAGES:
-            self._early.add(key)
+        if key in self._head_callbacks:
+            self._head_callbacks[key]()
+        elif len(self._notified_early) < _MAX_QUEUED_MESSAGES:
+            self._notified_early.add(key)
 
     async def _exchange(self, number: int, body: bytes) -> Any:
         while self._link is None:
@@ -286,7 +286,7 @@ class SocketRpc:
         try:
             await self._link.send(body)
             await event.wait()
-        except _BROKEN as error:
+        except _CONNECTION_ERRORS as error:
             raise rpc.endpoint_down(
                 self.name, printable(self._redact(str(error))) or type(error).__name__
             ) from error
@@ -309,11 +309,11 @@ class SocketRpc:
             return []
         numbers = [next(self._ids) for _ in requests]
         frames = [rpc.frame(n, *request) for n, request in zip(numbers, requests, strict=True)]
-        self._batches.add(numbers[0])
+        self._pending_batch_ids.add(numbers[0])
         try:
             answers = await self._exchange(numbers[0], rpc.encode(frames))
         finally:
-            self._batches.discard(numbers[0])
+            self._pending_batch_ids.discard(numbers[0])
         context = rpc.ResponseContext(redact=self._redact)
         return rpc.outcomes(self.name, answers, numbers[0], len(requests), context)
 
@@ -327,13 +327,13 @@ class SocketRpc:
             except RemoteFault as fault:
                 if fault.reason is not Reason.ENDPOINT_DOWN:
                     return
-                await trio.sleep(_PAUSE_S)
+                await trio.sleep(_RECONNECT_PAUSE_S)
                 continue
             if not isinstance(key, str):
                 return
-            self._pokes[key] = poke
-            if key in self._early:
-                self._early.discard(key)
+            self._head_callbacks[key] = poke
+            if key in self._notified_early:
+                self._notified_early.discard(key)
                 poke()
             await closed.wait()
 

@@ -38,9 +38,9 @@ class Tracker:
     """
 
     def __init__(self, window: int = RETAINED_HEADERS) -> None:
-        self._size = window
-        self._chain: list[Header] = []
-        self._index: dict[bytes, int] = {}
+        self._window_size = window
+        self._window: list[Header] = []
+        self._heights: dict[bytes, int] = {}
         self._branch: list[Header] = []
         self._conflicting_final = b""
         self.final: Header | None = None
@@ -48,27 +48,27 @@ class Tracker:
     @property
     def head(self) -> Header | None:
         """Return the newest tracked header."""
-        return self._chain[-1] if self._chain else None
+        return self._window[-1] if self._window else None
 
     def get(self, block_hash: bytes) -> Header | None:
         """Return a tracked header."""
-        index = self._index.get(block_hash)
-        return None if index is None else self._chain[index - self._offset]
+        index = self._heights.get(block_hash)
+        return None if index is None else self._window[index - self._first_height]
 
     def at_depth(self, depth: int) -> Header | None:
         """Return the header `depth` blocks below the head, if tracked."""
-        return self._chain[-1 - depth] if depth < len(self._chain) else None
+        return self._window[-1 - depth] if depth < len(self._window) else None
 
     def final_at(self, number: int) -> Header | None:
         """Return the tracked header at a height that is final."""
-        if self.final is None or not self._offset <= number <= self.final.ref.number:
+        if self.final is None or not self._first_height <= number <= self.final.ref.number:
             return None
-        index = number - self._offset
-        return self._chain[index] if index < len(self._chain) else None
+        index = number - self._first_height
+        return self._window[index] if index < len(self._window) else None
 
     @property
-    def _offset(self) -> int:
-        return self._chain[0].ref.number if self._chain else 0
+    def _first_height(self) -> int:
+        return self._window[0].ref.number if self._window else 0
 
     def offer(self, header: Header) -> NeedsParent | tuple[Event, ...]:
         """Process a new head, or an ancestor that was requested.
@@ -83,24 +83,24 @@ class Tracker:
             self._branch = []
         if self._branch:
             self._check_height(header.ref.number, self._branch[-1])
-        if header.parent in self._index:
-            self._check_height(self._index[header.parent], header)
+        if header.parent in self._heights:
+            self._check_height(self._heights[header.parent], header)
         self._branch.append(header)
-        if not self._chain:
+        if not self._window:
             return self._apply(0)
-        if header.ref.hash in self._index:
+        if header.ref.hash in self._heights:
             self._branch.pop()
-            return self._apply(self._index[header.ref.hash] - self._offset + 1)
-        if header.parent in self._index:
-            return self._apply(self._index[header.parent] - self._offset + 1)
-        if header.ref.number <= self._offset or len(self._branch) > self._size * 4:
+            return self._apply(self._heights[header.ref.hash] - self._first_height + 1)
+        if header.parent in self._heights:
+            return self._apply(self._heights[header.parent] - self._first_height + 1)
+        if header.ref.number <= self._first_height or len(self._branch) > self._window_size * 4:
             return self._reset()
         return NeedsParent(header.parent)
 
     def jump(self, header: Header) -> tuple[Event, ...]:
         """Replace the window with one header, without linking it to the previous head."""
-        self._chain, self._branch = [header], []
-        self._index = {header.ref.hash: header.ref.number}
+        self._window, self._branch = [header], []
+        self._heights = {header.ref.hash: header.ref.number}
         return (Advance(header),)
 
     def _check_height(self, parent: int, child: Header) -> None:
@@ -113,27 +113,27 @@ class Tracker:
     def _reset(self) -> tuple[Event, ...]:
         """Clear the window, because the fork point lies below it."""
         ref = self._branch[0].ref
-        self._chain, self._branch, self._index = [], [], {}
+        self._window, self._branch, self._heights = [], [], {}
         return (DeepReorg(ref, tracked=False),)
 
     def _apply(self, keep: int) -> tuple[Event, ...]:
         """Keep the first `keep` headers, retract the rest, and append the new branch."""
         events: list[Event] = []
-        retracted, branch = self._chain[keep:], self._branch[::-1]
+        retracted, branch = self._window[keep:], self._branch[::-1]
         if self.final is not None and any(h.ref.hash == self.final.ref.hash for h in retracted):
-            head = branch[-1] if branch else self._chain[keep - 1]
+            head = branch[-1] if branch else self._window[keep - 1]
             events.append(DeepReorg(head.ref, tracked=True))
         for depth, header in enumerate(reversed(retracted), 1):
-            del self._index[header.ref.hash]
+            del self._heights[header.ref.hash]
             events.append(Retract(header.ref, depth))
-        self._chain = self._chain[:keep] + branch
+        self._window = self._window[:keep] + branch
         self._branch = []
         for header in branch:
-            self._index[header.ref.hash] = header.ref.number
+            self._heights[header.ref.hash] = header.ref.number
             events.append(Advance(header))
-        for header in self._chain[: -self._size]:
-            del self._index[header.ref.hash]
-        self._chain = self._chain[-self._size :]
+        for header in self._window[: -self._window_size]:
+            del self._heights[header.ref.hash]
+        self._window = self._window[-self._window_size :]
         return tuple(events)
 
     def finalize(self, header: Header) -> tuple[Event, ...]:
@@ -148,12 +148,12 @@ class Tracker:
         if tracked is not None:
             self.final = tracked
             return (FinalizedBlock(tracked.ref),)
-        if self._chain and header.ref.number < self._offset:
+        if self._window and header.ref.number < self._first_height:
             self.final = header
             return (FinalizedBlock(header.ref),)
         if header.ref.hash == self._conflicting_final:
             return ()
-        if self._chain and self._offset <= header.ref.number <= self._chain[-1].ref.number:
+        if self._window and self._first_height <= header.ref.number <= self._window[-1].ref.number:
             self._conflicting_final = header.ref.hash
             return (DeepReorg(header.ref, tracked=True),)
         return ()

@@ -46,12 +46,12 @@ def read_block(
     count = reader.read_compact_size()
     if not 0 < count <= MAX_TRANSACTIONS:
         raise ValueError(f"a block cannot have {count} transactions")
-    transactions, ids, stripped = [], [], 0
+    transactions, ids, size_without_witnesses = [], [], 0
     for _ in range(count):
         transaction, txid, size = read_transaction(reader)
         transactions.append(transaction)
         ids.append(txid)
-        stripped += size
+        size_without_witnesses += size
     if not is_coinbase(transactions[0]):
         raise ValueError("the first transaction is not a coinbase")
     if merkle_root_of(ids) != header.root:
@@ -64,7 +64,9 @@ def read_block(
     if network.mweb and count > 1 and last and last[0].locking.startswith(_HOGEX_OUTPUT):
         total += _HOGEX_FLAG_BYTES
     return BitcoinBlock(
-        header, tuple(zip(ids, transactions, strict=True)), (3 * stripped + total) // 4
+        header,
+        tuple(zip(ids, transactions, strict=True)),
+        (3 * size_without_witnesses + total) // 4,
     )
 
 

@@ -22,8 +22,7 @@ import trio
 from keeper.chain.bitcoin.blocks import BitcoinBlock
 from keeper.chain.bitcoin.daemons import Daemons, trusted_headers
 from keeper.chain.bitcoin.header_store import HeaderStore
-from keeper.chain.bitcoin.headers import BitcoinHeader as CoinHeader
-from keeper.chain.bitcoin.headers import Branch
+from keeper.chain.bitcoin.headers import BitcoinHeader, Branch
 from keeper.chain.bitcoin.hub_events import HubEvents
 from keeper.chain.bitcoin.ledger import BitcoinLedger, Record
 from keeper.chain.bitcoin.networks import NETWORKS, BitcoinNetwork, sha256d
@@ -134,8 +133,8 @@ class BitcoinChain:
         resume = self.scan.hub_resume_block
         first = hub_spec.start_block if resume is None else resume
         self._hub_events = HubEvents(hub, hub_spec, self.token, first)
-        self._reading = trio.Lock()
-        self._catching_up = self._waits_for_hub = False
+        self._scanning = trio.Lock()
+        self._scan_was_behind = self._waits_for_hub = False
         stall_s = 20.0 * self.network.spacing_s
         self._follower = ChainFollower(
             spec.id,
@@ -198,7 +197,7 @@ class BitcoinChain:
             self._create_daemons(first, headers)
         return self.daemons
 
-    def _create_daemons(self, first: int, headers: Sequence[CoinHeader]) -> None:
+    def _create_daemons(self, first: int, headers: Sequence[BitcoinHeader]) -> None:
         if self.daemons is None:  # another task may have opened them during the request
             self.daemons = Daemons(
                 self.network, self._urls, (first, headers), self._clock, self._headers.replace_from
@@ -215,7 +214,7 @@ class BitcoinChain:
 
     # headers ---------------------------------------------------------------------------------
 
-    def _as_header(self, height: int, header: CoinHeader) -> Header:
+    def _as_header(self, height: int, header: BitcoinHeader) -> Header:
         ref = BlockRef(self.id, BlockNumber(height), header.id[::-1])
         return Header(
             ref, header.parent[::-1], Timestamp(header.time), header.root, bytes(32), Wei(0), 0, 0
@@ -267,7 +266,7 @@ class BitcoinChain:
             BlockNotDue: the hub has no final block yet that is later than one of the blocks.
         """
         daemons = await self._open()
-        async with self._reading:
+        async with self._scanning:
             if self.scan.height >= last:
                 return
             self._check_branch(daemons)
@@ -282,10 +281,12 @@ class BitcoinChain:
                     raise self._not_due(daemons.branch, first, hub_final)
                 for height, block in enumerate(await daemons.blocks(due), first):
                     hub_events = await self._hub_events.until(block.header.time, hub_final)
-                    rate = _average_fee_rate(self.network, height, block)
-                    self.scan.apply_block(height, block, rate, hub_events, self._hub_events.resume)
-                self._catching_up = self._is_scan_behind(daemons.branch)
-                for endpoint in daemons.endpoints.health if self._catching_up else ():
+                    fee_rate = _average_fee_rate(self.network, height, block)
+                    self.scan.apply_block(
+                        height, block, fee_rate, hub_events, self._hub_events.resume
+                    )
+                self._scan_was_behind = self._is_scan_behind(daemons.branch)
+                for endpoint in daemons.endpoints.health if self._scan_was_behind else ():
                     endpoint.rpc.restart_average()
             daemons.prune(last)
             self._headers.prune(last)
@@ -294,7 +295,7 @@ class BitcoinChain:
         """Return whether the scan is far below the final block, or has not reached it since."""
         scanned = max(self.scan.height, self.spec.start_block - 1)
         unscanned = branch.height - self.spec.finality_depth - scanned
-        return unscanned > (0 if self._catching_up else CACHED_BLOCKS)
+        return unscanned > (0 if self._scan_was_behind else CACHED_BLOCKS)
 
     def _not_due(self, branch: Branch, height: int, hub_final: Header) -> BlockNotDue:
         """Describe the wait for a block whose hub events cannot all be known yet."""

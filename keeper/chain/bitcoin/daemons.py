@@ -46,7 +46,7 @@ _RPC_OUT_OF_RANGE = -8
 _CONFIGURATION_FAULTS = (Reason.REFUSED, Reason.UNTRUSTED_ROOT)
 
 
-def _bytes(rpc: Rpc, text: Any) -> bytes:
+def _decode_hex(rpc: Rpc, text: Any) -> bytes:
     try:
         return bytes.fromhex(text)
     except (TypeError, ValueError) as error:
@@ -122,8 +122,8 @@ class Daemons:
 
     async def _follow(self, rpc: Rpc) -> None:
         # The first request is not repeated, so that a dead daemon delays the others only once.
-        best = await _in_time(rpc, partial(rpc.call, "getbestblockhash"))
-        if _bytes(rpc, best)[::-1] in self._heights:
+        best = await _with_timeout(rpc, partial(rpc.call, "getbestblockhash"))
+        if _decode_hex(rpc, best)[::-1] in self._heights:
             return
         daemon_height = await _read(rpc, "getblockcount")
         if type(daemon_height) is not int:
@@ -172,7 +172,7 @@ class Daemons:
         """Return the highest block that a daemon's chain has in common with ours."""
         step = 1
         while True:
-            block_id = _bytes(rpc, await _read(rpc, "getblockhash", height))[::-1]
+            block_id = _decode_hex(rpc, await _read(rpc, "getblockhash", height))[::-1]
             if self._heights.get(block_id) == height:
                 return height
             if height == self.branch.first:
@@ -199,7 +199,9 @@ class Daemons:
         Raises:
             RemoteFault: no daemon has the first block, or the returned block is invalid.
         """
-        blocks, fault = await _read_prefix([partial(self._block, height) for height in heights])
+        blocks, fault = await _read_until_failure(
+            [partial(self._block, height) for height in heights]
+        )
         if fault is not None and not blocks:
             raise fault
         return blocks
@@ -208,7 +210,7 @@ class Daemons:
         header = self.branch.at(height)
 
         async def fetch(rpc: Rpc) -> BitcoinBlock:
-            raw = _bytes(rpc, await rpc.call("getblock", [header.id[::-1].hex(), 0]))
+            raw = _decode_hex(rpc, await rpc.call("getblock", [header.id[::-1].hex(), 0]))
             try:
                 return await trio.to_thread.run_sync(read_block, self.network, height, header, raw)
             except ValueError as error:
@@ -280,25 +282,25 @@ def _explained(fault: RemoteFault) -> RemoteFault:
     return fault
 
 
-async def _in_time(rpc: Rpc, request: Callable[[], Awaitable[T]]) -> T:
+async def _with_timeout(rpc: Rpc, request: Callable[[], Awaitable[T]]) -> T:
     with trio.move_on_after(ATTEMPT_S):
         return await request()
     raise endpoint_down(rpc.name, f"no answer within {ATTEMPT_S:.0f} s")
 
 
 async def _read(rpc: Rpc, method: str, *params: Any) -> Any:
-    return await with_retries(partial(_in_time, rpc, partial(rpc.call, method, params)))
+    return await with_retries(partial(_with_timeout, rpc, partial(rpc.call, method, params)))
 
 
 async def _batch_or_raise(rpc: Rpc, requests: Sequence[Request]) -> list[Any]:
-    results = await _in_time(rpc, partial(rpc.batch, requests))
+    results = await _with_timeout(rpc, partial(rpc.batch, requests))
     for result in results:
         if isinstance(result, RpcError):
             raise result
     return results
 
 
-async def _read_prefix(
+async def _read_until_failure(
     reads: Sequence[Callable[[], Awaitable[T]]],
 ) -> tuple[list[T], RemoteFault | None]:
     """Return the results up to the first read that keeps failing, and that read's fault.
@@ -325,7 +327,9 @@ async def _read_batches(
     rpc: Rpc, requests: Sequence[Request]
 ) -> tuple[list[Any], RemoteFault | None]:
     batches = [requests[at : at + MAX_BATCH] for at in range(0, len(requests), MAX_BATCH)]
-    answers, fault = await _read_prefix([partial(_batch_or_raise, rpc, batch) for batch in batches])
+    answers, fault = await _read_until_failure(
+        [partial(_batch_or_raise, rpc, batch) for batch in batches]
+    )
     return [result for answer in answers for result in answer], fault
 
 
@@ -335,7 +339,7 @@ async def _fetch_headers(
     """Return the headers at these heights, or the first ones and the fault that ended them."""
     ids, id_fault = await _read_batches(rpc, [("getblockhash", [height]) for height in heights])
     raws, fault = await _read_batches(rpc, [("getblockheader", [id_, False]) for id_ in ids])
-    return [_bytes(rpc, raw)[:80] for raw in raws], fault or id_fault
+    return [_decode_hex(rpc, raw)[:80] for raw in raws], fault or id_fault
 
 
 def checked_pin(height: int, pin: str) -> str:
@@ -356,11 +360,11 @@ def checked_pin(height: int, pin: str) -> str:
 
 async def _check_pin(network: BitcoinNetwork, rpc: Rpc, height: int, pin: str) -> None:
     """Raise a `RemoteFault` unless the daemon has the pinned block at this height."""
-    if _bytes(rpc, await _read(rpc, "getblockhash", 0))[::-1] != network.genesis_id:
+    if _decode_hex(rpc, await _read(rpc, "getblockhash", 0))[::-1] != network.genesis_id:
         detail = f"it serves another ledger than {network.name}"
         raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, detail)
     try:
-        actual = _bytes(rpc, await _read(rpc, "getblockhash", height))[:32].hex()
+        actual = _decode_hex(rpc, await _read(rpc, "getblockhash", height))[:32].hex()
     except RpcError as error:
         if error.code != _RPC_OUT_OF_RANGE:
             raise
@@ -392,9 +396,11 @@ async def trusted_headers(
 
     async def fetch(rpc: Rpc) -> list[BitcoinHeader]:
         await _check_pin(network, rpc, height, pin)
-        raw = _bytes(rpc, await _read(rpc, "getblockheader", pin, False))
+        raw = _decode_hex(rpc, await _read(rpc, "getblockheader", pin, False))
         last = BitcoinHeader.of(raw[:80])
-        before = _bytes(rpc, await _read(rpc, "getblockheader", last.parent[::-1].hex(), False))
+        before = _decode_hex(
+            rpc, await _read(rpc, "getblockheader", last.parent[::-1].hex(), False)
+        )
         headers = [BitcoinHeader.of(before[:80]), last]
         if last.id[::-1].hex() != pin or headers[0].id != last.parent:
             raise RemoteFault(rpc.name, Reason.UNTRUSTED_ROOT, "the block does not match the pin")

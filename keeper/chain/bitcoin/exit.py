@@ -56,10 +56,10 @@ def parse_descriptor(text: str) -> ExitPath:
     match = _DESCRIPTOR.fullmatch("".join(text.lower().replace("'", "").replace('"', "").split()))
     if match is None or int(match[3]) != EXIT_AFTER:
         raise ValueError("not the descriptor of a deposit address: expected tr(… older(…))")
-    inner, owner = bytes.fromhex(match[1]), bytes.fromhex(match[2])
-    tweak = tap_tweak(inner, leaf_hash(exit_script(owner)))
-    output = tweaked_key(TAPROOT_SUITE, SECP256K1_GROUP.decode(b"\x02" + inner), (tweak,))
-    return ExitPath(inner, owner, output.raw)
+    internal_key, owner = bytes.fromhex(match[1]), bytes.fromhex(match[2])
+    tweak = tap_tweak(internal_key, leaf_hash(exit_script(owner)))
+    output = tweaked_key(TAPROOT_SUITE, SECP256K1_GROUP.decode(b"\x02" + internal_key), (tweak,))
+    return ExitPath(internal_key, owner, output.raw)
 
 
 def exit_transaction(

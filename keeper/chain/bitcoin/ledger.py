@@ -195,7 +195,7 @@ class BitcoinLedger:
     """Block → account → deposits of that block that our payments spent before they matured."""
     _requests: dict[bytes, WithdrawalRequest] = field(default_factory=dict)
     _balances: dict[bytes, int] = field(default_factory=dict)
-    _rates: list[int] = field(default_factory=list)
+    _fee_rates: list[int] = field(default_factory=list)
 
     @property
     def total(self) -> int:
@@ -268,10 +268,10 @@ class BitcoinLedger:
         self._addresses[address.locking] = (committee, account, owner)
 
     def _fee_rate_records(self, rate: int) -> Iterator[Record]:
-        self._rates = [*self._rates, rate][-FEE_RATE_BLOCKS:]
-        middle = sorted(self._rates)[len(self._rates) // 2]
-        usual = min(max(middle, MIN_RATE), 1000 * self.network.stress_rate)
-        yield b"", (FEE_RATE_TOPIC,), usual.to_bytes(32, "big")
+        self._fee_rates = [*self._fee_rates, rate][-FEE_RATE_BLOCKS:]
+        median = sorted(self._fee_rates)[len(self._fee_rates) // 2]
+        fee_rate = min(max(median, MIN_RATE), 1000 * self.network.stress_rate)
+        yield b"", (FEE_RATE_TOPIC,), fee_rate.to_bytes(32, "big")
 
     # ---- transactions
 

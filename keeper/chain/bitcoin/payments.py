@@ -28,7 +28,7 @@ MAX_FEE_BUMPS: Final = 12
 """The limit on fee bumps. Twelve bumps multiply the rate by about 130 (1.5¹²), so that even a
 payment that starts at the minimum rate can be mined under congestion. `bumped_fee_rate` caps it.
 """
-_SIGNATURE: Final = (bytes(64),)
+_PLACEHOLDER_WITNESS: Final = (bytes(64),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,9 +138,9 @@ def spends(network: BitcoinNetwork, payment: BitcoinPayment) -> tuple[Spend, ...
     return tuple(package)
 
 
-def _size(inputs: Sequence[Input], outputs: Sequence[BitcoinOutput]) -> int:
+def _vsize(inputs: Sequence[Input], outputs: Sequence[BitcoinOutput]) -> int:
     """Return the exact virtual size of a transaction with Taproot key-path signatures."""
-    signed = Transaction(tuple(inputs), tuple(outputs), (_SIGNATURE,) * len(inputs))
+    signed = Transaction(tuple(inputs), tuple(outputs), (_PLACEHOLDER_WITNESS,) * len(inputs))
     return signed.vsize
 
 
@@ -161,11 +161,11 @@ def _payment(network: BitcoinNetwork, payment: BitcoinPayment, rate: int) -> Spe
     ).locking
     remainder = sum(coin.value for coin in payment.coins) - sum(output.value for output in paid)
     change = remainder - _fee(
-        _size(inputs, [*paid, BitcoinOutput(0, change_script), *data_outputs]), rate
+        _vsize(inputs, [*paid, BitcoinOutput(0, change_script), *data_outputs]), rate
     )
     if change >= max(network.dust, _fee(INPUT_VSIZE, rate)):
         outputs = [*paid, BitcoinOutput(change, change_script), *data_outputs]
-    elif paid and remainder >= _fee(_size(inputs, [*paid, *data_outputs]), rate):
+    elif paid and remainder >= _fee(_vsize(inputs, [*paid, *data_outputs]), rate):
         outputs = [*paid, *data_outputs]  # uneconomical change goes to the fee
     else:
         return None
@@ -187,9 +187,9 @@ def _child(
         return None
     value = parent.outputs[change_indices[-1]].value
     inputs = (Input(Outpoint(parent.txid, change_indices[-1])),)
-    size = _size(inputs, [BitcoinOutput(0, change_address.locking)])
+    size = _vsize(inputs, [BitcoinOutput(0, change_address.locking)])
     package_size = size + sum(
-        _size(spend.transaction.inputs, spend.transaction.outputs) for spend in before
+        _vsize(spend.transaction.inputs, spend.transaction.outputs) for spend in before
     )
     change = value - max(
         _fee(size, 1000), _fee(package_size, rate) - sum(spend.fee for spend in before)

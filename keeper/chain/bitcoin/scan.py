@@ -43,11 +43,11 @@ class Scan:
     Args:
         store: the node's database.
         chain: the chain's ID.
-        fresh: creates the vault's state before the first block.
+        new_ledger: creates the vault's state before the first block.
     """
 
-    def __init__(self, store: Store, chain: int, fresh: Callable[[], BitcoinLedger]) -> None:
-        self._store, self._chain, self._new_ledger = store, chain, fresh
+    def __init__(self, store: Store, chain: int, new_ledger: Callable[[], BitcoinLedger]) -> None:
+        self._store, self._chain, self._new_ledger = store, chain, new_ledger
         store.table(
             "coins",
             1,
@@ -57,7 +57,7 @@ class Scan:
             "CREATE INDEX coin_ids ON coin_blocks (chain, id)",
         )
         self._recent: OrderedDict[int, tuple[list[Record], int]] = OrderedDict()
-        self.state, self.height = fresh(), -1
+        self.state, self.height = new_ledger(), -1
         self._load()
 
     def _load(self) -> None:
@@ -74,7 +74,7 @@ class Scan:
         for height, header, seen in rows:
             rate, event_rows, raws = msgpack.unpackb(seen)
             events = [_EVENT_TYPES[kind](*fields) for kind, *fields in event_rows]
-            transactions = [_read(raw) for raw in raws]
+            transactions = [_decode_transaction(raw) for raw in raws]
             time = BitcoinHeader.of(header).time
             records, _ = state.apply_block(height, time, rate, events, transactions)
             yield height, records, state.total
@@ -117,7 +117,12 @@ class Scan:
         return rows[0][0] if rows else None
 
     def apply_block(
-        self, height: int, block: BitcoinBlock, rate: int, hub_events: Sequence[HubEvent], hub: int
+        self,
+        height: int,
+        block: BitcoinBlock,
+        rate: int,
+        hub_events: Sequence[HubEvent],
+        hub_resume_block: int,
     ) -> None:
         """Apply and store the next block. If the write is lost, the block is scanned again."""
         events = [[_EVENT_TYPES.index(type(event)), *_fields(event)] for event in hub_events]
@@ -130,7 +135,7 @@ class Scan:
         with self._store.cached() as rows:
             rows.execute(
                 "INSERT INTO coin_blocks VALUES (?, ?, ?, ?, ?, ?)",
-                (self._chain, height, block.header.id, block.header.raw, hub, packed),
+                (self._chain, height, block.header.id, block.header.raw, hub_resume_block, packed),
             )
         self._remember(height, records, self.state.total)
 
@@ -162,6 +167,6 @@ def _fields(event: HubEvent) -> list[object]:
     return [getattr(event, name) for name in event.__slots__]
 
 
-def _read(raw: bytes) -> tuple[bytes, Transaction]:
+def _decode_transaction(raw: bytes) -> tuple[bytes, Transaction]:
     transaction, txid, _ = read_transaction(Reader(raw))
     return txid, transaction

@@ -87,9 +87,11 @@ def leaf_hash(script: bytes) -> bytes:
     return tagged_hash("TapLeaf", bytes([LEAF_VERSION]) + length_prefixed(script))
 
 
-def tap_tweak(inner: bytes, root: bytes) -> int:
+def tap_tweak(internal_key: bytes, root: bytes) -> int:
     """Return the tweak that commits a key to the root of its script tree (BIP341)."""
-    return int.from_bytes(tagged_hash("TapTweak", inner + root), "big") % SECP256K1_GROUP.order
+    return (
+        int.from_bytes(tagged_hash("TapTweak", internal_key + root), "big") % SECP256K1_GROUP.order
+    )
 
 
 def is_key(raw: bytes) -> bool:
@@ -114,8 +116,10 @@ def vault_address(
     tweak_input = network.genesis_id + committee + account
     account_tweak = int.from_bytes(tagged_hash("flowkeeper/deposit/1", tweak_input), "big") % order
     key = SECP256K1_GROUP.decode(b"\x02" + committee)
-    inner = tweaked_key(TAPROOT_SUITE, key, (account_tweak,)).raw[1:]
+    internal_key = tweaked_key(TAPROOT_SUITE, key, (account_tweak,)).raw[1:]
     root = b"" if owner == NO_EXIT_KEY else leaf_hash(exit_script(owner))
-    script_tweak = tap_tweak(inner, root)
+    script_tweak = tap_tweak(internal_key, root)
     output = tweaked_key(TAPROOT_SUITE, key, (account_tweak, script_tweak))
-    return VaultAddress(committee, account, owner, inner, output.raw, (account_tweak, script_tweak))
+    return VaultAddress(
+        committee, account, owner, internal_key, output.raw, (account_tweak, script_tweak)
+    )

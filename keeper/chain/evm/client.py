@@ -52,13 +52,13 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Wei
 
-_TRIES, _RETRY_S = 5, 1.0
+_HISTORY_RETRIES, _HISTORY_RETRY_S = 5, 1.0
 """Retries of one range of history, with growing pauses."""
-_NARROW_SPAN = 100
+_NARROW_LOG_RANGE_BLOCKS = 100
 """A smaller log range is named among the causes of slow reading."""
 _CALL_GAS = 8_000_000
 """Gas limit of each aggregated call of `calls`, which is also used for swap quotes."""
-_AGGREGATE_S = 5.0
+_AGGREGATE_TIMEOUT_S = 5.0
 """Timeout of an aggregated read; geth ends an `eth_call` after the same time."""
 _EMPTY_REVERT_TRIES = 3
 """A revert without data is simulated this often. A mining node occasionally returns one while
@@ -121,7 +121,10 @@ class EvmChain:
         )
         self.latest = LatestBlock(self.endpoints)
         self._fees = fees.FeeReader(self.endpoints)
-        self._multicaller, self._aggregate_s = Multicaller(), max(attempt_s, _AGGREGATE_S)
+        self._multicaller, self._aggregate_timeout_s = (
+            Multicaller(),
+            max(attempt_s, _AGGREGATE_TIMEOUT_S),
+        )
         relays = Endpoints(_connected(send), quorum=1, attempt_s=attempt_s) if send else None
         self._broadcast = Broadcaster(self.endpoints, relays)
         self._headers = HeaderCache(chain, self.endpoints)
@@ -186,7 +189,7 @@ class EvmChain:
     def bottleneck(self) -> str:
         """Describe the endpoints' limits and faults that slow down reading; empty if none."""
         causes = self.endpoints.bottlenecks()
-        if causes and self.blocks_per_log_query < _NARROW_SPAN:
+        if causes and self.blocks_per_log_query < _NARROW_LOG_RANGE_BLOCKS:
             causes.append(
                 f"the keeper has reduced its log queries to a span of {self.blocks_per_log_query}"
                 " after failed ones"
@@ -284,9 +287,9 @@ class EvmChain:
                 end, span_logs = await self.span(addresses, start, last, topics)
             except RemoteFault as fault:
                 tries += 1
-                if fault.reason is Reason.MISSING_BLOCK or tries > _TRIES:
+                if fault.reason is Reason.MISSING_BLOCK or tries > _HISTORY_RETRIES:
                     raise
-                await trio.sleep(_RETRY_S * tries)
+                await trio.sleep(_HISTORY_RETRY_S * tries)
                 continue
             logs += span_logs
             start, tries = end + 1, 0
@@ -321,7 +324,7 @@ class EvmChain:
         answer: tuple[Simulation, ...] = await self._read_at(
             at,
             lambda rpc: self._multicaller.calls(rpc, calls, at, _CALL_GAS),
-            timeout_s=self._aggregate_s if len(calls) > 1 else None,
+            timeout_s=self._aggregate_timeout_s if len(calls) > 1 else None,
         )
         return answer
 
@@ -334,8 +337,8 @@ class EvmChain:
             return await self._multicaller.read(rpc, calls, at, balances, gas)
 
         if at is None:
-            return await self.latest.read(fetch, self._aggregate_s)
-        answer: ReadResults = await self._read_at(at, fetch, timeout_s=self._aggregate_s)
+            return await self.latest.read(fetch, self._aggregate_timeout_s)
+        answer: ReadResults = await self._read_at(at, fetch, timeout_s=self._aggregate_timeout_s)
         return answer
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:

@@ -10,7 +10,7 @@ from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId
 
 T = TypeVar("T")
-_ATTEMPT_S = 10.0
+_REQUEST_TIMEOUT_S = 10.0
 """A longer timeout than a running keeper's, because a command does not try again."""
 
 
@@ -35,7 +35,7 @@ async def with_chains(
         FlowkeeperError, ValueError: raised by `work`, and not wrapped in an exception group.
     """
     clients = {
-        chain: EvmChain(chain, urls, attempt_s=_ATTEMPT_S, failover=True)
+        chain: EvmChain(chain, urls, attempt_s=_REQUEST_TIMEOUT_S, failover=True)
         for chain, urls in endpoints.items()
     }
     try:

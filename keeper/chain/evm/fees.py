@@ -21,23 +21,23 @@ from keeper.chain.rpc import Request, Rpc
 from keeper.common.abi import calldata
 from keeper.common.units import Wei
 
-_FEE_BLOCKS = 5
+_FEE_HISTORY_BLOCKS = 5
 _FULL_BLOCK_RATIO = 0.9
 """The share of the gas limit from which a block may have left out transactions."""
 _GAS_PRICE_ORACLE = "0x420000000000000000000000000000000000000f"
 _L1_FEE_CALLDATA = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
 """The OP stack's upper bound for publishing 1,000 bytes, the size of our longest transactions."""
 REQUESTS: tuple[Request, ...] = (
-    ("eth_feeHistory", [hex(_FEE_BLOCKS), "latest", [50]]),
+    ("eth_feeHistory", [hex(_FEE_HISTORY_BLOCKS), "latest", [50]]),
     ("eth_maxPriorityFeePerGas", []),
     ("eth_call", [{"to": _GAS_PRICE_ORACLE, "data": _L1_FEE_CALLDATA}, "latest"]),
 )
 SCHEDULE_CHECK_S = 3_600
 """The time between two checks of the gas schedule. Each is one billed call, in the same batch."""
-_LATEST: Request = ("eth_getBlockByNumber", ["latest", False])
+_LATEST_BLOCK_REQUEST: Request = ("eth_getBlockByNumber", ["latest", False])
 _MAX_OWN_TIPS = 256
 """Own tips that are remembered: more than five blocks of a quiet chain can contain."""
-_ROUND_WEI = 1_000
+_ROUND_TIP_WEI = 1_000
 """Many senders choose a multiple of this as their tip, so such a tip does not identify ours."""
 
 
@@ -54,7 +54,11 @@ class FeeReader:
     async def read(self) -> Fees:
         """Return the next block's base fee and the usual tip, each as the endpoints' median."""
         now, endpoints = trio.current_time(), self._endpoints
-        requests = (*REQUESTS, _LATEST) if now - self._checked_at >= SCHEDULE_CHECK_S else REQUESTS
+        requests = (
+            (*REQUESTS, _LATEST_BLOCK_REQUEST)
+            if now - self._checked_at >= SCHEDULE_CHECK_S
+            else REQUESTS
+        )
 
         async def fetch(rpc: Rpc) -> tuple[Fees, Sequence[Any]]:
             results = await rpc.batch(requests)
@@ -70,7 +74,7 @@ class FeeReader:
     def record_sent(self, raw: bytes) -> None:
         """Remember the tip of a signed EIP-1559 transaction if it outbids the market."""
         tip = _tip_of(raw)
-        if self._market_tip is None or tip <= self._market_tip or tip % _ROUND_WEI == 0:
+        if self._market_tip is None or tip <= self._market_tip or tip % _ROUND_TIP_WEI == 0:
             return
         self._own_tips[tip] = self._own_tips.pop(tip, self._market_tip)
         if len(self._own_tips) > _MAX_OWN_TIPS:
@@ -102,7 +106,7 @@ class FeeReader:
 
         def read() -> Fees:
             try:
-                used = history.get("gasUsedRatio") or [1] * _FEE_BLOCKS
+                used = history.get("gasUsedRatio") or [1] * _FEE_HISTORY_BLOCKS
                 rows = zip(history.get("reward") or [], used, strict=False)
                 tips = [codec.quantity(row[0]) for row, share in rows if share]
                 base = codec.quantity(history["baseFeePerGas"][-1])

@@ -23,7 +23,7 @@ CACHE_SIZE = 8192
 """Headers cached (6 MB): the half hour until finality on a rollup with four blocks a second."""
 CACHE_S = 3600
 """The maximum age of a cached header. A slower chain is final by then, and needs less memory."""
-_BATCH, _FEW = 100, 10
+_MAX_BATCH_HEADERS, _SMALL_BATCH_HEADERS = 100, 10
 """Headers per batch. More than a few can be slow, because each block lists its transactions."""
 
 
@@ -99,7 +99,7 @@ class HeaderCache:
             cached = self._cache.get(expected_hash)
             if cached is None:
                 # One request per batch, so that earlier batches stay cached if one fails.
-                low = max(first, number - min(_BATCH, self._endpoints.batch_size) + 1)
+                low = max(first, number - min(_MAX_BATCH_HEADERS, self._endpoints.batch_size) + 1)
                 below = await self._linked(expected_hash, range(low, number + 1))
             elif cached.ref.number != number:
                 raise _misnumbered(self._chain, cached, number)
@@ -124,7 +124,7 @@ class HeaderCache:
             return headers
 
         return await self._endpoints.first_answer(
-            fetch, HEAVY_TIMEOUT_S if len(numbers) > _FEW else None
+            fetch, HEAVY_TIMEOUT_S if len(numbers) > _SMALL_BATCH_HEADERS else None
         )
 
 

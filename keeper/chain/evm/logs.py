@@ -59,7 +59,7 @@ class Logs:
             if header is None:
                 raise RemoteFault("endpoints", Reason.MISSING_BLOCK, str(at))
             return await self._proven(addresses, [header], topics)
-        return await self._range(addresses, at.number, at.number, topics, at)
+        return await self._read_range(addresses, at.number, at.number, topics, at)
 
     async def of_blocks(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
@@ -88,7 +88,7 @@ class Logs:
             end = self._span.end(first, last.number)
             try:
                 at = last if end == last.number else None
-                logs = await self._range(addresses, first, end, topics, at)
+                logs = await self._read_range(addresses, first, end, topics, at)
             except TooFewAnswers as fault:
                 if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
                     self._span.narrow(end - first + 1, fault.refusals)
@@ -104,7 +104,7 @@ class Logs:
             self._span.accepted(end - first + 1)
             return end, logs
 
-    async def _range(
+    async def _read_range(
         self,
         addresses: Sequence[bytes],
         first: int,

@@ -41,19 +41,19 @@ _OVERRIDES = {
     codec.to_hex(aggregator.ADDRESS): {"code": codec.to_hex(aggregator.CODE)},
     _PAYER: {"balance": hex(1 << 120)},
 }
-_FEES = {"maxFeePerGas": hex(10**15), "maxPriorityFeePerGas": "0x0"}
+_FEE_FIELDS = {"maxFeePerGas": hex(10**15), "maxPriorityFeePerGas": "0x0"}
 """Nodes report a base fee of 0 to a call without fee fields, so the call has a funded sender."""
-_MAX_CALLS, _MAX_INPUT = 1_000, 100_000
+_MAX_CALLS, _MAX_INPUT_BYTES = 1_000, 100_000
 """Calls and input bytes of one `eth_call`, which keeps a request well below a megabyte."""
 _MULTICALL3_CALLS = 100
 """Multicall3 fails as a whole at the gas cap. This many views of 250,000 gas fit into 30M."""
-_ASSUMED_GAS, _ASSUMED_CAP = 30_000, 30_000_000
+_ASSUMED_GAS, _ASSUMED_GAS_CAP = 30_000, 30_000_000
 """The gas of a call and the endpoint's gas cap, until they have been measured."""
-_MAX_COSTS = 10_000
+_MAX_GAS_ENTRIES = 10_000
 """Entries in the table of measured gas; untrusted markets can name any number of contracts."""
 _FIRST_SKIP_S, _MAX_SKIP_S = 60.0, 3600.0
 """A temporary fault looks like a missing feature, so the first pause is short. It then doubles."""
-_ERROR = keccak(b"Error(string)")[:4]
+_ERROR_SELECTOR = keccak(b"Error(string)")[:4]
 
 
 class _Unsupported(Exception):
@@ -93,7 +93,7 @@ class Multicaller:
         self._skipped: dict[tuple[Rpc, str], tuple[float, float]] = {}
         """(endpoint, method) → (end of the time in which it is skipped, length of that time)."""
         self._gas_caps: dict[Rpc, int] = {}
-        self._costs: dict[bytes, int] = {}
+        self._average_gas: dict[bytes, int] = {}
         """Mode, contract and selector → average gas used, for sizing the requests."""
 
     async def read(
@@ -163,7 +163,9 @@ class Multicaller:
                 rows = output.rows[len(prefix) :]
                 if len(output.rows) < len(prefix) or len(rows) > len(chunk):
                     raise _Unsupported(f"{len(output.rows)} results for {len(chunk)} calls")
-                number = _own_number(output.number, output.rows[0][2]) if prefix else output.number
+                number = (
+                    _own_block_number(output.number, output.rows[0][2]) if prefix else output.number
+                )
                 if not job.accepts(number, output.timestamp, output.base_fee):
                     rows = []
                 remaining += chunk[len(rows) :]
@@ -179,25 +181,27 @@ class Multicaller:
 
     def _chunks(self, job: _Job, indexes: Sequence[int]) -> list[list[int]]:
         """Split targets into groups that are expected to fit into one `eth_call` each."""
-        cap = self._gas_caps.get(job.rpc, _ASSUMED_CAP)
+        cap = self._gas_caps.get(job.rpc, _ASSUMED_GAS_CAP)
         budget = (cap - aggregator.required_gas(job.gas)) * 9 // 10
         chunks: list[list[int]] = [[]]
         gas = size = 0
         for index in indexes:
-            cost = self._costs.get(_cost_key(job, index), _ASSUMED_GAS)
+            cost = self._average_gas.get(_gas_key(job, index), _ASSUMED_GAS)
             length = 23 + len(job.targets[index][1] or b"")  # address 20, length field 3
             gas, size = gas + cost, size + length
-            if chunks[-1] and (gas > budget or size > _MAX_INPUT or len(chunks[-1]) >= _MAX_CALLS):
+            if chunks[-1] and (
+                gas > budget or size > _MAX_INPUT_BYTES or len(chunks[-1]) >= _MAX_CALLS
+            ):
                 chunks.append([])
                 gas, size = cost, length
             chunks[-1].append(index)
         return chunks
 
     def _record_gas(self, job: _Job, index: int, used: int) -> None:
-        if len(self._costs) >= _MAX_COSTS:
-            self._costs.clear()
-        key = _cost_key(job, index)
-        self._costs[key] = (7 * self._costs.get(key, used) + used) // 8
+        if len(self._average_gas) >= _MAX_GAS_ENTRIES:
+            self._average_gas.clear()
+        key = _gas_key(job, index)
+        self._average_gas[key] = (7 * self._average_gas.get(key, used) + used) // 8
 
 
 def _job(
@@ -207,14 +211,14 @@ def _job(
     return _Job(rpc, [(call.to, call.data) for call in calls], mode, gas, tag, {})
 
 
-def _cost_key(job: _Job, index: int) -> bytes:
+def _gas_key(job: _Job, index: int) -> bytes:
     to, data = job.targets[index]
     return bytes([job.mode]) + (b"" if data is None else to + data[:4])
 
 
 def _deployless_call(job: _Job, targets: Sequence[Target]) -> Request:
     data = codec.to_hex(aggregator.encode(targets, job.mode, job.gas))
-    message = {"from": _PAYER, "to": codec.to_hex(aggregator.ADDRESS), "data": data, **_FEES}
+    message = {"from": _PAYER, "to": codec.to_hex(aggregator.ADDRESS), "data": data, **_FEE_FIELDS}
     return "eth_call", [message, job.tag, _OVERRIDES]
 
 
@@ -254,7 +258,7 @@ async def _multicall3(job: _Job, waiting: list[int]) -> None:
         (rows,) = decode_output(["(bool,bytes)[]"], codec.data(result_or_raise(answer)))
         arbitrum, *block = (data for _, data in rows[: len(prefix)])
         number, timestamp, base_fee = (int.from_bytes(data) for data in block)
-        if job.accepts(_own_number(number, arbitrum), timestamp, base_fee):
+        if job.accepts(_own_block_number(number, arbitrum), timestamp, base_fee):
             for index, (ok, data) in zip(chunk, rows[len(prefix) :], strict=True):
                 if ok or data:
                     job.results[index] = _result(ok, data)
@@ -295,7 +299,7 @@ async def _read_block(job: _Job) -> None:
     decoded(job.rpc, lambda: job.accepts(*[codec.quantity(field) for field in fields]))
 
 
-def _own_number(number: int, arbitrum: bytes) -> int:
+def _own_block_number(number: int, arbitrum: bytes) -> int:
     return int.from_bytes(arbitrum) if len(arbitrum) == 32 else number
 
 
@@ -303,7 +307,7 @@ def _result(ok: bool, data: bytes) -> Simulation:
     if ok:
         return Simulation(True, data)
     reason = "execution reverted" if data else "execution reverted without data, or ran out of gas"
-    if data[:4] == _ERROR:
+    if data[:4] == _ERROR_SELECTOR:
         text = data[68 : 68 + min(int.from_bytes(data[36:68]), 500)]
         reason += f": {printable(text.decode(errors='replace'))}"
     return Simulation(False, data, 0, reason)

@@ -15,7 +15,7 @@ from keeper.chain.evm.codec import data, quantity
 from keeper.common.ecdsa import public_key_of
 from keeper.common.hashing import keccak
 
-_TYPED = {
+_LEADING_FIELDS_BY_TYPE = {
     1: ("chainId", "nonce", "gasPrice", "gas"),
     2: ("chainId", "nonce", "maxPriorityFeePerGas", "maxFeePerGas", "gas"),
 }
@@ -42,12 +42,15 @@ def _signer_key(transaction: Mapping[str, Any]) -> bytes | None:
         tail = [rlp.integer((v - 35) // 2), b"", b""] if protected else []
         parity = (v - 35) % 2 if protected else v - 27
         signed = rlp.encode([*head, *_call(transaction), *tail])
-    elif kind in _TYPED:
+    elif kind in _LEADING_FIELDS_BY_TYPE:
         access: list[rlp.Item] = [
             [data(entry["address"], 20), [data(slot, 32) for slot in entry["storageKeys"]]]
             for entry in transaction.get("accessList") or ()
         ]
-        fields: list[rlp.Item] = [*_numbers(transaction, _TYPED[kind]), *_call(transaction)]
+        fields: list[rlp.Item] = [
+            *_numbers(transaction, _LEADING_FIELDS_BY_TYPE[kind]),
+            *_call(transaction),
+        ]
         fields.append(access)
         parity = quantity(transaction.get("yParity") or transaction["v"])  # `v` is deprecated
         signed = bytes([kind]) + rlp.encode(fields)

@@ -59,7 +59,7 @@ class AccountIndex:
         """Set if a state proof contradicts the records. The keeper then stops using the index."""
         self.missing_hashes: set[int] = set()
         """Blocks whose hash a caller needed. Any thread may add to it."""
-        self._first = initial_table(folds=folds)
+        self._initial_table = initial_table(folds=folds)
         self._blocks: OrderedDict[int, IndexedBlock] = OrderedDict()
         self._agreed = -1
         self._pinned: dict[int, IndexedBlock] = {}
@@ -95,7 +95,7 @@ class AccountIndex:
         last = self.newest
         if last is not None and number != last.number + 1:
             raise ValueError(f"block {number} does not follow block {last.number}")
-        before = self._first if last is None else last.table
+        before = self._initial_table if last is None else last.table
         table = before.apply(logs)
         self._add(IndexedBlock(number, block_hash, timestamp, table.prune(self._agreed)))
 

@@ -27,7 +27,7 @@ from keeper.settings.network import ChainSpec
 
 VAULT_BALANCES = 2
 PERPS_MARKET_INDEX, PERPS_HOLDINGS, PERPS_REALISED = 19, 23, 28
-_WORD = 1 << 256
+_WORD_MODULUS = 1 << 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,15 +52,15 @@ class Auditor:
     spec: ChainSpec
     chain: Chain
     _cursor: int = 0
-    _round: object = None
+    _pass_records: object = None
     """The records at the start of the current round."""
-    _proven: object = None
+    _proven_records: object = None
     """The records that passed a whole round without changing."""
     _market_indices: dict[bytes, int] = field(default_factory=dict)
 
     def has_proven(self, records: Table) -> bool:
         """Return whether all of these records were proven, and none has changed since."""
-        return records.events is self._proven
+        return records.events is self._proven_records
 
     async def check(self, records: Table, at: Header) -> tuple[str, ...]:
         """Check the next batch of records against the state at their block, and return mismatches.
@@ -71,7 +71,7 @@ class Auditor:
         await self._load_market_indices(records, at)
         batch = list(islice(self._entries(records), self._cursor, self._cursor + MAX_SLOTS))
         if self._cursor == 0:
-            self._round = records.events
+            self._pass_records = records.events
         mismatches: list[str] = []
         for contract in sorted({entry.contract for entry in batch}):
             entries = {entry.slot: entry for entry in batch if entry.contract == contract}
@@ -84,8 +84,8 @@ class Auditor:
                 )
         # Advance only now, so that a batch whose proof failed is retried.
         self._cursor = self._cursor + len(batch) if len(batch) == MAX_SLOTS else 0
-        if self._cursor == 0 and self._round is records.events:
-            self._proven = records.events
+        if self._cursor == 0 and self._pass_records is records.events:
+            self._proven_records = records.events
         return tuple(mismatches)
 
     async def _load_market_indices(self, records: Records, at: Header) -> None:
@@ -110,12 +110,12 @@ class Auditor:
             assert venue is not None
             slot = vyper_slot(PERPS_REALISED, account)
             yield AuditEntry(
-                f"the total of 0x{account.hex()}", venue, slot, signed(data, 0) % _WORD
+                f"the total of 0x{account.hex()}", venue, slot, signed(data, 0) % _WORD_MODULUS
             )
         for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
             assert venue is not None
             if market in self._market_indices:  # a market unknown to the venue has index 0
-                index = (self._market_indices[market] - 1) % _WORD
+                index = (self._market_indices[market] - 1) % _WORD_MODULUS
                 slot = vyper_slot(PERPS_HOLDINGS, account, index)
                 yield AuditEntry(f"the position of 0x{account.hex()}", venue, slot, _packed(data))
 

@@ -12,7 +12,7 @@ GRACE_S = 2.0
 """A block is late if it is not indexed this long after a view was cut at it."""
 BEHIND_S = 15.0
 """The late time at which the lag is reported. It exceeds the 12 s between two reads of Ethereum."""
-_RECOVERY = 2.0
+_RECOVERY_FACTOR = 2.0
 """One second without lag cancels this many late seconds. The report ends when none is left."""
 _MAX_PENDING = 1024
 """The limit on pending cuts, enough for several minutes. Further cuts replace the newest."""
@@ -26,7 +26,7 @@ class CutLag:
         """The target is the cut, or a later block that other members have indexed."""
         self._pending: deque[tuple[int, float]] = deque()
         """The cuts that are not indexed yet, each with the time at which it was agreed."""
-        self._late_s, self._at, self._behind = 0.0, -math.inf, False
+        self._late_s, self._updated_at, self._behind = 0.0, -math.inf, False
 
     def on_cut(self, number: int, now: float) -> None:
         """Record that a final view was cut at this block."""
@@ -64,9 +64,11 @@ class CutLag:
         )
 
     def _advance(self, now: float) -> None:
-        late_from = min(now, max(self._at, self._pending[0][1] + GRACE_S)) if self._pending else now
-        self._late_s = max(0.0, self._late_s - _RECOVERY * (late_from - self._at))
+        late_from = (
+            min(now, max(self._updated_at, self._pending[0][1] + GRACE_S)) if self._pending else now
+        )
+        self._late_s = max(0.0, self._late_s - _RECOVERY_FACTOR * (late_from - self._updated_at))
         self._behind &= self._late_s > 0
         self._late_s = min(BEHIND_S, self._late_s + now - late_from)
         self._behind |= self._late_s == BEHIND_S
-        self._at = now
+        self._updated_at = now

@@ -149,29 +149,33 @@ def decode(raw: bytes) -> ObservationBody | None:
 def _well_formed(body: ObservationBody) -> bool:
     u64 = 2**64
     return (
-        _natural(body.tick, u64)
-        and _natural(body.rule_set, 2**32)
+        _is_uint_below(body.tick, u64)
+        and _is_uint_below(body.rule_set, 2**32)
         and len(body.heads) <= MAX_HEADS
         and len(body.prices) <= MAX_PRICES
         and len(body.commitments) <= MAX_SEEN
         and len(body.reveals) <= MAX_SEEN
         and all(
-            _natural(h.chain, u64)
-            and _natural(h.number, u64)
-            and _natural(h.timestamp, u64)
-            and _bytes(h.hash, 32)
-            and _bytes(h.account_root, 32)
+            _is_uint_below(h.chain, u64)
+            and _is_uint_below(h.number, u64)
+            and _is_uint_below(h.timestamp, u64)
+            and _has_length(h.hash, 32)
+            and _has_length(h.account_root, 32)
             for h in body.heads
         )
         and all(
-            _bytes(p.market, 32) and _natural(p.price_e8, 2**63) and _natural(p.published_at, u64)
+            _has_length(p.market, 32)
+            and _is_uint_below(p.price_e8, 2**63)
+            and _is_uint_below(p.published_at, u64)
             for p in body.prices
         )
         and all(
-            _natural(c.view, u64) and _bytes(c.bidder, 20) and _bytes(c.commitment, 32)
+            _is_uint_below(c.view, u64)
+            and _has_length(c.bidder, 20)
+            and _has_length(c.commitment, 32)
             for c in body.commitments
         )
-        and all(_bytes(reveal, 32) for reveal in body.reveals)
+        and all(_has_length(reveal, 32) for reveal in body.reveals)
         and (body.next_key is None or _valid_next_key(body.next_key))
         and _strictly_sorted([(h.chain, h.number) for h in body.heads])
         and _strictly_sorted([p.market for p in body.prices])
@@ -182,18 +186,18 @@ def _well_formed(body: ObservationBody) -> bool:
 
 def _valid_next_key(key: NextKey) -> bool:
     return (
-        _bytes(key.config, 32)
+        _has_length(key.config, 32)
         and len(key.absent) <= MAX_ABSENT
-        and all(_bytes(member, 20) for member in key.absent)
+        and all(_has_length(member, 20) for member in key.absent)
         and _strictly_sorted(list(key.absent))
     )
 
 
-def _natural(value: int, below: int) -> bool:
+def _is_uint_below(value: int, below: int) -> bool:
     return 0 <= value < below
 
 
-def _bytes(value: bytes, size: int) -> bool:
+def _has_length(value: bytes, size: int) -> bool:
     return len(value) == size
 
 

@@ -29,7 +29,7 @@ QUIET_BLOCKS = 64
 
 At startup, the root of the latest agreed block confirms that they had none.
 """
-_WORD, _ADDRESS = 32, 20
+_WORD_BYTES, _ADDRESS_BYTES = 32, 20
 
 
 class IndexStore:
@@ -41,10 +41,15 @@ class IndexStore:
 
     def __init__(self, store: Store, spec: ChainSpec) -> None:
         """Resume from the stored events of these contracts, or start from the first block."""
-        self._store, self._chain, self._first = store, int(spec.id), spec.start_block
+        self._store, self._chain, self._start_block = store, int(spec.id), spec.start_block
         self._spec_hash = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
-        self._empty = initial_table(folds=spec.folds)
-        self.until, self.hash, self._folded, self.folded_to = -1, b"", self._empty.folded, -1
+        self._empty_table = initial_table(folds=spec.folds)
+        self.until, self.hash, self._folded_hash, self.folded_to = (
+            -1,
+            b"",
+            self._empty_table.folded,
+            -1,
+        )
         self._written_until, self._deletions = -1, 0
         store.table(
             "index",
@@ -63,10 +68,10 @@ class IndexStore:
             (self._chain, self._spec_hash),
         )
         if progress:
-            self.until, self.hash, self._folded, self.folded_to = progress[0]
+            self.until, self.hash, self._folded_hash, self.folded_to = progress[0]
             self._written_until = self.until
         else:
-            self.delete_from(self._first)
+            self.delete_from(self._start_block)
 
     def add(self, until: int, logs: Iterable[ChainLog], block_hash: bytes = b"") -> None:
         """Add the events of the blocks after the previous `until`, up to the new one."""
@@ -95,15 +100,19 @@ class IndexStore:
 
     def _progress_statement(self) -> tuple[str, tuple[object, ...]]:
         self._written_until = self.until
-        state = (self.until, self.hash, self._folded, self.folded_to)
+        state = (self.until, self.hash, self._folded_hash, self.folded_to)
         statement = "INSERT OR REPLACE INTO index_until VALUES (?, ?, ?, ?, ?, ?)"
         return statement, (self._chain, self._spec_hash, *state)
 
     def delete_from(self, first: int) -> None:
         """Delete the events from a block on, or all events if that block was already folded."""
         with self._store.cached() as write:
-            if first <= max(self.folded_to, self._first):
-                first, self._folded, self.folded_to = self._first, self._empty.folded, -1
+            if first <= max(self.folded_to, self._start_block):
+                first, self._folded_hash, self.folded_to = (
+                    self._start_block,
+                    self._empty_table.folded,
+                    -1,
+                )
             self.until, self.hash = first - 1, b""
             self._deletions += 1
             write.execute(
@@ -134,15 +143,15 @@ class IndexStore:
         endings: list[IndexedLog] = []
         for block, position, key, data in rows:
             log, place = _log(block, key, data), (block, position)
-            if not self._folded or not log.topics or log.topics[0] not in TERMINAL_EVENTS:
+            if not self._folded_hash or not log.topics or log.topics[0] not in TERMINAL_EVENTS:
                 replaced[key, key + b"\0"] = place
                 continue
             endings.append(log)
             replaced[key, key + b"\0"] = block, position + 1
             if log.topics[0] in ENDED_TOPIC_BY_TOPIC:
                 first = log.address + ENDED_TOPIC_BY_TOPIC[log.topics[0]] + b"".join(log.topics[1:])
-                replaced[first, _after(first)] = place
-        table = self._empty.with_folded(self._folded, self.folded_to).apply(endings)
+                replaced[first, _prefix_end(first)] = place
+        table = self._empty_table.with_folded(self._folded_hash, self.folded_to).apply(endings)
         with self._store.cached() as write:
             if deletions != self._deletions or number > self.until:
                 return
@@ -151,7 +160,7 @@ class IndexStore:
                 " AND (block, position) < (?, ?)",
                 [(self._chain, *keys, *place) for keys, place in replaced.items()],
             )
-            self._folded, self.folded_to = table.folded, number
+            self._folded_hash, self.folded_to = table.folded, number
             write.execute(*self._progress_statement())
 
     def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
@@ -160,7 +169,7 @@ class IndexStore:
         rows = self._store.read(
             "SELECT block, key, data FROM index_logs WHERE chain = ? AND block <= ?"
             " AND key >= ? AND key < ? ORDER BY block, position",
-            (self._chain, self.until, name, name + b"\xff" * _WORD),
+            (self._chain, self.until, name, name + b"\xff" * _WORD_BYTES),
         )
         return iter(sorted({_log(*row).topics[1:]: row[2] for row in rows}.items()))
 
@@ -171,15 +180,17 @@ class IndexStore:
             " ORDER BY block, position",
             (self._chain, number),
         )
-        first = self._empty.with_folded(self._folded, self.folded_to)
+        first = self._empty_table.with_folded(self._folded_hash, self.folded_to)
         return first.apply([_log(*row) for row in rows])
 
 
 def _log(block: int, key: bytes, data: bytes) -> IndexedLog:
-    topics = range(_ADDRESS, len(key), _WORD)
-    return IndexedLog(key[:_ADDRESS], tuple([key[at : at + _WORD] for at in topics]), data, block)
+    topics = range(_ADDRESS_BYTES, len(key), _WORD_BYTES)
+    return IndexedLog(
+        key[:_ADDRESS_BYTES], tuple([key[at : at + _WORD_BYTES] for at in topics]), data, block
+    )
 
 
-def _after(first: bytes) -> bytes:
+def _prefix_end(first: bytes) -> bytes:
     """Return the smallest key above all keys with this prefix."""
     return (int.from_bytes(first, "big") + 1).to_bytes(len(first), "big")

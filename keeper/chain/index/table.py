@@ -126,7 +126,7 @@ class Table:
             topic, topics = log.topics[:1], log.topics[1:]
             if not folded or not topic or topic[0] not in TERMINAL_EVENTS:
                 changes.setdefault(log.event, {})[topics] = log.data
-                if folded and topics and topic[0] in _ENDING:
+                if folded and topics and topic[0] in _ENDABLE_TOPICS:
                     begun.setdefault(log.event + topics[0], []).append(topics)
                 continue
             folded = keccak(folded + _leaf(log.key, log.data))
@@ -231,7 +231,7 @@ class Table:
         return sum(len(bucket) for bucket in self.buckets)
 
 
-_ENDING = frozenset(ENDED_TOPIC_BY_TOPIC.values())
+_ENDABLE_TOPICS = frozenset(ENDED_TOPIC_BY_TOPIC.values())
 EMPTY_TABLE = Table(tuple({} for _ in range(BUCKETS)), (_EMPTY_BUCKET,) * BUCKETS)
 FOLDING = replace(EMPTY_TABLE, folded=bytes(32))
 

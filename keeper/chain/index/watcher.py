@@ -120,12 +120,12 @@ class Watcher:
             chain.allow_sampling()
         self.spec, self.chain, self._cut = spec, chain, cut
         self._store = store or IndexStore(Store(":memory:"), spec)
-        self._to_fold, self._due = trio.open_memory_channel[int](1)
+        self._fold_sender, self._fold_receiver = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
         self._auditor = Auditor(spec, chain)
         self._health = ChainHealth(chain, self._on_event)
-        self._finalized, self._sampled = trio.Event(), trio.Event()
+        self._finalized, self._sampling_began = trio.Event(), trio.Event()
         self._feeds = PriceFeeds(spec, chain, self._health)
         self._audit_error, self._finality_error, self.unproven = "", "", ""
         self._index_error = self._history_progress = ""
@@ -214,7 +214,7 @@ class Watcher:
         try:
             newest = self.index.newest or await self._read_history(ref)
             if isinstance(self.chain, SampledChain) and self.chain.is_sampled:
-                self._sampled.set()
+                self._sampling_began.set()
                 while 2 * HEADS_PER_CHAIN < ref.number - newest.number <= _SKIP_AHEAD_BLOCKS:
                     (current,) = await self.chain.by_number([newest.number])
                     if current.ref.hash != newest.hash:
@@ -358,7 +358,7 @@ class Watcher:
 
     async def _fetch_missing_headers(self) -> None:
         """Fetch the headers of indexed blocks that other members have named."""
-        await self._sampled.wait()
+        await self._sampling_began.wait()
         while True:
             await trio.sleep(RETRY_S)
             index = self.index
@@ -390,7 +390,7 @@ class Watcher:
         self._lag.on_cut(number, trio.current_time())
         if self._store.is_fold_due(number):
             with suppress(trio.WouldBlock):  # the previous fold is still running
-                self._to_fold.send_nowait(number)
+                self._fold_sender.send_nowait(number)
 
     def others_reached(self, number: int) -> None:
         """Record a block that other members have indexed.
@@ -402,7 +402,7 @@ class Watcher:
             self._lag.on_others(number, trio.current_time())
 
     async def _fold(self) -> None:
-        async for number in self._due:
+        async for number in self._fold_receiver:
             await trio.to_thread.run_sync(self._store.fold, number)
 
     def _notify(self) -> None:
@@ -457,18 +457,18 @@ class Watcher:
             audited_at = trio.current_time()
             try:
                 header = await self._header(newest.hash)
-                wrong = await self._auditor.check(newest.table, header)
+                mismatches = await self._auditor.check(newest.table, header)
             except RemoteFault as fault:
                 if not self.unproven:  # the text may name a new block every time
                     log.warning("index_unproven", chain=self.spec.id, error=str(fault))
                 self.unproven = str(fault)
                 continue
             self.unproven, proven_at = "", newest.hash
-            if wrong:
+            if mismatches:
                 self.index.distrusted = True
                 self._store.delete_from(self.spec.start_block)
-                self._audit_error = f"the indexed logs contradict a state proof: {wrong[0]}"
-                log.error("index_wrong", chain=self.spec.id, block=newest.number, wrong=wrong)
+                self._audit_error = f"the indexed logs contradict a state proof: {mismatches[0]}"
+                log.error("index_wrong", chain=self.spec.id, block=newest.number, wrong=mismatches)
 
     # prices ----------------------------------------------------------------------------------
 

@@ -61,7 +61,7 @@ class LightClient:
         self.current, self.next = trusted.current, trusted.next
         self.equivocation = trusted.equivocation
         self.best: Update | None = None
-        self._previous_max = self._current_max = 0
+        self._previous_max_participants = self._current_max_participants = 0
         self._keys: dict[bytes, DecodedKeys] = {}
         self._signed: dict[int, Update] = {}
         self._check_trusting_period(now)
@@ -140,15 +140,16 @@ class LightClient:
             Reason.MALFORMED,
             "slots are out of order",
         )
-        signed_in, known = spec.period(update.signature_slot), self.next is not None
+        signed_in, knows_next = spec.period(update.signature_slot), self.next is not None
         require(signed_in >= self.period, Reason.STALE, f"signed in period {signed_in}")
         require(
-            signed_in <= self.period + known,
+            signed_in <= self.period + knows_next,
             Reason.TOO_FAR_AHEAD,
-            f"signed in period {signed_in}, the committee of {self.period + known} is the newest",
+            f"signed in period {signed_in}, "
+            f"the committee of {self.period + knows_next} is the newest",
         )
         proves_committee = (
-            not known and update.has_committee and spec.period(attested) == self.period
+            not knows_next and update.has_committee and spec.period(attested) == self.period
         )
         require(
             attested > self.finalized.beacon.slot or proves_committee,
@@ -232,11 +233,11 @@ class LightClient:
     def _process_valid(self, update: Update) -> UpdateVerdict:
         """Change the store by a valid update (process_light_client_update)."""
         spec, count = self.spec, update.aggregate.participants
-        self._current_max = max(self._current_max, count)
+        self._current_max_participants = max(self._current_max_participants, count)
         if self.best is None or _better(spec, update, self.best):
             self.best = update
         before, optimistic = self.finalized, False
-        threshold = max(self._previous_max, self._current_max) // 2
+        threshold = max(self._previous_max_participants, self._current_max_participants) // 2
         attested, final = update.attested.beacon.slot, update.finalized.beacon.slot
         if count > threshold and attested > self.optimistic.beacon.slot:
             self.optimistic, optimistic = update.attested, True
@@ -262,7 +263,10 @@ class LightClient:
             self.next = committee
         elif self.spec.period(slot) == self.period + 1:
             self.current, self.next = self.next, committee
-            self._previous_max, self._current_max = self._current_max, 0
+            self._previous_max_participants, self._current_max_participants = (
+                self._current_max_participants,
+                0,
+            )
         if slot > self.finalized.beacon.slot:
             self.finalized = update.finalized
             if slot > self.optimistic.beacon.slot:
@@ -274,12 +278,23 @@ def _better(spec: BeaconSpec, new: Update, old: Update) -> bool:
 
     def rank(update: Update) -> tuple[int, ...]:
         count, attested = update.aggregate.participants, update.attested.beacon.slot
-        enough = supermajority(count, spec.committee_size)
-        here = spec.period(attested)
-        relevant = update.has_committee and here == spec.period(update.signature_slot)
-        same = update.has_finality and spec.period(update.finalized.beacon.slot) == here
-        few = 0 if enough else count
-        order = (relevant, update.has_finality, same, count, -attested, -update.signature_slot)
-        return (enough, few, *order)
+        has_supermajority = supermajority(count, spec.committee_size)
+        period_attested = spec.period(attested)
+        has_relevant_committee = update.has_committee and period_attested == spec.period(
+            update.signature_slot
+        )
+        finalized_in_period = (
+            update.has_finality and spec.period(update.finalized.beacon.slot) == period_attested
+        )
+        minority_count = 0 if has_supermajority else count
+        order = (
+            has_relevant_committee,
+            update.has_finality,
+            finalized_in_period,
+            count,
+            -attested,
+            -update.signature_slot,
+        )
+        return (has_supermajority, minority_count, *order)
 
     return rank(new) > rank(old)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from py_arkworks_bls12381 import GT, G1Point, G2Point
 
 DST = b"BLS_SIG_BLS12381G2_XMD:SHA-256_SSWU_RO_POP_"
-_MINUS_ONE = -G1Point()
+_NEGATED_GENERATOR = -G1Point()
 
 
 class BadKey(ValueError):
@@ -53,7 +53,7 @@ class DecodedKeys:
         except ValueError:
             return False
         return GT.pairing_check(
-            [signers, _MINUS_ONE], [G2Point.hash_to_curve(message, DST), signed]
+            [signers, _NEGATED_GENERATOR], [G2Point.hash_to_curve(message, DST), signed]
         )
 
 

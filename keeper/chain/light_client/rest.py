@@ -29,8 +29,8 @@ from keeper.web.client import request
 SSZ_MEDIA_TYPE = "application/octet-stream"
 MAX_BODY = 4 << 20
 """A node returns at most 128 updates, which take 3.5 MiB."""
-_LIGHT = "/eth/v1/beacon/light_client"
-_CONTEXT = 4
+_LIGHT_CLIENT_PATH = "/eth/v1/beacon/light_client"
+_FORK_DIGEST_BYTES = 4
 """The fork digest before each update. It is skipped, because the length selects the layout."""
 _NEVER = 2**64 - 1
 """The epoch of a fork that is not scheduled."""
@@ -55,46 +55,46 @@ class BeaconRest:
         self._url, self._tls = parse(url, ("http", "https")), tls
         self.name = self._url.name
 
-    async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
+    async def bootstrap(self, root: bytes, committee_size: int) -> Bootstrap:
         """Return the bootstrap of a block.
 
         Raises:
             RemoteFault: the request failed, the node lacks the block, or the data is malformed.
         """
-        body = await self._get(f"{_LIGHT}/bootstrap/0x{root.hex()}")
+        body = await self._get(f"{_LIGHT_CLIENT_PATH}/bootstrap/0x{root.hex()}")
         try:
-            return decode_bootstrap(body, size)
+            return decode_bootstrap(body, committee_size)
         except ValueError as error:
             raise self._malformed(error) from error
 
-    async def updates(self, first: int, count: int, size: int) -> list[Update]:
+    async def updates(self, first: int, count: int, committee_size: int) -> list[Update]:
         """Return the updates of periods from `first` on, as many as the node has.
 
         Raises:
             RemoteFault: the request failed, or the data is malformed.
         """
-        body = await self._get(f"{_LIGHT}/updates?start_period={first}&count={count}")
+        body = await self._get(f"{_LIGHT_CLIENT_PATH}/updates?start_period={first}&count={count}")
         updates: list[Update] = []
         try:
             while body:
                 end = 8 + int.from_bytes(body[:8], "little")
                 if len(body) < end or len(updates) >= count:
                     raise ValueError("updates: length")
-                updates.append(decode_update(body[8 + _CONTEXT : end], size))
+                updates.append(decode_update(body[8 + _FORK_DIGEST_BYTES : end], committee_size))
                 body = body[end:]
         except ValueError as error:
             raise self._malformed(error) from error
         return updates
 
-    async def finality_update(self, size: int) -> Update:
+    async def finality_update(self, committee_size: int) -> Update:
         """Return the newest finality update.
 
         Raises:
             RemoteFault: the request failed, the node has no update, or the data is malformed.
         """
-        body = await self._get(f"{_LIGHT}/finality_update")
+        body = await self._get(f"{_LIGHT_CLIENT_PATH}/finality_update")
         try:
-            return decode_finality_update(body, size)
+            return decode_finality_update(body, committee_size)
         except ValueError as error:
             raise self._malformed(error) from error
 

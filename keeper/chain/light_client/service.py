@@ -40,7 +40,7 @@ TRUSTING_S = 14 * 86_400
 """Inside the weak subjectivity period of 15.7 days before Gloas."""
 GLOAS_TRUSTING_S = 5 * 86_400
 """Inside the weak subjectivity period of about 7 days that EIP-8061 leaves."""
-_PERIODS = 16
+_PERIODS_PER_REQUEST = 16
 """Updates asked for at once: a client 18 days behind catches up with one request."""
 _SAVE_INTERVAL_SLOTS = 32
 """The state is stored again after the finalized header has advanced by one Ethereum epoch."""
@@ -57,15 +57,15 @@ class UpdateSource(Protocol):
         """The address without secrets, for logs."""
         ...
 
-    async def bootstrap(self, root: bytes, size: int) -> Bootstrap:
+    async def bootstrap(self, root: bytes, committee_size: int) -> Bootstrap:
         """Return the bootstrap of a block."""
         ...
 
-    async def updates(self, first: int, count: int, size: int) -> list[Update]:
+    async def updates(self, first: int, count: int, committee_size: int) -> list[Update]:
         """Return the updates of periods."""
         ...
 
-    async def finality_update(self, size: int) -> Update:
+    async def finality_update(self, committee_size: int) -> Update:
         """Return the newest finality update."""
         ...
 
@@ -146,16 +146,20 @@ class LightClientService:
         self.finality = LightClientFinality(self.anchor)
         self._source, self._root, self._now, self._store = source, trusted_root, now_slot, store
         self._poll_s, self._stall_slots = poll_s, stall_slots
-        self._last: Update | None = None
+        self._last_finality_update: Update | None = None
         self._stored: TrustedState | None = None
-        self._fetched: Header | None = None
+        self._final_header: Header | None = None
 
     def anchor(self) -> Header | None:
         """Return the header of the newest execution block that is proven final."""
         if self.client is None:
             return None
         execution = self.client.finalized.execution
-        return self._header(execution) if isinstance(execution, ExecutionHeader) else self._fetched
+        return (
+            self._header(execution)
+            if isinstance(execution, ExecutionHeader)
+            else self._final_header
+        )
 
     def _header(self, execution: ExecutionHeader) -> Header:
         return Header(
@@ -216,8 +220,8 @@ class LightClientService:
             return
         final = self.client.finalized
         if isinstance(final.execution, ExecutionHeader):
-            self._fetched = self._header(final.execution)
-        if self._fetched is not None and self._fetched.ref.hash == final.block_hash:
+            self._final_header = self._header(final.execution)
+        if self._final_header is not None and self._final_header.ref.hash == final.block_hash:
             return
         header, cause = None, "no RPC endpoint has it"
         try:
@@ -228,34 +232,38 @@ class LightClientService:
         except trio.TooSlowError:
             cause = f"the RPC endpoints did not answer within {POLL_TIMEOUT_S:.0f} s"
         if header is not None and header.ref.hash == final.block_hash:
-            self._fetched = header
+            self._final_header = header
         elif self.fault.reason is None:
             detail = f"cannot fetch the finalized block 0x{final.block_hash.hex()}: {cause}"
             self.fault = UpdateVerdict(Reason.ENDPOINT_DOWN, detail)
 
     async def _advance(self) -> None:
-        size = self.spec.committee_size
+        committee_size = self.spec.committee_size
         if self.client is None:
             try:
-                self.client = await self._started()
+                self.client = await self._start_client()
             except ForbiddenUpdate as refused:
                 self.fault = UpdateVerdict(refused.reason, refused.detail)
                 return
         client = self.client
         while client.next is None or self.spec.period(self._now()) > client.period + 1:
             before = client.period, client.next
-            for update in await self._source.updates(client.period, _PERIODS, size):
+            for update in await self._source.updates(
+                client.period, _PERIODS_PER_REQUEST, committee_size
+            ):
                 self._process(client, update)
             if (client.period, client.next) == before:
                 break
-        update = await self._source.finality_update(size)
-        if update != self._last:
+        update = await self._source.finality_update(committee_size)
+        if update != self._last_finality_update:
             self._process(client, update)
             early = self.last_verdict.reason is Reason.TOO_FAR_AHEAD
-            self._last = None if early else update  # retry it: the local clock may be slow
+            self._last_finality_update = (
+                None if early else update
+            )  # retry it: the local clock may be slow
         await self._save(client.trusted)
 
-    async def _started(self) -> LightClient:
+    async def _start_client(self) -> LightClient:
         """Return a client that starts from the stored state, or else from the trusted root.
 
         Raises:

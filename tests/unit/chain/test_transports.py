@@ -353,7 +353,7 @@ async def test_a_websocket_that_is_refused_is_tried_again(
     refusal: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A rate-limited provider refuses the handshake or disconnects; the node keeps running."""
-    monkeypatch.setattr(socket_rpc, "_OPEN_S", 0.5)
+    monkeypatch.setattr(socket_rpc, "_OPEN_TIMEOUT_S", 0.5)
     visits = 0
 
     async def refuse(stream: trio.abc.Stream) -> None:
