@@ -45,7 +45,7 @@ class AdaptiveBatcher:
         self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
         self.limiter = RateLimiter()
         self.is_last_resort: Callable[[], bool] = lambda: False
-        """Returns whether a refused request fails its command unless it is repeated here."""
+        """Returns whether a CLI command has no other endpoint, so that refusals are waited out."""
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
         self._since: float | None = None
@@ -103,7 +103,7 @@ class AdaptiveBatcher:
                 if size == 1 and len(requests) > 1:
                     self._set_max_batch(initial_size)  # the size was not the cause
                 if size == 1 or len(requests) == 1 or error.refusal in NEEDS_COOLDOWN:
-                    raise
+                    raise  # a smaller batch cannot help, as with a rate limit, quota or bad key
                 size = max(1, min(size, len(requests)) // 2)
                 self._set_max_batch(min(size, self.max_batch))
 
@@ -121,9 +121,9 @@ class AdaptiveBatcher:
         while waiting:
             # Some providers refuse a whole batch that exceeds what is left of their limit.
             size = min(len(waiting), max_size)
-            if (
-                current_priority() > Priority.GUARD
-            ):  # send at most one second's calls, to leave capacity for others
+            # Work that is less urgent than the guard's (a higher number) sends at most one second's
+            # calls, to leave capacity for others.
+            if current_priority() > Priority.GUARD:
                 size = int(min(size, self.limiter.rate))
             sent, waiting = waiting[:size], waiting[size:]
             try:

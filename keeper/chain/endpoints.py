@@ -66,7 +66,12 @@ class TooFewAnswers(RemoteFault):
 
 @dataclass(slots=True)
 class EndpointHealth:
-    """Measurements of one endpoint. Its cooldown ends at `backoff_until`."""
+    """One endpoint (`rpc`) with its measurements. Times are on trio's clock.
+
+    `failures` and `backoffs` count consecutive faults and cooldowns, `failed` all faults, and
+    `lies` disproven or outvoted answers. The circuit is open until `open_until`, and the cooldown
+    ends at `backoff_until`.
+    """
 
     rpc: AdaptiveBatcher
     latency_s: float = 0.05
@@ -208,7 +213,7 @@ class Endpoints:
         attempt_s: float | None = None,
     ) -> T:
         """Ask one endpoint, and update its health."""
-        ignores_cooldown = (
+        ignores_cooldown = (  # the transaction executor's requests cannot wait
             endpoint.cooldown_cause is EndpointRefusal.RATE
             and current_priority() is Priority.EXECUTOR
         )

@@ -1,14 +1,16 @@
 """Follow a chain: feed agreed heads into the tracker and emit the resulting events.
 
     poll or poke ─▶ head ─▶ missing headers ─▶ Tracker ─▶ Retract, Advance
-                         └▶ the finality rule ─────────▶ Finalized, however far below the head
+                         └▶ the finality rule ─────────▶ FinalizedBlock, at any depth
                          └▶ nothing new for long ──────▶ Stalled;  nothing final ─▶ Unfinal
 
 `Advance` adds a block and `Retract` removes one in a reorg. A poke requests an immediate poll. The
-window is the recent headers that the tracker keeps.
+window is the recent headers that the tracker keeps. `Level.UNSAFE` is the latest block, and the
+rule `Tag` trusts the endpoints' `finalized` tag.
 
-The follower polls when the next block is due, judging by the last ones. It reads the final block
-less often the further behind that is, and starts there if the window reaches it.
+The follower polls when the next block is due, judging by recent block times. The further the final
+block lags behind the head, the less often it is read. The follower starts at the final block if the
+window reaches it.
 
 After `allow_sampling`, a chain whose final block lies below the window, such as a rollup, is only
 sampled: the head is read every few seconds, and the blocks between are not fetched. `Advance` then
@@ -56,6 +58,7 @@ _MAX_SAMPLE_INTERVAL_S = 8.0
 """The longest time between two samples. Prices are read at the head, and this keeps them fresher
 than on Ethereum with its 12 s blocks."""
 _SAMPLES_TO_FINALITY = 100
+"""The sample interval is the finality lag divided by this number."""
 
 
 class HeaderSource(Protocol):
@@ -108,12 +111,12 @@ class ChainFollower:
         self._window, self._poll_s, self._stall_s = window, poll_s, stall_s
         self._poked = trio.Event()
         self._new_block_at = self._empty_poll_at = self._block_earliest_at = 0.0
-        """The times at which a poll last found a new block, at which a later poll last found none,
-        and
-        at which that block may have appeared at the earliest.
+        """When a poll last found a new block, when a later poll last found none, and the earliest
+        time at which that block can have appeared.
         """
         self._block_times_s: deque[float] = deque(maxlen=8)
         self._rollback_candidate = b"", 0
+        """The hash of an older head, and the number of polls in a row that returned it."""
         self._final_read_due_at = 0.0
         self._finality_stalled_at: float | None = None
         """The time at which finality stalled, or None while it advances."""
@@ -127,7 +130,7 @@ class ChainFollower:
         self._poked.set()
 
     def expect_final(self, number: int) -> None:
-        """Read the final block with the next head if others have seen a later one become final."""
+        """Read the final block at the next poll if ours is below `number`, which is final."""
         final = self.tracker.final
         if final is not None and final.ref.number < number:
             self._final_read_due_at = 0.0
@@ -254,7 +257,7 @@ class ChainFollower:
         """Decide whether to sample, from the lag of the first final block that can be read."""
         final = self.tracker.final
         if final is None and self.tracker.head is None:
-            with suppress(RemoteFault):  # heads are followed anyway, and `_settle` reports why
+            with suppress(RemoteFault):  # `_update_finality` reports the fault
                 final = await self._source.head(Level.FINAL)
         if final is None:
             return
@@ -305,7 +308,7 @@ class ChainFollower:
             try:
                 final = await self._read_final()
             except RemoteFault:
-                final = None  # heads are followed anyway, and `_settle` reports why
+                final = None  # heads are followed anyway, and `_update_finality` reports the fault
             if final is not None:
                 number = max(number, min(final.ref.number, head.ref.number))
         return (await self._source.by_number([number]))[0]

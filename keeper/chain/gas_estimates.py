@@ -1,7 +1,7 @@
 """Estimate the gas of calls that cannot be simulated yet, to price plans and balances.
 
 An estimate is the highest of this keeper's recent receipts for that kind of call, on that chain and
-under its current gas schedule. Before the first receipt it is a measured figure plus `MARGIN_PPM`.
+under its current gas schedule. Before the first receipt it is a measured figure plus 25 %.
 Tests compare the figures with fresh measurements; docs/reference/gas.md gives their sources.
 
 A gas schedule is that of Ethereum's Osaka hard fork, or of its successor Amsterdam.
@@ -19,13 +19,14 @@ MAX_AGE_S = 14 * 86_400
 """Older receipts are ignored, because an outlier may prevent the calls that would replace it."""
 Receipts = Mapping[tuple[ChainId, str], Sequence[tuple[int, int]]]
 """The Unix time and the gas of recent successful calls, by chain and `GasEstimates.label`."""
-_APPROVE = bytes.fromhex("095ea7b3")
+_APPROVE = bytes.fromhex("095ea7b3")  # the selector of ERC-20 approve
 
 
 class CallKind(StrEnum):
-    """A kind of transaction. The keeper's ledger stores these values with the gas of receipts.
+    """A kind of transaction. The transaction store keeps these values with the gas of receipts.
 
-    UNWIND repays a loan by selling its collateral, and HEADER posts a snapshot's sealed header.
+    UNWIND repays a loan by selling its collateral, AWARD executes a won task, and HEADER posts a
+    snapshot's sealed header. DECIDING_VOTE is the last vote needed to migrate to a new vault.
     """
 
     APPROVAL = auto()
@@ -78,7 +79,7 @@ MEASURED = {
 
 
 class GasEstimates:
-    """The estimates of one keeper; `receipts` returns those in its ledger."""
+    """The estimates of one keeper; `receipts` returns those in its transaction store."""
 
     def __init__(self, receipts: Callable[[], Receipts] = dict) -> None:
         self._receipts = receipts
@@ -107,7 +108,7 @@ class GasEstimates:
         """Return the highest recent gas of a kind over all bridges, and at least its default.
 
         Without a kind, return the highest of all kinds, and at least the default of a liquidation.
-        Alerts count how many such transactions a balance pays for.
+        Low-balance alerts divide the balance by the cost of this much gas.
         """
         prefix = self._schedule(chain) + ("/" if kind is None else f"/{kind}/")
         labels = [label for _, label in self._receipts() if label.startswith(prefix)]

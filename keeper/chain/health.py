@@ -60,7 +60,7 @@ class ChainHealth:
     async def run(self) -> None:
         """Follow the chain until cancelled."""
         while True:
-            await self.chain.run(self._on_event)
+            await self.chain.run(self._on_event)  # returns only after a very deep reorg
             self.stall_error = "the chain reorganized blocks that were final"
             log.error("deep_reorg", chain=self.chain.id)
             await trio.sleep(RETRY_S)
@@ -69,7 +69,7 @@ class ChainHealth:
         match event:
             case FinalizedBlock(ref):
                 self.final, self.finality_error = ref, ""
-            case Unfinal(_, reason):
+            case Unfinal(_, reason):  # new blocks arrive, but none becomes final
                 self.finality_error = f"nothing becomes final: {reason}"
                 log.warning("nothing_final", chain=self.chain.id, why=reason)
             case Stalled(_, seconds, reason):
@@ -81,7 +81,7 @@ class ChainHealth:
             case DeepReorg(ref):
                 self.stall_error = f"reorg below finality at {ref}"
                 log.error("deep_reorg", chain=self.chain.id, block=ref.number)
-            case Retract():
+            case Retract():  # a reorg removed the head
                 self.head = None
             case Advance(header):
                 self.head, self.time, self.stall_error = header.ref, header.timestamp, ""

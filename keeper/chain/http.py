@@ -1,4 +1,4 @@
-"""JSON-RPC over HTTP/1.1 on trio: a keep-alive pool of h11 connections, TLS for https.
+"""Send JSON-RPC calls over HTTP/1.1, on a pool of keep-alive connections (trio and h11).
 
     call ─▶ free connection? ─▶ send, receive ─▶ back to the pool
                 └ none: connect              └ any error: the connection is discarded
@@ -58,7 +58,7 @@ class HttpRpc:
             ConfigError: the URL is not http(s).
         """
         self.sign_request: RequestSigner | None = None
-        """Signs every request body, if the server requires it. Unrelated to a committee's seal."""
+        """Signs every request body, if the server requires it."""
         self._url = endpoint_url.parse(url, ("http", "https"))
         self._tls = None
         if self._url.scheme == "https":
@@ -88,7 +88,9 @@ class HttpRpc:
         retryable = all(rpc.retryable(method) for method, _ in requests)
         answer = await self._exchange(rpc.encode(frames), retryable)
         responses = self._decoded(answer)
-        return rpc.outcomes(self.name, responses, 0, len(requests), self._context(answer))
+        return rpc.outcomes(
+            self.name, responses, first=0, count=len(requests), context=self._context(answer)
+        )
 
     def _context(self, answer: _HttpResponse) -> rpc.ResponseContext:
         return rpc.ResponseContext(answer.status, answer.retry_after_s, self._url.redact)

@@ -2,7 +2,7 @@
 
     accepted ─▶ doubled     too many results ─▶ halved     too wide ─▶ the next lower round number
 
-The index, the commands and the traders' client all size their queries with `LogSpan`.
+The event index, the commands and the traders' client all size their queries with `LogSpan`.
 """
 
 from collections.abc import Collection, Mapping
@@ -43,8 +43,8 @@ class LogSpan:
 async def raw_logs(rpc: Endpoints, query: Mapping[str, Any], first: int, last: int) -> list[Any]:
     """Return any one endpoint's JSON logs of first..last that match a filter without a range.
 
-    The callers check the result against a certified root or use it as a hint, so no quorum is
-    needed.
+    The callers check the result against a root that the committee signed or use it as a hint, so
+    no quorum is needed.
     """
     rows: list[Any] = []
     span = LogSpan(last - first + 1)

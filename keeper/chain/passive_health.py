@@ -1,4 +1,4 @@
-"""A chain's status for a keeper that does not follow its headers.
+"""Report a chain's status for a keeper that does not follow its headers.
 
 The status comes from the reads that the guard and the liquidator make anyway (`evm/latest.py`).
 This module sends a request of its own only at the start, during an outage, and when nothing else

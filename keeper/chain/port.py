@@ -1,6 +1,6 @@
 """The interface to a chain: head events that reflect reorgs, and reads pinned to a block.
 
-    run(emit):   Advance(3) Advance(4) Retract(4) Advance(4') Finalized(2) ...
+    run(emit):   Advance(3) Advance(4) Retract(4) Advance(4') FinalizedBlock(2) ...
                  a Retract always comes before the Advance that replaces it, newest block first
 
     head ──▶ BlockRef ──▶ call / logs / proof  *at that hash*      submit ──▶ hash ──▶ receipt
@@ -22,7 +22,7 @@ from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
 
 
 class Level(StrEnum):
-    """The confirmation level of a head: the latest, the safe or the final block."""
+    """The confirmation level of a head: JSON-RPC's `latest` (UNSAFE), `safe` or `finalized`."""
 
     UNSAFE = "unsafe"
     SAFE = "safe"
@@ -121,9 +121,9 @@ class Fees:
     """The current market fees per gas.
 
     `data` is the additional L1 data fee for one of our transactions on an OP stack rollup.
-    `amsterdam` is whether that Ethereum fork's gas schedule applies. Only `Chain.fees` reads it,
-    because a transaction that is about to be signed has a simulation. `congested` is false if all
-    recent blocks are known to have had room for more transactions.
+    `amsterdam` is whether that Ethereum fork's gas schedule applies. Only `Chain.fees` sets it; the
+    reads before signing leave it out, because they simulate the transaction. `congested` is false
+    if all recent blocks are known to have had room for more transactions.
     """
 
     base: Wei
@@ -220,6 +220,8 @@ Emit = Callable[[ChainEvent], Awaitable[None]]
 
 class BlockNotDue(RemoteFault):
     """A final block cannot be read yet, by a rule that makes every keeper wait equally.
+
+    A Bitcoin block waits until the hub has a final block with a later timestamp.
 
     Args:
         block: the first block that has to wait.
@@ -334,7 +336,7 @@ class Chain(Protocol):
         ...
 
     async def fees(self) -> Fees:
-        """Return base fee and usual tip."""
+        """Return the base fee and the market's median tip."""
         ...
 
     async def nonce(self, account: bytes, at: BlockRef | None = None) -> int:
@@ -366,5 +368,5 @@ class Chain(Protocol):
         ...
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return each transaction's public key from one endpoint. The caller must verify it."""
+        """Return the public key that signed each, from any endpoint. The caller must verify it."""
         ...

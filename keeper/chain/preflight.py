@@ -23,7 +23,7 @@ class Preflight:
         fees: the endpoints' fee suggestion.
         nonce: the number of the account's mined transactions.
         pending_nonce: the same, including those in the endpoints' mempools.
-        simulations: of each transaction, or the fault that prevented it.
+        simulations: the simulation of each transaction, or the fault that prevented it.
         views: the result of each additional view function call.
     """
 

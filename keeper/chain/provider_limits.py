@@ -1,9 +1,10 @@
-"""Classify errors that come from a provider's limits. They count neither as votes nor as faults.
+"""Classify the errors that come from an RPC provider's limits.
 
-    status, code, text ─▶ Refusal ─┬ RATE QUOTA KEY       the endpoint gets a cooldown
+    status, code, text ─▶ refusal ─┬ RATE QUOTA KEY       the endpoint gets a cooldown
                                    ├ BATCH RANGE RESULTS  make a smaller request
                                    └ the others           try another endpoint
 
+A refusal counts neither as the endpoint's fault nor as its vote when several endpoints must agree.
 JSON-RPC has no codes for these, so this module matches the messages of geth, reth, Nethermind,
 Erigon, anvil and the large providers. An unknown message is an ordinary error and counts as a vote.
 """

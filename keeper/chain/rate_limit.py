@@ -9,7 +9,7 @@ The learned rate can be far too low, for example after another client has used t
 therefore rises while requests wait: within seconds for current work, and at first slowly for
 history scans, which always wait and would otherwise cause constant refusals.
 
-A task selects its priority with `with priority(Priority.GUARD):`. Its child tasks inherit it.
+A trio task selects its priority with `with priority(Priority.GUARD):`. Its child tasks inherit it.
 """
 
 import math
@@ -26,7 +26,8 @@ import trio
 class Priority(IntEnum):
     """The order in which requests are served when an endpoint is rate limited.
 
-    EXECUTOR sends transactions, GUARD protects the owner's positions, and HISTORY scans old logs.
+    EXECUTOR sends transactions, GUARD protects the owner's positions, CONSENSUS indexes the blocks
+    that a committee member votes on, and HISTORY scans old logs.
     """
 
     EXECUTOR = 0
@@ -49,8 +50,8 @@ _DECREASE_FACTOR = 0.7
 _BURST_S = 2.0
 """The throughput over this period before a refusal shows whether a burst caused it."""
 _GROWTH, _HISTORY_GROWTH = (0.1, 1.0), (0.005, 8.0)
-"""The relative increase per second of waiting right after a refusal, and the seconds without a
-refusal in which it doubles."""
+"""(g, d): each second of waiting raises the rate by the share g × 2^(t / d), where t is the number
+of seconds since the pause after the last refusal ended."""
 _MAX_GROWTH = 0.5
 _PAUSE_S = {
     Priority.EXECUTOR: 0.25,
@@ -67,15 +68,15 @@ _BURST_ALLOWANCE_S = {
     Priority.LIQUIDATION: 1.0,
     Priority.HISTORY: 0.0,
 }
-"""How far each priority may run ahead of the rate. Lower priorities then wait for the backlog."""
+"""The seconds of calls that each priority may send ahead of the rate. Lower ones then wait."""
 _MAX_BACKLOG_S = 5.0
 _RETRIES, _MAX_RETRY_AFTER_S = 5, 2.0
 """After more refusals in a row, or a longer Retry-After, the caller can use another endpoint."""
 _LAST_RESORT_RETRIES, _LAST_RESORT_RETRY_AFTER_S = 10, 30.0
 """The same for a command that has no other endpoint, and would otherwise fail."""
 _CONSENSUS_WAIT_S = 1.0
-"""The first waiting request of a member's index is sent after this time, unless a Retry-After
-forbids it. Transactions and their refusals could otherwise hold it back without end."""
+"""The first waiting CONSENSUS request is sent after this time, unless a Retry-After forbids it.
+Transactions and their refusals could otherwise delay it without end."""
 _MAX_SLEEP_S = 0.5
 """A waiting request raises the rate at least this often."""
 

@@ -16,7 +16,7 @@ from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, Timestamp, Wei
 
 READ_GAS = 2_000_000
-"""Default gas limit of one view. It bounds what a broken contract takes from the other views."""
+"""Default gas limit of one call, so that a broken contract cannot use up the others' gas."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class AggregatingChain(Protocol):
     async def aggregate(
         self, calls: Sequence[Call], at: BlockRef | None, balances: Sequence[bytes], gas: int
     ) -> ReadResults:
-        """Return the reading; see `read`."""
+        """Read view functions and native balances at one block; see `read`."""
         ...
 
 

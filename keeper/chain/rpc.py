@@ -150,9 +150,7 @@ def redacted_error(
     endpoint: str, code: int, text: str, data: Any, context: ResponseContext
 ) -> RpcError:
     """Return an endpoint's error with its text redacted and safe to display."""
-    message = printable(
-        context.redact(text)[:500]
-    )  # redact first, because a truncated key would not be recognised
+    message = printable(context.redact(text)[:500])  # a truncated key would escape redaction
     return RpcError(
         endpoint, code, message, data, status=context.status, retry_after_s=context.retry_after_s
     )
@@ -225,5 +223,5 @@ def outcomes(
 
 def retryable(method: str) -> bool:
     """Return whether a method is idempotent. Signed transactions are deduplicated by hash."""
-    reads = ("eth_", "net_", "web3_", "debug_trace", "get")  # "get…" is Bitcoin's family
+    reads = ("eth_", "net_", "web3_", "debug_trace", "get")  # "get…" are Bitcoin's reads
     return method.startswith(reads) or method == "sendrawtransaction"

@@ -32,4 +32,4 @@ def in_sequence(sender: bytes, calls: Iterable[Call]) -> Call:
         + call.data
         for call in calls
     )
-    return Call(sender, data, code=_RUNNER)
+    return Call(to=sender, data=data, code=_RUNNER)

@@ -45,10 +45,11 @@ class SimulatedChain(SimulatedNode):
 
     Args:
         chain: its id.
-        finality: a number of confirmations, or a light client.
+        finality: a number of confirmations (2 by default), or a light client.
         balances: funded accounts.
-        contracts: by address.
-        stall_s, window: as in `EvmChain`.
+        contracts: address → the Python function that stands in for the contract.
+        stall_s: the chain counts as stalled after this long without a new block.
+        window: the number of recent headers kept to detect reorgs.
     """
 
     def __init__(
@@ -127,7 +128,7 @@ class SimulatedChain(SimulatedNode):
             raise self.broken
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
-        """Return the newest block of a level."""
+        """Return the newest block, or the final one for `Level.FINAL`."""
         await self._begin_request()
         final = self._final() if level is Level.FINAL else self._blocks[-1].header
         if final is None:
@@ -211,7 +212,9 @@ class SimulatedChain(SimulatedNode):
 
     def _simulated(self, call: Call, at: BlockRef | None) -> Simulation:
         ok, output, gas, _ = self._execute(self._at(at).state.copy(), call)
-        return Simulation(ok, output, gas if ok else 0, "" if ok else "execution reverted")
+        return Simulation(
+            ok, output, gas=gas if ok else 0, reason="" if ok else "execution reverted"
+        )
 
     async def call(self, to: bytes, data: bytes, at: BlockRef) -> bytes:
         """Return the result of a contract call at a block; a revert raises REVERTED."""
@@ -240,7 +243,7 @@ class SimulatedChain(SimulatedNode):
         )
 
     async def fees(self) -> Fees:
-        """Return base fee and usual tip."""
+        """Return the configured base fee and tip."""
         await self._begin_request()
         return Fees(self.base_fee, self.tip)
 
@@ -283,5 +286,5 @@ class SimulatedChain(SimulatedNode):
         return (await self.receipts([transaction]))[0]
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return None for each: transactions are not signed here."""
+        """Return None for each: the simulated chain does not recover public keys."""
         return (None,) * len(transactions)

@@ -3,8 +3,9 @@
     mempool ──mine()──▶ block ──▶ block ──▶ block        reorg(2): two blocks are removed and
                           └──▶ block' ──▶ block'         replaced, dropped transactions are gone
 
-Signed type 2 transactions, nonces, fees, replacement by 10 %, reverts, logs and receipts behave as
-on a real node; contracts are Python functions. Only `mine` and `reorg` produce blocks.
+Signed type 2 transactions, nonces, fees, replacement with 10 % higher fees, reverts, logs and
+receipts behave as on a real node; contracts are Python functions. Only `mine` and `reorg` produce
+blocks.
 """
 
 from collections.abc import Callable
@@ -60,7 +61,7 @@ class ChainState:
 
 @dataclass(slots=True)
 class CallFrame:
-    """A contract's call context. It writes to `state` and appends (topics, data) to `logs`."""
+    """A contract's call context. It writes `state` and adds (address, topics, data) to `logs`."""
 
     state: ChainState
     address: bytes
@@ -128,7 +129,7 @@ class SimulatedNode:
         self._append(ChainState(balances=dict(balances)), {}, ())
 
     def poke(self) -> None:
-        """Look for a new head now."""
+        """Wake the tasks that wait for a new head."""
         self._head_changed.set()
         self._head_changed = trio.Event()
 
@@ -178,8 +179,8 @@ class SimulatedNode:
             state.digest(),
             mpt.EMPTY_ROOT,
             self.base_fee,
-            30_000_000,
-            gas,
+            gas_limit=30_000_000,
+            gas_used=gas,
         )
         block = SimulatedBlock(header, state, receipts, mined)
         self._blocks.append(block)

@@ -1,7 +1,7 @@
 """Concurrent JSON-RPC calls over one websocket or IPC (unix socket) connection.
 
     call(7) call(8) ──▶ one stream ──▶ responses in any order, matched by id
-                                  └──▶ eth_subscription: newHeads wakes the tracker
+                                  └──▶ eth_subscription: newHeads triggers a poll
 
 `run` connects, reads, and reconnects after a pause. A call waits for the first attempt to connect,
 and fails at once with the cause while attempts fail. A subscription's first notification may arrive
@@ -142,7 +142,7 @@ async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterat
     except* trio_websocket.ConnectionRejected as refusals:
         status = getattr(refusals.exceptions[0], "status_code", 0)
         fault = rpc.endpoint_down(at.name, f"HTTP status {status} instead of a websocket")
-    except* Exception as group:  # noqa: BLE001 the library's reader: all it stumbles over is sent
+    except* Exception as group:  # noqa: BLE001 the library's reader fails on invalid data
         fault = rpc.endpoint_down(at.name, f"no websocket: {group.exceptions[0]}")
     finally:
         if stream is not None:

@@ -1,4 +1,4 @@
-"""Read a stream of server-sent events until either side closes it.
+"""Read a stream of server-sent events, such as a relay's pending transactions, until it closes.
 
 An event ends at an empty line, and a line that begins with a colon is a keep-alive (HTML standard,
 9.2). The size of an event and the time without any data are limited.

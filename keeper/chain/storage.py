@@ -1,10 +1,10 @@
-"""Compute storage slots, so that an index built from logs can be checked with state proofs.
+"""Compute storage slots, so that state derived from logs can be checked with state proofs.
 
     Vyper     HashMap at slot p:  keccak(p ‖ key), nested: keccak(keccak(p ‖ a) ‖ b)
     Solidity  mapping at slot p:  keccak(key ‖ p)
 
-`audit` proves a few slots at an agreed header and returns those that differ from the index. A
-difference means that an event was wrong, or that an endpoint omitted a log.
+`audit` proves a few slots at an agreed header and returns those that differ from the derived
+values. A difference means that an event was wrong, or that an endpoint omitted a log.
 """
 
 from collections.abc import Mapping

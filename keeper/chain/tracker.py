@@ -5,7 +5,8 @@
 
 Notifications and block numbers are only hints. An unannounced rollback or reorg is detected too,
 because the new head does not link to the tracked one. The module is pure: the caller fetches each
-wanted header by hash and passes it to `offer`.
+wanted header by hash and passes it to `offer`. `Advance` adds a block and `Retract` removes one.
+`DeepReorg` reports a reorg of a final block, or with `tracked=False` one deeper than the window.
 """
 
 from dataclasses import dataclass
@@ -16,7 +17,7 @@ from keeper.common.reasons import Reason
 
 RETAINED_HEADERS = 256
 """Headers kept. No supported chain has deeper reorgs, and anvil keeps as much history. The final
-block may lie thousands of blocks lower, because a rollup finalizes with its parent chain.
+block may lie thousands of blocks lower, because a rollup finalizes with its L1.
 """
 
 
@@ -42,6 +43,7 @@ class Tracker:
         self._window: list[Header] = []
         self._heights: dict[bytes, int] = {}
         self._branch: list[Header] = []
+        """The offered headers that do not link to the window yet, newest first."""
         self._conflicting_final = b""
         self.final: Header | None = None
 

@@ -1,10 +1,11 @@
-"""web3.py 8 on trio, for commands, the devnet and plug-ins. A running keeper uses `Chain`.
+"""Run web3.py 8 on trio, for commands, the devnet and plug-ins. A running keeper uses `Chain`.
 
     w3 = trio_web3(endpoint)          an `Rpc`, or the `Endpoints` of a chain
     await w3.eth.contract(address, abi=abi).functions.f(7).call()
 
 AsyncWeb3 needs asyncio in three places, and each is overridden here: gathering a batch, waiting for
-a receipt, and the HTTP provider. CCIP-read is off, because it fetches URLs chosen by a contract.
+a receipt, and the HTTP provider. CCIP-read (EIP-3668) is off, because it fetches URLs chosen by a
+contract.
 """
 
 from collections.abc import Sequence
@@ -54,7 +55,7 @@ class TrioProvider(AsyncJSONBaseProvider):
         self._rpc = rpc
 
     async def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
-        """Return the answer; an error is part of it."""
+        """Return the JSON-RPC response, with any error in its `error` field."""
         try:
             return _response(await self._rpc.call(method, params))
         except RpcError as error:
@@ -75,7 +76,7 @@ class _RaisingProvider(TrioProvider):
     """Raises an endpoint's errors as they are, so that a rate limit stays a `RemoteFault`."""
 
     async def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
-        """Return the answer. Only a revert is part of it."""
+        """Return the JSON-RPC response. A revert is its `error`, and other errors are raised."""
         try:
             return _response(await self._rpc.call(method, params))
         except RpcError as error:

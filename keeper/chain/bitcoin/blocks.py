@@ -1,4 +1,4 @@
-"""Verify a whole block against its proven header.
+"""Verify a whole Bitcoin-family block against its header, whose proof of work is validated.
 
 Every transaction is hashed, so a daemon (a full node) can neither omit nor insert one. A Merkle row
 of odd length repeats its last entry, so a repeated transaction is rejected (CVE-2012-2459). The
@@ -60,7 +60,7 @@ def read_block(
     _validate_witnesses(transactions, encoded, segwit=height >= network.segwit_height)
     # The size is that of the canonical encoding, because no hash covers the daemon's framing.
     total = 80 + len(compact_size(count)) + sum(map(len, encoded))
-    last = transactions[-1].outputs
+    last = transactions[-1].outputs  # MWEB is Litecoin's extension block
     if network.mweb and count > 1 and last and last[0].locking.startswith(_HOGEX_OUTPUT):
         total += _HOGEX_FLAG_BYTES
     return BitcoinBlock(

@@ -1,12 +1,14 @@
 """Adapt a Bitcoin-family chain to the common `Chain` interface: final blocks and vault records.
 
-    Daemons ─ proven headers ─▶ Follower ─▶ new, reorged and final blocks (`finality_depth`)
+    Daemons ─ valid headers ─▶ ChainFollower ─▶ new, reorged and final blocks (`finality_depth`)
     Scan ◀─ full final blocks and the hub's events up to then ─▶ the logs of an emulated vault
 
 The vault is the set of addresses at which the committee holds deposits. Daemons are full nodes.
 There are no contracts. The vault's records are the event logs that the scan derives in place of a
 `Vault` contract. `call` supports only `balanceOf(vault)`, so that totals can be checked across all
-chains. `submit` broadcasts a transaction to every daemon.
+chains. `submit` broadcasts a transaction to every daemon. `spec.ledger` names the chain, such as
+"litecoin", and `spec.pin` is the trusted id of its start block. `[::-1]` converts a block id
+between hashing order and the order that explorers show.
 """
 
 import time
@@ -217,7 +219,14 @@ class BitcoinChain:
     def _as_header(self, height: int, header: BitcoinHeader) -> Header:
         ref = BlockRef(self.id, BlockNumber(height), header.id[::-1])
         return Header(
-            ref, header.parent[::-1], Timestamp(header.time), header.root, bytes(32), Wei(0), 0, 0
+            ref,
+            header.parent[::-1],
+            Timestamp(header.time),
+            state_root=header.root,
+            receipts_root=bytes(32),
+            base_fee=Wei(0),
+            gas_limit=0,
+            gas_used=0,
         )
 
     async def head(self, level: Level = Level.UNSAFE) -> Header:
@@ -225,7 +234,7 @@ class BitcoinChain:
         daemons = await self._open()
         await daemons.sync()
         height = daemons.branch.height
-        if level is not Level.UNSAFE:
+        if level is not Level.UNSAFE:  # UNSAFE is the latest block
             height = max(self.spec.start_block, height - self.spec.finality_depth)
         return self._as_header(height, daemons.branch.at(height))
 
@@ -287,12 +296,12 @@ class BitcoinChain:
                     )
                 self._scan_was_behind = self._is_scan_behind(daemons.branch)
                 for endpoint in daemons.endpoints.health if self._scan_was_behind else ():
-                    endpoint.rpc.restart_average()
+                    endpoint.rpc.restart_average()  # a catch-up is not part of the daily load
             daemons.prune(last)
             self._headers.prune(last)
 
     def _is_scan_behind(self, branch: Branch) -> bool:
-        """Return whether the scan is far below the final block, or has not reached it since."""
+        """Return whether the scan is far below the final block, or was and has not reached it."""
         scanned = max(self.scan.height, self.spec.start_block - 1)
         unscanned = branch.height - self.spec.finality_depth - scanned
         return unscanned > (0 if self._scan_was_behind else CACHED_BLOCKS)

@@ -4,7 +4,8 @@ getbestblockhash ─▶ find the fork point ─▶ validate headers in batches �
 getblock         ─▶ verify every transaction against the proven header
 
 A request without an answer is repeated alone, and the headers before a lasting failure are kept.
-The pin is the trusted id of the block at which validation starts.
+The pin is the trusted id of the block at which validation starts. Daemons show ids in reverse byte
+order, which `[::-1]` converts.
 """
 
 import re
@@ -37,13 +38,14 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 HEADERS_PER_ROUND = 500
-"""The headers requested at once, in several batches: 40 KB, and a fifth of a second of scrypt."""
+"""The headers requested at once, in several batches: 40 KB, or 0.2 s of Litecoin's scrypt."""
 ATTEMPT_S = 20.0
 """The timeout of one request or batch: a daemon may flush its disk, and a block has megabytes."""
 _RPC_ALREADY_MINED, _RPC_UNKNOWN_TRANSACTION = -27, -5
 """RPC error codes: the transaction is already mined; the transaction is unknown."""
 _RPC_OUT_OF_RANGE = -8
 _CONFIGURATION_FAULTS = (Reason.REFUSED, Reason.UNTRUSTED_ROOT)
+"""The reasons for a wrong password, and for a wrong chain or pin."""
 
 
 def _decode_hex(rpc: Rpc, text: Any) -> bytes:
@@ -194,7 +196,7 @@ class Daemons:
             self._heights.pop(header.id, None)
 
     async def blocks(self, heights: Sequence[int]) -> list[BitcoinBlock]:
-        """Return the verified blocks at these heights of the current branch, or the first ones.
+        """Return the verified blocks at these heights, up to the first one that cannot be read.
 
         Raises:
             RemoteFault: no daemon has the first block, or the returned block is invalid.
@@ -272,7 +274,7 @@ class Daemons:
 
 
 def _explained(fault: RemoteFault) -> RemoteFault:
-    """Replace the fault of a refused API key with its meaning for a daemon."""
+    """Reword an authentication error, which for a daemon concerns a password and not an API key."""
     if isinstance(fault, RpcError) and fault.refusal is EndpointRefusal.KEY:
         detail = (
             "the daemon refuses the user name or password; correct them in this chain's rpc,"

@@ -64,7 +64,7 @@ def tagged_hash(tag: str, data: bytes) -> bytes:
 def script_number(number: int) -> bytes:
     """Return the script that pushes a positive number onto the stack."""
     if number <= 16:
-        return bytes([0x50 + number])
+        return bytes([0x50 + number])  # OP_1 to OP_16
     return length_prefixed(number.to_bytes(number.bit_length() // 8 + 1, "little"))
 
 
@@ -80,7 +80,7 @@ def pay_to_key_hash(key_hash: bytes) -> bytes:
 
 def op_return_script(data: bytes) -> bytes:
     """Return the script of an OP_RETURN output with at most 80 bytes of data."""
-    push = bytes([len(data)]) if len(data) < 76 else bytes([76, len(data)])
+    push = bytes([len(data)]) if len(data) < 76 else bytes([76, len(data)])  # OP_PUSHDATA1
     return bytes([OP_RETURN]) + push + data
 
 

@@ -1,9 +1,10 @@
-"""The unilateral exit: a depositor's key alone can spend Bitcoin deposits unmoved for 90 days.
+"""Build the transaction with which a depositor alone recovers Bitcoin unmoved for 90 days.
 
     tr(I,and_v(v:pk(OWNER),older(N)))  ─▶ address, script      the descriptor that an owner keeps
     its UTXOs, its key, an address     ─▶ a signed transaction that any node relays
 
-No keeper is involved, and none can prevent it.
+No keeper is involved in this unilateral exit, and none can prevent it. I is Taproot's internal key,
+and N (`EXIT_AFTER`) encodes the 90 days. A coin is a UTXO.
 """
 
 import re
@@ -83,6 +84,7 @@ def exit_transaction(
     if not 0 < len(coins) <= MAX_INPUTS:
         raise ValueError(f"{len(coins)} coins; one transaction takes out 1 to {MAX_INPUTS}")
     script = exit_script(exit_path.owner)
+    # BIP341's control block, which proves that the address commits to the script.
     control = bytes([LEAF_VERSION | exit_path.output[0] & 1]) + exit_path.internal_key
     inputs = tuple(Input(outpoint, EXIT_AFTER) for outpoint, _ in coins)
     total = sum(value for _, value in coins)

@@ -19,7 +19,7 @@ class HeaderStore:
         )
 
     def replace_from(self, first: int, headers: Sequence[BitcoinHeader]) -> None:
-        """Replace all headers from a height on. Headers of a lost write are fetched again."""
+        """Replace all headers from a height on. After a power loss, they are fetched again."""
         with self._store.cached() as rows:
             rows.execute(
                 "DELETE FROM bitcoin_headers WHERE chain = ? AND height >= ?", (self._chain, first)

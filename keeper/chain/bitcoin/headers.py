@@ -3,7 +3,9 @@
     trusted header ─▶ parent link ─▶ difficulty ─▶ median time ─▶ proof of work ─▶ next header
 
 The branch with the most work is the chain. Work proves the cost of a branch but not that its blocks
-are valid, which is the job of the operator's own validating daemon.
+are valid, which is the job of the operator's own validating daemon. A period is the blocks between
+two difficulty changes. `full_period` marks Litecoin's rule, which measures 2016 intervals instead
+of 2015, and `bip94` the rules of testnet4.
 """
 
 from collections.abc import Sequence
@@ -54,7 +56,7 @@ def retarget(network: BitcoinNetwork, bits: int, elapsed_s: int) -> int:
     period = RETARGET_BLOCKS * network.spacing_s
     elapsed_s = min(max(elapsed_s, period // 4), period * 4)
     old = target_of(bits)
-    # Litecoin's daemon halves before and doubles after, where 256 bits could overflow
+    # Litecoin's daemon halves a large target first and doubles the result, to avoid an overflow.
     halved = network.full_period and old.bit_length() > network.work_limit.bit_length() - 1
     new = (old >> halved) * elapsed_s // period << halved
     return bits_of(min(new, network.work_limit))

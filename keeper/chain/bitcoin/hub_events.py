@@ -37,8 +37,8 @@ class HubEvents:
     Args:
         hub: the chain.
         spec: its contracts.
-        token: the address that represents the chain's native token.
-        first: block to read from.
+        token: the address that represents the Bitcoin-family chain's native token.
+        first: the next hub block to read.
     """
 
     hub: Chain

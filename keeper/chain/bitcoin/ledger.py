@@ -6,20 +6,23 @@
 The vault is the set of addresses at which the committee holds deposits. A record is an
 emulated event log, and a coin is a UTXO.
 
-Margins, credits, releases and transfers therefore need not know about UTXOs. The records follow
+Margins, credits, withdrawals and transfers therefore need not know about UTXOs. The records follow
 from final blocks alone: a request or key applies from the first block that is not older than it.
 
-A deposit counts by its depth (`BitcoinNetwork.credit_step`), less the fee to spend it at the
-highest rate. It does not count if its key had already been replaced, or once it has not moved for
-75 days, because its owner can take it on the 90th.
+A deposit counts as collateral gradually (it matures): from `credit_from` confirmations on, one
+block's deposits count up to confirmations × `credit_step`. The fee to spend it at the highest
+expected fee rate (`stress_rate`) is deducted. It does not count if the committee key of its address
+had already been replaced, or once it has not moved for 75 days, because after 90 days its owner can
+spend it alone, with the owner's exit key.
 
-A payment of the vault names its decision: leaf ‖ receiving account ‖ nonce. Only the committee's
-key can sign an input with `RBF_SEQUENCE`, because the owner's script forbids that sequence.
+A payment of the vault names its decision in an OP_RETURN output: leaf ‖ receiving account ‖ nonce.
+Only the committee's key can sign an input with the replace-by-fee sequence `RBF_SEQUENCE`, because
+the owner's script forbids that sequence.
 
 Payments decided under rule set 2 have the lock time `RULES_2_LOCK_TIME`. Their outputs count under
 the current and the previous committee's key, and the part of their inputs that did not count yet
-goes on maturing. This lock time keeps the records of earlier payments identical in every release,
-although this ledger knows no epochs.
+goes on maturing. The lock time marks them because this module does not know which rule set is in
+force, and the records of earlier payments must stay identical in every release.
 """
 
 from collections import Counter
@@ -36,8 +39,8 @@ from keeper.common.hashing import type_hash
 from keeper.contracts.records.events import LEAF_USED_TOPIC
 from keeper.contracts.records.vault import BALANCE_TOPIC, WITHDRAW_REQUESTED_TOPIC
 
-COINS_TOPIC = type_hash("Coins(bytes32,bytes)")
-HELD_TOPIC = type_hash("Held(uint256)")
+COINS_TOPIC = type_hash("Coins(bytes32,bytes)")  # one account's UTXOs
+HELD_TOPIC = type_hash("Held(uint256)")  # the sum of all UTXOs
 EXIT_KEY_TOPIC = type_hash("ExitKey(bytes32,bytes32)")
 VAULT_KEY_TOPIC = type_hash("VaultKey(bytes32,uint32)")
 FEE_RATE_TOPIC = type_hash("FeeRate(uint256)")
@@ -172,7 +175,9 @@ class BitcoinLedger:
     Args:
         network: the consensus rules.
         vault, token: the addresses that represent the vault and its token in the records.
-        depth: the number of blocks on top of every applied block.
+        depth: the finality depth; this many blocks lie on top of every applied block.
+        keys: the watched committee keys, newest last.
+        owners: account → its exit key.
 
     Invariants: the sum of all balances never exceeds that of the UTXOs; UTXOs are ordered by age.
     """
@@ -296,8 +301,8 @@ class BitcoinLedger:
         remark = Remark.of(transaction) if is_vault_payment else None
         receivers = set(touched) if is_vault_payment else set()
         if remark is not None:
-            records.append((txid, (LEAF_USED_TOPIC, remark.leaf), b""))
-            receivers.update({remark.to} - {NO_EXIT_KEY})
+            records.append((txid, (LEAF_USED_TOPIC, remark.leaf), b""))  # marks it as executed
+            receivers.update({remark.to} - {bytes(32)})  # zeros mean a withdrawal
             records += self._clear_request(touched, remark, txid)
         receiver_addresses = self._addresses_of(receivers)
         for index, output in enumerate(transaction.outputs):

@@ -25,7 +25,7 @@ class BitcoinNetwork:
     """The rules of one chain.
 
     Args:
-        name: its name in a network descriptor.
+        name: its name in `network.json`.
         prefix: the human-readable part of its bech32 addresses.
         genesis: the first header, 80 bytes.
         work_hash: the proof-of-work hash of a header.
@@ -37,9 +37,9 @@ class BitcoinNetwork:
         dust: the smallest taproot output that nodes relay.
         supports_rbf: nodes accept replace-by-fee. Otherwise only a child transaction raises the
             fee.
-        stress_rate: the fee rate per virtual byte that an account must be able to pay.
+        stress_rate: the highest expected fee rate per virtual byte, which an account must afford.
         retargets: whether the difficulty changes at all.
-        min_step: the minimum that a confirmation adds to the credited amount.
+        min_step: the lower bound of `credit_step`.
         min_deposit: the smallest deposit that counts, and the smallest payment worth its fee.
         segwit_height: the first block whose witnesses are committed to (BIP141).
         mweb: blocks may end with the transaction of Litecoin's extension block.
@@ -76,7 +76,7 @@ class BitcoinNetwork:
         return self.reward >> min(height // self.halving, 63)
 
     def credit_step(self, height: int) -> int:
-        """Return how much more of a block's deposits counts with each confirmation.
+        """Return how much more of a block's deposits counts as collateral with each confirmation.
 
         It is half the subsidy, which a miner who reorganises the block would give up.
         """

@@ -43,7 +43,7 @@ class BitcoinPayment:
         remark: encoded `Remark`; empty for a move.
         committee, owner: the keys of the change address.
         rate: the initial fee rate, in base units per 1,000 virtual bytes.
-        raised: the number of fee bumps.
+        raised: the number of fee bumps so far.
         since: the block height at which the latest version was decided.
         rule_set: the rule set under which it was decided; it keeps that for all its versions.
     """
@@ -58,11 +58,11 @@ class BitcoinPayment:
     rate: int
     raised: int
     since: int
-    rule_set: OmitDefault[int] = 1
+    rule_set: OmitDefault[int] = 1  # not encoded while it is 1
 
     @property
     def lock_time(self) -> int:
-        """The lock time of its transactions, by which the ledger recognises the rule set."""
+        """The lock time of its transactions, by which the block scan recognises the rule set."""
         return RULES_2_LOCK_TIME if self.rule_set >= 2 else 0
 
 
@@ -145,7 +145,7 @@ def _vsize(inputs: Sequence[Input], outputs: Sequence[BitcoinOutput]) -> int:
 
 
 def _fee(size: int, rate: int) -> int:
-    return -(-size * rate // 1000)
+    return -(-size * rate // 1000)  # rounded up; the rate is per 1,000 virtual bytes
 
 
 def _payment(network: BitcoinNetwork, payment: BitcoinPayment, rate: int) -> Spend | None:
@@ -192,7 +192,7 @@ def _child(
         _vsize(spend.transaction.inputs, spend.transaction.outputs) for spend in before
     )
     change = value - max(
-        _fee(size, 1000), _fee(package_size, rate) - sum(spend.fee for spend in before)
+        _fee(size, rate=1000), _fee(package_size, rate) - sum(spend.fee for spend in before)
     )
     if change < network.dust:
         return None

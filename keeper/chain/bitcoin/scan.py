@@ -48,6 +48,7 @@ class Scan:
 
     def __init__(self, store: Store, chain: int, new_ledger: Callable[[], BitcoinLedger]) -> None:
         self._store, self._chain, self._new_ledger = store, chain, new_ledger
+        # `hub` is `hub_resume_block`; `seen` is msgpack of [fee rate, hub events, transactions].
         store.table(
             "coins",
             1,
@@ -124,7 +125,7 @@ class Scan:
         hub_events: Sequence[HubEvent],
         hub_resume_block: int,
     ) -> None:
-        """Apply and store the next block. If the write is lost, the block is scanned again."""
+        """Apply and store the next block. After a power loss, it may be scanned again."""
         events = [[_EVENT_TYPES.index(type(event)), *_fields(event)] for event in hub_events]
         records, relevant = self.state.apply_block(
             height, block.header.time, rate, hub_events, block.transactions[1:]
@@ -158,7 +159,7 @@ class Scan:
                 yield height, records
 
     def total(self, height: int) -> int | None:
-        """Return the sum of all coins of the vault after a recent block."""
+        """Return the sum of the vault's UTXOs after a recent block."""
         cached = self._recent.get(height)
         return None if cached is None else cached[1]
 

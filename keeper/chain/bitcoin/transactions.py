@@ -1,7 +1,7 @@
 """Parse and serialize Bitcoin transactions, and compute taproot signature hashes (BIP341).
 
 version ‖ [0 flags] ‖ inputs ‖ outputs ‖ [witnesses] ‖ [extension] ‖ lock time
-          flag 1: witnesses          flag 8: Litecoin's extension block, cut before hashing
+          flag 1: witnesses          flag 8: Litecoin's extension block, not hashed
 """
 
 import hashlib
@@ -16,7 +16,7 @@ from keeper.chain.bitcoin.networks import sha256d
 RBF_SEQUENCE: Final = 0xFFFFFFFD
 """A sequence that signals replace-by-fee and disables every script path with a relative lock time.
 """
-LEAF_VERSION: Final = 0xC0
+LEAF_VERSION: Final = 0xC0  # tapscript (BIP342)
 _WITNESS_FLAG, _EXTENSION_FLAG = 1, 8
 
 
@@ -93,7 +93,7 @@ class Transaction:
 
     @property
     def txid(self) -> bytes:
-        """The id, as hashed."""
+        """The id in hashing byte order; explorers show it reversed."""
         return sha256d(self.encode(witness=False))
 
     @property

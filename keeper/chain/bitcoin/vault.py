@@ -1,14 +1,14 @@
-"""The Bitcoin vault: a taproot deposit address per account, derived by keepers and the owner.
+"""Derive each account's taproot deposit address in the Bitcoin vault, from public inputs.
 
     P  committee's key      a = H(ledger ‖ P ‖ account)          I = even(P) + a·G
     exit = <owner> CHECKSIGVERIFY <90 days> CHECKSEQUENCEVERIFY
                             t = H(I ‖ hash of exit)              Q = even(I) + t·G   the address
 
-H is a tagged hash, `ledger` is the chain's genesis block id, and even() negates a point with odd y.
-The committee spends Q by the key path (`p2p.frost.tweak`). After 90 days without a move, the owner
-can spend by the script path. An account without an owner's key (a liquidity pool, a task's
-winner that never registered one) has no script: then t = H(I), as in BIP341, which rules out a
-hidden script.
+H is a tagged hash, `ledger` is the chain's genesis block id, G is the curve's generator, and
+even() negates a point with odd y. The committee spends Q by the key path, with its threshold key
+tweaked by a and t. After 90 days without a move, the owner can spend by the script path. An account
+without an owner's key (a liquidity pool, a task's winner that never registered one) has no script:
+then t = H(I), as in BIP341, which rules out a hidden script.
 """
 
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ from p2p.frost.suite import TAPROOT_SUITE
 from p2p.frost.tweak import tweaked_key
 
 EXIT_AFTER: Final = 0x400000 | -(-90 * 86_400 // 512)
-"""90 days in units of 512 s (BIP68), the same on every chain."""
+"""90 days in units of 512 s, rounded up, with BIP68's flag for a time-based lock."""
 NO_EXIT_KEY: Final = bytes(32)
 """The placeholder for a missing owner key."""
 

@@ -1,4 +1,4 @@
-"""EVM code that runs many calls inside one `eth_call`, and its input and output formats.
+"""Assemble EVM code that runs many calls inside one `eth_call`, and define its data formats.
 
 The code is never deployed: a state override places it at `ADDRESS` for one call. Unlike Multicall3,
 it gives each call its own gas limit, bounds each result, can undo each call's state changes, and
@@ -9,7 +9,7 @@ returns the results so far when the endpoint's gas cap is nearly reached.
              then per call that was run     status:1 gas_used:4 length:3 data
 
 The program is assembled here from nested instructions in Yul's notation, because it needs untyped
-memory of variable size, which Vyper does not offer.
+memory of variable size, which Vyper does not offer. The numbers in the formats are sizes in bytes.
 """
 
 from collections.abc import Sequence
@@ -37,6 +37,7 @@ class AggregationMode(IntEnum):
     ISOLATED = 1
     """With CALL inside a frame that reverts, so that no call sees the writes of another."""
     _FRAME = 2
+    """Set by the program when it calls itself to run one ISOLATED call."""
 
 
 class CallStatus(IntEnum):
@@ -140,6 +141,7 @@ def _program() -> list[_Node]:
     # Variables are memory words. The output follows them.
     in_at, out_at, length_at, gas_at, status_at, size_at, start = range(0, 7 * 32, 32)
     offset, out, length, gas_before, status, size = (("mload", at) for at in range(0, start, 32))
+    # A shift by 256 − 8n bits keeps the first n bytes of a word.
     mode = ("shr", 248, ("calldataload", 0))
     limit = ("and", ("shr", 216, ("calldataload", 0)), 0xFFFFFFFF)
     to = ("shr", 96, ("calldataload", offset))

@@ -1,4 +1,4 @@
-"""An EVM chain over several JSON-RPC endpoints, none of which has to be trusted alone.
+"""Implement `Chain` over several JSON-RPC endpoints, none of which has to be trusted alone.
 
     heads          a quorum agrees on one block hash (`heads.py`); `follower.py` emits events
     headers        verified by hashing their fields
@@ -7,6 +7,7 @@
 
 A quorum on "latest" would fail whenever heads differ, so a hash is agreed first. The exceptions are
 `aggregate` without a block and a standalone keeper's `preflight`, which trust one endpoint.
+A preflight reads the head, fees, nonce and simulations needed to sign. `Level.UNSAFE` is "latest".
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -88,14 +89,14 @@ class EvmChain:
     Args:
         chain: the id that every endpoint must have.
         endpoints: URLs or transports.
-        finality: the rule by which a block counts as final.
+        finality: the rule by which a block counts as final; by default the `finalized` tag (`Tag`).
         quorum: endpoints that must agree; a majority by default.
         poll_s: the polling interval when no subscription announces a new block.
         stall_s: without a new block for so long, the chain counts as stalled.
         attempt_s: the timeout of one request to one endpoint.
         window: the number of recent headers kept to detect reorgs.
         prove_logs: rebuild the receipts trie of every block read, so that `logs` trusts no
-            endpoint at all; for chains whose receipts are encoded as Ethereum's.
+            endpoint at all. It requires Ethereum's encoding of receipts.
         send: private relays that receive transactions instead of the endpoints.
         failover: keep working with fewer endpoints than the quorum, as a standalone keeper does.
     """
@@ -174,7 +175,7 @@ class EvmChain:
             await self.aclose()
 
     def allow_sampling(self) -> None:
-        """Let `run` skip blocks if the chain's finality is slow; see `follower.py`."""
+        """Let `run` read the head only every few seconds if the chain's finality is slow."""
         self._follower.allow_sampling()
 
     @property
@@ -232,7 +233,7 @@ class EvmChain:
                     raise RemoteFault("light client", Reason.MISSING_BLOCK, "nothing is final yet")
                 return header
             case Tag():
-                raise AssertionError("a tag is asked of the endpoints")
+                raise AssertionError("the finalized tag is read from the endpoints")
 
     async def by_number(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights, as a quorum has them."""
@@ -258,7 +259,7 @@ class EvmChain:
     async def stretch(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:
-        """Return the logs of linked blocks: proven, or as a quorum has them."""
+        """Return the logs of consecutive blocks: proven, or as a quorum has them."""
         with _as_missing_block(headers[-1].ref):
             return await self._logs.of_blocks(addresses, headers)
 
@@ -420,7 +421,7 @@ class EvmChain:
     # transactions ----------------------------------------------------------------------------
 
     async def fees(self) -> Fees:
-        """Return the next block's base fee and the usual tip, as unverified endpoint medians."""
+        """Return the next block's base fee and the market tip, as unverified endpoint medians."""
         return await self._fees.read()
 
     async def submit(self, raw: bytes) -> bytes:
@@ -444,13 +445,13 @@ class EvmChain:
         """Return the state for signing: in one round trip with failover, otherwise by quorum."""
         if not self.endpoints.failover:
             return await preflight_at_head(self, sender, transactions, views, self.pending_nonce)
-        tries = 0
+        tries, empty_revert = 0, Simulation(ok=False, output=b"")
         while True:
             state = await preflight_at_latest(
                 self.endpoints, self._headers, self._fees, sender, transactions, views
             )
             tries += 1
-            if tries == _EMPTY_REVERT_TRIES or Simulation(False, b"") not in state.simulations:
+            if tries == _EMPTY_REVERT_TRIES or empty_revert not in state.simulations:
                 return state
 
     async def known(self, transactions: Sequence[bytes]) -> tuple[bool, ...]:

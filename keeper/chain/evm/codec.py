@@ -65,6 +65,7 @@ _HEADER = (
     ("number", 0), ("gasLimit", 0), ("gasUsed", 0), ("timestamp", 0), ("extraData", None),
     ("mixHash", 32), ("nonce", 8),
 )  # fmt: skip
+"""(name, length in bytes) of the original fields. 0 means an integer, and None any length."""
 _FORKS = (
     ("baseFeePerGas", 0),
     ("withdrawalsRoot", 32),
@@ -72,8 +73,8 @@ _FORKS = (
     ("requestsHash", 32),
     ("blockAccessListHash", 32), ("slotNumber", 0),
 )  # fmt: skip
-"""Fields added by London, Shanghai, Cancun, Prague and Amsterdam, a fork a line, in header order;
-length 0 = number (EIP-1559, 4895, 4844, 4788, 7685, 7928, 7843). Osaka added none."""
+"""The fields that London, Shanghai, Cancun, Prague and Amsterdam added, one fork per line, in
+header order (EIP-1559, 4895, 4844, 4788, 7685, 7928, 7843). The Osaka fork added none."""
 NEWEST_FORK, NEWEST_FIELD = "Amsterdam", _FORKS[-1][0]
 """The newest fork whose headers can be decoded, and the field that identifies them."""
 
@@ -225,7 +226,7 @@ def account_proof(at: Header, address: bytes, slots: Sequence[int], result: Any)
 
 
 def block_parameter(at: BlockRef) -> dict[str, Any]:
-    """Return the EIP-1898 parameter: this block or an error."""
+    """Return the EIP-1898 parameter, with which a request fails unless the block is canonical."""
     return {"blockHash": to_hex(at.hash), "requireCanonical": True}
 
 
@@ -244,8 +245,8 @@ def message(call: Call) -> dict[str, str]:
 def execution(call: Call, block: str | dict[str, Any]) -> list[Any]:
     """Return the parameters of `eth_call` and `eth_estimateGas` at a tag, a number or a block hash.
 
-    Code that is not deployed goes into a state override set, the third of them:
-    geth.ethereum.org/docs/interacting-with-geth/rpc/objects. Some clients take it for calls only.
+    `call.code` becomes a third parameter, a state override set, which some clients accept only for
+    `eth_call` (geth.ethereum.org/docs/interacting-with-geth/rpc/objects).
     """
     params: list[Any] = [message(call), block]
     return [*params, {to_hex(call.to): {"code": to_hex(call.code)}}] if call.code else params

@@ -36,7 +36,7 @@ def simulation(rpc: Rpc, result: Any) -> Simulation:
     revert_data = (
         result.data if isinstance(result.data, str) and result.data.startswith("0x") else "0x"
     )
-    return Simulation(False, decoded(rpc, lambda: codec.data(revert_data)), 0, result.message)
+    return Simulation(False, decoded(rpc, lambda: codec.data(revert_data)), reason=result.message)
 
 
 def estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation:
@@ -50,5 +50,5 @@ def estimated(rpc: Rpc, output: Any, gas: Any) -> Simulation:
 
 
 def missing_block(rpc: Rpc, at: object) -> RpcError:
-    """Return the error for a missing block, which counts neither as a vote nor as a fault."""
-    return RpcError(rpc.name, 0, f"block not found: {at}")
+    """Return a missing-block error, which is neither the endpoint's fault nor its quorum vote."""
+    return RpcError(rpc.name, code=0, message=f"block not found: {at}")

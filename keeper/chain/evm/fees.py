@@ -26,7 +26,7 @@ _FULL_BLOCK_RATIO = 0.9
 """The share of the gas limit from which a block may have left out transactions."""
 _GAS_PRICE_ORACLE = "0x420000000000000000000000000000000000000f"
 _L1_FEE_CALLDATA = "0x" + calldata("getL1FeeUpperBound(uint256)", 1_000).hex()
-"""The OP stack's upper bound for publishing 1,000 bytes, the size of our longest transactions."""
+"""Asks an OP stack rollup for the L1 data fee of 1,000 bytes, our longest transactions' size."""
 REQUESTS: tuple[Request, ...] = (
     ("eth_feeHistory", [hex(_FEE_HISTORY_BLOCKS), "latest", [50]]),
     ("eth_maxPriorityFeePerGas", []),
@@ -36,7 +36,7 @@ SCHEDULE_CHECK_S = 3_600
 """The time between two checks of the gas schedule. Each is one billed call, in the same batch."""
 _LATEST_BLOCK_REQUEST: Request = ("eth_getBlockByNumber", ["latest", False])
 _MAX_OWN_TIPS = 256
-"""Own tips that are remembered: more than five blocks of a quiet chain can contain."""
+"""The number of our own tips that are remembered. Five blocks of a quiet chain contain fewer."""
 _ROUND_TIP_WEI = 1_000
 """Many senders choose a multiple of this as their tip, so such a tip does not identify ours."""
 
@@ -52,7 +52,7 @@ class FeeReader:
         """A tip that this client sent → the lower market tip at that time. Newest last."""
 
     async def read(self) -> Fees:
-        """Return the next block's base fee and the usual tip, each as the endpoints' median."""
+        """Return the next block's base fee and the market tip, each as the endpoints' median."""
         now, endpoints = trio.current_time(), self._endpoints
         requests = (
             (*REQUESTS, _LATEST_BLOCK_REQUEST)
@@ -83,9 +83,9 @@ class FeeReader:
     def combine(self, answers: Sequence[Fees]) -> Fees:
         """Return the lower median of each fee, and remember its tip as the market's.
 
-        One of two or three endpoints can then not block a sender with a price above every cap. It
-        cannot make the offer too low either, because `keeper.transactions.fees.cautious_fees`
-        applies the head's own base fee.
+        A single false endpoint among two or three then cannot stop all sending by reporting a price
+        above the fee caps. It cannot make the base fee too low either, because
+        `keeper.transactions.fees.cautious_fees` also uses the base fee in the head's header.
         """
         self._market_tip = median_low(fees.tip for fees in answers)
         return Fees(

@@ -24,7 +24,7 @@ CACHE_SIZE = 8192
 CACHE_S = 3600
 """The maximum age of a cached header. A slower chain is final by then, and needs less memory."""
 _MAX_BATCH_HEADERS, _SMALL_BATCH_HEADERS = 100, 10
-"""Headers per batch. More than a few can be slow, because each block lists its transactions."""
+"""Batches above the small size get a longer timeout, because each block lists its transactions."""
 
 
 class HeaderCache:

@@ -51,7 +51,7 @@ class LatestBlock:
     async def read(
         self, fetch: Callable[[Rpc], Awaitable[ReadResults]], timeout_s: float
     ) -> ReadResults:
-        """Return a reading from the best endpoint, or from all if that one stopped advancing."""
+        """Run `fetch` on the best endpoint, and on all if that one has stopped advancing."""
         with self.recording_failures():
             reading = await self._endpoints.first_answer(fetch, timeout_s)
         now = trio.current_time()

@@ -2,11 +2,10 @@
 
     first ──────── span ──────── span ──────── last       one eth_getLogs each, a quorum agrees
 
-A span is the block range of one query (`keeper.chain.log_ranges`). A stretch is a run of blocks
-whose headers are known.
+A span is the block range of one query. It grows and shrinks with the provider's limits.
 
 With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
-covers the blocks that an index follows; older history relies on the endpoints' quorum.
+covers the new blocks that the event index follows; older history relies on the endpoints' quorum.
 """
 
 from collections.abc import Sequence
@@ -64,7 +63,7 @@ class Logs:
     async def of_blocks(
         self, addresses: Sequence[bytes], headers: Sequence[Header]
     ) -> tuple[Log, ...]:
-        """Return the logs of linked blocks in order; a block without receipts has none."""
+        """Return the logs of consecutive blocks in order; a block without receipts has none."""
         headers = [header for header in headers if header.receipts_root != mpt.EMPTY_ROOT]
         if not headers:
             return ()
@@ -93,7 +92,8 @@ class Logs:
                 if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
                     self._span.narrow(end - first + 1, fault.refusals)
                     continue
-                if not fault.refusals & TRANSIENT_REFUSALS:  # a long outage is not the cause here
+                # A rate limit or a lagging endpoint says nothing about the width of the range.
+                if not fault.refusals & TRANSIENT_REFUSALS:
                     self._span.narrow(end - first + 1)
                 raise
             except RemoteFault as fault:

@@ -38,7 +38,7 @@ def _segment(packed: rlp.Item) -> tuple[bytes, bool]:
 
 
 def prove(root: bytes, key: bytes, proof: Sequence[bytes]) -> bytes | None:
-    """Return the value at `keccak`-hashed `key`, or None if its absence is proven.
+    """Return the value at `key`, which is already hashed, or None if its absence is proven.
 
     Raises:
         BadProof: the nodes prove neither.
@@ -80,11 +80,11 @@ def _descend(node: rlp.Item, path: bytes) -> tuple[rlp.Item, rlp.Item | None, by
     """Return (value, None, path) at the end of the path, or (empty, child, rest of the path)."""
     if not isinstance(node, list):
         raise BadProof("node is not a list")
-    if len(node) == 17:
+    if len(node) == 17:  # a branch: 16 children and a value
         if not path:
             return node[16], None, path
         child, path = node[path[0]], path[1:]
-    elif len(node) == 2:
+    elif len(node) == 2:  # a leaf or an extension
         segment, leaf = _segment(node[0])
         if leaf:
             return (node[1] if segment == path else b""), None, path

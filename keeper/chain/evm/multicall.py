@@ -35,7 +35,7 @@ log = structlog.get_logger(__name__)
 
 MULTICALL3 = bytes.fromhex("cA11bde05977b3631167028862bE2a173976CA11")
 _ARB_BLOCK_NUMBER: Target = ((0x64).to_bytes(20), calldata("arbBlockNumber()"))
-"""On Arbitrum the NUMBER opcode returns a block of the parent chain. ArbSys has the chain's own."""
+"""On Arbitrum the NUMBER opcode returns an L1 block number. The ArbSys precompile has its own."""
 _PAYER = codec.to_hex(keccak(b"flowkeeper aggregator payer")[12:])
 _OVERRIDES = {
     codec.to_hex(aggregator.ADDRESS): {"code": codec.to_hex(aggregator.CODE)},
@@ -62,7 +62,12 @@ class _Unsupported(Exception):
 
 @dataclass(slots=True)
 class _Job:
-    """One read in progress. `results` maps the index of a target to its result."""
+    """One read in progress.
+
+    A target is a contract with call data, or an account with None for its native balance. `results`
+    maps its index to its result. STATIC mode forbids writes, and ISOLATED undoes each call's. `gas`
+    is the limit of each call, and `tag` the JSON-RPC block parameter.
+    """
 
     rpc: Rpc
     targets: list[Target]
@@ -126,6 +131,7 @@ class Multicaller:
         return tuple([job.results[index] for index in range(len(calls))])
 
     async def _run(self, job: _Job, calls: Sequence[Call]) -> None:
+        # A call with a sender, a value or a code override must be sent alone.
         not_aggregable = {at for at, call in enumerate(calls) if call != Call(call.to, call.data)}
         methods = [("deployless", self._deployless)]
         if job.mode is AggregationMode.STATIC:
@@ -173,10 +179,8 @@ class Multicaller:
                     self._record_gas(job, index, used)
                     if status is not CallStatus.TOO_LARGE:
                         job.results[index] = _result(status is CallStatus.SUCCEEDED, data)
-            if not remaining or len(remaining) == len(
-                waiting
-            ):  # no progress: the gas cap is too low
-                return
+            if not remaining or len(remaining) == len(waiting):
+                return  # done, or no progress because the gas cap is too low
             waiting = remaining
 
     def _chunks(self, job: _Job, indexes: Sequence[int]) -> list[list[int]]:
@@ -310,4 +314,4 @@ def _result(ok: bool, data: bytes) -> Simulation:
     if data[:4] == _ERROR_SELECTOR:
         text = data[68 : 68 + min(int.from_bytes(data[36:68]), 500)]
         reason += f": {printable(text.decode(errors='replace'))}"
-    return Simulation(False, data, 0, reason)
+    return Simulation(ok=False, output=data, reason=reason)

@@ -2,8 +2,8 @@
 
 A `Preflight` is the state needed to sign transactions: head, fees, nonce and simulations.
 Nothing is pinned to a block hash, so the endpoints' simulations cannot be cross-checked. A
-standalone keeper accepts that for its speed. A wrong simulation costs at most the fee cap of one
-transaction. `views` are calls of a contract's view functions, read in the same round trip.
+standalone keeper accepts that to save a round trip. A wrong simulation costs at most the fee cap of
+one transaction. `views` are calls of a contract's view functions, read in the same round trip.
 """
 
 from collections.abc import Sequence

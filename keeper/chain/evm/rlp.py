@@ -1,4 +1,4 @@
-"""Recursive Length Prefix, canonical only (Ethereum yellow paper, appendix B).
+"""Encode and decode canonical Recursive Length Prefix (Ethereum yellow paper, appendix B).
 
     b < 0x80            itself          0x80+n  n bytes          0xc0+n  a list of n bytes
                                         0xb7+m  m length bytes   0xf7+m  m length bytes

@@ -54,7 +54,7 @@ class TransactionReader:
         return receipt
 
     async def signers(self, transactions: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return each transaction's public key from any endpoint. The caller must verify it."""
+        """Return the public key that signed each, from any endpoint. The caller must verify it."""
         if not transactions:
             return ()
         requests = [
@@ -68,8 +68,7 @@ class TransactionReader:
                 rpc, lambda: tuple([None if row is None else signer_key(row) for row in results])
             )
 
-        answers = await self._endpoints.all_answers(
-            fetch
-        )  # an endpoint may lack new or old transactions
+        # All endpoints are asked, because one may lack new or old transactions.
+        answers = await self._endpoints.all_answers(fetch)
         columns = zip(*[keys for _, keys in answers], strict=True)
         return tuple([next((key for key in column if key), None) for column in columns])

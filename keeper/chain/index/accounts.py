@@ -1,14 +1,14 @@
-"""The account index: every watched contract's records at each recent final block of one chain.
+"""Keep the events of the network's contracts as of each recent final block of one chain.
 
     block 7 ──▶ Table ──▶ block 8 ──▶ Table ──▶ block 9 ──▶ Table    (at most `RETAINED_BLOCKS`)
 
 A record is a contract event, and a `Table` holds the latest one per contract and topics.
 
 Only final blocks are added, in order, so nothing is ever rolled back. Tables share their unchanged
-buckets, so a block costs memory only for its changes. The index also keeps the blocks at which the
-next view may be cut, however long consensus stalls while the chain advances. If the network's
-tables fold (replace finished records by a running hash, `table.py`), those are pruned once an
-agreed state includes their block.
+parts, so a block costs memory only for its changes. The index also keeps the blocks that the next
+view's cut may name, however long consensus stalls while the chain advances. With `folds`, a table
+replaces finished records, such as closed orders, by a running hash. The index drops those records
+once an agreed cut includes their block.
 
 On a sampled chain (one with slow finality, see `follower.py`) most blocks are added without their
 hash, because each header is a billed call. A caller that needs such a block gets None, as if this
@@ -30,7 +30,7 @@ RETAINED_BLOCKS = 1024
 
 
 PINNED_BLOCKS = 256
-"""Blocks kept from the latest agreed cut on, because the next views are cut shortly after it."""
+"""Blocks kept from the latest agreed cut on, because the next cuts lie shortly after it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class AccountIndex:
         self._blocks: OrderedDict[int, IndexedBlock] = OrderedDict()
         self._agreed = -1
         self._pinned: dict[int, IndexedBlock] = {}
-        """Blocks before the newest `RETAINED_BLOCKS` that lie close above `_cut`."""
+        """Blocks before the newest `RETAINED_BLOCKS` but within `PINNED_BLOCKS` of `_cut`."""
         self._cut = -1
 
     @property

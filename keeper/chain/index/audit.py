@@ -1,6 +1,6 @@
 """Check the log-based index against state proofs, one batch of storage slots at a time.
 
-    table at a final block ─▶ monetary records ─▶ contract, slot, expected value
+    table at a final block ─▶ balances, positions ─▶ contract, slot, expected value
                               one batch per check ─▶ state proof under that block's root
                                                                  └▶ descriptions of mismatches
 
@@ -8,8 +8,7 @@ The index's table holds records: the latest contract event per address and topic
 
 Endpoints can agree on false logs, but cannot forge a proof. A fabricated record, or an account
 whose last event was withheld, is detected when its batch is checked. An account that is withheld
-entirely is not; verifying receipts covers that case. The slot numbers are those that the compiler
-assigns.
+entirely is not; verifying receipts covers that case.
 """
 
 from collections.abc import Iterator
@@ -27,6 +26,7 @@ from keeper.settings.network import ChainSpec
 
 VAULT_BALANCES = 2
 PERPS_MARKET_INDEX, PERPS_HOLDINGS, PERPS_REALISED = 19, 23, 28
+"""The storage slots that the compiler assigns to these mappings of Vault.vy and Perps.vy."""
 _WORD_MODULUS = 1 << 256
 
 
@@ -53,9 +53,9 @@ class Auditor:
     chain: Chain
     _cursor: int = 0
     _pass_records: object = None
-    """The records at the start of the current round."""
+    """The records at the start of the current pass over all batches."""
     _proven_records: object = None
-    """The records that passed a whole round without changing."""
+    """The records that were proven in one whole pass without changing."""
     _market_indices: dict[bytes, int] = field(default_factory=dict)
 
     def has_proven(self, records: Table) -> bool:
@@ -91,7 +91,9 @@ class Auditor:
     async def _load_market_indices(self, records: Records, at: Header) -> None:
         """Fetch and verify each market's storage index in the venue, which never changes."""
         venue = self.spec.contract("Perps")
-        markets = {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
+        markets = {
+            market for (_, market), _ in rows(records, venue, POSITION_TOPIC, topics=2, words=3)
+        }
         unknown = sorted(markets - self._market_indices.keys())[:MAX_SLOTS]
         if venue is not None and unknown:
             slots = [vyper_slot(PERPS_MARKET_INDEX, market) for market in unknown]
@@ -102,19 +104,21 @@ class Auditor:
     def _entries(self, records: Records) -> Iterator[AuditEntry]:
         venue = self.spec.contract("Perps")
         for vault in vaults(self.spec, records):
-            for (account, token), data in rows(records, vault.vault, BALANCE_TOPIC, 2, 1):
+            for (account, token), data in rows(
+                records, vault.vault, BALANCE_TOPIC, topics=2, words=1
+            ):
                 slot = vyper_slot(VAULT_BALANCES, account, address(token))
                 description = f"the balance of 0x{account.hex()}"
                 yield AuditEntry(description, vault.vault, slot, unsigned(data, 0))
-        for (account,), data in rows(records, venue, REALISED_TOPIC, 1, 1):
+        for (account,), data in rows(records, venue, REALISED_TOPIC, topics=1, words=1):
             assert venue is not None
             slot = vyper_slot(PERPS_REALISED, account)
             yield AuditEntry(
                 f"the total of 0x{account.hex()}", venue, slot, signed(data, 0) % _WORD_MODULUS
             )
-        for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
+        for (account, market), data in rows(records, venue, POSITION_TOPIC, topics=2, words=3):
             assert venue is not None
-            if market in self._market_indices:  # a market unknown to the venue has index 0
+            if market in self._market_indices:  # the venue stores index + 1, or 0 if unknown
                 index = (self._market_indices[market] - 1) % _WORD_MODULUS
                 slot = vyper_slot(PERPS_HOLDINGS, account, index)
                 yield AuditEntry(f"the position of 0x{account.hex()}", venue, slot, _packed(data))

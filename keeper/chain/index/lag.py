@@ -1,15 +1,15 @@
 """Decide whether a keeper is behind the agreed cut of one chain for long enough to report it.
 
 A member cannot vote for a view whose cut it has not indexed. Short lags are normal, because members
-read a chain at different moments. The time spent late is therefore added up, and the time spent
-current is subtracted. Pure: time is an argument.
+read a chain at different moments. A counter therefore rises while the keeper is late and falls
+while it is not. The module does no I/O, and takes the time as an argument.
 """
 
 import math
 from collections import deque
 
 GRACE_S = 2.0
-"""A block is late if it is not indexed this long after a view was cut at it."""
+"""A block is late if it is not indexed this long after a cut that names it was agreed."""
 BEHIND_S = 15.0
 """The late time at which the lag is reported. It exceeds the 12 s between two reads of Ethereum."""
 _RECOVERY_FACTOR = 2.0
@@ -29,7 +29,7 @@ class CutLag:
         self._late_s, self._updated_at, self._behind = 0.0, -math.inf, False
 
     def on_cut(self, number: int, now: float) -> None:
-        """Record that a final view was cut at this block."""
+        """Record that an agreed cut names this block."""
         self.cut = max(self.cut, number)
         self.on_others(number, now)
 

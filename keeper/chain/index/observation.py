@@ -1,10 +1,10 @@
-"""The body of a signed observation: the data that one keeper saw in one tick.
+"""Define and encode an observation: the signed report of what one keeper saw in one tick.
 
-    heads    recent finalised blocks per chain, newest last, with the account root at each
-    prices   per market the price, and when its feed published it
-    seen     bid commitments and hashes of reveals received by gossip
-    next     the progress of the next committee's key generation, if one is running
-    rules    the newest rule set of the keeper's release, while an older one is in force
+    heads        recent finalised blocks per chain, newest last, with the account root at each
+    prices       per market the price, and when its feed published it
+    commitments  the bid commitments received by gossip; `reveals` has the hashes of revealed bids
+    next_key     the progress of the next committee's key generation, if one is running
+    rule_set     the newest rule set of the keeper's release, while an older one is in force
 
 Observations are the members' input to consensus. A tick is the network's fixed time step. The
 account root is the hash of a chain's indexed contract events. Bids are committed, then revealed.
@@ -24,7 +24,8 @@ from keeper.common.merkle import merkle_root
 from keeper.common.units import ChainId
 
 HEADS_PER_CHAIN = 4
-"""Blocks of one chain in one observation: enough that f + 1 keepers name a common one."""
+"""Blocks of one chain in one observation: enough that f + 1 keepers name a common one, where f is
+the number of Byzantine members that consensus tolerates."""
 MAX_HEADS = 64 * HEADS_PER_CHAIN
 MAX_PRICES = 256
 MAX_SEEN = 128
@@ -86,7 +87,7 @@ class NextKey:
 
     Args:
         config: digest of that committee, 32 bytes.
-        group_key: x coordinate of the key its members generated; 0 while they have not.
+        group_key: x coordinate of the threshold key that its members generated, or 0 until then.
         absent: addresses of those members whose message is missing or was invalid, sorted.
     """
 
@@ -105,7 +106,7 @@ class ObservationBody:
     commitments: tuple[SeenCommitment, ...] = ()
     reveals: tuple[bytes, ...] = field(default=())
     next_key: NextKey | None = None
-    rule_set: OmitDefault[int] = 0
+    rule_set: OmitDefault[int] = 0  # not encoded while it is 0
 
     def roots(self) -> tuple[bytes, bytes, bytes]:
         """Return (headsRoot, pricesRoot, restRoot), the three hashes the signature covers."""

@@ -1,4 +1,4 @@
-"""The sorted logs of one contract event, as a persistent list whose versions share pieces.
+"""Keep the sorted logs of one contract event in an immutable list whose versions share pieces.
 
     (topics, data) … │ (topics, data) … │ …       a change copies only the pieces that it touches
 
@@ -20,7 +20,7 @@ Row = tuple[Topics, bytes]
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Rows sorted by their topics, one per topics; build it with `Rows().updated(changes)`."""
+    """Rows sorted by their topics, which are unique; build it with `Rows().updated(changes)`."""
 
     pieces: tuple[tuple[Row, ...], ...] = ()
 

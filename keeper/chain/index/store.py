@@ -1,4 +1,4 @@
-"""The index on disk: the events of one chain's contracts, up to the last block that was read.
+"""Store the events of one chain's contracts on disk, up to the last block that was read.
 
     span ─▶ rows ─▶ span ─▶ rows ─▶ …        a restart resumes after the last span
                   └▶ fold: delete superseded and finished records
@@ -8,8 +8,9 @@ and topics holds the current value. A finished record, such as a closed order, i
 running hash (`table.py`).
 
 History is read only once, and storage grows with the number of records and not with their updates.
-A table can be rebuilt at any block from `folded_to` on. Rows are folded only up to blocks that the
-agreed state includes, and no earlier table is needed again.
+The table of all records can be rebuilt at any block from `folded_to` on. Rows are folded only up to
+an agreed cut, and no earlier table is needed again. Writes use `Store.cached`, which does not sync:
+events that a power loss undoes are read again.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,7 +28,7 @@ FOLD_INTERVAL_BLOCKS = 600
 QUIET_BLOCKS = 64
 """Progress is not written for up to this many blocks without events.
 
-At startup, the root of the latest agreed block confirms that they had none.
+At startup, the table's root in the latest agreed cut confirms that they had none.
 """
 _WORD_BYTES, _ADDRESS_BYTES = 32, 20
 
@@ -42,6 +43,7 @@ class IndexStore:
     def __init__(self, store: Store, spec: ChainSpec) -> None:
         """Resume from the stored events of these contracts, or start from the first block."""
         self._store, self._chain, self._start_block = store, int(spec.id), spec.start_block
+        # The column `made_of` holds this hash, so that a change of contracts restarts the index.
         self._spec_hash = keccak(repr((spec.contracts, spec.start_block, spec.folds)).encode())
         self._empty_table = initial_table(folds=spec.folds)
         self.until, self.hash, self._folded_hash, self.folded_to = (
@@ -53,7 +55,7 @@ class IndexStore:
         self._written_until, self._deletions = -1, 0
         store.table(
             "index",
-            1,
+            1,  # the schema version
             "CREATE TABLE index_until (chain INTEGER PRIMARY KEY, made_of BLOB NOT NULL,"
             " block INTEGER NOT NULL, hash BLOB NOT NULL, folded BLOB NOT NULL,"
             " folded_to INTEGER NOT NULL)",
@@ -146,7 +148,7 @@ class IndexStore:
             if not self._folded_hash or not log.topics or log.topics[0] not in TERMINAL_EVENTS:
                 replaced[key, key + b"\0"] = place
                 continue
-            endings.append(log)
+            endings.append(log)  # a terminal event: it deletes itself and the records that it ends
             replaced[key, key + b"\0"] = block, position + 1
             if log.topics[0] in ENDED_TOPIC_BY_TOPIC:
                 first = log.address + ENDED_TOPIC_BY_TOPIC[log.topics[0]] + b"".join(log.topics[1:])
@@ -164,7 +166,7 @@ class IndexStore:
             write.execute(*self._progress_statement())
 
     def records(self, address: bytes, topic: bytes) -> Iterator[Row]:
-        """Yield (indexed topics after the first, data) of one event of one contract, as a table."""
+        """Yield (indexed topics after the first, data) of the latest records of one event."""
         name = address + topic
         rows = self._store.read(
             "SELECT block, key, data FROM index_logs WHERE chain = ? AND block <= ?"
@@ -174,7 +176,7 @@ class IndexStore:
         return iter(sorted({_log(*row).topics[1:]: row[2] for row in rows}.items()))
 
     def table(self, number: int) -> Table:
-        """Return the account table after a block."""
+        """Return the table of all records after a block."""
         rows = self._store.read(
             "SELECT block, key, data FROM index_logs WHERE chain = ? AND block <= ?"
             " ORDER BY block, position",

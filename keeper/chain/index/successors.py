@@ -49,6 +49,7 @@ async def merge_successors(
             if (next_successor := _successor(log)) is not None:
                 pending.append(next_successor)
     before.sort(key=_log_order)
+    # Negative positions sort the successors' earlier events before the block's own.
     merged += [replace(log, block=at, position=n - len(before)) for n, log in enumerate(before)]
     return at.number, sorted(merged, key=_log_order), known
 

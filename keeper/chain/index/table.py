@@ -1,4 +1,4 @@
-"""The account table of one chain: the last event per key, and one root over all of it.
+"""Hold the latest contract event per key on one chain (the account table), under one root.
 
     log(address, topics, data)   key = address ‖ topics     value = data      last one wins
 
@@ -13,13 +13,14 @@ Contracts emit absolute values, so the table at a block depends only on the logs
 A table is immutable: `apply` returns a new one that shares every untouched bucket. It also holds
 the records sorted by event (`rows.py`), so reading one event does not scan the others.
 
-Finished records, such as posted headers, used decisions and closed orders and flows, would grow the
-table without bound. A table that folds (`FOLDING`) therefore removes them. It keeps a running hash
-of their terminal events (`records/terminal_events.py`), which is part of its root:
+Finished records, such as posted snapshot headers, executed decisions and closed orders and flows,
+would grow the table without bound. A table that folds (`FOLDING`) therefore removes them. A
+terminal event is never replaced, and may end other records, as `Closed(order)` ends `Open(order)`.
+The table keeps a running hash f of the terminal events, which is part of its root:
 
     root = keccak(b₀ ‖ … ‖ b₂₅₅ ‖ f)      f = keccak(f before ‖ leaf)
 
-A removed record stays readable until the agreed state includes its block. `prune` then drops it
+A removed record stays readable until an agreed cut includes its block. `prune` then drops it
 without changing the root. A caller that needs the full history does not call `prune`.
 """
 
@@ -98,7 +99,8 @@ class Table:
     """Records of one chain at one block; build it with `EMPTY_TABLE.apply(logs)`.
 
     Args:
-        buckets, hashes, events: see the module docstring.
+        buckets, hashes: the records by the first byte of their key's hash, and each bucket's hash.
+        events: the same records by contract address and first topic.
         folded: hash of the folded events; empty if the table does not fold.
         finished: finished records that are not pruned yet.
         complete_after: `finished` has every record that finished after this block.
@@ -119,7 +121,7 @@ class Table:
     def apply(self, logs: Iterable[IndexedLog]) -> "Table":
         """Return the table after these logs, in order."""
         changes: _Changes = {}
-        begun: dict[bytes, list[Topics]] = {}
+        begun: dict[bytes, list[Topics]] = {}  # new records that a later log may end
         finished: dict[bytes, dict[Topics, tuple[int, bytes]]] = {}
         folded = self.folded
         for log in logs:
@@ -130,7 +132,7 @@ class Table:
                     begun.setdefault(log.event + topics[0], []).append(topics)
                 continue
             folded = keccak(folded + _leaf(log.key, log.data))
-            if topic[0] not in HEADER_TOPICS:
+            if topic[0] not in HEADER_TOPICS:  # no rule reads the events of posted headers
                 finished.setdefault(log.event, {})[topics] = log.block, log.data
             if topics and topic[0] in ENDED_TOPIC_BY_TOPIC:
                 event = log.address + ENDED_TOPIC_BY_TOPIC[topic[0]]

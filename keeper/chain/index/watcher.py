@@ -1,14 +1,15 @@
 """Follow one chain: add its final blocks to the index, and read its price feeds.
 
-    history ─▶ span by span ─▶ disk (`store.py`) ─▶ the table at the newest archived view's cut
-    Chain.run ─▶ Finalized(ref) ─▶ headers back to the newest indexed block, by parent hash
+    past logs ─▶ range by range ─▶ disk (`store.py`) ─▶ the table at the newest archived view's cut
+    Chain.run ─▶ FinalizedBlock ─▶ headers back to the newest indexed block, by parent hash
                                  ├▶ their logs, a range at a time ─▶ AccountIndex, disk
                                  └▶ a different block at that height: report it and stop
     refresh ─▶ prices (`price_feeds.py`)
-    periodically ─▶ audit a batch of the index (`audit.py`) ─▶ distrust the index on a mismatch
+    periodically ─▶ check some entries against state proofs ─▶ distrust the index on a mismatch
 
-The index holds tables of the contracts' events (`table.py`). A view is archived once this keeper
-has stored its result.
+The index holds tables of the contracts' events (`table.py`). To fold is to delete superseded and
+finished events from disk. A view is archived once this keeper has stored its result. An observation
+is this keeper's signed input to consensus, which names its newest `HEADS_PER_CHAIN` final blocks.
 
 The index starts at the cut of the newest archived view, if there is one. A view that was agreed but
 not archived before a shutdown can then still be derived, without any endpoint if the events up to
@@ -102,7 +103,7 @@ class Watcher:
     Args:
         spec: which contracts and feeds.
         chain: the chain's client.
-        cut: the block that the newest archived view was cut at, or None.
+        cut: this chain's block in the cut of the newest archived view, or None.
         store: the index on disk; in memory by default.
         sample: skip headers on a chain with slow finality.
     """
@@ -123,11 +124,13 @@ class Watcher:
         self._fold_sender, self._fold_receiver = trio.open_memory_channel[int](1)
         self.index = AccountIndex(spec.id, folds=spec.folds)
         self.moved = trio.Event()
+        """Set and replaced whenever the index changes."""
         self._auditor = Auditor(spec, chain)
         self._health = ChainHealth(chain, self._on_event)
         self._finalized, self._sampling_began = trio.Event(), trio.Event()
         self._feeds = PriceFeeds(spec, chain, self._health)
-        self._audit_error, self._finality_error, self.unproven = "", "", ""
+        self._audit_error = self._finality_error = self.unproven = ""
+        """`unproven` is why the last state proof could not be fetched, or an empty string."""
         self._index_error = self._history_progress = ""
         self.waiting = ""
         """Describes an expected wait for the next final block, which is not an error."""
@@ -229,7 +232,7 @@ class Watcher:
                     await self._handle_finality_violation(newest, first)
                     return True
                 await self._append(self.index, following)
-        except BlockNotDue as wait:
+        except BlockNotDue as wait:  # a Bitcoin block waits for a later final block on the hub
             self._index_error = self._history_progress = ""
             if wait.readable is not None:
                 await self._index_up_to(wait.readable)
@@ -295,10 +298,10 @@ class Watcher:
                 store.delete_from(self.spec.start_block)
 
     async def _skip_ahead(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
-        """After a long downtime, skip the blocks at which no view will be cut.
+        """After a long downtime, skip the blocks that no cut will name.
 
-        The blocks just above the newest indexed one are kept, because views that were agreed
-        earlier may be cut there. So is a full window below `ref`.
+        The blocks just above the newest indexed one are kept, because cuts that were agreed
+        earlier may name them. So are the `RETAINED_BLOCKS` blocks below `ref`.
         """
         near, low = await self.chain.by_number(
             [newest.number + PINNED_BLOCKS, ref.number - RETAINED_BLOCKS]
@@ -334,7 +337,7 @@ class Watcher:
     async def _append_without_headers(self, newest: IndexedBlock, ref: BlockRef) -> IndexedBlock:
         """Index final blocks up to `ref`, fetching only the headers that an observation names.
 
-        It stops early at a block in which another vault takes over.
+        It stops early at a block in which a vault hands over to its successor.
         """
         addresses, first = self._addresses, BlockNumber(newest.number + 1)
         try:
@@ -369,7 +372,7 @@ class Watcher:
                     self._notify()
 
     def _contracts(self, records: Events) -> tuple[bytes, ...]:
-        """Return the contracts to index: those in `network.json`, and successor vaults."""
+        """Return the contracts to index: those in `network.json`, and vaults that replace them."""
         successors = [vault.vault for vault in vaults(self.spec, records)[1:]]
         return (*(address for _, address in self.spec.contracts), *successors)
 
@@ -395,8 +398,8 @@ class Watcher:
     def others_reached(self, number: int) -> None:
         """Record a block that other members have indexed.
 
-        The cut waits for this keeper when a quorum needs it, and then shows no lag. Others often
-        see finality earlier, so this counts only while something slows down the endpoints.
+        If the quorum needs this keeper, the cut cannot advance past it, so the cut hides its lag.
+        Others often see finality earlier, so this counts only while our endpoints are slow.
         """
         if self._polled is not None and self._polled.bottleneck():
             self._lag.on_others(number, trio.current_time())
@@ -414,8 +417,8 @@ class Watcher:
     async def _handle_finality_violation(self, newest: IndexedBlock, current: Header) -> None:
         """Handle a finality violation: index the conflicting blocks, then stop following.
 
-        Keepers that report the conflict make the network curse the chain (`margin/breaker.py`):
-        a halt that only governance lifts. `current` is the block at the height of `newest`.
+        Keepers that report the conflict make the network halt the chain until governance lifts the
+        halt (a curse, `margin/breaker.py`). `current` is the block at the height of `newest`.
         """
         indexed = {head.number: head.hash for head in self.index.recent()}
         changed = [current]
@@ -444,7 +447,9 @@ class Watcher:
     async def _audit(self) -> None:
         """Audit a batch of the index periodically, and distrust the index after a mismatch."""
         audited_at, proven_at = -math.inf, b""
-        while not self._audit_error and not self.spec.ledger:  # UTXO blocks are verified in full
+        while (
+            not self._audit_error and not self.spec.ledger
+        ):  # a Bitcoin-family chain has no proofs
             await aligned_sleep(AUDIT_S)
             newest = self.index.newest
             if newest is None:

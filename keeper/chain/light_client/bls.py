@@ -1,6 +1,8 @@
-"""BLS12-381 signatures of a sync committee: decode its keys once, then one pairing per update.
+"""Verify the BLS12-381 signatures of an Ethereum sync committee, with one pairing check each.
 
-    e(Σ keys of signers, H(message)) = e(G1, signature)
+    e(Σ keys of signers, H(message)) = e(g, signature)
+
+e is the pairing, H hashes to the curve, and g is the generator of the group G1.
 
 The keys are decompressed and subgroup-checked once a period (512 keys: the expensive part); the
 sum of all is kept, so that signers are summed by subtracting the few that are missing. Ciphersuite
@@ -12,7 +14,7 @@ from collections.abc import Sequence
 
 from py_arkworks_bls12381 import GT, G1Point, G2Point
 
-DST = b"BLS_SIG_BLS12381G2_XMD:SHA-256_SSWU_RO_POP_"
+DST = b"BLS_SIG_BLS12381G2_XMD:SHA-256_SSWU_RO_POP_"  # the domain separation tag
 _NEGATED_GENERATOR = -G1Point()
 
 

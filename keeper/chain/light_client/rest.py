@@ -1,8 +1,9 @@
-"""A client for three light client routes of a beacon node's REST API, which return SSZ.
+"""Fetch light client data in SSZ, the beacon chain's encoding, from a beacon node's REST API.
 
     /eth/v1/beacon/light_client/bootstrap/{root}   updates   finality_update
 
-It also reads the node's fork schedule and genesis, which are JSON and are not verified.
+A bootstrap is a header with its sync committee, and an update proves a later header or committee.
+The client also reads the node's fork schedule and genesis, which are JSON and are not verified.
 Each request opens a connection, because a light client makes only a few per epoch. The caller
 verifies the responses and sets the timeouts. https URLs use TLS.
 Source: ethereum/beacon-APIs, light client.
@@ -99,7 +100,7 @@ class BeaconRest:
             raise self._malformed(error) from error
 
     async def gloas(self) -> ScheduledFork | None:
-        """Return the node's Gloas fork, or None if it has none scheduled.
+        """Return the schedule of Ethereum's Gloas hard fork, or None if the node has none.
 
         Raises:
             RemoteFault: the request failed, or the data is malformed.

@@ -8,6 +8,9 @@ The beacon node is untrusted: a dead or Byzantine node can only delay finality. 
 fork on, Ethereum's sync committee proves only the execution block's hash, so the service fetches
 that header from the RPC endpoints, which can then delay finality too. `last_error` holds the
 current error for the status page.
+
+A bootstrap is a trusted beacon header with its sync committee, which serves for one period (27
+hours on mainnet). The anchor is the newest execution block that is proven final.
 """
 
 import time
@@ -37,9 +40,10 @@ POLL_TIMEOUT_S = 10.0
 STALL_EPOCHS = 5
 """A healthy chain makes headers final two epochs behind, rarely three."""
 TRUSTING_S = 14 * 86_400
-"""Inside the weak subjectivity period of 15.7 days before Gloas."""
+"""The maximum age of a header that the client builds on. It lies inside the weak subjectivity
+period of 15.7 days before Gloas."""
 GLOAS_TRUSTING_S = 5 * 86_400
-"""Inside the weak subjectivity period of about 7 days that EIP-8061 leaves."""
+"""The same from Gloas on, where EIP-8061 shortens that period to about 7 days."""
 _PERIODS_PER_REQUEST = 16
 """Updates asked for at once: a client 18 days behind catches up with one request."""
 _SAVE_INTERVAL_SLOTS = 32

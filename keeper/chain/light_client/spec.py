@@ -1,6 +1,8 @@
 """The constants of a beacon chain, the proof positions of each fork, and update verdicts.
 
 The Ethereum light client uses them. Electra, Fulu and Gloas are successive hard forks.
+A generalized index (gindex) numbers a Merkle tree's nodes: the root is 1, and node i has the
+children 2i and 2i + 1.
 """
 
 from dataclasses import dataclass
@@ -24,9 +26,13 @@ class ProofIndices:
     block_hash: int
 
 
-ELECTRA_INDICES = ProofIndices(86, 87, 169, 812)
+ELECTRA_INDICES = ProofIndices(
+    current_committee=86, next_committee=87, finalized_root=169, block_hash=812
+)
 """Fulu uses the same indices."""
-GLOAS_INDICES = ProofIndices(2945, 2946, 735, 2856)
+GLOAS_INDICES = ProofIndices(
+    current_committee=2945, next_committee=2946, finalized_root=735, block_hash=2856
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +92,7 @@ class BeaconSpec:
             ForbiddenUpdate: the proof fails, or the chain is at Gloas and the settings are not.
         """
         slot, body, execution = header.beacon.slot, header.beacon.body_root, header.execution
-        if isinstance(execution, bytes):
+        if isinstance(execution, bytes):  # from Gloas on, only the block hash
             require(
                 self.gloas_epoch is not None,
                 Reason.MALFORMED,

@@ -82,6 +82,7 @@ def from_bootstrap(spec: BeaconSpec, trusted_root: bytes, bootstrap: Bootstrap) 
 
 
 _VERSION = 1
+# `first` and `second` are the two updates of an equivocation, or empty.
 _TABLE = """CREATE TABLE light_client (
     chain INTEGER PRIMARY KEY, source BLOB NOT NULL, header BLOB NOT NULL, current BLOB NOT NULL,
     next BLOB NOT NULL, first BLOB NOT NULL, second BLOB NOT NULL)"""
