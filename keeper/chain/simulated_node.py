@@ -102,13 +102,15 @@ def _decode(chain: ChainId, raw: bytes) -> _Transaction:
         to, value, data = fields[5:8]
         sender = bytes.fromhex(Account.recover_transaction(raw)[2:])
     except (ValueError, TypeError, IndexError) as error:
-        raise RemoteFault("simulated", Reason.TX_REFUSED, "no type 2 transaction") from error
+        raise RemoteFault(
+            "simulated", Reason.TX_REFUSED, "not a signed EIP-1559 transaction"
+        ) from error
     assert isinstance(to, bytes)
     assert isinstance(value, bytes)
     assert isinstance(data, bytes)
     chain_id, nonce, tip, max_fee, gas = numbers
     if chain_id != chain:
-        raise RemoteFault("simulated", Reason.TX_REFUSED, f"chain id {chain_id}")
+        raise RemoteFault("simulated", Reason.TX_REFUSED, f"chain id {chain_id}, expected {chain}")
     call = Call(to, data, sender, int.from_bytes(value, "big"))
     return _Transaction(keccak(raw), raw, sender, nonce, tip, max_fee, gas, call)
 

@@ -74,7 +74,7 @@ def network_of(spec: ChainSpec) -> BitcoinNetwork:
         raise ConfigError(
             f"chain {spec.id} is the ledger {spec.ledger!r}, which this release does not know",
             where="the network descriptor",
-            remedy=f"known are {', '.join(sorted(NETWORKS))}; install a newer release",
+            remedy=f"install a newer release, or use one of {', '.join(sorted(NETWORKS))}",
         )
     return NETWORKS[spec.ledger]
 

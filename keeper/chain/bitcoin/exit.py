@@ -82,7 +82,7 @@ def exit_transaction(
     if key.public_key.format()[1:] != exit_path.owner:
         raise ValueError("this key is not the owner's key in the descriptor")
     if not 0 < len(coins) <= MAX_INPUTS:
-        raise ValueError(f"{len(coins)} coins; one transaction takes out 1 to {MAX_INPUTS}")
+        raise ValueError(f"one transaction can spend 1 to {MAX_INPUTS} UTXOs, not {len(coins)}")
     script = exit_script(exit_path.owner)
     # BIP341's control block, which proves that the address commits to the script.
     control = bytes([LEAF_VERSION | exit_path.output[0] & 1]) + exit_path.internal_key

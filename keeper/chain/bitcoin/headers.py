@@ -32,7 +32,7 @@ def target_of(bits: int) -> int:
     size, mantissa = bits >> 24, bits & 0x7FFFFF
     target = mantissa << 8 * (size - 3) if size > 3 else mantissa >> 8 * (3 - size)
     if bits & 0x800000 or not target or target >> 256:
-        raise ValueError("the target is impossible")
+        raise ValueError(f"bits {bits:#x} encode a negative, zero or overflowing target")
     return target
 
 
@@ -79,7 +79,7 @@ class BitcoinHeader:
             ValueError: these are not 80 bytes.
         """
         if len(raw) != 80:
-            raise ValueError(f"a header of {len(raw)} bytes")
+            raise ValueError(f"a header has {len(raw)} bytes, expected 80")
         time, bits = (int.from_bytes(raw[at : at + 4], "little") for at in (68, 72))
         return cls(raw, sha256d(raw), time, bits)
 
@@ -135,7 +135,9 @@ class Branch:
     def at(self, height: int) -> BitcoinHeader:
         """Return the header of a height that the branch has."""
         if not self.first <= height <= self.height:
-            raise ValueError(f"no header {height} here")
+            raise ValueError(
+                f"header {height} is outside the branch ({self.first} to {self.height})"
+            )
         return self.headers[height - self.first]
 
     def median_time(self) -> int:

@@ -144,7 +144,7 @@ def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
         reader.read(1)
         flags = reader.read_int(1)
         if not flags or flags & ~(_WITNESS_FLAG | _EXTENSION_FLAG):
-            raise ValueError(f"a transaction with flags {flags}")
+            raise ValueError(f"a transaction has the invalid flags {flags}")
     body = reader.at
     inputs = tuple([_input(reader) for _ in range(reader.read_compact_size())])
     outputs = tuple([_output(reader) for _ in range(reader.read_compact_size())])
@@ -158,7 +158,7 @@ def read_transaction(reader: Reader) -> tuple[Transaction, bytes, int]:
             ]
         )
     if flags & _EXTENSION_FLAG and reader.read_int(1):
-        raise ValueError("a transaction of the extension block among the others")
+        raise ValueError("a transaction of Litecoin's extension block is in the main block")
     tail = reader.read(4)
     raw = reader.raw
     stripped = raw[begin : reader.at] if not flags else head + raw[body:end] + tail

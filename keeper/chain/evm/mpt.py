@@ -102,7 +102,7 @@ def _descend(node: rlp.Item, path: bytes) -> tuple[rlp.Item, rlp.Item | None, by
     if isinstance(child, bytes) and len(child) != 32:
         raise BadProof("child is neither a hash nor a node")
     if isinstance(child, list) and len(rlp.encode(child)) >= 32:
-        raise BadProof("a long node stands inside its parent")
+        raise BadProof("a node of 32 bytes or more is embedded in its parent and not hashed")
     return b"", child, path
 
 

@@ -69,7 +69,7 @@ def _item(raw: bytes, at: int, depth: int) -> tuple[Item, int]:
         raise ValueError("truncated")
     if base == 0x80:
         if length == 1 and raw[start] < 0x80:
-            raise ValueError("a small byte has a prefix")
+            raise ValueError("a single byte below 0x80 has a length prefix")
         return raw[start:end], end
     if depth >= _MAX_DEPTH:
         raise ValueError("nested too deeply")
@@ -78,5 +78,5 @@ def _item(raw: bytes, at: int, depth: int) -> tuple[Item, int]:
         item, start = _item(raw, start, depth + 1)
         items.append(item)
     if start != end:
-        raise ValueError("list item runs over its list")
+        raise ValueError("an item extends past the end of its list")
     return items, end

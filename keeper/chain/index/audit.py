@@ -114,7 +114,10 @@ class Auditor:
             assert venue is not None
             slot = vyper_slot(PERPS_REALISED, account)
             yield AuditEntry(
-                f"the total of 0x{account.hex()}", venue, slot, signed(data, 0) % _WORD_MODULUS
+                f"the realised PnL of 0x{account.hex()}",
+                venue,
+                slot,
+                signed(data, 0) % _WORD_MODULUS,
             )
         for (account, market), data in rows(records, venue, POSITION_TOPIC, topics=2, words=3):
             assert venue is not None

@@ -80,7 +80,9 @@ class BeaconRest:
             while body:
                 end = 8 + int.from_bytes(body[:8], "little")
                 if len(body) < end or len(updates) >= count:
-                    raise ValueError("updates: length")
+                    raise ValueError(
+                        f"the updates are truncated, or more than the {count} requested"
+                    )
                 updates.append(decode_update(body[8 + _FORK_DIGEST_BYTES : end], committee_size))
                 body = body[end:]
         except ValueError as error:

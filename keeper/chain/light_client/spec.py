@@ -62,7 +62,10 @@ class BeaconSpec:
         if not self.forks or self.forks != tuple(sorted(self.forks)):
             raise ValueError("forks must be ascending, at least one")
         if self.committee_size % 8 or not 0 < self.committee_size <= MAX_COMMITTEE:
-            raise ValueError(f"no preset has {self.committee_size} members")
+            raise ValueError(
+                f"the committee size must be a multiple of 8 from 8 to {MAX_COMMITTEE}, "
+                f"not {self.committee_size}"
+            )
 
     @property
     def period_slots(self) -> int:

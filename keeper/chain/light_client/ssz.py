@@ -74,7 +74,7 @@ class ExecutionHeader:
         if not EXECUTION_SIZE <= size <= EXECUTION_SIZE + MAX_EXTRA:
             raise BadEncoding(f"execution header has {size} bytes")
         if _number(self.raw[436:440]) != EXECUTION_SIZE:
-            raise BadEncoding("execution header: offset of the extra data")
+            raise BadEncoding("the execution header has a wrong offset for its extra data")
 
     @property
     def parent_hash(self) -> bytes:

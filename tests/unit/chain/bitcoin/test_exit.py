@@ -58,5 +58,5 @@ def test_a_wrong_key_or_unusable_inputs_are_rejected() -> None:
         exit_transaction(way, [coin], b"\x08" * 32, TO, 10)
     with pytest.raises(ValueError, match="the fee would be"):
         exit_transaction(way, [(coin[0], 2_000)], SECRET, TO, 10)
-    with pytest.raises(ValueError, match="one transaction takes out"):
+    with pytest.raises(ValueError, match="one transaction can spend 1 to 500 UTXOs"):
         exit_transaction(way, [coin] * (MAX_INPUTS + 1), SECRET, TO, 10)
