@@ -18,6 +18,7 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.settings import config
+from p2p.consensus.effects import ViewEvent
 from p2p.consensus.journal import Journal, JournalEntry
 from p2p.consensus.voting import leader_of
 from p2p.consensus.wal import StoreLog
@@ -26,21 +27,27 @@ from p2p.types import Certificate, Committee, Kind
 app = typer.Typer()
 
 _SENTENCES = {
-    "entered": "This keeper entered the view; member {members} leads it.",
-    "leader silent": "Leader {members} was inactive while a quorum was active, so it was skipped.",
-    "proposal": "The proposal of member {members} arrived.",
-    "deadline": "The deadline passed without a certificate; member {members} led the view.",
-    "votes missing": "No vote for the block had arrived from member {members}.",
-    "not voting": "Member {members} had sent no vote for a block in the preceding views.",
-    "not yet": "This keeper could not validate the proposal yet: it lacked {detail}.",
-    "notarized": "A quorum notarized the block: members {members}.",
-    "nullified": "A quorum nullified the view: members {members}.",
-    "finalized": "A quorum finalized the block: members {members}.",
-    "equivocation": "Member {members} signed two conflicting messages.",
-    "proposal too large": "This keeper led, but its proposal was larger than a frame.",
-    "state missing": "This keeper could not continue: {detail}.",
-    "signing again": "This keeper votes again: votes lost from its log can no longer conflict.",
-    "own vote unknown": "This keeper's key cast a vote that its log lacks, so it only observes.",
+    ViewEvent.ENTERED: "This keeper entered the view; member {members} leads it.",
+    ViewEvent.LEADER_INACTIVE: (
+        "Leader {members} was inactive while a quorum was active, so it was skipped."
+    ),
+    ViewEvent.PROPOSAL: "The proposal of member {members} arrived.",
+    ViewEvent.TIMEOUT: "The deadline passed without a certificate; member {members} led the view.",
+    ViewEvent.VOTES_MISSING: "No vote for the block had arrived from member {members}.",
+    ViewEvent.NOT_VOTING: "Member {members} had sent no vote for a block in the preceding views.",
+    ViewEvent.DATA_MISSING: "This keeper could not validate the proposal yet: it lacked {detail}.",
+    ViewEvent.NOTARIZED: "A quorum notarized the block: members {members}.",
+    ViewEvent.NULLIFIED: "A quorum nullified the view: members {members}.",
+    ViewEvent.FINALIZED: "A quorum finalized the block: members {members}.",
+    ViewEvent.EQUIVOCATION: "Member {members} signed two conflicting messages.",
+    ViewEvent.PROPOSAL_TOO_LARGE: "This keeper led, but its proposal was larger than a frame.",
+    ViewEvent.STATE_MISSING: "This keeper could not continue: {detail}.",
+    ViewEvent.VOTING_RESUMED: (
+        "This keeper votes again: votes lost from its log can no longer conflict."
+    ),
+    ViewEvent.OWN_VOTE_UNKNOWN: (
+        "This keeper's key cast a vote that its log lacks, so it only observes."
+    ),
 }
 
 
@@ -68,19 +75,21 @@ def explain_view(
         verdict = "final"
         if Kind.FINALIZE not in certificates:
             verdict += ", carried by a later view"
-        if "deadline" in events or Kind.NULLIFY in certificates:
+        if ViewEvent.TIMEOUT in events or Kind.NULLIFY in certificates:
             verdict += ", but late"
     elif Kind.NULLIFY in certificates:
         proof = certificates[Kind.NULLIFY]
         verdict = "skipped: " + _skip_reason(entries)
     elif proof is not None:
         verdict = "notarized, not final"
-        if "state missing" in events:
+        if ViewEvent.STATE_MISSING in events:
             verdict += ": no queried peer has its resulting state, which the next block needs"
     else:
         verdict = "open: no certificate reached this keeper"
     if not is_final:
-        verdict += "".join(f"; {entry.detail}" for entry in entries if entry.event == "not voting")
+        verdict += "".join(
+            f"; {entry.detail}" for entry in entries if entry.event == ViewEvent.NOT_VOTING
+        )
     lines = tuple((_clock(entry.at_ms), _sentence(entry)) for entry in entries)
     leader = leader_of(committee.config, view, committee.size) if committee else None
     signed = proof.signers if proof else ()
@@ -90,16 +99,16 @@ def explain_view(
 
 def _skip_reason(entries: tuple[JournalEntry, ...]) -> str:
     for entry in entries:
-        if entry.event.startswith("wrong"):
+        if entry.event.startswith(ViewEvent.INVALID_BLOCK):
             return f"the leader's block is {entry.event} {entry.detail}".rstrip()
     events = {entry.event for entry in entries}
-    if "leader silent" in events:
+    if ViewEvent.LEADER_INACTIVE in events:
         return "its leader was inactive while a quorum was active"
-    if "equivocation" in events:
+    if ViewEvent.EQUIVOCATION in events:
         return "its leader or a voter equivocated"
-    if "not yet" in events:
+    if ViewEvent.DATA_MISSING in events:
         return "too many keepers lacked data to validate the block in time"
-    if "proposal" in events:
+    if ViewEvent.PROPOSAL in events:
         return "a block arrived, but its votes did not reach a quorum in time"
     return "no valid proposal arrived before the deadline"
 

@@ -12,7 +12,8 @@ import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import ConfigError
-from p2p.consensus.effects import Effect, Equivocated, Finalized, Noted, Refused
+from p2p.consensus.effects import EFFECT_CODES, Effect, Equivocated, Finalized, Noted, Refused
+from p2p.consensus.record_format import pack_input
 from p2p.consensus.replay import ReplayMismatch, replay
 
 app = typer.Typer()
@@ -32,9 +33,9 @@ def run(
     try:
         with record.open("rb") as file:
             for now, consensus_input, effects in replay(file, str(record)):
-                inputs[type(consensus_input).__name__.lower()] += 1
+                inputs[pack_input(consensus_input)[0]] += 1
                 for effect in effects:
-                    effects_seen[type(effect).__name__.lower()] += 1
+                    effects_seen[EFFECT_CODES[type(effect)]] += 1
                     if isinstance(effect, Finalized):
                         finals, last = finals + 1, effect.view
                     if view and (line := _describe(effect, view)):

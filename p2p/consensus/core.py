@@ -53,6 +53,7 @@ from p2p.consensus.effects import (
     Refused,
     Send,
     Timing,
+    ViewEvent,
 )
 from p2p.consensus.history import (
     answer_need,
@@ -134,9 +135,9 @@ n = 7.
 SYNC_LAG = 2
 """A member whose final view is further ahead than this is asked for history."""
 _CERTIFIED_EVENTS = {
-    Kind.NOTARIZE: "notarized",
-    Kind.NULLIFY: "nullified",
-    Kind.FINALIZE: "finalized",
+    Kind.NOTARIZE: ViewEvent.NOTARIZED,
+    Kind.NULLIFY: ViewEvent.NULLIFIED,
+    Kind.FINALIZE: ViewEvent.FINALIZED,
 }
 
 
@@ -379,7 +380,7 @@ class Consensus:
         if timers.pop_if_due(TimerKind.DEADLINE, now):
             self._missed_deadlines += 1
             self._timeout.failed()
-            self._note(self.view, "deadline", (self.leader(self.view),))
+            self._note(self.view, ViewEvent.TIMEOUT, (self.leader(self.view),))
             self._must_nullify = self._changed = True
         if timers.pop_if_due(TimerKind.RESEND, now):
             self._resend(now)
@@ -474,7 +475,7 @@ class Consensus:
         evidence = Evidence(self.committee.config, contradicted, vote)
         self._writes.append(evidence)
         self._effects.append(Equivocated(evidence))
-        self._note(vote.view, "equivocation", (vote.signer,))
+        self._note(vote.view, ViewEvent.EQUIVOCATION, (vote.signer,))
 
     def _on_certificate(self, sender: int, certificate: Certificate) -> None:
         if certificate.epoch != self.committee.epoch:
@@ -552,7 +553,7 @@ class Consensus:
             or self.chain.certified(ref.view) == ref
             or self.chain.missing_body() == ref
         ):
-            self._note(body.view, "proposal", (body.signer,))
+            self._note(body.view, ViewEvent.PROPOSAL, (body.signer,))
             self.chain.bodies[ref] = body
             # Without its certificates: they may be unchecked, and peers hold the sender of an
             # invalid one responsible for it.
@@ -659,7 +660,7 @@ class Consensus:
             return
         self._unlogged_vote_view = vote.view
         self._own_vote_check, self._doppelganger = None, DoppelgangerProtection(self.committee)
-        self._note(vote.view, "own vote unknown", (self.me,))
+        self._note(vote.view, ViewEvent.OWN_VOTE_UNKNOWN, (self.me,))
 
     # rules; `RULES` lists their conditions
 
@@ -691,7 +692,7 @@ class Consensus:
             self._doppelganger = None
             self._min_signing_view = max(self._min_signing_view, final + 1)
             self._writes.append(OpenedLog(self.committee.config))
-            self._note(self.view, "signing again", (self.me,))
+            self._note(self.view, ViewEvent.VOTING_RESUMED, (self.me,))
 
     def _advance(self, now: float) -> None:
         view = max(self.chain.highest_certified() + 1, self._first_view)
@@ -703,9 +704,9 @@ class Consensus:
         if self.closed_at is not None:
             return
         leader = self.leader(view)
-        self._note(view, "entered", (leader,))
+        self._note(view, ViewEvent.ENTERED, (leader,))
         if self._presence.is_silent(leader, now):
-            self._note(view, "leader silent", (leader,))
+            self._note(view, ViewEvent.LEADER_INACTIVE, (leader,))
             self._must_nullify = True
             return
         parent = self.chain.parent_for(view)
@@ -749,12 +750,17 @@ class Consensus:
                 self._store_body(ref, body, adopt=True)
                 self._cast_vote(Kind.NOTARIZE, ref.view, ref.digest)
             case Wrong():
-                self._note(body.view, f"wrong: {verdict.reason}", (body.signer,), verdict.detail)
+                self._note(
+                    body.view,
+                    f"{ViewEvent.INVALID_BLOCK}: {verdict.reason}",
+                    (body.signer,),
+                    verdict.detail,
+                )
                 del self._proposals[body.view]
                 self._must_nullify = self._changed = True
             case NotYet():
                 if verdict.missing:
-                    self._note(body.view, "not yet", (self.me,), verdict.missing)
+                    self._note(body.view, ViewEvent.DATA_MISSING, (self.me,), verdict.missing)
 
     def _validate(self, body: Proposal, parent: BlockId) -> Valid | Wrong | NotYet:
         """Validate a block before voting for it."""
@@ -807,7 +813,7 @@ class Consensus:
             )  # fmt: skip
             if fits(draft):
                 return draft
-        self._note(self.view, "proposal too large", (self.me,))
+        self._note(self.view, ViewEvent.PROPOSAL_TOO_LARGE, (self.me,))
         return None
 
     def _candidates(self, parent: BlockId, tick: int) -> Iterator[Candidate]:

@@ -11,6 +11,7 @@ import msgpack
 
 from keeper.common.hashing import keccak
 from p2p.consensus.effects import (
+    EFFECT_CODES,
     Broadcast,
     Effect,
     Equivocated,
@@ -28,7 +29,8 @@ from p2p.wire import encode
 
 def effects_digest(effects: Sequence[Effect]) -> bytes:
     """Return a digest of codes and wire encodings, which no Python name or sentence affects."""
-    return keccak(bytes(msgpack.packb([_effect(effect) for effect in effects])))
+    rows = [[EFFECT_CODES[type(effect)], *_fields(effect)] for effect in effects]
+    return keccak(bytes(msgpack.packb(rows)))
 
 
 def repr_digest(effects: Sequence[Effect]) -> bytes:
@@ -36,25 +38,25 @@ def repr_digest(effects: Sequence[Effect]) -> bytes:
     return keccak(repr(tuple(effects)).encode())
 
 
-def _effect(effect: Effect) -> list[Any]:
+def _fields(effect: Effect) -> list[Any]:
     match effect:
         case Persist(records):
-            return ["persist", *map(_record, records)]
+            return [*map(_record, records)]
         case Broadcast(message):
-            return ["broadcast", encode(message)]
+            return [encode(message)]
         case Send(member, message):
-            return ["send", member, encode(message)]
+            return [member, encode(message)]
         case Finalized(epoch, view, digest, parent, tick, root, payload, observations, certificate):
             messages = [*map(encode, observations), encode(certificate)]
-            return ["finalized", epoch, view, digest, parent, tick, root, payload, messages]
+            return [epoch, view, digest, parent, tick, root, payload, messages]
         case Jumped(from_view, view, digest):
-            return ["jumped", from_view, view, digest]
+            return [from_view, view, digest]
         case Equivocated(evidence):
-            return ["equivocated", _record(evidence)]
+            return [_record(evidence)]
         case Refused(member, reason):
-            return ["refused", member, reason.value]
+            return [member, reason.value]
         case Noted(view, event, members):
-            return ["noted", view, event, list(members)]
+            return [view, event, list(members)]
 
 
 def _record(record: Record) -> list[Any]:

@@ -10,6 +10,7 @@ observation is a member's signed report for one tick.
 """
 
 from dataclasses import dataclass
+from typing import Final
 
 from keeper.common.reasons import Reason
 from p2p.consensus.voting import Evidence
@@ -119,9 +120,34 @@ class Refused:
     detail: str = ""
 
 
+class ViewEvent:
+    """The codes of `Noted.event`. They are stored, hashed and used as metric labels.
+
+    They are plain strings and not an enum, because 0.1.0 records hash their `repr`.
+    """
+
+    ENTERED: Final = "entered"
+    LEADER_INACTIVE: Final = "leader silent"
+    PROPOSAL: Final = "proposal"
+    TIMEOUT: Final = "deadline"
+    VOTES_MISSING: Final = "votes missing"
+    NOT_VOTING: Final = "not voting"
+    DATA_MISSING: Final = "not yet"
+    NOTARIZED: Final = "notarized"
+    NULLIFIED: Final = "nullified"
+    FINALIZED: Final = "finalized"
+    EQUIVOCATION: Final = "equivocation"
+    PROPOSAL_TOO_LARGE: Final = "proposal too large"
+    STATE_MISSING: Final = "state missing"
+    VOTING_RESUMED: Final = "signing again"
+    OWN_VOTE_UNKNOWN: Final = "own vote unknown"
+    INVALID_BLOCK: Final = "wrong"
+    """A prefix, which a colon and the reason code follow."""
+
+
 @dataclass(frozen=True, slots=True)
 class Noted:
-    """An event in a view, such as "entered" or "deadline"; `members` are those involved."""
+    """A `ViewEvent` in a view; `members` are those involved."""
 
     view: int
     event: str
@@ -130,3 +156,14 @@ class Noted:
 
 
 Effect = Persist | Broadcast | Send | Finalized | Jumped | Equivocated | Refused | Noted
+EFFECT_CODES: dict[type[Effect], str] = {
+    Persist: "persist",
+    Broadcast: "broadcast",
+    Send: "send",
+    Finalized: "finalized",
+    Jumped: "jumped",
+    Equivocated: "equivocated",
+    Refused: "refused",
+    Noted: "noted",
+}
+"""The names of the effects in digests and in the output of `keeper replay`."""

@@ -164,8 +164,12 @@ def pack_input(core_input: Input) -> tuple[Any, ...]:
             return ("close", view)
         case Shown(heads):
             return ("shown", [list(head) for head in heads])
-        case Started() | Ticked() | Retry():
-            return (type(core_input).__name__.lower(),)
+        case Started():
+            return ("started",)
+        case Ticked():
+            return ("ticked",)
+        case Retry():
+            return ("retry",)
 
 
 def read_input(value: list[Any], committee: Committee) -> Input:

@@ -317,7 +317,7 @@ def _decision_json(entry: Decided, decision: Decision) -> dict[str, Any]:
     return {
         "view": entry.view,
         "by": entry.source,
-        "what": type(decision).__name__.lower(),
+        "what": decision.__struct_config__.tag,
         "why": decision.why,
         "fault": entry.fault,
     }

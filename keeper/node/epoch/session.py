@@ -38,7 +38,16 @@ from keeper.snapshot.decisions import CutBlock, DecisionRule
 from keeper.snapshot.derive import EpochSetting, Snapshot
 from keeper.snapshot.rotation import is_closed
 from p2p.consensus.core import Consensus
-from p2p.consensus.effects import Effect, Equivocated, Finalized, Jumped, Noted, Refused, Timing
+from p2p.consensus.effects import (
+    Effect,
+    Equivocated,
+    Finalized,
+    Jumped,
+    Noted,
+    Refused,
+    Timing,
+    ViewEvent,
+)
 from p2p.consensus.history import finalized_since
 from p2p.consensus.journal import Journal
 from p2p.consensus.recorder import FlightRecorder, RecordedConsensus
@@ -367,7 +376,7 @@ class Session:
                 for view, reason in self.state.missing.items():
                     if view not in logged:
                         logged.add(view)
-                        self._on_effect(Noted(view, "state missing", detail=reason))
+                        self._on_effect(Noted(view, ViewEvent.STATE_MISSING, detail=reason))
                         log.warning("state_missing", view=view, why=reason)
                 await aligned_sleep(JOURNAL_FLUSH_S)
                 if self._journal.has_pending:
@@ -424,7 +433,7 @@ class Session:
             case Noted(_, event):
                 self._journal.note(self.committee.epoch, effect, time.time())
                 self._noted.labels(event).inc()
-                if event in ("entered", "deadline"):  # a view began, or timed out
+                if event in (ViewEvent.ENTERED, ViewEvent.TIMEOUT):
                     self._note_missing_votes(effect.view, event)
             case _:
                 pass
@@ -432,11 +441,14 @@ class Session:
     def _note_missing_votes(self, view: int, event: str) -> None:
         """Record for `keeper explain` the members that stopped voting or missed a failed view."""
         notes = []
-        if event == "entered":
+        if event == ViewEvent.ENTERED:
             missing = self.missing_votes()
-            notes = [Noted(view, "not voting", (seat,), reason) for seat, reason in missing.items()]
+            notes = [
+                Noted(view, ViewEvent.NOT_VOTING, (seat,), reason)
+                for seat, reason in missing.items()
+            ]
         elif 0 < len(late := self.consensus.participation.without_vote(view)) < self.committee.size:
-            notes = [Noted(view, "votes missing", late)]
+            notes = [Noted(view, ViewEvent.VOTES_MISSING, late)]
         for note in notes:
             self._journal.note(self.committee.epoch, note, time.time())
 

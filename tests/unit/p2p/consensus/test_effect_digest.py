@@ -1,8 +1,10 @@
 """The digest of effects in flight records depends on codes and values, not on wording."""
 
+from typing import get_args
+
 from keeper.common.reasons import Reason
 from p2p.consensus.effect_digest import effects_digest
-from p2p.consensus.effects import Jumped, Noted, Refused
+from p2p.consensus.effects import EFFECT_CODES, Effect, Jumped, Noted, Refused, ViewEvent
 
 
 def test_a_reworded_detail_keeps_the_digest():
@@ -22,3 +24,16 @@ def test_codes_values_and_order_change_the_digest():
         [stale, Jumped(1, 6, bytes(32))],
     ]
     assert len({effects_digest(effects) for effects in variants}) == len(variants)
+
+
+def test_every_effect_has_a_code():
+    assert set(EFFECT_CODES) == set(get_args(Effect))
+
+
+def test_the_stored_codes_of_view_events_are_unchanged():
+    codes = {code for name, code in vars(ViewEvent).items() if name.isupper()}
+    assert codes == {
+        "entered", "leader silent", "proposal", "deadline", "votes missing", "not voting",
+        "not yet", "notarized", "nullified", "finalized", "equivocation", "proposal too large",
+        "state missing", "signing again", "own vote unknown", "wrong",
+    }  # fmt: skip
