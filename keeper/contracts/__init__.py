@@ -105,12 +105,16 @@ _EXTENDED_RESULTS = {("Perps", "market")}
 """Results, of static types only, that have more fields than in contract version 1."""
 
 
+def padded_result(name: str, function: str, data: bytes) -> bytes:
+    """Return a call's return data, with zeros for the fields that contract version 1 lacks."""
+    if data and (name, function) in _EXTENDED_RESULTS:
+        return data.ljust(32 * len(",".join(_function(name, function)[2]).split(",")), b"\0")
+    return data
+
+
 def decode_result(name: str, function: str, data: bytes) -> tuple[Any, ...]:
     """Return a call's results. Fields that contract version 1 does not return are 0."""
-    types = _function(name, function)[2]
-    if data and (name, function) in _EXTENDED_RESULTS:
-        data = data.ljust(32 * len(",".join(types).split(",")), b"\0")
-    return tuple(decode(types, data))
+    return tuple(decode(_function(name, function)[2], padded_result(name, function, data)))
 
 
 @cache

@@ -14,10 +14,9 @@ from keeper.chain.evm import codec
 from keeper.chain.log_ranges import LogSpan
 from keeper.chain.port import Log
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal, refusal_of
-from keeper.chain.web3_contracts import call_data
+from keeper.chain.web3_contracts import call_data, decode_call_result
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId, symbol_text
-from keeper.contracts import decode_result
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
@@ -158,9 +157,7 @@ class Connection:
         Raises:
             ConfigError: it has none.
         """
-        if not self.endpoints.get(chain):
-            raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
-        return self.endpoints[chain]
+        return urls_of(self.endpoints, chain)
 
     def web3(self, chain: ChainId) -> "Web3":
         """Return web3 for a chain."""
@@ -198,13 +195,9 @@ class Connection:
         """
         raw = self.call(chain, to, call_data(contract, function, *args))
         try:
-            return decode_result(contract, function, raw)
+            return decode_call_result(contract, function, raw)
         except DecodingError:
-            raise ConfigError(
-                f"the contract {hex_of(to)} did not answer `{function}`",
-                where=f"chain {chain}",
-                remedy="check that network.json and the endpoints belong to the same network",
-            ) from None
+            raise wrong_contract(chain, to, function) from None
 
     def head(self, chain: ChainId, number: int | None = None) -> Head:
         """Return the latest block, or the block with a number."""
@@ -396,6 +389,26 @@ class Connection:
                 self.progress(f"waiting for {what}{since}{last_error}")
                 next_report = elapsed + max(_REPORT_S, elapsed / 4)
             time.sleep(min(_MAX_POLL_S, max(0.5, elapsed / 20)))
+
+
+def urls_of(endpoints: Mapping[ChainId, Sequence[str]], chain: ChainId) -> Sequence[str]:
+    """Return a chain's endpoints.
+
+    Raises:
+        ConfigError: it has none.
+    """
+    if not endpoints.get(chain):
+        raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
+    return endpoints[chain]
+
+
+def wrong_contract(chain: ChainId, address: bytes, function: str) -> ConfigError:
+    """Return the error for an address whose contract does not have a view function."""
+    return ConfigError(
+        f"the contract {hex_of(address)} did not answer `{function}`",
+        where=f"chain {chain}",
+        remedy="check that network.json and the endpoints belong to the same network",
+    )
 
 
 def find_token(chain: ChainSpec, name: str) -> Token | None:

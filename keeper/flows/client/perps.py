@@ -12,10 +12,8 @@ from dataclasses import dataclass, replace
 from keeper.chain.web3_contracts import call_data
 from keeper.common.amounts import dollars, format_units
 from keeper.common.errors import ConfigError
-from keeper.common.plan import Step, StepKind
 from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts import topic
-from keeper.contracts.calls import step_call
 from keeper.contracts.records.events import signed, unsigned
 from keeper.flows.client.account import pending_orders, read_account, read_venue
 from keeper.flows.client.connection import Connection, ContractCall, MinedTransaction
@@ -224,12 +222,12 @@ def order_call(
     connection: Connection, market: Market, size: int, *, close: bool, worst_e8: int
 ) -> ContractCall:
     """Return the call that places an order. The arguments are those of `place_order`."""
-    chain = market.chain
-    arguments = (("index", connection.index), ("limit", worst_e8), ("market", symbol(market.name)))
-    kind, venue = StepKind.REDUCE if close else StepKind.OPEN, connection.address(chain, "Perps")
-    step = Step("trade", chain.id, kind, venue, (*arguments, ("size", size)))
-    call = step_call(step, immediate=market.fill_fee is None)
-    return ContractCall(call.to, call.data)
+    arguments = (connection.index, symbol(market.name), size)
+    if market.fill_fee is None:  # a generation 1 venue
+        data = call_data("Perps", "reduce" if close else "increase", *arguments, worst_e8)
+    else:
+        data = call_data("Perps", "order", *arguments, close, worst_e8)
+    return ContractCall(connection.address(market.chain, "Perps"), data)
 
 
 def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
