@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from eth_abi.abi import encode
 from eth_utils.address import to_checksum_address
 
 from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
@@ -90,7 +89,7 @@ class Aave:
         With a threshold of 0, the token is collateral only in an eMode.
         """
         await self.oracle.tx("setAssetSources", [token.address], [feed.address])
-        rates = encode(("uint16", "uint32", "uint32", "uint32"), RATES)
+        rates = self.harness.w3.codec.encode(("uint16", "uint32", "uint32", "uint32"), RATES)
         row = (*self.token_implementations, token.address, "a", "a", "v", "v", b"", rates)
         configurator, asset = self.configurator, token.address
         await configurator.tx("initReserves", [row])

@@ -4,14 +4,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.index.price_feeds import DECIMALS_SELECTOR, LATEST_ROUND
-from keeper.chain.port import Call, Level
+from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
-from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import PRICE_DECIMALS
 
-_DESCRIPTION = keccak(b"description()")[:4]
+_ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
+_MAX_DESCRIPTION_BYTES = 64
+"""Messages quote a feed's description, whose length the feed chooses."""
 _SPAN = 1_000
 """The number of blocks over which the block time is measured."""
 _ARB_SYS = "0x" + (bytes(19) + b"\x64").hex()
@@ -48,38 +48,37 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         if served != chain.id:
             detail = f"it serves chain {served}, not {chain.id}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_LIED, detail)
+    updated, prices, names = await _read_feeds(chain, feeds)  # first, so that no age is negative
     head, final = await chain.head(), await chain.head(Level.FINAL)
     span = min(_SPAN, int(head.ref.number))
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
     has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
-    reads = [
-        Call(feed, view)
-        for feed in feeds
-        for view in (LATEST_ROUND, DECIMALS_SELECTOR, _DESCRIPTION)
-    ]
-    answers = await chain.calls(reads, head.ref) if feeds else ()
-    rounds, scales = answers[::3], answers[1::3]
-    ages_s = {
-        feed: head.timestamp - int.from_bytes(reply.output[96:128], "big")
-        if reply.ok and len(reply.output) == 160
-        else None
-        for feed, reply in zip(feeds, rounds, strict=True)
-    }
-    prices = {
-        feed: price
-        for feed, reply, scale in zip(feeds, rounds, scales, strict=True)
-        if ages_s[feed] is not None and scale.ok and len(scale.output) == 32
-        for answer in (int.from_bytes(reply.output[32:64], "big", signed=True),)
-        if (price := answer * 10**PRICE_DECIMALS // 10 ** scale.output[31]) > 0
-    }
-    names = {
-        feed: reply.output[64:128].rstrip(b"\0").decode(errors="replace")  # after offset and length
-        for feed, reply in zip(feeds, answers[2::3], strict=True)
-        if reply.ok
-    }
+    ages_s = {feed: head.timestamp - updated[feed] if feed in updated else None for feed in feeds}
     final_s = head.timestamp - final.timestamp
     return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names)
+
+
+async def _read_feeds(
+    chain: EvmChain, feeds: Sequence[bytes]
+) -> tuple[dict[bytes, int], dict[bytes, int], dict[bytes, str]]:
+    """Return the update times, positive prices and descriptions of the feeds that report them."""
+    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+
+    w3 = plain_web3(chain.endpoints)
+    updated, prices, names = {}, {}, {}
+    for feed in dict.fromkeys(feeds):
+        latest = await read_view(w3, feed, "latestRoundData", *_ROUND_TYPES)
+        if latest is None:
+            continue
+        _, answer, _, updated[feed], _ = latest
+        decimals = await read_view(w3, feed, "decimals", "uint8")
+        if decimals is not None and (price := answer * 10**PRICE_DECIMALS // 10**decimals) > 0:
+            prices[feed] = price
+        name = await read_view(w3, feed, "description", "bytes")  # it may not be valid UTF-8
+        if name is not None:
+            names[feed] = name[:_MAX_DESCRIPTION_BYTES].decode(errors="replace")
+    return updated, prices, names
 
 
 async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:

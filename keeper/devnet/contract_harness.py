@@ -14,14 +14,13 @@ import trio
 from eth_typing import HexStr
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.web3_contracts import checksummed, entries
+from keeper.chain.web3_contracts import bound_function, checksummed, entries
 from keeper.common.errors import LocalError
 from keeper.contracts import artifact
 from keeper.devnet.chains import Anvil
 from keeper.settings.keys import address_of
 
 if TYPE_CHECKING:
-    from web3.contract import AsyncContract
     from web3.types import TxParams, TxReceipt
 
     from keeper.chain.trio_web3 import TrioWeb3
@@ -62,7 +61,8 @@ class Contract:
 
     def data(self, name: str, *args: Any) -> str:
         """Return the data of a call."""
-        return str(self._web3_contract(name).encode_abi(name, checksummed(args)))
+        contract = self.chain.w3.eth.contract(abi=entries(self.abi, name.partition("(")[0]))
+        return str(contract.encode_abi(name, checksummed(args)))
 
     async def tx(self, name: str, *args: Any, sender: str | None = None) -> "TxReceipt":
         """Send a call and return its receipt.
@@ -74,11 +74,7 @@ class Contract:
 
     async def call(self, name: str, *args: Any) -> Any:
         """Return a call's result: one value, or a list of several."""
-        return await self._web3_contract(name).functions[name](*checksummed(args)).call()
-
-    def _web3_contract(self, name: str) -> "AsyncContract":
-        abi = entries(self.abi, name.partition("(")[0])
-        return self.chain.w3.eth.contract(to_checksum_address(self.address), abi=abi)
+        return await bound_function(self.chain.w3, self.address, self.abi, name, *args).call()
 
 
 class ContractHarness:

@@ -17,12 +17,12 @@ import trio
 
 from keeper.chain.http import HttpRpc
 from keeper.chain.index.table import EMPTY_TABLE, IndexedLog, Table, initial_table
-from keeper.common.abi import balance_of
 from keeper.common.quantile import P50, P99, quantile
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts import topic
 from keeper.devnet.cluster import Cluster, KeeperProcess
+from keeper.devnet.contract_calls import view
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.state import SnapshotState
@@ -107,10 +107,8 @@ async def read_chain(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
     vault = spec.contract("Vault")
     for token in spec.tokens:
         if vault is not None:
-            call = {"to": "0x" + token.address.hex(), "data": "0x" + balance_of(vault).hex()}
-            facts.vault_balances[token.address] = int(
-                await rpc.call("eth_call", [call, "latest"]), 16
-            )
+            held = await view(rpc, "DevToken", token.address, "balanceOf", vault)
+            facts.vault_balances[token.address] = held
     return facts
 
 

@@ -15,10 +15,11 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.chain.web3_contracts import bulk_call_data
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId, ceil_div, symbol
-from keeper.contracts import decode_result, encode_call
 from keeper.devnet.cluster import Cluster, scaled_timeout
+from keeper.devnet.contract_calls import bulk_view, transaction
 from keeper.settings.network import ChainSpec
 from keeper.transactions.batch_sender import BatchCall, BatchSender, MinedCall, broadcast
 
@@ -133,15 +134,15 @@ class TraderActions:
         funds = max(POOL_FUNDS, len(self.traders) * POOL_FUNDS_EACH)
         wallet, token, vault = self._wallet_token_vault(chain)
         sends = [
-            BatchCall(token, encode_call("DevToken", "mint", trader.owner, amount), gas=200_000)
+            BatchCall(token, bulk_call_data("DevToken", "mint", trader.owner, amount), gas=200_000)
             for trader in self.traders
             for amount in (self._deposit(trader, chain.id),)
             if amount
         ]
         sends += [
-            BatchCall(token, encode_call("DevToken", "mint", wallet.address, funds)),
-            BatchCall(token, encode_call("DevToken", "approve", vault, funds)),
-            BatchCall(vault, encode_call("Vault", "deposit_for", self._pool_account, token, funds)),
+            transaction("DevToken", token, "mint", wallet.address, funds),
+            transaction("DevToken", token, "approve", vault, funds),
+            transaction("Vault", vault, "deposit_for", self._pool_account, token, funds),
         ]
         await wallet.send(*sends)
 
@@ -165,15 +166,12 @@ class TraderActions:
     async def request_credit(self) -> None:
         """Ask for credit at the venue."""
         perps = _contract(self.venue, "Perps")
+
+        def request(trader: Trader) -> BatchCall:
+            return BatchCall(perps, bulk_call_data("Perps", "request_credit", 0, trader.credit))
+
         await self._send_as_traders(
-            self.venue.id,
-            [
-                (
-                    trader,
-                    [BatchCall(perps, encode_call("Perps", "request_credit", 0, trader.credit))],
-                )
-                for trader in self.traders
-            ],
+            self.venue.id, [(trader, [request(trader)]) for trader in self.traders]
         )
 
     async def _deposit_on(self, chain: ChainSpec) -> None:
@@ -184,8 +182,8 @@ class TraderActions:
                 (
                     trader,
                     [
-                        BatchCall(token, encode_call("DevToken", "approve", vault, amount)),
-                        BatchCall(vault, encode_call("Vault", "deposit", 0, token, amount)),
+                        BatchCall(token, bulk_call_data("DevToken", "approve", vault, amount)),
+                        BatchCall(vault, bulk_call_data("Vault", "deposit", 0, token, amount)),
                     ],
                 )
                 for trader in self.traders
@@ -234,7 +232,7 @@ class TraderActions:
 
         def order(trader: Trader) -> BatchCall:
             size = abs(trader.size) if closes else trader.size
-            return BatchCall(perps, encode_call("Perps", "order", 0, market, size, closes, 0))
+            return BatchCall(perps, bulk_call_data("Perps", "order", 0, market, size, closes, 0))
 
         await self._send_as_traders(
             self.venue.id, [(trader, [order(trader)]) for trader in traders]
@@ -255,62 +253,27 @@ class TraderActions:
 
     async def _call_view(self, function: str, accounts: Sequence[bytes]) -> list[Any]:
         """Return what the venue's view function answers for each account."""
-        perps = "0x" + _contract(self.venue, "Perps").hex()
-        calls = [encode_call("Perps", function, account).hex() for account in accounts]
-        answers = await self.cluster.chains[self.venue.id].rpc.batch(
-            [("eth_call", [{"to": perps, "data": "0x" + data}, "latest"]) for data in calls]
-        )
-        return [
-            decode_result("Perps", function, bytes.fromhex(answer[2:]))[0] for answer in answers
-        ]
+        rpc, perps = self.cluster.chains[self.venue.id].rpc, _contract(self.venue, "Perps")
+        return await bulk_view(rpc, "Perps", perps, function, accounts)
 
     async def request_withdrawals(self, traders: Sequence[Trader], share_ppm: int) -> None:
         """Ask to withdraw a share of what was deposited on the hub."""
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
         _, token, vault = self._wallet_token_vault(hub)
-        await self._send_as_traders(
-            hub.id,
-            [
-                (
-                    trader,
-                    [
-                        BatchCall(
-                            vault,
-                            encode_call(
-                                "Vault",
-                                "request_withdraw",
-                                0,
-                                token,
-                                trader.on_hub * share_ppm // PPM,
-                                trader.owner,
-                            ),
-                        )
-                    ],
-                )
-                for trader in traders
-            ],
-        )
+
+        def request(trader: Trader) -> BatchCall:
+            amount = trader.on_hub * share_ppm // PPM
+            data = bulk_call_data("Vault", "request_withdraw", 0, token, amount, trader.owner)
+            return BatchCall(vault, data)
+
+        await self._send_as_traders(hub.id, [(trader, [request(trader)]) for trader in traders])
 
     async def tokens_of(self, traders: Sequence[Trader]) -> list[int]:
         """Return these traders' wallet balances on the hub."""
         hub = self.cluster.spec.chain(self.cluster.spec.hub)
         _, token, _ = self._wallet_token_vault(hub)
-        answers = await self.cluster.hub.rpc.batch(
-            [
-                (
-                    "eth_call",
-                    [
-                        {
-                            "to": "0x" + token.hex(),
-                            "data": "0x" + encode_call("DevToken", "balanceOf", trader.owner).hex(),
-                        },
-                        "latest",
-                    ],
-                )
-                for trader in traders
-            ]
-        )
-        return [int(answer, 16) for answer in answers]
+        owners = [trader.owner for trader in traders]
+        return await bulk_view(self.cluster.hub.rpc, "DevToken", token, "balanceOf", owners)
 
 
 def venue_chain(cluster: Cluster) -> ChainSpec:

@@ -22,6 +22,7 @@ import trio
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.finality import DepthFinality
 from keeper.chain.port import BlockRef
+from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.store import Store
 from keeper.common.units import PPM, BlockNumber, ChainId, symbol
@@ -149,8 +150,8 @@ class _Fork:
         me, token = "0x" + self.keeper.hex(), "0x" + reserve.token.hex()
         amount = hex(FUNDS * 10**reserve.decimals)
         await self.anvil.rpc.call("anvil_dealERC20", [me, token, amount])
-        call = aave_v3.approve(self.market.chain, reserve.token, self.market.pool, 2**256 - 1)
-        request = {"from": me, "to": token, "data": "0x" + call.data.hex()}
+        approval = call_data("DevToken", "approve", self.market.pool, 2**256 - 1)
+        request = {"from": me, "to": token, "data": "0x" + approval.hex()}
         await self.anvil.rpc.call("eth_sendTransactionSync", [request])
 
     async def set_collateral_price(self, price_ppm: int) -> None:

@@ -20,14 +20,12 @@ from typing import Any
 
 import trio
 
-from keeper.chain.web3_contracts import call_data
-from keeper.common.abi import balance_of
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM, ChainId
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances, queued_leaves
 from keeper.devnet.cluster import Cluster, KeeperProcess, keeper_command
-from keeper.devnet.contract_calls import transaction
+from keeper.devnet.contract_calls import bulk_view, transaction, view
 from keeper.devnet.deploy import Delays, VaultRules, deploy_vault
 from keeper.devnet.feeds import Feeds, publishing_prices
 from keeper.devnet.results import read_chains, read_store
@@ -229,8 +227,8 @@ async def _vault_balances(cluster: Cluster, vaults: Mapping[ChainId, bytes]) -> 
     amounts = {}
     for chain, vault in vaults.items():
         token = cluster.spec.chain(chain).tokens[0].address
-        call = {"to": "0x" + token.hex(), "data": "0x" + balance_of(vault).hex()}
-        amounts[chain] = int(await cluster.chains[chain].rpc.call("eth_call", [call, "latest"]), 16)
+        rpc = cluster.chains[chain].rpc
+        amounts[chain] = await view(rpc, "DevToken", token, "balanceOf", vault)
     return amounts
 
 
@@ -285,11 +283,9 @@ async def _read_holdings(
                 holdings[chain, account, token] = holdings.get((chain, account, token), 0) + amount
     for spec in cluster.contracts:
         token = spec.tokens[0].address
-        calls = [call_data("DevToken", "balanceOf", trader.owner).hex() for trader in traders]
-        answers = await cluster.chains[spec.id].rpc.batch(
-            [("eth_call", [{"to": "0x" + token.hex(), "data": "0x" + c}, "latest"]) for c in calls]
-        )
-        for trader, answer in zip(traders, answers, strict=True):
+        rpc, owners = cluster.chains[spec.id].rpc, [trader.owner for trader in traders]
+        amounts = await bulk_view(rpc, "DevToken", token, "balanceOf", owners)
+        for trader, amount in zip(traders, amounts, strict=True):
             place = (spec.id, trader.account, token)
-            holdings[place] = holdings.get(place, 0) + int(answer, 16)
+            holdings[place] = holdings.get(place, 0) + amount
     return OnchainHoldings(holdings, vault_balances)

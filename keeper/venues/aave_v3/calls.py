@@ -442,11 +442,6 @@ def liquidation_call(
     )
 
 
-def approve(chain: ChainId, token: bytes, spender: bytes, amount: int) -> Call:
-    """Return the call that lets a pool or a router take a token."""
-    return Call(chain, token, calldata("approve(address,uint256)", spender, amount))
-
-
 @dataclass(frozen=True, slots=True)
 class AaveLiquidation:
     """One executed liquidation, in token units. `as_a_token`: it paid out the aToken."""
