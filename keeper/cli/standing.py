@@ -25,7 +25,7 @@ from unicodedata import normalize
 
 import typer
 
-from keeper.cli.common.hub_key import key_on_hub
+from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -278,8 +278,11 @@ def _fault_on_hub(
     proof: files.AccountStatement, network: Path | None, rpc: list[str] | None
 ) -> str | None:
     """Check a statement against the key that the hub's `Committee` holds for its epoch."""
-    key = key_on_hub(network, rpc, proof.statement.network, proof.sealed.epoch)
-    return key if isinstance(key, str) else files.fault(proof, key)
+    try:
+        key = key_on_hub(network, rpc, proof.statement.network, proof.sealed.epoch)
+    except NoActiveKeyError as error:
+        return str(error)
+    return files.fault(proof, key)
 
 
 def _missing_fields(claim: Statement) -> list[str]:

@@ -2,31 +2,49 @@
 
 from pathlib import Path
 
-from keeper.common.errors import ConfigError
+from keeper.chain.web3_contracts import bound_function
+from keeper.common.errors import ConfigError, FlowkeeperError
+from keeper.contracts import artifact
 
 
-def key_on_hub(
-    descriptor: Path | None, rpc: list[str] | None, network: bytes, epoch: int
-) -> int | str:
-    """Return an epoch's active key, or the reason why a proof of that epoch is not valid.
+class NoActiveKeyError(FlowkeeperError):
+    """The hub has no active key for a proof's network and epoch, so the proof is not valid."""
+
+
+def key_on_hub(descriptor: Path | None, rpc: list[str] | None, network: bytes, epoch: int) -> int:
+    """Return an epoch's active group key.
 
     Raises:
-        ConfigError: no descriptor is given.
+        NoActiveKeyError: the descriptor is another network's, or the epoch's key is not active.
+        ConfigError: no descriptor or endpoint is given, or the hub has no such contract.
+        UnreachableError: no endpoint of the hub answered.
     """
-    from keeper.cli.common.trader import open_client  # slow import, not needed offline
-
     if descriptor is None:
         raise ConfigError("no key to trust is given", remedy="add --network FILE or --group-key")
-    placeholder = "0x" + "11" * 20  # a client needs an owner, which these views ignore
-    connection = open_client(descriptor, Path(), rpc, None, address=placeholder).connection
-    hub = connection.spec.chain(connection.spec.hub)
-    if connection.spec.id != network or not 0 <= epoch < 2**32:
-        return "the file is about another network than the descriptor"
-    committee = connection.address(hub, "Committee")
-    (active,), (key,) = (
-        connection.read(hub.id, committee, "Committee", function, epoch)
-        for function in ("is_active", "group_key")
-    )
-    if not active:
-        return f"the key of its epoch {epoch} is unknown, expired or revoked; ask for a new file"
-    return int(key)
+    # These imports are slow, and a check against --group-key does not need them.
+    from web3.exceptions import BadFunctionCallOutput, ContractLogicError, Web3RPCError
+
+    from keeper.cli.init import parse_endpoints
+    from keeper.flows.client.client import load_network
+    from keeper.flows.client.connection import urls_of, wrong_contract
+    from keeper.flows.client.provider import connect
+
+    spec, endpoints = load_network(descriptor, parse_endpoints(rpc) if rpc else {})
+    if spec.id != network or not 0 <= epoch < 2**32:
+        raise NoActiveKeyError("the file is about another network than the descriptor")
+    committee = spec.chain(spec.hub).contract("Committee")
+    if committee is None:
+        raise ConfigError(f"there is no Committee on chain {spec.hub}", where=str(descriptor))
+    w3, abi = connect(spec.hub, urls_of(endpoints, spec.hub)), artifact("Committee").abi
+
+    def read(function: str) -> int:
+        try:
+            return int(bound_function(w3, committee, abi, function, epoch).call())
+        except (BadFunctionCallOutput, ContractLogicError, Web3RPCError):
+            raise wrong_contract(spec.hub, committee, function) from None
+
+    if not read("is_active"):
+        raise NoActiveKeyError(
+            f"the key of its epoch {epoch} is unknown, expired or revoked; ask for a new file"
+        )
+    return read("group_key")

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.hub_key import key_on_hub
+from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.snapshot import bring
 from keeper.cli.status import fetch
@@ -139,9 +139,12 @@ def verify(
         raise ConfigError("the key is not hexadecimal", where="--group-key") from error
 
     def check(proof: SealedFact) -> str | None:
-        key = key_on_hub(descriptor, rpc, proof.network, proof.epoch) if given is None else given
-        if isinstance(key, str):
-            return key
+        try:
+            key = (
+                key_on_hub(descriptor, rpc, proof.network, proof.epoch) if given is None else given
+            )
+        except NoActiveKeyError as error:
+            return str(error)
         other_key = "it is sealed by another key than the one you trust"
         return fault(proof, is_sealed) or (other_key if proof.group_key != key else None)
 

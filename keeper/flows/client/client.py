@@ -29,7 +29,7 @@ from keeper.flows.client.local_wallet import LocalWallet
 from keeper.flows.client.planning import Planner
 from keeper.settings import keys
 from keeper.settings import network as descriptor
-from keeper.settings.network import ChainSpec, Token
+from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
 if TYPE_CHECKING:
     from web3 import Web3
@@ -75,19 +75,16 @@ class Client:
         check_margin: bool = True,
         state_dir: str | Path | None = None,
     ) -> None:
-        path = Path(network).expanduser()
-        path = path / "network.json" if path.is_dir() else path
-        spec = descriptor.load(path)
+        spec, endpoints = load_network(network, rpc or {})
         secret = None if key is None else _secret(key, password)
         if secret is None and not address:
             raise ConfigError("the client needs a key or an address", remedy="give --key FILE")
         owner = _address(address) if secret is None else keys.address_of(secret)
         base = Path(os.environ.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
         folder = Path(state_dir or base / "flowkeeper") / spec.id.hex()[:16] / owner.hex()
-        listed = parse_json(read_text(path), finite_number).get("rpc", {})
         self.connection = Connection(
             spec,
-            _endpoints(listed, str(path)) | _endpoints(rpc or {}, "rpc"),
+            endpoints,
             owner,
             wallet,
             index,
@@ -323,6 +320,21 @@ def _secret(key: Any, password: str) -> bytes:
     if not isinstance(secret, bytes) or len(secret) != 32:
         raise ConfigError("a key is 32 bytes, the path of a key file, or an eth_account account")
     return bytes(secret)
+
+
+def load_network(
+    network: str | Path, rpc: Mapping[Any, str | Sequence[str]]
+) -> tuple[NetworkSpec, dict[ChainId, tuple[str, ...]]]:
+    """Return the descriptor in a file or directory, and its endpoints, which `rpc` overrides.
+
+    Raises:
+        ConfigError: the descriptor or an endpoint list is invalid.
+    """
+    path = Path(network).expanduser()
+    path = path / "network.json" if path.is_dir() else path
+    spec = descriptor.load(path)
+    listed = parse_json(read_text(path), finite_number).get("rpc", {})
+    return spec, _endpoints(listed, str(path)) | _endpoints(rpc, "rpc")
 
 
 def _endpoints(configured: Any, source: str) -> dict[ChainId, tuple[str, ...]]:

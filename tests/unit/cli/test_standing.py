@@ -11,6 +11,7 @@ from eth_account.messages import encode_typed_data
 from typer.testing import CliRunner
 
 from keeper.cli import standing
+from keeper.contracts import selector
 from keeper.flows.standing.margin_table import table_to_json
 from tests.support.sealed_accounts import GROUP_KEY, NETWORK, VIEW, sheet, trader
 
@@ -165,13 +166,18 @@ def test_a_second_request_keeps_the_earlier_statement(tmp_path: Path) -> None:
 def test_without_a_group_key_the_hub_provides_it(
     tmp_path, monkeypatch, network, active, key, fault
 ) -> None:
-    hub = SimpleNamespace(
-        spec=SimpleNamespace(id=network, hub=1, chain=lambda chain: SimpleNamespace(id=chain)),
-        address=lambda *_: b"committee",
-        read=lambda *call: ({"is_active": active, "group_key": key}[call[3]],),
-    )
-    client = SimpleNamespace(connection=hub)
-    monkeypatch.setattr("keeper.cli.common.trader.open_client", lambda *_, **__: client)
+    results = {selector("Committee", "is_active"): active, selector("Committee", "group_key"): key}
+
+    def respond(_provider, _url, method, params):
+        if method == "eth_chainId":
+            return {"id": 1, "jsonrpc": "2.0", "result": "0x1"}
+        result = results[bytes.fromhex(params[0]["data"][2:10])]
+        return {"id": 1, "jsonrpc": "2.0", "result": f"0x{result:064x}"}
+
+    hub = SimpleNamespace(contract={"Committee": b"\xab" * 20}.get)
+    loaded = SimpleNamespace(id=network, hub=1, chain={1: hub}.get), {1: ("http://127.0.0.1:1",)}
+    monkeypatch.setattr("keeper.flows.client.client.load_network", lambda *_: loaded)
+    monkeypatch.setattr("keeper.flows.client.provider.FailoverProvider._request", respond)
     monkeypatch.setattr(standing, "_check_date", lambda *_: ("today", None))
     file = proven(tmp_path)
     result = json.loads(run("verify", file, "--network", tmp_path, "--json").stdout)

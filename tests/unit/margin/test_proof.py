@@ -3,11 +3,13 @@
 import json
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from coincurve import PrivateKey
 from typer.testing import CliRunner
 
+from keeper.cli.common.hub_key import NoActiveKeyError
 from keeper.cli.snapshot import app as snapshot_cli
 from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_proof, merkle_root
@@ -198,9 +200,10 @@ def test_the_verify_command_checks_every_proof_of_an_http_response(tmp_path, mon
     assert verify(good, good).exit_code == 0
     assert "signature" in verify(good, replace(good, s=good.s ^ 1)).stderr
     assert "the list is empty" in str(verify().exception)
-    for key, fault_text in ((good.group_key + 1, "another key"), ("revoked", "revoked")):
-        keys = dict.fromkeys(keys, key)
-        assert (verify(good).exit_code, fault_text in verify(good).stderr) == (1, True)
+    keys = dict.fromkeys(keys, good.group_key + 1)
+    assert (verify(good).exit_code, "another key" in verify(good).stderr) == (1, True)
+    monkeypatch.setattr(snapshot_cli, "key_on_hub", Mock(side_effect=NoActiveKeyError("revoked")))
+    assert (verify(good).exit_code, "revoked" in verify(good).stderr) == (1, True)
 
 
 @pytest.mark.parametrize("text", ["(uint8 a)", "Fact(uint8 a", "Fact(uint8)"])

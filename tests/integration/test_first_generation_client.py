@@ -1,0 +1,68 @@
+"""Commands and the traders' client use web3 on the deployed contracts of release 0.1.0."""
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
+from keeper.common.errors import ConfigError
+from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.devnet.chains import Anvil
+from keeper.devnet.contract_calls import view
+from keeper.flows.client import Client, RefusedError, perps
+from keeper.settings import network
+from tests.integration.test_first_generation import unpacked
+from tests.support.anvil import chain_of
+
+pytestmark = pytest.mark.anvil
+
+
+@pytest.fixture
+def descriptor(tmp_path: Path) -> Path:
+    return unpacked(tmp_path) / "network.json"
+
+
+@pytest.fixture
+async def chains(anvil_binary: Path, descriptor: Path) -> AsyncIterator[dict[int, Anvil]]:
+    async with AsyncExitStack() as stack:
+        running = {}
+        for chain in network.load(descriptor).chains:
+            state = ("--load-state", str(descriptor.parent / f"chain-{chain.id}.json"))
+            anvil = chain_of(anvil_binary, chain.id, block_time_s=1, extra=state)
+            running[chain.id] = await stack.enter_async_context(anvil)
+        yield running
+
+
+async def test_the_venue_has_the_functions_that_the_client_calls(descriptor, chains) -> None:
+    urls = {chain: anvil.url for chain, anvil in chains.items()}
+    connection = Client(descriptor, address="0x" + "11" * 20, rpc=urls).connection
+
+    def check() -> None:
+        market = perps.read_market(connection, connection.venues[0], "ETH-USD")
+        assert (market.fill_fee, market.decimals) == (None, 8)
+        for close in (False, True):
+            call = perps.order_call(connection, market, 10**8, close=close, worst_e8=0)
+            with pytest.raises(RefusedError) as refused:  # the account has no credit or position
+                connection.call(market.chain.id, call.to, call.data)
+            assert refused.value.reason.startswith("perps: "), "an unknown function gives no reason"
+
+    await trio.to_thread.run_sync(check)
+
+
+async def test_the_hub_gives_the_key_of_an_active_epoch_only(descriptor, chains) -> None:
+    spec = network.load(descriptor)
+    hub, committee = chains[spec.hub], spec.chain(spec.hub).contract("Committee")
+    read = partial(trio.to_thread.run_sync, key_on_hub, descriptor, [f"{spec.hub}={hub.url}"])
+    key = await view(hub.rpc, "Committee", committee, "group_key", FIRST_EPOCH)
+    assert await read(spec.id, FIRST_EPOCH) == key != 0
+    with pytest.raises(NoActiveKeyError, match="epoch 99 is unknown"):
+        await read(spec.id, 99)
+    with pytest.raises(NoActiveKeyError, match="another network"):
+        await read(bytes(32), FIRST_EPOCH)
+    await hub.rpc.call("anvil_setCode", ["0x" + committee.hex(), "0x"])
+    with pytest.raises(ConfigError, match="did not answer `is_active`"):
+        await read(spec.id, FIRST_EPOCH)
