@@ -15,7 +15,7 @@ from keeper.devnet.chains import Anvil
 from keeper.devnet.contract_calls import view
 from keeper.flows.client import Client, RefusedError, perps
 from keeper.settings import network
-from tests.integration.test_first_generation import unpacked
+from tests.integration.test_old_release_network import unpacked
 from tests.support.anvil import chain_of
 
 pytestmark = pytest.mark.anvil
@@ -46,9 +46,10 @@ async def test_the_venue_has_the_functions_that_the_client_calls(descriptor, cha
         assert (market.fill_fee, market.decimals) == (None, 8)
         for close in (False, True):
             call = perps.order_call(connection, market, 10**8, close=close, worst_e8=0)
-            with pytest.raises(RefusedError) as refused:  # the account has no credit or position
+            with pytest.raises(RefusedError) as refused:  # prices are stale; there is no position
                 connection.call(market.chain.id, call.to, call.data)
-            assert refused.value.reason.startswith("perps: "), "an unknown function gives no reason"
+            # A call of an unknown function would revert without a contract's reason.
+            assert refused.value.reason.startswith(("perps: ", "breaker: "))
 
     await trio.to_thread.run_sync(check)
 
