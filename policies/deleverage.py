@@ -64,7 +64,7 @@ class DeleverageConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         ),
     ] = 1_000
     max_age_ms: Annotated[
-        int, msgspec.Meta(ge=0, description="Oldest price to act on, in milliseconds.")
+        int, msgspec.Meta(ge=0, description="Maximum age of a price, in milliseconds.")
     ] = 60_000
 
 

@@ -129,17 +129,19 @@ class Filling:
         if profit is None:
             return Skip(order.order, "an asset or the gas of its chain has no price")
         if order.deadline_ms - view.now_ms < self.config.spare_ms:
-            return Skip(order.order, f"{order.deadline_ms - view.now_ms} ms are too few to deliver")
+            return Skip(
+                order.order, f"the deadline is only {order.deadline_ms - view.now_ms} ms away"
+            )
         value = self._value(view, order) or 0
         if value > self.config.most_value:
-            return Skip(order.order, f"{value} µUSD is more than one order may take")
+            return Skip(order.order, f"{value} µUSD is above the limit of {self.config.most_value}")
         min_profit = max(
             self.config.least_profit, ceil_div(value * self.config.least_profit_ppm, PPM)
         )
         if order.needed_ms:
             min_profit = ceil_div(min_profit * self.config.rescue_ppm, PPM)
         if profit < min_profit:
-            return Skip(order.order, f"{name} would bring {profit} µUSD, less than {min_profit}")
+            return Skip(order.order, f"{name} would earn {profit} µUSD, less than {min_profit}")
         key = (order.destination, order.asked)
         if free_funds.get(key, 0) < order.asked_amount:
             return Skip(order.order, f"{name} is more than the {free_funds.get(key, 0)} held there")
@@ -158,7 +160,7 @@ class Filling:
             f"deliver {name} for {order.given_amount} {symbol_text(order.given)} on {order.origin}"
         )
         if order.needed_ms:
-            reason += ", which an account needs"
+            reason += ", to top up an account near liquidation"
         rebate = min(profit - min_profit, order.max_rebate)
         if rebate < profit - min_profit and order.auctioned:
             reason += f"; its account can pay a rebate of only {rebate} µUSD"

@@ -60,13 +60,16 @@ class HedgingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     accounts: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="Account ids (hex) that count; none: those this keeper trades for.",
+            description="Ids (hex) of the accounts to hedge; empty: those this keeper trades for.",
             extra_json_schema={"updatable": True},
         ),
     ] = ()
     inventory: Annotated[
         bool,
-        msgspec.Meta(description="Whether own funds count.", extra_json_schema={"updatable": True}),
+        msgspec.Meta(
+            description="Whether the keeper's own funds count as exposure.",
+            extra_json_schema={"updatable": True},
+        ),
     ] = True
     band: Annotated[int, _number("Maximum net exposure to one asset, long or short, in µUSD.")] = (
         10_000 * USD
@@ -81,13 +84,13 @@ class HedgingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         8 * HOUR_MS
     )
     waiting_ppm: Annotated[
-        int, _ppm("Cost of waiting an hour for a trade, as a share of its worth.")
+        int, _ppm("Cost of waiting an hour for a trade, as a share of its value.")
     ] = 6_000
     credit: Annotated[
         int, _number("Credit that a node asks for at every venue, for its first account, in µUSD.")
     ] = 0
     gas_units: Annotated[int, _number("Gas of one trade.")] = 300_000
-    max_age_ms: Annotated[int, _number("Oldest price to act on, in milliseconds.")] = 60_000
+    max_age_ms: Annotated[int, _number("Maximum age of a price, in milliseconds.")] = 60_000
 
 
 class HedgeOption(msgspec.Struct, frozen=True):
@@ -231,7 +234,7 @@ class Hedging:
             if excess_uusd <= 0:
                 break
         if not steps:
-            return Skip(task, f"{summary}, and no venue takes a trade: {'; '.join(refusals)}")
+            return Skip(task, f"{summary}, and no venue can be used: {'; '.join(refusals)}")
         size = sum(abs(int(step.numbers[0][1])) for step in steps)
         reason = f"{summary} of at most {_usd(config.band)}: {', '.join(descriptions)}"
         return Act(task, price=0, size=Wide(size), ttl_ms=60_000, why=reason, steps=tuple(steps))

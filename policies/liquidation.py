@@ -58,12 +58,12 @@ class LiquidationConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     min_profit: Annotated[int, _non_negative("Minimum profit after the bid, µUSD.")] = 1_000_000
     max_impact_ppm: Annotated[int, _ppm("Largest price impact of one close.")] = 20_000
     max_volume: Annotated[
-        int, _non_negative("µUSD of one market closed per window; 0: no cap.")
+        int, _non_negative("Maximum µUSD closed per market and window; 0: no limit.")
     ] = 0
     window_ms: Annotated[
         int, msgspec.Meta(ge=1_000, le=86_400_000, description="Length of the volume window.")
     ] = 60_000
-    max_age_ms: Annotated[int, _non_negative("Oldest price to act on, in milliseconds.")] = 60_000
+    max_age_ms: Annotated[int, _non_negative("Maximum age of a price, in milliseconds.")] = 60_000
     no_show_ppm: Annotated[
         int, _ppm("Expected share of missed awards, which forfeit the locked bond.")
     ] = 2_000
@@ -136,8 +136,8 @@ class Liquidation:
         if profit < self.config.min_profit or price < task.reserve:
             return Skip(
                 task.task,
-                f"profit {profit} µUSD (bonus {offer.gross}, gas {gas}, slash {slash}) does not"
-                f" pay the reserve {task.reserve} and leave {self.config.min_profit}",
+                f"profit {profit} µUSD (bonus {offer.gross}, gas {gas}, slash {slash}) is too low"
+                f" for the minimum bid {task.reserve} and minimum profit {self.config.min_profit}",
             )
         spending.bond -= task.lock
         if self.config.max_volume:

@@ -50,7 +50,7 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         int, msgspec.Meta(ge=0, description="Minimum balance of every asset on every chain.")
     ] = 0
     weight_ppm: Annotated[
-        int, msgspec.Meta(ge=1, le=PPM, description="Weight of the newest outflow.")
+        int, msgspec.Meta(ge=1, le=PPM, description="Weight of the newest outflow in the forecast.")
     ] = 200_000
     holding_ppm_per_day: Annotated[
         int, msgspec.Meta(ge=1, le=PPM, description="Cost of idle funds per day.")
@@ -59,17 +59,22 @@ class RoutingConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         int, msgspec.Meta(ge=0, le=PPM, description="Maximum cost of a transfer.")
     ] = 3_000
     deadline_ms: Annotated[
-        int, msgspec.Meta(ge=1_000, description="Slowest lane to use, 95th percentile.")
+        int, msgspec.Meta(ge=1_000, description="Maximum p95 latency of a bridge to use.")
     ] = 3_600_000
     max_security: Annotated[
-        int, msgspec.Meta(ge=0, le=3, description="Weakest security class to use: 3 is a multisig.")
+        int,
+        msgspec.Meta(
+            ge=0,
+            le=3,
+            description="Weakest bridge to use: 0 canonical, 1 optimistic, 2 bonded, 3 multisig.",
+        ),
     ] = 2
     reserve_ppm: Annotated[
         int,
         msgspec.Meta(
             ge=0,
             le=PPM,
-            description="Refill a place that is in use below this share of an even split; 0: off.",
+            description="Refill a recently used balance below this share of an even split; 0: off.",
         ),
     ] = 500_000
 
@@ -187,7 +192,7 @@ class Routing:
         task_id = hashlib.sha256(b"routing" + key[0].to_bytes(8, "big") + key[1]).digest()
         if best is None:
             return Skip(
-                task_id, f"{name} is {shortfall} short and no lane brings it within the limits"
+                task_id, f"{name} is {shortfall} short, and no bridge can refill it within limits"
             )
         _, rate, _, _, amount, lane = best
         spare_funds[(lane.origin, lane.asset)] -= amount

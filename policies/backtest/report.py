@@ -50,7 +50,7 @@ def _count(value: int) -> str:
 
 
 ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
-    ("executed", "closes executed", _count),
+    ("executed", "liquidations executed", _count),
     ("tasks", "tasks opened", _count),
     ("lost", "lost to rivals", _count),
     ("void", "void: healed before execution", _count),
@@ -58,15 +58,15 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
     ("no_shows", "no-shows", _count),
     ("win_ppm", "awards won", format_percent),
     ("volume", "volume closed", format_usd),
-    ("gross", "profit before price", format_usd),
-    ("paid", "prices paid", format_usd),
+    ("gross", "profit before auction prices", format_usd),
+    ("paid", "auction prices paid", format_usd),
     ("gas", "gas paid", format_usd),
     ("net", "net profit", format_usd),
-    ("per_close", "net profit of a close", format_usd),
+    ("per_close", "net profit per liquidation", format_usd),
     ("predicted", "net profit predicted", format_usd),
     ("return_ppm", "return on own funds", format_percent),
     ("drawdown", "maximum drawdown", format_usd),
-    ("max_inventory", "own funds in use at most", format_usd),
+    ("max_inventory", "peak own funds in use", format_usd),
     ("bad_debt", "bad debt left", format_usd),
     ("regret", "regret", format_usd),
 )
@@ -74,7 +74,7 @@ ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
 
 
 OTHER_ROWS: tuple[tuple[str, str, Callable[[int], str]], ...] = (
-    ("executed", "acts carried out", _count),
+    ("executed", "actions executed", _count),
     ("tasks", "opportunities", _count),
     ("lost", "missed, or done by others", _count),
     ("void", "refused: insufficient funds", _count),
@@ -173,7 +173,7 @@ def hints(scores: Sequence[Sequence[Score]], settings: Settings | None) -> list[
             )
         elif first.lost:
             sentences.append(
-                f"{first.policy} won nothing: rivals bid more on all {first.lost} closes, or it"
+                f"{first.policy} won nothing: rivals bid more on all {first.lost} awards, or it"
                 " skipped them; --export shows which"
             )
     return sentences
@@ -239,7 +239,7 @@ def benchmark_text(score: Score, settings: Settings | None) -> str:
             return f"{score.ticks:,} ticks, liquidation after {settings.delay} unhealthy ticks"
         case _:
             pass
-    rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of a close's profit"
+    rivals = f"a rival bids {settings.rival_ppm / 10_000:g} % of each task's profit"
     if settings.rivals:
         rivals = f"{len(settings.rivals)} rivals: " + ", ".join(
             f"{rival.name} bids {rival.share_ppm / 10_000:g} ± {rival.spread_ppm / 10_000:g} %"

@@ -232,7 +232,7 @@ def sweep(
     )
     configs = combinations(ranges, draw, run_settings.seed)
     if len(configs) * seeds * stretches > MAX_RUNS:
-        raise ValueError(f"more than {MAX_RUNS:,} runs; take fewer settings, seeds or stretches")
+        raise ValueError(f"more than {MAX_RUNS:,} runs; use fewer settings, seeds or stretches")
     check_accounts_apply(accounts, run_settings.kind)
     path_seed = run_settings.seed if random_path else None
     with as_record(source, how, opening, data, accounts, path_seed) as record:

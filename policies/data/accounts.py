@@ -82,7 +82,7 @@ def read_accounts(path: Path, decimal: str = "") -> HoldingsFile:
             raise ValueError("holds no account")
         holdings_file = HoldingsFile(path.name, holdings, total_rows)
         if len(holdings_file) > MAX_ACCOUNTS:
-            raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; take a part of them")
+            raise ValueError(f"more than {MAX_ACCOUNTS:,} accounts; use a subset")
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from error
     return holdings_file

@@ -132,9 +132,7 @@ def merge_by_market(series: Sequence[Series]) -> list[Series]:
             continue
         if market_series.rows[0, 0] <= before.rows[-1, 0]:
             day = _format_time(int(market_series.rows[0, 0]))
-            raise ValueError(
-                f"two files of {market_series.market} cover {day}; name each time once"
-            )
+            raise ValueError(f"two files of {market_series.market} cover {day}; remove the overlap")
         rows = np.concatenate((before.rows, market_series.rows))
         merged[market_series.market] = Series(
             market_series.market,
@@ -202,8 +200,8 @@ def write(
     if count > MAX_TICKS:
         min_step_s = -(-step_ms * count // MAX_TICKS // 1000)
         raise ValueError(
-            f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; take a step of at"
-            f" least {min_step_s} s, or look at its first and last time"
+            f"{name} would become {count:,} ticks, more than {MAX_TICKS:,}; use a step of at"
+            f" least {min_step_s} s, or check its first and last timestamps"
         )
     if out.exists() and out.stat().st_size:
         try:
@@ -245,7 +243,9 @@ def write_ticks(
     else:
         start = open_accounts(prices, first.at_ms, accounts, head["seed"])
     if sum(len(account.legs) + ACCOUNT_BYTES for account in start.accounts) > MAX_BODY:
-        raise ValueError(f"{len(start.accounts):,} accounts are too many; take a part of them")
+        raise ValueError(
+            f"{len(start.accounts):,} accounts are too many for a record; use a subset"
+        )
     head = {**head, "accounts": len(start.accounts)} | ({NOTES_KEY: list(notes)} if notes else {})
     temporary = out.with_name(out.name + ".part")
     temporary.unlink(missing_ok=True)

@@ -290,7 +290,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
             continue
         try:
             if len(row) > len(header) and any(row[len(header) :]):
-                raise ValueError(f"{len(row)} cells under {len(header)} names")
+                raise ValueError(f"{len(row)} cells, but the header has {len(header)}")
             at_ms = line if time is None else _time(row, layout, days_first)
             for market, price_columns in layout.prices:
                 if layout.market is not None:
@@ -363,7 +363,9 @@ def _build_series(
         raise ValueError("no row has a price")
     if len(bars_by_market) > 1 and requested:
         if requested not in bars_by_market:
-            raise ValueError(f"has no {requested}, but {', '.join(sorted(bars_by_market))}")
+            raise ValueError(
+                f"has no prices for {requested}; its markets: {', '.join(sorted(bars_by_market))}"
+            )
         bars_by_market = {requested: bars_by_market[requested]}
     series = []
     for market, flat in sorted(bars_by_market.items()):

@@ -122,7 +122,7 @@ def accounts_or_count(accounts: int | Path | str, decimal: str = "") -> int | Ho
     if not count.removeprefix("-").isdecimal():
         return read_accounts(Path(accounts), decimal)  # type: ignore[arg-type]
     if int(count) < 0:
-        raise ValueError(f"{count} accounts cannot be opened")
+        raise ValueError(f"the number of accounts must not be negative, but is {count}")
     return int(count)
 
 
@@ -176,7 +176,9 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
             last = at_ms
             yield at_ms // 1000, prices[selected]
     if last < 0:
-        raise ValueError(f"there are no prices of {market or 'a coin'}, but of {_names(prices)}")
+        raise ValueError(
+            f"the source has no prices for {market or 'any market'}; its markets: {_names(prices)}"
+        )
 
 
 def _find_market(market: str, prices: Mapping[bytes, int]) -> bytes:
@@ -189,7 +191,9 @@ def _find_market(market: str, prices: Mapping[bytes, int]) -> bytes:
 def _single_market(prices: Mapping[bytes, int]) -> bytes:
     markets = [market_id for market_id in prices if market_id != USDC]
     if len(markets) > 1:
-        raise ValueError(f"there are prices of {_names(prices)}; name one with --market")
+        raise ValueError(
+            f"the source has several markets ({_names(prices)}); name one with --market"
+        )
     return markets[0] if markets else b""
 
 

@@ -74,7 +74,7 @@ def best_offer(
 ) -> CloseOffer | str:
     """Return the most profitable offer, or the reason why there is none. Prices must be present."""
     if not task.terms:
-        return "the task names no terms"
+        return "the task lists no liquidation terms (bonus and threshold)"
     if is_lending(task):
         return _lending(index, task, legs, limits)
     return _perp(index, task, account, legs, limits)
@@ -136,7 +136,7 @@ def _perp(
     )
     size = sizing.whole_if_dust(size, position_size, task.min_left, allowed)
     if size <= 0:
-        return "the caps leave nothing to close"
+        return "the limits on size, volume, price impact and dust leave nothing to close"
     value = sizing.value_floor(size, price.price, price.decimals)
     return CloseOffer(
         value=value,
@@ -195,10 +195,10 @@ def _no_offer_reason(task: Task, collateral: Sequence[tuple[Leg, Term]]) -> str:
     """Return why nothing can be seized and sold."""
     names = ", ".join(symbol_text(leg.market) for leg, term in collateral if term.room == 0)
     if names and all(term.room == 0 for _, term in collateral):
-        return f"the venue cannot hand out any {names} now"
+        return f"the venue has no {names} available to pay out"
     if any(term.min_left for _, term in collateral):
-        return "what may be closed would leave dust, or cannot be sold within the caps"
-    return "no collateral can be seized and sold within the caps"
+        return "every allowed size would leave dust, or exceed the limit on volume or price impact"
+    return "no collateral can be seized and sold within the limits on volume and price impact"
 
 
 def _seizures(

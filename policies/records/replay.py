@@ -232,7 +232,7 @@ def _changes(
                 for name in getattr(old, "__struct_fields__", ())
                 if getattr(old, name) != getattr(new, name, None)
             ]
-            descriptions = descriptions[0], f"the same, with another {' and '.join(names)}"
+            descriptions = descriptions[0], f"the same, but with a different {' and '.join(names)}"
         yield Change(view, task, *descriptions)
     if not changed:
         yield Change(view, b"", "the same decisions", "in another order")

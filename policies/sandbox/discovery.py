@@ -70,7 +70,7 @@ def resolve(name: str) -> tuple[str, str]:
     if colon:
         return class_name.lower(), name
     if name.endswith(".py"):
-        raise LookupError(f"name the class in it, too: {name}:Class")
+        raise LookupError(f"the policy's class is missing; write {name}:Class")
     known = {policy.name: policy.target for policy in installed()}
     if name not in known:
         raise LookupError(
@@ -155,7 +155,7 @@ def read_settings(path: Path) -> dict[str, Any]:
     except ValueError as error:
         raise ValueError(f"{path}: no settings in JSON or TOML: {error}") from error
     if not isinstance(settings, dict):
-        raise ValueError(f"{path}: settings are names with values, not a list")
+        raise ValueError(f"{path}: the settings must be a JSON object of names and values")
     return settings
 
 

@@ -44,7 +44,7 @@ def test_the_pages_commands_run(tmp_path: Path) -> None:
     scaffolded, built_in = (
         [
             float(re.findall(row.format(of), done.stdout)[-1][at].replace(",", ""))
-            for of in ("", " of a close")
+            for of in ("", " per liquidation")
         ]
         for at in (0, 1)
     )

@@ -67,7 +67,7 @@ async def test_every_size_and_health_is_liquidated_or_refused_for_a_reason(
                     ended[cell] = await keeper.tried(venue, view, decision)
                 else:
                     assert isinstance(decision, Skip)
-                    assert "does not pay" in decision.why, "only for too little profit"
+                    assert "is too low for" in decision.why, "only for too little profit"
                     assert cell[0] <= 1_000
                     ended[cell] = "ok"
             assert set(ended.values()) == {"ok"}, (most, ended)
@@ -146,7 +146,7 @@ async def test_collateral_that_is_lent_out_is_refused_for_that_reason(anvil_bina
         await market.feed.tx("set_answer", 1_890 * E8)
         _, decided = await keeper.decided(await keeper.venue(), [user])
         assert isinstance(decided[user], Skip)
-        assert "cannot hand out any WETH now" in decided[user].why
+        assert "has no WETH available to pay out" in decided[user].why
 
 
 async def test_atokens_of_an_illiquid_reserve_are_optionally_seized_and_sold_later(

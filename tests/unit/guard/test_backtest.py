@@ -86,7 +86,7 @@ def test_prices_are_read_from_a_nodes_record(tmp_path: Path) -> None:
         for now in (1_000, 1_000, 2_000):
             record.append(Viewed(MarketView(1, now, 0, prices=tuple(coins))))
     assert list(prices_in(tmp_path, "eth")) == [(1, 7), (2, 7)]
-    with pytest.raises(ValueError, match="of BTC-USD, ETH-USD; name one with --market"):
+    with pytest.raises(ValueError, match=r"markets \(BTC-USD, ETH-USD\); name one with --market"):
         next(prices_in(tmp_path))
 
 
@@ -96,7 +96,7 @@ def test_prices_are_read_from_a_nodes_record(tmp_path: Path) -> None:
         (["nowhere.csv"], "there is no file nowhere.csv"),
         (["--scenario", "tomorrow"], "no scenario of that name"),
         (["--scenario", "crash-2023-08-17"], "save it, and name its folder with --data"),
-        (["--scenario", "sample", "--market", "BTC"], "no prices of BTC, but of ETH-USD"),
+        (["--scenario", "sample", "--market", "BTC"], "no prices for BTC; its markets: ETH-USD"),
         (["--scenario", "sample", "--floor", "1.6"], "the target 1.500 is not above the floor"),
         (["--scenario", "sample", "--floor", "1.3", "--health", "1.2"], "below the floor 1.300"),
         (["--scenario", "sample", "--health", "high"], "'high' is not a number in range"),

@@ -99,11 +99,11 @@ def test_the_cheapest_lane_with_enough_capacity_returns_the_funds() -> None:
 @pytest.mark.parametrize(
     ("changes", "seen", "config", "why"),
     [
-        ({"asked_amount": Wide(100 * USD)}, {}, {}, "would bring -500000"),
+        ({"asked_amount": Wide(100 * USD)}, {}, {}, "would earn -500000"),
         ({}, {}, {"least_profit": 600_000}, "less than 600000"),
         ({}, {}, {"least_profit_ppm": 10_000}, "less than 990000"),
-        ({}, {}, {"most_value": 98 * USD}, "more than one order may take"),
-        ({"deadline_ms": NOW + 9_999}, {}, {}, "too few to deliver"),
+        ({}, {}, {"most_value": 98 * USD}, "above the limit of 98000000"),
+        ({"deadline_ms": NOW + 9_999}, {}, {}, "the deadline is only 9999 ms away"),
         ({"given": symbol("EUR")}, {}, {}, "no price"),
         ({}, {"gas": ()}, {}, "no price"),
         ({"asked": WETH, "asked_amount": Wide(10**15)}, {}, {}, "more than the 0 held"),

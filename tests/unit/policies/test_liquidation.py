@@ -187,8 +187,11 @@ def test_a_sale_is_limited_by_the_market_depth() -> None:
         (lambda v: change(v, breakers=(Breaker(USDC, 4, 2, 2_000),)), "breaker"),
         (lambda v: change(v, breakers=(Breaker(chain_scope(ChainId(CHAIN)), 4, 3),)), "breaker"),
         (lambda v: change(v, tasks=(change(v.tasks[0], deadline_ms=999),)), "deadline"),
-        (lambda v: change(v, tasks=(change(v.tasks[0], reserve=10**12),)), "does not pay"),
-        (lambda v: change(v, tasks=(change(v.tasks[0], terms=()),)), "no terms"),
+        (
+            lambda v: change(v, tasks=(change(v.tasks[0], reserve=10**12),)),
+            "too low for the minimum bid",
+        ),
+        (lambda v: change(v, tasks=(change(v.tasks[0], terms=()),)), "no liquidation terms"),
         (lambda v: lending_view(2_000), "healthy"),
     ],
 )
@@ -248,7 +251,7 @@ def test_a_volume_cap_holds_over_views_and_then_opens() -> None:
 def test_the_bid_is_a_share_of_the_profit_above_the_minimum() -> None:
     bid = act(perp_view(), bid_share_ppm=500_000, min_profit=2_000_000)
     assert bid.price == (bid.profit - 2_000_000) // 2
-    assert "leave" in skip(perp_view(), min_profit=10**12)
+    assert "minimum profit 1000000000000" in skip(perp_view(), min_profit=10**12)
 
 
 def test_dust_is_closed_whole() -> None:

@@ -173,7 +173,7 @@ def test_a_bid_below_the_reserve_is_never_made() -> None:
     dear = change(view, tasks=(change(view.tasks[0], reserve=free.price + 1),))
     (decision,), _ = Liquidation().decide(dear, b"")
     assert isinstance(decision, Skip)
-    assert "reserve" in decision.why
+    assert "minimum bid" in decision.why
 
 
 def test_a_missing_price_refuses_instead_of_skipping_the_check() -> None:

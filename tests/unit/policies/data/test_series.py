@@ -186,7 +186,7 @@ def test_spellings_of_a_market_name_are_normalised(tmp_path: Path) -> None:
         (CLEAN.replace(",2950.75\n", ",-5\n", 1), "row 3: close is -5"),
         (CLEAN.replace(",2950.75\n", ",Infinity\n", 1), "row 3: close is not a number"),
         (CLEAN.replace("1700000060", "11900001260"), "row 3: its time is not a time in or after"),
-        (CLEAN.replace("2990.5\n", "2,990.5\n", 1), "row 2: 7 cells under 6 names"),
+        (CLEAN.replace("2990.5\n", "2,990.5\n", 1), "row 2: 7 cells, but the header has 6"),
         ("Date,Price\n01/02/2024,42\n02/02/2024,42\n", "row 2: .* may begin with the day or the"),
         ("Date;Price\n2024-01-01;2,990\n2024-01-02;2,991\n", "row 2: .* thousands or a fraction"),
         ("a,b\n1,2\n", "row 1 names no columns of prices: 'a,b'"),
@@ -254,7 +254,9 @@ def test_several_markets_of_one_file_or_many_tick_together(tmp_path: Path) -> No
     assert isinstance(first, RecordedMarket)
     assert {leg.market for leg in book.view.tasks} == {market for market, _ in first.prices}
     assert only(tmp_path / "it", ReadOptions(market="ETH")).market == "ETH-USD"
-    with pytest.raises(ValueError, match="has no SOL-USD, but BTC-USD, ETH-USD"):
+    with pytest.raises(
+        ValueError, match="has no prices for SOL-USD; its markets: BTC-USD, ETH-USD"
+    ):
         read(tmp_path / "it", ReadOptions(market="SOL"))
 
 
