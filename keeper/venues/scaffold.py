@@ -29,7 +29,9 @@ py-modules = ["{name}"]
 
 _VENUE = '''"""{title}: a venue for Flowkeeper.
 
-events -> borrowers -> a view with tasks -> the policy's steps -> calls
+The keeper finds borrowers in the venue's events (`people`), and reads their positions into a market
+view with one task per possible liquidation (`view`). Its policy answers with steps, such as a
+liquidation and a sale, which this class turns into contract calls (`whole` or `call`).
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -54,11 +56,15 @@ class {title}:
 
     def __init__(self, chain: Chain, market: bytes, keeper: bytes) -> None:
         self.chain, self._market, self._keeper = chain, market, keeper
-        self.near: tuple[Near, ...] = ()
-        self.shadow, self.lacks, self.refused = False, "", ""
-        self.addresses = (market,)
+        self.near: tuple[Near, ...] = ()  # the accounts near liquidation in the last view
+        self.shadow = False  # whether the keeper only simulates
+        self.lacks = ""  # what must be set up before live mode, if anything
+        self.refused = ""  # why the venue rejects this keeper's liquidations, if it does
+        self.addresses = (market,)  # with `topics`, the log filter for `people`
         self.topics = (BORROWED,)
+        # The (token, spender, minimum amount) approvals that the calls need.
         self.allowances: tuple[tuple[bytes, bytes, int], ...] = ()
+        # The price in 10**-8 USD and the decimals of each token that the calls can move.
         self.coins: Mapping[Coin, Price] = {{(chain.id, NATIVE): Price(0, 18)}}
 
     def people(self, logs: Iterable[Log]) -> frozenset[bytes]:
@@ -66,19 +72,19 @@ class {title}:
         return frozenset(log.topics[1][12:] for log in logs if len(log.topics) > 1)
 
     async def view(self, users: Sequence[bytes], head: Header) -> MarketView:
-        """Return users near liquidation, with their tasks: read them here, in few requests."""
+        """Read the users' positions in few requests, and return those near liquidation."""
         return MarketView(head.ref.number, head.timestamp * 1000, seed_of(head.ref))
 
     def whole(self, steps: Sequence[Step]) -> Whole | None:
-        """Return an act as one call, or None to send its steps one by one."""
+        """Return all steps as one atomic call, or None to send them one by one with `call`."""
         return None
 
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
-        """Return the call of a step."""
-        raise ValueError(f"step {{step.id!r}} is not known here")
+        """Return a step's call, given the earlier steps' receipts and its own failed attempts."""
+        raise ValueError(f"{title}.call does not implement step {{step.id!r}}")
 
     def acted(self, task: bytes) -> None:
-        """Give the borrower's next task a new id; `port.OpenTasks` keeps them."""
+        """Give the borrower's next task a new id. `keeper.venues.port.OpenTasks` can do this."""
 
     def credited(self, receipts: Sequence[Receipt]) -> int:
         """Return µUSD earned inside the venue, which no token transfer shows."""
@@ -86,24 +92,29 @@ class {title}:
 
 
 def parse(chain: ChainId, row: Mapping[str, Any]) -> bytes:
-    """Return what `open_venue` needs of a section of keeper.toml."""
+    """Return the market's address from the venue's section of keeper.toml, for `open_venue`."""
     return address_of(row["market"])
 
 
-async def open_venue(what: bytes, chain: Chain, keeper: bytes) -> {title}:
-    """Return the venue; check here that its contracts match the section."""
-    return {title}(chain, what, keeper)
+async def open_venue(market: bytes, chain: Chain, keeper: bytes) -> {title}:
+    """Return the venue. Check here that its contracts match the configuration."""
+    return {title}(chain, market, keeper)
 
 
-KIND = Kind("{title}", frozenset({{"market"}}), frozenset(), parse, open_venue)
+KIND = Kind(
+    about="{title}",
+    needed=frozenset({{"market"}}),  # the required keys of the section
+    optional=frozenset(),
+    parse=parse,
+    open=open_venue,
+)
 '''
 
-_TEST = '''"""The kind is read from a section, and its venue returns a view."""
+_TEST = '''"""Test that the venue opens from its keeper.toml section and returns a market view."""
 
 import trio
 
 import {name}
-from keeper.chain.port import BlockRef, Header
 from keeper.chain.simulated import SimulatedChain
 from keeper.common.units import ChainId
 
@@ -111,34 +122,42 @@ from keeper.common.units import ChainId
 def test_a_section_opens_as_a_venue_with_a_view() -> None:
     chain = SimulatedChain(ChainId(1))
 
-    async def look() -> None:
-        what = {name}.KIND.parse(ChainId(1), {{"market": "0x" + "01" * 20}})
-        venue = await {name}.KIND.open(what, chain, bytes(20))
+    async def open_and_read() -> None:
+        market = {name}.KIND.parse(ChainId(1), {{"market": "0x" + "01" * 20}})
+        venue = await {name}.KIND.open(market, chain, bytes(20))
         head = await chain.head()
         view = await venue.view([b"\\x02" * 20], head)
         assert view.view == head.ref.number
         assert len(view.tasks) <= len(view.accounts)
         assert venue.people([]) == frozenset()
 
-    trio.run(look)
+    trio.run(open_and_read)
 '''
 
 _README = """# {name}
 
-A kind of venue for Flowkeeper.
+A plug-in that lets Flowkeeper liquidate on another protocol.
 
-    pip install -e . && keeper venue list       it is there
-    pytest                                      it returns a view
+```sh
+pip install -e . && keeper venue list    # install it; the list then includes {name}
+pytest                                   # open the venue on a simulated chain
+```
 
-In keeper.toml:
+Enable it in keeper.toml:
 
     [venues.mine]
     kind = "{name}"
     chain = 1
     market = "0x…"
 
-Fill in, in `{name}.py`: `BORROWED` and `people`, then `view` with tasks, then `whole` or `call`.
-`keeper/venues/morpho_blue` is a short example. Run it in shadow mode first.
+Complete `{name}.py` in this order:
+
+1. `BORROWED` and `people`, which find borrowers in the protocol's events.
+2. `view`, which reads their positions and lists a task for each possible liquidation.
+3. `whole` or `call`, which build the transactions.
+
+`keeper/venues/perpetual_v2` is a short example. Run the keeper in shadow mode first, in which it
+sends nothing.
 """
 
 
@@ -165,7 +184,7 @@ def write(folder: Path, name: str) -> list[Path]:
 
     Raises:
         ValueError: the name cannot be a module.
-        FileExistsError: the folder is there already.
+        FileExistsError: the folder already exists.
     """
     files = files_of(name)
     root = folder / name

@@ -1,10 +1,10 @@
-"""The package that `keeper policy new` writes. It works, has a test, and passes the checks.
+"""Generate the package of `keeper policy new`: a working policy that passes `keeper policy check`.
 
 NAME/pyproject.toml          entry point in `keeper.policies`
 NAME/NAME.py                 a policy of the requested kind
 NAME/config.json             its configuration
-NAME/test_NAME.py            a test that runs it and checks it
-NAME/README.md               the next five commands
+NAME/test_NAME.py            a test that runs the check
+NAME/README.md               the commands to check, backtest and deploy it
 """
 
 import importlib.util
@@ -34,8 +34,11 @@ py-modules = ["{name}"]
 
 _POLICY = '''"""{title}: a {kind} policy.
 
-A policy is a pure function of the view: no clock but `view.now_ms`, no entropy but `view.seed`, no
-memory but `state`. What it prints shows in `keeper policy check` and `backtest`.
+The keeper calls `decide` with a view of the current prices, accounts and tasks. The policy returns
+an `Act` to bid or execute, or a `Skip` to decline. Money is in µUSD, and rates are in ppm.
+
+`decide` must be deterministic. Take the time from `view.now_ms` and randomness from `view.seed`,
+and keep data between calls only in `state`. `keeper policy check` and `backtest` show its prints.
 """
 
 from collections.abc import Sequence
@@ -47,14 +50,14 @@ from policies.api import {imports}
 {more}
 
 class {title}Config({base}, frozen=True, forbid_unknown_fields=True):
-    """What an operator may set{also}."""
+    """The settings that an operator can change{also}."""
 
     {field}: Annotated[
         int,
         msgspec.Meta(
             {limits},
             description="{about}",
-            extra_json_schema={{"updatable": True}},
+            extra_json_schema={{"updatable": True}},  # a change needs no restart
         ),
     ] = {default}
 
@@ -65,7 +68,7 @@ class {title}{parent}:
     manifest: ClassVar[Manifest] = Manifest(
         kind=Kind.{upper},
         config={title}Config,
-        budget_ms=50,
+        budget_ms=50,  # the timeout of `decide`
     )
 
 {body}
@@ -73,33 +76,34 @@ class {title}{parent}:
 
 _BIDDING = '''    def __init__(self, config: {title}Config) -> None:
         self.config = config
-        self._inner = Liquidation(
+        # With `close_most`, the built-in policy liquidates as much as the venue allows.
+        self._built_in = Liquidation(
             LiquidationConfig(close_most=True, bid_share_ppm=config.share_ppm)
         )
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per open task."""
-        decisions, state = self._inner.decide(view, state)
-        return [self._skip_small(one) for one in decisions], state
+        decisions, state = self._built_in.decide(view, state)
+        return [self._skip_small(decision) for decision in decisions], state
 
     def _skip_small(self, decision: Decision) -> Decision:
         """Skip liquidations with a small profit: gas may rise before they are sent."""
         if isinstance(decision, Act) and decision.profit < MIN_PROFIT:
-            return Skip(decision.task, f"a profit of {{decision.profit}} is too little")
+            return Skip(decision.task, f"profit {{decision.profit}} µUSD is below {{MIN_PROFIT}}")
         return decision
 '''
 
 _WRAPPING = '''    def __init__(self, config: {title}Config) -> None:
         super().__init__(config)
-        self._most = config.most_acts
+        self._max_acts = config.max_acts
 
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
-        """Return what the built-in policy would do, the first few acts of it."""
+        """Return the built-in policy's decisions, with at most `max_acts` of them an `Act`."""
         decisions, state = super().decide(view, state)
         kept: list[Decision] = []
         for decision in decisions:
-            if isinstance(decision, Act) and len(kept) >= self._most:
-                decision = Skip(decision.task, f"{{self._most}} acts on one view are enough")
+            if isinstance(decision, Act) and len(kept) >= self._max_acts:
+                decision = Skip(decision.task, f"max_acts ({{self._max_acts}}) is reached")
             kept.append(decision)
         return kept, state
 '''
@@ -111,12 +115,12 @@ _WATCHING = '''    def __init__(self, config: {title}Config) -> None:
         """Return one decision per open task."""
         health = {{account.account: account.health_ppm for account in view.accounts}}
         return [
-            Skip(task.task, f"health {{health.get(task.account, 0)}} ppm, not mine to act on")
-            for task in sorted(view.tasks, key=lambda one: one.task)
+            Skip(task.task, f"observing only; health {{health.get(task.account, 0)}} ppm")
+            for task in sorted(view.tasks, key=lambda task: task.task)
         ], state
 '''
 
-_TEST = '''"""The policy decides, and is a policy: pure, quick, described."""
+_TEST = '''"""Test that the policy is deterministic, answers in time and documents its settings."""
 
 import json
 import subprocess
@@ -127,7 +131,7 @@ HERE = Path(__file__).parent
 
 
 def test_the_checks_pass() -> None:
-    """The same question the operator asks before a promotion."""
+    """`keeper policy promote` requires the same checks before the policy leaves shadow mode."""
     target = f"{{HERE / '{name}.py'}}:{title}"
     command = [sys.executable, "-m", "keeper", "policy", "check", target]
     command += ["--config", str(HERE / "config.json"), "--json"]
@@ -140,13 +144,24 @@ _README = """# {name}
 
 A {kind} policy for Flowkeeper.
 
-    keeper policy check {name}.py:{title}            is it pure, quick and described?
-    keeper policy schema {name}.py:{title}           what an operator may set
-    keeper policy backtest --scenario sample --policy {name}.py:{title} --vs {rival}
-    pip install -e . && keeper policy list           now it has a name
-    keeper policy promote {name} --home HOME         decide on live snapshots, send nothing
+Put your logic into `decide` in `{name}.py`. Then run these commands in this folder:
 
-`decide` in `{name}.py` is the place to start.
+```sh
+# Check that the policy is deterministic, answers in time and documents its settings.
+keeper policy check {name}.py:{title}
+
+# List its settings.
+keeper policy schema {name}.py:{title}
+
+# Compare it with a built-in policy on a day of synthetic prices.
+keeper policy backtest --scenario sample --policy {name}.py:{title} --vs {rival}
+
+# Install it, so that commands and keeper.toml accept the name `{name}`.
+pip install -e . && keeper policy list
+
+# Enable it on the keeper in DIRECTORY, in shadow mode: it decides on live data and sends nothing.
+keeper policy promote {name} --home DIRECTORY
+```
 """
 
 
@@ -160,7 +175,7 @@ def files_of(name: str, kind: Kind) -> dict[str, str]:
         raise ValueError(f"{name!r} is not a lower-case Python name, such as half_close")
     title = "".join(part.capitalize() for part in name.split("_"))
     if title in _IMPORTED or importlib.util.find_spec(name) is not None:
-        raise ValueError(f"{name!r} is a module or class already, which yours would hide")
+        raise ValueError(f"{name!r} would shadow an existing module or class; choose another name")
     substitutions = {
         "name": name,
         "dist": name.replace("_", "-"),
@@ -202,7 +217,7 @@ def _substitutions(kind: Kind) -> dict[str, str]:
             "imports": "Act, Decision, Kind, Manifest, MarketView, Skip",
             "more": "from policies.liquidation import Liquidation, LiquidationConfig\n\n"
             "MIN_PROFIT = 2_000_000\n"
-            '"""The µUSD that a liquidation must earn."""\n',
+            '"""The minimum profit of a liquidation before the bid, in µUSD."""\n',
             "base": "msgspec.Struct",
             "also": "",
             "field": "share_ppm",
@@ -220,12 +235,12 @@ def _substitutions(kind: Kind) -> dict[str, str]:
             "more": f"from policies.{kind.value} import {class_name}, {class_name}Config\n",
             "base": f"{class_name}Config",
             "also": ": those of the built-in policy, and one more",
-            "field": "most_acts",
+            "field": "max_acts",
             "limits": "ge=0",
             "about": "Maximum number of actions per view.",
             "default": "10",
             "parent": f"({class_name})",
-            "summary": f"Does what `{kind.value}` does, a few acts at a time.",
+            "summary": f"Runs the built-in `{kind.value}` policy with a limit on actions per view.",
             "body": _WRAPPING,
         }
     return {
@@ -248,7 +263,7 @@ def write(folder: Path, name: str, kind: Kind) -> list[Path]:
 
     Raises:
         ValueError: the name cannot be a module.
-        FileExistsError: the folder is there already.
+        FileExistsError: the folder already exists.
     """
     files = files_of(name, kind)
     root = folder / name
