@@ -101,8 +101,10 @@ _WRAPPING = '''    def __init__(self, config: {title}Config) -> None:
         """Return the built-in policy's decisions, with at most `max_acts` of them an `Act`."""
         decisions, state = super().decide(view, state)
         kept: list[Decision] = []
+        acts = 0
         for decision in decisions:
-            if isinstance(decision, Act) and len(kept) >= self._max_acts:
+            acts += isinstance(decision, Act)
+            if isinstance(decision, Act) and acts > self._max_acts:
                 decision = Skip(decision.task, f"max_acts ({{self._max_acts}}) is reached")
             kept.append(decision)
         return kept, state
