@@ -22,6 +22,7 @@ from policies.backtest.trial import Settings, load
 from policies.backtest.worker import TrialFinished, TrialJob, TrialProgress
 from policies.records.format import RecordError
 from policies.sandbox.process import (
+    CAUSES,
     EXIT_OUTPUT_S,
     ChildProcess,
     PolicyFault,
@@ -131,7 +132,7 @@ async def _run_job(
 ) -> Score | PolicyFault | RecordError:
     try:
         await child.send(msgspec.json.encode(job))
-        await child.load(TRIAL_BOOT_S)
+        await child.load(TRIAL_BOOT_S, causes=CAUSES | {"record"})
     except PolicyFault as fault:
         return RecordError(fault.detail) if fault.cause == "record" else fault
     return await _receive_score(child, progress)

@@ -220,8 +220,8 @@ class ChildProcess:
         _enlarge_pipes(process)
         return child
 
-    async def load(self, within_s: float) -> None:
-        """Wait until its policy is loaded.
+    async def load(self, within_s: float, causes: frozenset[str] = CAUSES) -> None:
+        """Wait until its policy is loaded. The child may report a fault with one of `causes`.
 
         Raises:
             PolicyFault: it did not load.
@@ -232,7 +232,7 @@ class ChildProcess:
         except trio.TooSlowError:
             raise PolicyFault("boot", f"not ready after {within_s:g} s") from None
         if not isinstance(reply, api.Ready):
-            raise PolicyFault(*_cause_and_detail(reply, "boot"))
+            raise PolicyFault(*_cause_and_detail(reply, "boot", causes))
         if reply.api != api.API:
             raise PolicyFault("api", f"uses API version {reply.api}, this node {api.API}")
         self.ready = reply
@@ -403,8 +403,10 @@ def _framed(body: bytes) -> memoryview:
     return memoryview(len(body).to_bytes(4, "big") + body)
 
 
-def _cause_and_detail(reply: _Reply, default: str) -> tuple[str, str]:
+def _cause_and_detail(
+    reply: _Reply, default: str, causes: frozenset[str] = CAUSES
+) -> tuple[str, str]:
     if isinstance(reply, api.Fault):
-        cause = reply.cause if reply.cause in CAUSES else "protocol"
+        cause = reply.cause if reply.cause in causes else "protocol"
         return cause, reply.detail[:MAX_DETAIL]
     return default, f"unexpected {type(reply).__name__.lower().strip('_')} frame"

@@ -24,7 +24,7 @@ from policies.api import (
 from policies.backtest.recorded import max_profit_of
 from policies.backtest.report import as_json, format_usd, hints, page, plot, rows
 from policies.backtest.rivals import Rival, RivalBidders, fit, read_rivals, to_text
-from policies.backtest.runner import MAX_POINTS, Score, Settings, load
+from policies.backtest.runner import MAX_POINTS, Score, Settings, load, run_policy
 from policies.backtest.score import CURVES
 from policies.backtest.simulators.deleverage import DeleverageSimulator
 from policies.backtest.simulators.inventory import InventorySimulator
@@ -39,11 +39,13 @@ from policies.liquidation import Liquidation
 from policies.records.format import (
     RecordedBid,
     RecordedMarket,
+    RecordError,
     RecordWriter,
     StartingBook,
     Viewed,
     decisions_bytes,
 )
+from policies.sandbox.process import PolicySpec
 from tests.support.policy_views import market_view
 from tests.support.shared_data import shared_path
 
@@ -145,6 +147,16 @@ def test_views_do_not_depend_on_later_prices(tmp_path: Path) -> None:
         return [env.tick(tick.at_ms, tick.prices) for tick in ticks]
 
     assert views(39, "whole")[:20] == views(20, "cut")
+
+
+async def test_a_record_that_ends_before_the_backtest_is_not_the_policys_fault(
+    tmp_path: Path,
+) -> None:
+    with RecordWriter(tmp_path / "short") as record:
+        record.append(StartingBook(generate_view(2_000 * PRICE_UNIT, 0, 1, 1)))
+    spec = PolicySpec("closer", "policies.closer:Closer")
+    with pytest.raises(RecordError, match="has no tick 5"):
+        await run_policy(spec, tmp_path / "short", Settings(first=5), ticks=1)
 
 
 def test_decisions_on_a_seeded_fall_are_the_same_on_every_machine() -> None:
