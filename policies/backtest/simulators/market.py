@@ -82,7 +82,6 @@ class ExecutionResult:
 
     profit: int
     volume: int
-    healed: bool
     reverted: bool = False
     """Only gas was paid, because the sale would have lost money or there was no collateral."""
 
@@ -355,15 +354,14 @@ class MarketSimulator:
         elif seizure := self._seize(holder, task, leg, size):
             gross, size = seizure.gain, seizure.repaid
         else:
-            return ExecutionResult(-self.gas_cost(task), 0, healed=False, reverted=True)
+            return ExecutionResult(-self.gas_cost(task), volume=0, reverted=True)
         self._sync_account(index)
         after = self.margin(holder)
-        healed = after.equity >= after.requirement
-        if healed:
+        if after.equity >= after.requirement:
             holder.tasks.clear()
         price, decimals = self.prices[task.market], self.decimals[task.market]
         volume = sizing.value_floor(size, price, decimals)
-        return ExecutionResult(gross - self.gas_cost(task), volume, healed)
+        return ExecutionResult(gross - self.gas_cost(task), volume)
 
     def reduce(self, account: bytes, venue: bytes, market: bytes, size: int, cost_ppm: int) -> int:
         """Close part of a perp for its owner, at a cost, and return the notional closed in µUSD."""
