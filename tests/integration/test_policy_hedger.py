@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from keeper.policy_runtime.auction.market_view import market_view
-from keeper.policy_runtime.hedging import Hedger
+from keeper.policy_runtime.hedging.runner import Hedger
 from keeper.snapshot.derive import Snapshot
 from policies import api
 from policies.sandbox.process import PolicySpec

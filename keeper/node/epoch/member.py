@@ -37,7 +37,7 @@ from keeper.node.monitoring.risk import RiskReporter
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.deleverage import deleverage_runner
 from keeper.policy_runtime.filling.wiring import build_filler, share_funds
-from keeper.policy_runtime.hedging import build_hedger
+from keeper.policy_runtime.hedging.runner import build_hedger
 from keeper.policy_runtime.routing.runner import build_routing_runner
 from keeper.settings.config import Config
 from keeper.settings.network import NetworkSpec

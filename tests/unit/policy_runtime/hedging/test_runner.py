@@ -14,7 +14,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.contracts import artifact, encode_call, topic
-from keeper.policy_runtime.hedging import Hedger
+from keeper.policy_runtime.hedging.runner import Hedger
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, Token
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import PERP, Account, Gas, Leg, MarketView, Price, Skip, pack_legs

@@ -1,0 +1,1 @@
+"""Keep the keeper's own accounts and funds delta-neutral with the hedging policy."""
