@@ -2,5 +2,6 @@
 
 The policies are in policies/. A node's duties for the network are in keeper/node/duties.
 
-A market view is the data that a policy receives, and an act is its decision to do something.
+A market view is the data that a policy receives. An act is an action that the policy requests, as a
+list of steps.
 """

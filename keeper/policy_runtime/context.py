@@ -1,4 +1,4 @@
-"""The parts of a running node that the policy runtime uses."""
+"""Define the parts of a running node that the policy runtime uses."""
 
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -6,9 +6,8 @@
 The venue identifies the owner by the sender, so no other account can be reduced. Each step is
 validated here: it must reduce an existing position of an own account by at most its size.
 
-A cut is the final block of each chain that a snapshot is based on. An act is a policy's decision.
-
-A leg here is one position of an account.
+An act is the policy's decision, and a leg is one position of an account. The venue is the contract
+`Perps`.
 """
 
 from collections.abc import Callable, Mapping
@@ -71,8 +70,8 @@ class DeleverageRunner(PolicyLoop):
     """Reduces this keeper's own positions as its policy decides.
 
     Args:
-        network: the descriptor.
-        owner: the keeper's address for urgent transactions, which owns the accounts.
+        network: the contents of network.json.
+        owner: the address that sends the orders and owns the accounts.
         policy: chooses the reductions.
         executor: sends the transactions.
         chains: queried for their heads.
@@ -93,6 +92,7 @@ class DeleverageRunner(PolicyLoop):
         self._venues = {spec.id: spec.contract("Perps") for spec in network.chains}
         self._executor, self._chains, self._build_view = executor, chains, build_view
         self._busy: dict[bytes, tuple[ChainId, int]] = {}
+        """By task, the (chain, block) that a cut must reach first. Block 0: it is still running."""
         self._tries: dict[bytes, int] = {}
         self.reduced = 0
 
@@ -141,6 +141,7 @@ class DeleverageRunner(PolicyLoop):
 
     def _validate(self, step: api.PlanStep, snapshot: Snapshot) -> DeleverageStep | str:
         """Return the validated step, or an error text."""
+        # `blobs` and `numbers` are the step's named byte and integer arguments.
         blobs, numbers = dict(step.blobs), dict(step.numbers)
         account, market = blobs.get("account", b""), blobs.get("market", b"")
         index = self._accounts.get(account)
@@ -160,15 +161,17 @@ class DeleverageRunner(PolicyLoop):
     async def _reduce(self, act: Act, reduction: DeleverageStep) -> TaskOutcome | None:
         """Send one reduction, at most once per position state, even across a restart.
 
-        The key includes the entry cost, so a position that regrows to the same size gets a new key.
+        The idempotency key includes the entry cost (`leg.quote`), so a position that regrows to
+        the same size gets a new key.
         """
         leg, tries = reduction.leg, self._tries.get(act.task, 0)
         name = f"{leg.chain}|{leg.size}|{leg.quote}|{leg.funding}|{tries}".encode()
         key = keccak(act.task + leg.venue + leg.market + name)
-        chain, at_once = self._chains[leg.chain], True
+        chain, fills_immediately = self._chains[leg.chain], True
         try:
-            at_once = await fill_fee(chain, leg.venue) is None
-            call = step_call(reduction.step(), immediate=at_once)
+            # A venue without a fill fee trades at once. Others queue an order that a keeper fills.
+            fills_immediately = await fill_fee(chain, leg.venue) is None
+            call = step_call(reduction.step(), immediate=fills_immediately)
             head = await chain.head()
             intent = DELEVERAGE_PROFILE.intent(
                 key, call, head.timestamp + DELEVERAGE_PROFILE.lifetime_s, act.why
@@ -180,7 +183,7 @@ class DeleverageRunner(PolicyLoop):
             log.warning("own_act_waits", error=str(fault))
             return None
         log.info("own_act", status=outcome.status.value, detail=outcome.detail, why=act.why)
-        if at_once or not outcome.succeeded:
+        if fills_immediately or not outcome.succeeded:
             return outcome
         account = next(key for key, index in self._accounts.items() if index == reduction.index)
         result = await wait_for_order(chain, leg.venue, account, outcome)
@@ -204,9 +207,17 @@ def deleverage_runner(
     account_id = node.network.account(owner)
 
     def build_view(snapshot: Snapshot) -> api.MarketView:
-        return market_view(setting, snapshot, (), costs.gas(snapshot), costs.bonuses, 0, account_id)
+        return market_view(
+            setting,
+            snapshot,
+            tasks=(),
+            gas=costs.gas(snapshot),
+            bonuses=costs.bonuses,
+            bond_free=0,
+            margin_account=account_id,
+        )
 
-    policy = configured_policy(node, config, KIND, "own")
+    policy = configured_policy(node, config, KIND, label="own")
     chains = {chain: watcher.chain for chain, watcher in node.watchers.items()}
     executor = node.executor.limited_to(Mode(config.mode_of(KIND)))
     return DeleverageRunner(node.network, owner, policy, executor, chains, build_view)

@@ -1,4 +1,4 @@
-"""One running policy: its host process, persistent state, live settings and record.
+"""Run one policy in its own process, store its state, and record its decisions.
 
 view ─▶ PolicyHost ─▶ Outcome ─▶ caller
           ▲   │          ├─▶ state, on disk      restored after a restart

@@ -1,4 +1,4 @@
-"""The loop that the deleverage, filling, hedging and routing runners share.
+"""Provide the loop that the deleverage, filling, hedging and routing runners share.
 
     finalized snapshot ─▶ newest (replaces an unread one) ─▶ one round ─▶ pause ─▶ …
 
@@ -81,7 +81,7 @@ class PolicyLoop(ABC):
 
     @abstractmethod
     async def _round(self, snapshot: Snapshot, nursery: trio.Nursery) -> None:
-        """Let the policy decide on a snapshot, and start its acts in `nursery`."""
+        """Let the policy decide on a snapshot, and start its actions in `nursery`."""
 
 
 def configured_policy(node: NodeContext, config: Config, kind: str, label: str) -> PolicyInstance:

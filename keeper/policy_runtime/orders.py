@@ -1,4 +1,4 @@
-"""Wait for the outcome of an order that this keeper placed at a `Perps` venue."""
+"""Wait for the outcome of an order that this keeper placed at the perpetuals contract `Perps`."""
 
 from dataclasses import dataclass
 
@@ -48,6 +48,8 @@ async def _cancellation(
     chain: Chain, venue: bytes, account: bytes, placed: TaskOutcome, head: BlockRef
 ) -> str:
     """Return why the venue cancelled an order, or an empty string if it did not."""
+    # Both events start with the order's number. In `Filled`, word 2 is the traded size, which is 0
+    # for a cancellation, and word 4 is the reason.
     ordered, filled, number = topic("Perps", "Ordered"), topic("Perps", "Filled"), None
     for event in await chain.history([venue], BlockNumber(placed.block), head, [ordered, filled]):
         if event.topics == (ordered, account) and event.transaction == placed.transaction:

@@ -1,4 +1,4 @@
-"""Write the node's record of views, decisions, bids, awards and receipts to HOME/records.
+"""Write the node's record of views, decisions, bids, awards and receipts to its folder `records`.
 
 Entries are queued and written in a worker thread, because a view of 20,000 accounts would block the
 event loop. The record serves `keeper policy backtest`, `replay`, `explain` and `shadow`; the node
@@ -19,7 +19,7 @@ from keeper.chain.port import Chain, Receipt
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
-from keeper.common.units import ChainId, ceil_div
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.contracts.records.awards import EXECUTED_TOPIC
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.competition.bids import decode_reveal
@@ -29,7 +29,6 @@ from keeper.snapshot.derive import Snapshot
 from keeper.snapshot.header import HEADER_CODEC
 from keeper.transactions.request import TaskOutcome
 from policies.api import Act
-from policies.lib.view_index import WEI_PRICE
 from policies.records.folder import RecordFolder
 from policies.records.format import (
     ORDERS,
@@ -49,7 +48,7 @@ MAX_QUEUED = 256
 BATCH_S = 2.0
 """How long entries are collected, because writing them together is cheaper."""
 MAX_REMEMBERED = 4_096
-"""Awards and expectations remembered so that each is written once: far more than can be open."""
+"""Awards (to write each once) and expected profits remembered: far more than can be open."""
 
 
 Queued = tuple[Entry, bool]
@@ -155,8 +154,6 @@ class CompetitionRecorder:
             if isinstance(decision, Act):
                 _remember(self._expected, decision.task, decision.profit)
 
-    # the network
-
     def on_seal(self, view: int) -> None:
         """Write a sealed view."""
         archived = self._archive.get(view)
@@ -182,7 +179,7 @@ class CompetitionRecorder:
                 self.put(entry)
 
     def on_reveal(self, body: bytes) -> None:
-        """Write the bids of a revealed body."""
+        """Write the bids that a keeper revealed in the commit-reveal auction."""
         vector = decode_reveal(body)
         if vector is None:
             return
@@ -196,7 +193,7 @@ class CompetitionRecorder:
 
         Args:
             award: the award.
-            rank: this keeper's rank.
+            rank: this keeper's place in the award. Only the winner, rank 0, pays its bid.
             outcome: the transaction's outcome.
             native_price: the native token's price in 10**-8 USD, or 0 if it is unknown.
         """
@@ -226,11 +223,11 @@ class CompetitionRecorder:
 
 def earned(award: OpenAward, rank: int, receipt: Receipt, native_price: int) -> int:
     """Return an execution's profit in µUSD: the bonus, less gas and (for rank 0) the price."""
-    gas = ceil_div(receipt.fee * native_price, WEI_PRICE)
+    gas = ceil_div(receipt.fee * native_price, WEI_PRICE_PER_MICRO_USD)
     if not receipt.succeeded:
         return -gas
     bonus = sum(
-        int.from_bytes(log.data[96:128], "big")
+        int.from_bytes(log.data[96:128], "big")  # the field `bonus` of the event `Executed`
         for log in receipt.logs
         if log.topics and log.topics[0] == EXECUTED_TOPIC and log.topics[1] == award.task.id
     )

@@ -2,8 +2,8 @@
 
     [policy.KIND] of keeper.toml ─▶ only updatable fields differ? ─▶ PolicyHost.reload ─▶ swapped
 
-The host replays the last views on both processes, and swaps only if the new one responds. Otherwise
-the old one keeps running, and the reason is logged.
+The `PolicyHost` replays recent market data on both processes, and swaps only if the new one
+responds. Otherwise the old one keeps running, and the reason is logged.
 """
 
 from collections.abc import Mapping

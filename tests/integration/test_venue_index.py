@@ -9,7 +9,7 @@ from keeper.common.store import Store
 from keeper.common.units import symbol
 from keeper.devnet.contract_harness import MAX_UINT
 from keeper.policy_runtime.venue.borrowers import BorrowerSet
-from keeper.policy_runtime.venue.indexer import AUDITED_POSITIONS, FINAL_S, BorrowerIndexer
+from keeper.policy_runtime.venue.indexer import AUDITED_POSITIONS, FINAL_POLL_S, BorrowerIndexer
 from keeper.policy_runtime.venue.position_store import PositionStore
 from keeper.venues.aave_v3 import calls
 from keeper.venues.candidates import CANDIDATE_HEALTH_FACTOR
@@ -154,7 +154,7 @@ async def test_the_book_misses_no_liquidatable_borrower(anvil_binary, count):
         assert await env.compare(count) > count // 20
         assert env.indexer.reorgs == 1
 
-        await rpc.call("evm_increaseTime", [FINAL_S])
+        await rpc.call("evm_increaseTime", [FINAL_POLL_S])
         await keeper.made.harness.anvil.mine(70)
         await env.follow()
         await env.change(changes, count)  # while the keeper is stopped

@@ -95,7 +95,7 @@ class FollowerWork:
             config.native_token_markets,
             Mode(config.mode_of("liquidation")),
         )
-        filler = build_filler(parts, config, self.setting, self.auction, me=None)
+        filler = build_filler(parts, config, self.setting, self.auction, member_index=None)
         reserved_tokens = dict if filler is None else filler.reserved_tokens
         self.routing = build_routing_runner(
             parts, config, self.setting, self.auction.costs, reserved_tokens, LaneTraffic()

@@ -1,4 +1,4 @@
-"""The pool of gossiped bids: commitments to report in observations, and revealed bodies.
+"""Collect the gossiped bids of the commit-reveal auction: commitments, and revealed bodies.
 
     "C" ‖ commit ──▶ valid signature, bonded? ──▶ commitments by (view, bidder); the first counts
     "R" ‖ reveal ──▶ matches a stored commitment? ──▶ body by hash
@@ -40,7 +40,7 @@ class BidPool:
         Args:
             network: the network id.
             epoch: the epoch for which bids are signed.
-            config: the committee for which bids are signed.
+            config: the hash of the committee for which bids are signed.
             stake: returns an eligible keeper's bond in its smallest unit, and 0 for all others.
         """
         self._network, self._epoch, self._config = network, epoch, config
@@ -61,6 +61,7 @@ class BidPool:
         if view < self.view:
             return
         self.view = view
+        # One round is `collecting` commitments, and `late` are older ones that have none yet.
         waiting = [view for view in (*state.late, state.collecting) if view]
         self._to_freeze = min(waiting, default=view)
         self._to_open = min((round_.view for round_ in state.revealing), default=self._to_freeze)

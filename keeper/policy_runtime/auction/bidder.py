@@ -1,4 +1,4 @@
-"""One keeper's side of the commit-reveal auction: commitments, reveals and reserved funds.
+"""Make one keeper's commitments and reveals in the auction, and reserve funds for its bids.
 
     the policy's decisions ─▶ commit(view) ─▶ gossip the commitment
     next state: our commitment is frozen ─▶ follow ─▶ gossip the body
@@ -40,9 +40,9 @@ class DesiredBid:
     """A bid that a policy wants to make: at most `price` µUSD for a subject.
 
     Args:
-        subject: see `Target.subject`.
+        subject: the id of the position or order.
         price: the bid, µUSD.
-        value: the notional that it would close, µUSD. It determines the bond lock.
+        value: the notional that it would close, µUSD. It sets how much bond a win locks.
         capital: µUSD of own funds that it needs until it is settled.
         profit: the expected µUSD after all costs except the price.
         standing: whether the position is only near liquidation. Open tasks take priority.
@@ -76,7 +76,7 @@ ROUND_EXPIRED = "the round expired before enough members had received any commit
 
 @dataclass(frozen=True, slots=True)
 class Certification:
-    """The fate of one commitment. `refused` is empty if it was certified, otherwise the cause."""
+    """One commitment's outcome. `refused` is empty if consensus included it, else the cause."""
 
     vector: BidVector
     refused: str = ""
@@ -87,7 +87,8 @@ class Bidder:
     """One keeper's open bids.
 
     Invariants: at most one vector is ever signed per view; the reservations cover every bid that
-    may still win and every award held.
+    may still win and every award held. `network` is the network id, and `config` is the hash of the
+    committee; both are signed with each commitment.
     """
 
     network: bytes
@@ -163,6 +164,7 @@ class Bidder:
             )
 
         for desired in sorted(desired_bids, key=rank):
+            # Bids for orders need one more row in the vector, which names the address to pay.
             row = Bid(PAYEE_PREFIX + desired.payee, 0)
             rows = [row] if desired.payee and row not in bids else []
             if len(bids) + len(rows) >= MAX_BIDS:
@@ -207,6 +209,7 @@ class Bidder:
             state: its competition state.
         """
         reveals = []
+        # One round is `collecting` commitments, and `late` are older ones that have none yet.
         running = {state.collecting, *state.late}
         for round_ in state.revealing:
             running.add(round_.view)
@@ -231,7 +234,7 @@ class Bidder:
         return reveals, won
 
     def certifications(self, state: AwardState) -> list[Certification]:
-        """Return the fate of each commitment whose round has closed, once.
+        """Return the outcome of each commitment whose round has closed, once.
 
         A round closes in the first view that certifies any commitment for it. A bidder that is
         slower than the fastest one by a view is therefore left out.

@@ -53,9 +53,9 @@ Place = tuple[ChainId, bytes, bytes]
 async def read_bonuses(
     network: NetworkSpec, chain: Chain, markets: Collection[bytes]
 ) -> dict[Place, int]:
-    """Return the fixed liquidation bonus of each market at a chain's reference venue, in ppm.
+    """Return the fixed liquidation bonus of each market at a chain's `Perps` venue, in ppm.
 
-    Venues of the second contract generation pay the bonus in the award, so they are not queried.
+    With version 2 of the contracts (`GENERATION_2`), the award sets the bonus, so nothing is read.
 
     Raises:
         RemoteFault: the chain cannot be read.
@@ -78,7 +78,7 @@ class ExecutionCosts:
     """The known gas prices and liquidation bonuses of every chain.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         chains: queried for fees and bonuses.
         native_markets: the market that prices each chain's native token.
         markets: the markets whose bonuses are read.
@@ -137,6 +137,7 @@ class ExecutionCosts:
             fees = await chain.fees()
         except RemoteFault:
             return
+        # `amsterdam` is whether the gas schedule of that Ethereum fork applies.
         self._estimates.observe(chain.id, fees.amsterdam)
         self._fees[chain.id] = urgent_price(fees), trio.current_time()
 
@@ -199,7 +200,7 @@ def market_view(
             if account in snapshot.margins
         ),
         prices=tuple(
-            api.Price(market, price.price_e8, decimals[market], 0, coin=underlyings[market])
+            api.Price(market, price.price_e8, decimals[market], age_ms=0, coin=underlyings[market])
             for market, price in sorted(snapshot.state.prices.items())
             if not price.stale and market in decimals
         ),
@@ -227,7 +228,8 @@ def desired_bids_of(
     """Convert a policy's acts into bids for existing tasks, priced from 0 to the agreed bonus.
 
     The venue may pay more than this minimum bonus, but the rules reject a higher bid. A policy is
-    untrusted code, so its price may be any number.
+    untrusted code, so its price may be any number. `standing` are the subjects that are only near
+    liquidation.
     """
     bids = []
     for act in decisions:
@@ -275,8 +277,8 @@ def _account(snapshot: Snapshot, account: bytes) -> api.Account:
     return api.Account(
         account,
         margin.equity,
-        margin.imr,
-        margin.mmr,
+        margin.imr,  # initial margin requirement
+        margin.mmr,  # maintenance margin requirement
         margin.requirement,
         margin.health_ppm,
         b"".join(leg.pack() for leg in legs),

@@ -1,4 +1,4 @@
-"""Connect the certified state to the liquidation policy, and publish its bids.
+"""Show finalized snapshots to the liquidation policy, and publish its bids.
 
     finalized snapshot ─▶ MarketView ─▶ policy process ─▶ Act ─▶ Bidder ─▶ commit ─▶ gossip
     later states ───────▶ Bidder.follow ─▶ reveal ─▶ gossip
@@ -32,8 +32,7 @@ from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.state import decode as decode_state
 from keeper.snapshot.competition.task import LiquidationTask
 from keeper.snapshot.derive import EpochSetting, Snapshot
-from keeper.transactions.request import Mode
-from keeper.transactions.request import TaskOutcome as Ended
+from keeper.transactions.request import Mode, TaskOutcome
 from p2p.consensus.signing import EcdsaSigner
 from p2p.port import Topic
 from p2p.scoring import ACCEPT, Verdict
@@ -45,13 +44,17 @@ from policies.sandbox.host import PolicySpec
 log = structlog.get_logger(__name__)
 
 RECENT_BIDS = 10
-"""Commitments whose fate is kept for the alert on uncertified bids."""
+"""Commitments whose outcome is kept for the alert on uncertified bids."""
 ORDER_WAIT_S, ORDER_WAIT_BUSY_S = 1.0, 0.05
 """How long a commitment waits for the filler's bids: without, and with, bids for liquidations."""
 
 
 class AuctionRunner:
-    """One keeper's part in the competition of one epoch."""
+    """One keeper's part in the auctions of one epoch.
+
+    `offer_body` receives each revealed set of bids, and `on_state` each new auction state.
+    `native_markets` names the market that prices each chain's native token.
+    """
 
     def __init__(
         self,
@@ -94,8 +97,8 @@ class AuctionRunner:
         self._mode = mode or node.executor.mode
         self._bonds: dict[bytes, bonds.BondRecord] = {}
         self._tasks: dict[bytes, LiquidationTask] = {}
-        self._standing: frozenset[bytes] = frozenset()
-        self._collecting = 0
+        self._near_liquidation: frozenset[bytes] = frozenset()
+        self._collecting_round = 0
         self._newest: Snapshot | None = None
         self._has_seen_state = False
         self.bids = 0
@@ -173,9 +176,11 @@ class AuctionRunner:
         self._report_uncertified(state)
         self._on_state(state)
         self._newest = snapshot
-        self._collecting = state.collecting
+        self._collecting_round = state.collecting
         self._tasks = {task.target.subject: task for task in self._biddable_tasks(snapshot, state)}
-        self._standing = frozenset(self._tasks) - {task.target.subject for task in state.tasks}
+        self._near_liquidation = frozenset(self._tasks) - {
+            task.target.subject for task in state.tasks
+        }
         self._orders = state.orders
         if self.filler is not None:
             self.filler.on_final(snapshot)
@@ -249,7 +254,7 @@ class AuctionRunner:
 
     async def _decide(self) -> tuple[api.Decision, ...]:
         """Return the liquidation policy's decisions on the newest view."""
-        if self._newest is None or not (self._collecting and self._tasks):
+        if self._newest is None or not (self._collecting_round and self._tasks):
             return ()
         view = self._market_view(self._newest)
         if len(view.gas) < len(self._node.watchers):
@@ -274,7 +279,7 @@ class AuctionRunner:
         """
         return self._mode is self._node.executor.mode and self._mode in (Mode.DRY, Mode.LIVE)
 
-    async def on_award_run(self, award: OpenAward, rank: int, outcome: Ended) -> None:
+    async def on_award_run(self, award: OpenAward, rank: int, outcome: TaskOutcome) -> None:
         """Record the outcome of an award that this keeper executed."""
         newest, chain = self._newest, award.task.target.chain
         native_price = 0 if newest is None else self.costs.native_price(chain, newest)
@@ -282,15 +287,15 @@ class AuctionRunner:
 
     async def _bid(self, decisions: tuple[api.Decision, ...], orders: list[DesiredBid]) -> None:
         bond = self._bonds.get(self._node.keys.address)
-        if bond is None or not self._collecting:
+        if bond is None or not self._collecting_round:
             return
-        desired_bids = desired_bids_of(decisions, self._tasks, self._standing)
+        desired_bids = desired_bids_of(decisions, self._tasks, self._near_liquidation)
         if self._mode is Mode.OFF or (orders and not self._publishes_bids):
             desired_bids = []
         commit = self.bidder.commit(
-            self._collecting,
+            self._collecting_round,
             [*desired_bids, *orders],
-            Reservation(bond.free, 0),
+            Reservation(bond=bond.free, capital=0),
             self._node.random_bytes(32),
             self._signer.sign,
         )
@@ -299,7 +304,7 @@ class AuctionRunner:
             log.info("bids_exceed_bond", bids=len(left_out), bond_wei=bond.free)
             for desired in left_out:
                 entry = UncertifiedBid(
-                    self._collecting, desired.subject, desired.price, UNFUNDED_MESSAGE
+                    self._collecting_round, desired.subject, desired.price, UNFUNDED_MESSAGE
                 )
                 self._node.recorder.put(entry)
         if commit is not None and (self._publishes_bids or orders):

@@ -50,7 +50,7 @@ async def read_filler_funds(
 def rebate_funds(
     network: NetworkSpec, parameters: Parameters, snapshot: Snapshot, keeper: bytes
 ) -> int:
-    """Return the largest balance in a settlement asset in a keeper's margin account, µUSD."""
+    """Return the µUSD available for rebates: the largest settlement asset balance, at par."""
     assets, settlement = parameters.margin.asset_of, parameters.clearing.settlement_assets
     return max(
         (
@@ -71,7 +71,7 @@ async def transfer_refusal(chain: Chain, account: bytes, deliverable: Deliverabl
     Raises:
         RemoteFault: the chain did not answer.
     """
-    order = deliverable.order
+    order = deliverable.order  # it names a vault if its output is a margin deposit
     receiver = address(order.vault if any(order.vault) else order.recipient)
     data = calldata("transfer(address,uint256)", receiver, order.output_amount)
     result = await chain.simulate(Call(address(order.output_token), data, account))

@@ -36,23 +36,24 @@ def orders_of(
     """Return the `MAX_ORDERS` orders with the most valuable input, sorted by id.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         parameters: the parameters that governance set.
         snapshot: the view in which the orders are open.
-        deliverables: the deliverable orders, by id.
-        turns: unix milliseconds of this keeper's turn, by id.
+        deliverables: by id, each order's record on its origin (`open`) and its terms (`order`).
+        turns: by id, the unix milliseconds from which this keeper may fill it without an auction.
         rebates: the highest rebate that this keeper can offer, for the orders that it bids for.
     """
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
     prices = {market: price.price_e8 for market, price in snapshot.state.prices.items()}
     decimals = {token.asset: token.decimals for spec in network.chains for token in spec.tokens}
 
-    def worth(deliverable: Deliverable) -> int:
+    def negated_input_value(deliverable: Deliverable) -> int:
         unit: int = 10 ** decimals[deliverable.input_asset]
         return -deliverable.order.input_amount * prices.get(deliverable.input_asset, 0) // unit
 
     chosen = sorted(
-        deliverables.values(), key=lambda deliverable: (worth(deliverable), deliverable.open.id)
+        deliverables.values(),
+        key=lambda deliverable: (negated_input_value(deliverable), deliverable.open.id),
     )[:MAX_ORDERS]
     return tuple(
         api.Order(
@@ -108,7 +109,7 @@ def needed_ms(
         ),
     )
     try:
-        seconds = seconds_above(parameters.margin, prices, legs, margin, PPM)
+        seconds = seconds_above(parameters.margin, prices, legs, margin, PPM)  # health factor 1
     except KeyError:
         return 0
     now = now_ms // 1000

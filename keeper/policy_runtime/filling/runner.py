@@ -6,7 +6,7 @@
     an award that is this keeper's turn ─▶ approve ─▶ fill
 
 The funds are those of the settlement account, on every chain. They are reserved from the bid until
-the delivery, so two bids never count on the same tokens. The relayers claim the payment.
+the delivery, so two bids never count on the same tokens. Relayers claim the payment for it.
 
 For an order that is not auctioned, keepers take turns: the order's id selects the first, and the
 next may try after each `TURN_MS`. A second delivery fails in its simulation and is not sent.
@@ -76,23 +76,24 @@ class Filler(PolicyLoop):
         policy: Decider,
         build_view: Callable[[Snapshot], Awaitable[api.MarketView]],
         account: bytes,
-        me: int | None,
-        size: int,
+        member_index: int | None,
+        committee_size: int,
         metrics: Metrics,
         bidder: Bidder,
     ) -> None:
         """Compose the filler; nothing runs yet.
 
         Args:
-            network: the descriptor.
+            network: the contents of network.json.
             parameters: the initial parameters.
             executor: sends the transactions.
             watchers: one per chain.
             policy: chooses the orders and the rebates.
             build_view: makes a view of a snapshot; orders and funds are added here.
             account: address that holds the funds and is paid, on every chain.
-            me: this member's index; None for a keeper without a seat, whose turn is last.
-            size: the number of members.
+            member_index: this member's index; None for a keeper outside the committee, whose
+                turn is last.
+            committee_size: the number of members.
             metrics: the metrics registry.
             bidder: holds this keeper's bids in flight.
         """
@@ -100,10 +101,14 @@ class Filler(PolicyLoop):
         self._network, self._parameters = network, parameters
         self._executor, self._watchers = executor, watchers
         self._build_view, self._bidder = build_view, bidder
-        self._account, self._member_index, self._committee_size = account, me, size
-        self._turns = RoundRobin[bytes](size, TURN_MS)
+        self._account, self._member_index, self._committee_size = (
+            account,
+            member_index,
+            committee_size,
+        )
+        self._turns = RoundRobin[bytes](committee_size, TURN_MS)
         self._auctions = NO_ORDERS
-        self._open: dict[bytes, Deliverable] = {}
+        self._open_orders: dict[bytes, Deliverable] = {}
         self._delivering: dict[bytes, Deliverable] = {}
         self._delivered: set[bytes] = set()
         self._failures = Counter[bytes]()
@@ -156,8 +161,12 @@ class Filler(PolicyLoop):
         self._read_orders(snapshot)
         for award in self._auctions.awards:
             order = award.task.order
-            if self._must_deliver(award) and order in self._open and order not in self._delivering:
-                self._start(self._open[order], nursery)
+            if (
+                self._must_deliver(award)
+                and order in self._open_orders
+                and order not in self._delivering
+            ):
+                self._start(self._open_orders[order], nursery)
         unavailable = {
             award.task.order for award in self._auctions.awards if self._exclusive(award)
         }
@@ -166,7 +175,7 @@ class Filler(PolicyLoop):
         unavailable |= self._refused.keys() & tasks.keys()
         candidates = {
             order: deliverable
-            for order, deliverable in self._open.items()
+            for order, deliverable in self._open_orders.items()
             if order not in unavailable
         }
         if not candidates:
@@ -185,6 +194,7 @@ class Filler(PolicyLoop):
                 if self._reserve(act.task):
                     self._start(deliverable, nursery)
             elif act.price >= 0 and len(bids) < MAX_BIDS:
+                # The spread, the order's input value minus its output value, is the highest rebate.
                 price, payee = min(act.price, task.spread), self._account
                 bids.append(DesiredBid(act.task, price, task.value, profit=act.profit, payee=payee))
         checked: list[DesiredBid] = []
@@ -200,10 +210,16 @@ class Filler(PolicyLoop):
             table = self._watchers[ref.chain].index.at(ref.number, ref.hash, ref.account_root)
             if table is not None:
                 tables[ref.chain] = table
-        self._open = {order.open.id: order for order in deliverable_orders(self._network, tables)}
-        self._delivered &= self._open.keys()  # a delivered order is open until its fill is final
-        self._failures = Counter({k: n for k, n in self._failures.items() if k in self._open})
-        self._refused = {k: reason for k, reason in self._refused.items() if k in self._open}
+        self._open_orders = {
+            order.open.id: order for order in deliverable_orders(self._network, tables)
+        }
+        self._delivered &= (
+            self._open_orders.keys()
+        )  # a delivered order is open until its fill is final
+        self._failures = Counter(
+            {k: n for k, n in self._failures.items() if k in self._open_orders}
+        )
+        self._refused = {k: reason for k, reason in self._refused.items() if k in self._open_orders}
 
     def _tasks(self, snapshot: Snapshot) -> dict[bytes, OrderTask]:
         """Return the orders to bid for. Only a live keeper bids, because a winner must deliver."""
@@ -221,10 +237,13 @@ class Filler(PolicyLoop):
     def _exclusive(self, award: OrderAward) -> bool:
         """Return whether other keepers leave an awarded order alone.
 
-        The next rank's turn begins when the missed window is final. If the order would expire
-        before that, any keeper may fill it once the window has ended.
+        The turn of the award's next keeper begins when the missed window is final. If the order
+        would expire before that, any keeper may fill it once the window has ended.
         """
-        deliverable, now = self._open.get(award.task.order), self._watchers[award.destination].time
+        deliverable, now = (
+            self._open_orders.get(award.task.order),
+            self._watchers[award.destination].time,
+        )
         if deliverable is None or self._newest is None or now <= award.until:
             return True
         finality = now - self._newest.cut[award.destination].timestamp
@@ -281,7 +300,7 @@ class Filler(PolicyLoop):
 
     async def _accept_if_fillable(self, bid: DesiredBid, accepted: list[DesiredBid]) -> None:
         """Add a bid to `accepted` unless the token would reject the delivery."""
-        deliverable = self._open[bid.subject]
+        deliverable = self._open_orders[bid.subject]
         if (
             self._free.get((deliverable.open.destination, deliverable.output_asset), 0)
             < deliverable.order.output_amount
@@ -316,7 +335,7 @@ class Filler(PolicyLoop):
         }
         order_ids |= self._bidder.subjects() - self._delivered
         return {
-            order: self._open[order] for order in order_ids if order in self._open
+            order: self._open_orders[order] for order in order_ids if order in self._open_orders
         } | self._delivering
 
     def reserved_tokens(self) -> dict[Place, int]:
@@ -335,7 +354,7 @@ class Filler(PolicyLoop):
 
     def _reserve(self, order: bytes) -> bool:
         """Set an order's output aside; return False if the policy has overspent."""
-        deliverable = self._open.get(order)
+        deliverable = self._open_orders.get(order)
         if deliverable is None:
             return False
         if (

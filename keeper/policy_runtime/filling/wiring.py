@@ -23,11 +23,15 @@ KIND = "filling"
 
 
 def build_filler(
-    node: NodeContext, config: Config, setting: EpochSetting, auction: AuctionRunner, me: int | None
+    node: NodeContext,
+    config: Config,
+    setting: EpochSetting,
+    auction: AuctionRunner,
+    member_index: int | None,
 ) -> Filler | None:
     """Add a filler to the auction and return it, or None if the operator named no policy.
 
-    `me` is the member's index, or None for a keeper outside the committee.
+    `member_index` is the member's index, or None for a keeper outside the committee.
 
     Raises:
         LookupError: there is no such policy.
@@ -39,11 +43,19 @@ def build_filler(
     costs = auction.costs
 
     async def build_view(snapshot: Snapshot) -> api.MarketView:
-        """Return the market view without accounts; each order carries its account's need."""
+        """Return the market view without accounts; each order says when its account needs it."""
         if len(costs.gas(snapshot)) < len(node.watchers):
             await costs.refresh()
         gas = costs.gas(snapshot)
-        view = market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
+        view = market_view(
+            setting,
+            snapshot,
+            tasks=(),
+            gas=gas,
+            bonuses=costs.bonuses,
+            bond_free=0,
+            margin_account=bytes(32),
+        )
         return msgspec.structs.replace(view, accounts=())
 
     auction.filler = Filler(
@@ -51,10 +63,10 @@ def build_filler(
         node.parameters,
         node.executor.limited_to(Mode(config.mode_of(KIND))),
         node.watchers,
-        configured_policy(node, config, KIND, ORDERS),
+        configured_policy(node, config, KIND, label=ORDERS),
         build_view,
         account,
-        me,
+        member_index,
         len(setting.members),
         node.metrics,
         auction.bidder,

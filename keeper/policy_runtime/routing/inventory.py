@@ -23,8 +23,9 @@ from policies import api
 log = structlog.get_logger(__name__)
 
 STOPPED = 2
-"""The breaker level that stops a lane."""
+"""The level of a circuit breaker that stops a lane."""
 _MAX_WIDE, _MAX_INT64 = (1 << 127) - 1, (1 << 63) - 1
+"""The largest integers in a policy's view; `api.Wide` has 128 bits."""
 
 
 def own_lanes(network: NetworkSpec, bridges: Sequence[Bridge]) -> list[tuple[Bridge, Crossing]]:
@@ -69,7 +70,10 @@ def log_fields(crossing: Crossing) -> dict[str, Any]:
 
 
 def stop_predicate(base_view: api.MarketView) -> Callable[[QuotedLane], bool]:
-    """Return a predicate: whether a global, chain, class or lane breaker stops a lane."""
+    """Return a predicate: whether a circuit breaker stops a lane.
+
+    A breaker's scope is everything (zero), one bridge, one security class of bridges, or one chain.
+    """
     scopes = {row.scope for row in base_view.breakers if row.level >= STOPPED}
 
     def stopped(lane: QuotedLane) -> bool:

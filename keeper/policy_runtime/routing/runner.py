@@ -2,7 +2,7 @@
 
     [bridges.*] ─▶ lanes at finalized blocks ─┐
     own tokens and transfers in transit ──────┴▶ MarketView ─▶ policy process ─▶ Act
-    Act ─▶ permit ─▶ shipment on disk ─▶ approve ─▶ transfer ─▶ tracked until its end is final
+    Act ─▶ limits ─▶ shipment on disk ─▶ token approval ─▶ transfer ─▶ tracked until it is final
 
 The funds are those of the settlement account on every chain. Each round reads first and decides
 last, so that a decision reflects all earlier ones.
@@ -91,7 +91,7 @@ class RoutingRunner(PolicyLoop):
         """Store the dependencies.
 
         Args:
-            network: the descriptor.
+            network: the contents of network.json.
             executor: sends the transactions.
             chains: all chains of the network.
             bridges: the configured bridges.
@@ -101,7 +101,7 @@ class RoutingRunner(PolicyLoop):
             limits: the operator's limits.
             store: stores the shipments.
             promised: returns what other components are about to spend from the same account.
-            traffic: the relayer's lane statistics.
+            traffic: the latencies of other transfers that this node has relayed.
             metrics: the metrics registry.
             clock: returns unix seconds.
             round_s: the time between rounds.
@@ -127,7 +127,7 @@ class RoutingRunner(PolicyLoop):
             executor, chains, bridges, account, limits, store, tokens, metrics
         )
         self.quotes: tuple[api.BridgeQuote, ...] = ()
-        """The lanes of the latest round. The filler prices the way back with them."""
+        """The lanes of the latest round. The filler prices the return of its funds with them."""
         self._refused_tasks: set[bytes] = set()
         self._unsent: set[bytes] = set()
         self._refused = metrics.counter(
@@ -350,16 +350,23 @@ def build_routing_runner(
     bridges = bridges_of(config.bridges, node.network.id, str(config.home / "keeper.toml"))
 
     def build_view(snapshot: Snapshot) -> api.MarketView:
-        """Return the market view without accounts, which routing does not use."""
         gas = costs.gas(snapshot)
-        return market_view(setting, snapshot, (), gas, costs.bonuses, 0, bytes(32))
+        return market_view(
+            setting,
+            snapshot,
+            tasks=(),
+            gas=gas,
+            bonuses=costs.bonuses,
+            bond_free=0,
+            margin_account=bytes(32),
+        )
 
     return RoutingRunner(
         node.network,
         node.executor.limited_to(Mode(config.mode_of(KIND))),
         {chain: watcher.chain for chain, watcher in node.watchers.items()},
         bridges,
-        configured_policy(node, config, KIND, "funds"),
+        configured_policy(node, config, KIND, label="funds"),
         build_view,
         account_of(node.keys, SenderRole.SETTLEMENT),
         config.routing,

@@ -9,7 +9,8 @@ transit.
 A bridge's report of a delivery counts only with the token's own transfer log. An unreachable chain
 yields no update and does not affect the others.
 
-A shipment is one transfer of the keeper's own funds. Its stage is its progress at the bridge.
+A shipment is one transfer of the keeper's own funds. Its stage is its progress at the bridge. A
+task here is the executor's record of one transaction, and a place is a (chain, asset) pair.
 """
 
 from collections.abc import Mapping, Sequence
@@ -46,13 +47,13 @@ from keeper.settings.sections import RoutingLimits
 from keeper.transactions.executor import Executor
 from keeper.transactions.ledger import LedgerTask
 from keeper.transactions.profit import net_flows
-from keeper.transactions.request import TaskState as TaskState
+from keeper.transactions.request import TaskState
 
 log = structlog.get_logger(__name__)
 
 GRACE_MS = 10_000
-"""A shipment without a task this long after its decision counts as never sent. The journal writes
-within milliseconds, even if the sender was cancelled.
+"""A shipment without a task this long after its decision counts as never sent. The executor stores
+it within milliseconds, even if the sender was cancelled.
 """
 SEARCH_MS, MAX_SEARCH_MS = 5_000, 600_000
 """The first and the longest pause after a log search without a delivery; it doubles each time."""
@@ -155,7 +156,7 @@ class ShipmentTracker:
         """Return the amounts that are about to leave but are still in the balances."""
         amounts: dict[ChainAsset, int] = {}
         for shipment in self._shipments.values():
-            if shipment.open and shipment.left_ms == 0:
+            if shipment.open and shipment.left_ms == 0:  # it has not left its origin
                 amounts[shipment.origin] = amounts.get(shipment.origin, 0) + shipment.amount
         return amounts
 
@@ -352,14 +353,13 @@ class ShipmentTracker:
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=last.chain, error=str(fault))
             return None
-        coin = last.chain, bridge.tokens(shipment.crossing)[1]
-        received = net_flows([receipt] if receipt else [], self._account).get(coin, 0)
+        token = last.chain, bridge.tokens(shipment.crossing)[1]
+        received = net_flows([receipt] if receipt else [], self._account).get(token, 0)
         paid = received >= transfer.amount
         if delivery is not None and paid:
             self._delivery_blocks[shipment.id] = delivery.block.number
-        elif (
-            self._delivery_blocks.pop(shipment.id, None) is None
-        ):  # never found, as opposed to reorged out
+        elif self._delivery_blocks.pop(shipment.id, None) is None:
+            # The delivery was never found, as opposed to removed by a reorg.
             pause_ms = min(max(2 * pause_ms, SEARCH_MS), MAX_SEARCH_MS)
             self._searches[shipment.id] = now_ms + pause_ms, pause_ms
         return delivery is not None and paid
@@ -378,7 +378,7 @@ class ShipmentTracker:
             for shipment in self._shipments.values()
             if shipment.state is ShipmentState.FORGOTTEN and shipment.ended_ms == 0
         ]
-        self._written_off |= bool(changed)  # the funds of a forgotten shipment never arrive
+        self._written_off |= bool(changed)  # FORGOTTEN: the operator wrote its funds off
         errors = dict[bytes, str]()
         for shipment in open_shipments:
             after = advance(shipment, observations[shipment.id], transfers[shipment.id], now_ms)

@@ -1,7 +1,8 @@
-"""Lists of borrowers as text: one position per line.
+"""Read and write lists of borrowers as text, with one position per line.
 
 A line holds an address. On Morpho Blue it holds a market id and an address, or a pre-liquidation
-contract and an address. Other columns, quotes, separators, title rows and `#` comments are ignored.
+contract (through which a borrower opts in to an earlier, partial liquidation) and an address. Other
+columns, quotes, separators, title rows and `#` comments are ignored.
 On Aave every address of a line is taken, because an indexer may put the token before the borrower.
 """
 

@@ -1,4 +1,4 @@
-"""The borrowers of a venue: found in its events, stored, and never searched for again.
+"""Store the borrowers that were found in a venue's events, and choose which to read in each block.
 
 A venue without a position book (Perpetual Protocol, plug-ins) is read in rotation. Each block reads
 the accounts near liquidation, some that were not read since the start, and one slice of the rest.

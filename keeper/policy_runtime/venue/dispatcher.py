@@ -4,8 +4,8 @@ An act that uses a flash loan is independent of all others. Acts that spend the 
 and the approvals that they need, hold the chain's lock, because all venues share one account.
 
 An act is a policy's decision to liquidate one position, with the sale of its collateral. Its view
-is the market data of the block on which the policy decided. In the names of metrics and log events,
-`desk` means the liquidator of one venue.
+is the market data of the block on which the policy decided, and `view.view` is that block's number.
+In the names of metrics and log events, `desk` means the liquidator of one venue.
 """
 
 from collections import Counter
@@ -15,8 +15,7 @@ from dataclasses import dataclass, replace
 import structlog
 import trio
 
-from keeper.chain.port import Call as Read
-from keeper.chain.port import Header
+from keeper.chain.port import Call, Header
 from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
@@ -43,7 +42,7 @@ log = structlog.get_logger(__name__)
 
 MAX_ACTS = 16
 """Acts under way at once: the number of transactions that an account can have pending."""
-ALLOWANCE_FEE, ALLOWANCE_S = Wei(10**17), 600
+APPROVAL_FEE_CAP, APPROVAL_LIFETIME_S = Wei(10**17), 600
 OVERDUE_S = 90
 """An act that is pending for longer is reported. A liquidation's deadline is 60 s."""
 _MAX_REPORTED = 100_000
@@ -86,13 +85,14 @@ class ActDispatcher:
         self._mined_at: dict[bytes, int] = {}
         """Account → the block in which its last act ended. Earlier views of it are outdated."""
         self._just_ended: set[bytes] = set()
-        """Tasks that ended since the last dispatch. A view built before that has their used ids."""
+        """Tasks that ended since the last dispatch. An older view still lists their used ids."""
         self._reported: set[bytes] = set()
         """Tasks that shadow or dry mode has already counted."""
         self._allowances: dict[tuple[bytes, bytes], int] = {}
         self._approved: set[tuple[bytes, bytes, int]] = set()
         self.ended: Counter[str] = Counter()
         self.predicted = self.realised = self.kept = 0
+        """`kept` is the profit of acts whose seized collateral the keeper holds unsold."""
         self.caveat = ""
         self._acts_total = services.metrics.counter(
             "keeper_desk_acts_total",
@@ -131,11 +131,12 @@ class ActDispatcher:
         lock = self._services.spending_locks[self._venue.chain.id]
         can_spend = not lock.locked()
         funded = [
-            b for b in self._unfinished.values() if can_spend and b.act.task not in self._running
-        ]
-        for (
             started
-        ) in funded:  # a call that may be pending blocks its account; a late sale does not
+            for started in self._unfinished.values()
+            if can_spend and started.act.task not in self._running
+        ]
+        for started in funded:
+            # A liquidation that may be pending blocks its account; a delayed sale does not.
             is_single = self._store.stored_call(started.act.task, SINGLE_CALL_STEP) is not None
             account = dict(started.act.steps[0].blobs).get("account", b"") if is_single else b""
             self._running[started.act.task] = _Running(account, trio.current_time())
@@ -148,14 +149,14 @@ class ActDispatcher:
             if act.task in outdated:
                 continue
             task = tasks[act.task]
-            uses_loan = task.loan >= act.size or not self._live
-            if not self._is_new(act, task.account) or not (uses_loan or can_spend):
+            uses_flash_loan = task.loan >= act.size or not self._live
+            if not self._is_new(act, task.account) or not (uses_flash_loan or can_spend):
                 continue
             self._record_decision(task.account, view.view, act.profit)
             cap = fee_cap_of(max_profit(view, act), native_price_of(self._venue))
             started = StartedAct(act, view.view, cap, head.timestamp)
             self._running[act.task] = _Running(task.account, trio.current_time())
-            if uses_loan:
+            if uses_flash_loan:
                 nursery.start_soon(self._act, started)
             else:
                 funded.append(started)
@@ -173,7 +174,7 @@ class ActDispatcher:
         self, account: bytes, block: int, expected: int, refusal: str = ""
     ) -> None:
         if self._scoreboard is not None and account:
-            self._scoreboard.decided(account, block, expected, refusal)
+            self._scoreboard.record_decision(account, block, expected, refusal)
 
     async def _run_funded_acts(
         self,
@@ -229,7 +230,7 @@ class ActDispatcher:
             self._remember(result.task)
         self._record_decision(account, started.view, result.predicted, result.failure)
         if self._scoreboard is not None:
-            self._scoreboard.sent(receipt.transaction for receipt in result.receipts)
+            self._scoreboard.record_mined(receipt.transaction for receipt in result.receipts)
         status = result.outcomes[-1].status.value if result.outcomes else "refused"
         self.ended[status] += 1
         self._acts_total.labels(self._name, status).inc()
@@ -294,7 +295,10 @@ class ActDispatcher:
         if not pairs:
             return []
         chain, owner = self._venue.chain, self._services.keeper
-        reads = [Read(t, calldata("allowance(address,address)", owner, s)) for t, s, _ in pairs]
+        reads = [
+            Call(token, calldata("allowance(address,address)", owner, spender))
+            for token, spender, _ in pairs
+        ]
         responses = await outputs(chain, reads, (await chain.head()).ref)
         amounts = [int.from_bytes(data[:32]) for data in responses]
         self._allowances |= {pair[:2]: amount for pair, amount in zip(pairs, amounts, strict=True)}
@@ -305,11 +309,11 @@ class ActDispatcher:
         intent = Intent(
             key=keccak(token + data + head.ref.hash),
             chain=self._venue.chain.id,
-            role=SenderRole.URGENT,
+            role=SenderRole.URGENT,  # the account that liquidates
             to=token,
             data=data,
-            deadline=head.timestamp + ALLOWANCE_S,
-            fee_cap=ALLOWANCE_FEE,
+            deadline=head.timestamp + APPROVAL_LIFETIME_S,
+            fee_cap=APPROVAL_FEE_CAP,
             why=f"let {self._name} take a token",
         )
         outcome = await self._services.executor.submit(intent, wait_for_finality=False)

@@ -20,7 +20,7 @@ from typing import TypeVar
 import msgpack
 
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import Call as Read
+from keeper.chain.port import Call as SimulatedCall
 from keeper.chain.port import Fees, Receipt, Simulation
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
@@ -88,7 +88,7 @@ class StoredCall:
 
     Args:
         to, data: the call.
-        deadline: after which it must not be mined any more; see `Intent`.
+        deadline: after which it must not be mined any more, in unix seconds.
         tries: how often the step failed before.
     """
 
@@ -128,7 +128,7 @@ class StartedAct:
 
 
 class ActStore:
-    """Stores the acts in progress and the call of each step, in the `desk_*` tables."""
+    """Stores the acts in progress and each step's call. In table names, `desk` is a liquidator."""
 
     def __init__(self, store: Store, venue: str) -> None:
         store.table(
@@ -228,6 +228,7 @@ class _ActExecution:
         """Send all steps as one call: a new one, or with None the one that is stored."""
         if self._live:
             self.acts.begin(self.started)
+        # `code` is the helper contract's code, for simulating it before it is deployed.
         code, simulations = (
             b"" if single_call is None else single_call.code,
             list[tuple[Simulation, Fees]](),
@@ -247,9 +248,8 @@ class _ActExecution:
                 fault.culprit, fault.reason, f"{CANNOT_SIMULATE} ({fault.detail})"
             ) from fault
         result = ActResult(plan.task, (outcome,), (), self.started.act.profit, 0)
-        if (
-            single_call is not None and outcome.status is Status.RECORDED
-        ):  # only shadow mode records without simulating
+        if single_call is not None and outcome.status is Status.RECORDED:
+            # Shadow mode only records the intent, so the call is simulated here.
             try:
                 simulations.append(await self._simulate(single_call))
             except RemoteFault as fault:
@@ -267,7 +267,7 @@ class _ActExecution:
     async def _simulate(self, single_call: Whole) -> tuple[Simulation, Fees]:
         chain, call = self.venue.chain, single_call.call
         simulation = await chain.simulate(
-            Read(call.to, call.data, self.keeper, code=single_call.code)
+            SimulatedCall(call.to, call.data, self.keeper, code=single_call.code)
         )
         return simulation, await chain.fees()
 
@@ -288,6 +288,7 @@ class _ActExecution:
             return replace(
                 result, predicted=0, failure=failure, caveat="" if self._live else failure
             )
+        # `used` subtracts the gas refund, and `fees.data` is a rollup's L1 data fee.
         cost = (
             single_call.used(simulation.gas) * urgent_price(fees) + fees.data
         ) * native_price_of(self.venue)
@@ -354,7 +355,7 @@ class _ActExecution:
         intent = Intent(
             key=keccak(plan.task + name.encode() + retry_suffix),
             chain=self.venue.chain.id,
-            role=SenderRole.URGENT,
+            role=SenderRole.URGENT,  # the account that liquidates
             to=stored.to,
             data=stored.data,
             deadline=stored.deadline,
@@ -372,7 +373,7 @@ class _ActExecution:
             earlier = await self.executor.find_task(intent.key)
             if earlier is None or earlier.intent.digest == intent.digest:
                 raise
-            # The ledger never accepts this call. If it stayed stored, every restart would fail.
+            # The executor never accepts this call. If it stayed stored, each restart would fail.
             raise ValueError(
                 f"an earlier liquidation used the id of {_task_label(plan)}"
             ) from error

@@ -9,7 +9,8 @@ from keeper.chain.port import Chain, Header
 MAX_BLOCK_S = 12.0
 """Longer gaps between blocks are pauses of the chain, and are not waited for."""
 FIRST_POLL_FRACTION, RETRY_FRACTION = 0.98, 0.1
-"""Shares of the interval. The first poll creeps earlier until it misses, and a miss is retried."""
+"""Fractions of the block interval. The first poll moves earlier with each block until it finds no
+new block (a miss), and is then retried."""
 MAX_POLLS_BEHIND = 5
 """Polls that must return an older head before it is believed. One node of a provider can lag."""
 

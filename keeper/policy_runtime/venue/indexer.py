@@ -36,19 +36,19 @@ POSITIONS_PER_BATCH = 500
 """Positions read at once: a few aggregated calls."""
 AUDITED_POSITIONS = 64
 """Positions compared with the chain in each `follow`."""
-MIN_DEPTH = 64
+MIN_REORG_DEPTH = 64
 """Blocks below the head that count as reversible, whatever the endpoint calls final."""
-FINAL_S = 300
+FINAL_POLL_S = 300
 """How often the final block is read."""
-_MAX_LINKS = 4_096
+_MAX_PARENT_LINKS = 4_096
 
 
 class BorrowerIndexer:
     """Indexes one venue.
 
     Args:
-        venue: if it is an `IndexedVenue`, its book is kept too.
-        borrowers: the known keys.
+        venue: if it is an `IndexedVenue`, which has a position book, that is kept current too.
+        borrowers: the keys of the known positions.
         positions: the book on disk.
         on_events: called with new events, before the positions that they change are read.
     """
@@ -71,7 +71,7 @@ class BorrowerIndexer:
         self._safe_block = 0
         """The block to which a reorg rewinds the cursor."""
         self._history_end: BlockRef | None = None
-        self._recent = 0
+        self._recent_scan_cursor = 0
         self._final: tuple[int, int] = 0, 0
         """The final block's number, and the chain time at which it is read again."""
         self._stale: dict[bytes, None] = {}
@@ -109,7 +109,7 @@ class BorrowerIndexer:
 
     def on_head(self, head: Header) -> None:
         """Record a new head and its link to its parent."""
-        if len(self._children) >= _MAX_LINKS:
+        if len(self._children) >= _MAX_PARENT_LINKS:
             self._children.clear()
         self.head, self._children[head.parent] = head, head.ref
 
@@ -119,10 +119,14 @@ class BorrowerIndexer:
         assert self.head is not None, "the runner has seen a head"
         synced, newest = self._positions.synced, self.head.ref.number
         resumes = synced is not None and 0 <= newest - synced <= RECENT_BLOCKS
-        start = synced if synced is not None and resumes else min(final.number, newest - MIN_DEPTH)
+        start = (
+            synced
+            if synced is not None and resumes
+            else min(final.number, newest - MIN_REORG_DEPTH)
+        )
         self._mark_stale(self._positions.changed_after(start if resumes else -1))
         self._cursor = self._safe_block = max(start, self._borrowers.first_block - 1, -1)
-        self._history_end, self._final = final, (final.number, self.head.timestamp + FINAL_S)
+        self._history_end, self._final = final, (final.number, self.head.timestamp + FINAL_POLL_S)
 
     @property
     def started(self) -> bool:
@@ -134,14 +138,14 @@ class BorrowerIndexer:
             self._stale |= dict.fromkeys(keys)
 
     def _add_borrowers(self, logs: Sequence[Log], scanned: int | None) -> list[bytes]:
-        return self._borrowers.add(self._venue.people(logs), scanned)
+        return self._borrowers.add(self._venue.people(logs), scanned)  # `people`: the borrowers
 
     async def scan_history(self) -> None:
         """Read the past borrow events, the most recent first. Each range is stored at once."""
         end = self._history_end
         if self.history_done or end is None:
             return
-        recent = max(self._recent, end.number - RECENT_BLOCKS)
+        recent = max(self._recent_scan_cursor, end.number - RECENT_BLOCKS)
         if self._borrowers.scanned < end.number - RECENT_BLOCKS:
             await self._scan(recent, end, in_order=False)
         await self._scan(self._borrowers.scanned + 1, end, in_order=True)
@@ -155,7 +159,7 @@ class BorrowerIndexer:
             if self._indexed is not None:
                 self._unread |= dict.fromkeys(new)
             first = end + 1
-            self._recent = self._recent if in_order else first
+            self._recent_scan_cursor = self._recent_scan_cursor if in_order else first
 
     async def follow(self) -> None:
         """Read the events up to the newest head, and the positions that they changed."""
@@ -238,10 +242,10 @@ class BorrowerIndexer:
         """Store how far the book is complete."""
         if head.timestamp >= self._final[1]:
             final = await self._venue.chain.head(Level.FINAL)
-            self._final = final.ref.number, head.timestamp + FINAL_S
+            self._final = final.ref.number, head.timestamp + FINAL_POLL_S
         if not self._stale and not self._reads_in_flight:
             self._safe_block = max(
-                self._safe_block, min(self._final[0], head.ref.number - MIN_DEPTH)
+                self._safe_block, min(self._final[0], head.ref.number - MIN_REORG_DEPTH)
             )
             self._save(self._safe_block)
             if self.history_done:

@@ -4,7 +4,9 @@ A policy is untrusted code in its own process. The worst that it can cause is a 
 venue offers, within the available funds, sold at most `MAX_LOSS_PPM` below the view's price.
 
 An act is a policy's decision to liquidate one position (a task): a liquidation step, then sales.
-The view is the market data on which the policy decided.
+The view is the market data on which the policy decided. A task's `market` is the debt asset, its
+`terms` are the collaterals on offer, and its `loan` is the flash loan available. A step's `numbers`
+and `blobs` are its named integer and byte arguments.
 """
 
 from collections.abc import Iterable, Mapping
@@ -62,8 +64,8 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         return "the act has a sale, but its liquidation names no collateral" if sales else ""
     balance_key = (task.chain, task.market)
     funds = {(holding.chain, holding.asset): holding for holding in view.inventory}.get(balance_key)
-    uses_loan = task.loan >= size
-    if not uses_loan and (
+    uses_flash_loan = task.loan >= size
+    if not uses_flash_loan and (
         funds is None or spent.get(balance_key, 0) + size > funds.available - funds.reserved
     ):
         return f"repays {size}, more than this keeper has"
@@ -74,7 +76,7 @@ def act_fault(view: MarketView, act: Act, spent: dict[tuple[int, bytes], int] | 
         fault = _sale_fault(task, step, blobs["collateral"], prices)
         if fault:
             return fault
-    if not uses_loan:
+    if not uses_flash_loan:
         spent[balance_key] = spent.get(balance_key, 0) + size
     return ""
 
@@ -101,6 +103,6 @@ def max_profit(view: MarketView, act: Act) -> int:
     price = next((price for price in view.prices if price.market == task.market), None)
     if price is None:
         return 0
-    value = int(act.size) * price.price // 10 ** (price.decimals + 2)
+    value = int(act.size) * price.price // 10 ** (price.decimals + 2)  # from 10**-8 USD to µUSD
     rates = [term.bonus_ppm * (PPM - term.fee_ppm) // PPM for term in task.terms]
     return int(value * max(rates, default=0) // PPM)

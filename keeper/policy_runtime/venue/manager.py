@@ -14,7 +14,8 @@ from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.policy_runtime.instance import PolicyInstance
 from keeper.policy_runtime.venue.oracle_auction import OracleAuctionBidder, bidding_signer
-from keeper.policy_runtime.venue.runner import KIND, RunnerServices, VenueRunner
+from keeper.policy_runtime.venue.runner import KIND, VenueRunner
+from keeper.policy_runtime.venue.services import RunnerServices
 from keeper.settings.config import Config
 from keeper.settings.keys import read_secret
 from keeper.transactions.bundles import BidStore
@@ -36,7 +37,7 @@ RETRY_S, MAX_RETRY_S = 2.0, 60.0
 
 
 def auction_of(spec: VenueSpec) -> Auction | None:
-    """Return the venue's auction of oracle price updates, if one is configured."""
+    """Return the venue's auction for the right to backrun oracle updates (OEV), if configured."""
     return spec.parsed.auction if isinstance(spec.parsed, AaveSpec) else None
 
 

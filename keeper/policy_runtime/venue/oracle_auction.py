@@ -7,9 +7,10 @@ because its price is not on the chain yet. `Close` enforces its profit, and a bu
 not mined and costs nothing. Shadow and dry mode only count the bids. An error is shown in the
 status and never stops the runner.
 
-An oracle auction sells the place directly after a price update in the block. The forecast view is
-the market data at the announced prices, and an act is the policy's decision to liquidate. `Close`
-is the flash-loan helper contract, and a `Whole` is all steps of an act as one call.
+An oracle auction (OEV) sells the right to backrun a price update, and the bid is a tip that the
+transaction pays. The forecast view is the market data at the announced prices, and an act is the
+policy's decision to liquidate. `Close` is the flash-loan helper contract, and a `Whole` is all
+steps of an act as one call.
 """
 
 from collections import Counter
@@ -50,7 +51,7 @@ MAX_QUEUED_UPDATES = 16
 RECONNECT_S = 5.0
 NO_BIDDER = (1).to_bytes(20)
 """Stands in for the bidding account in modes that open no key."""
-SETTLE_S = 1.0
+POLL_S = 1.0
 RELAY_TIMEOUT_S = 4.0
 """A third of a slot: an answer that comes later is of no use."""
 MIN_GAS_MULTIPLE = 2
@@ -170,7 +171,7 @@ class OracleAuctionBidder:
     async def _follow_feeds(self) -> None:
         while True:
             await self._catch_errors("feeds", self._venue.read_base_feeds)
-            await trio.sleep(SETTLE_S)
+            await trio.sleep(POLL_S)
 
     def _on_connected(self) -> None:
         self.last_error.pop("stream", None)
@@ -205,6 +206,7 @@ class OracleAuctionBidder:
         act = max(valid, key=lambda candidate: candidate.profit)
         expected = min(act.profit, max_profit(view, act))
         value = expected * self._auction.share_ppm // PPM
+        # `fee_cap_of` converts µUSD to wei.
         tip = fee_cap_of(value, native_price_of(future_venue))
         if tip <= 0:
             return
@@ -216,7 +218,7 @@ class OracleAuctionBidder:
             raise ValueError("a bid needs the helper contract: `keeper venue deploy-helper`")
         log.info("auction_bid", why=act.why, profit=act.profit, tip=tip, sent=bool(self._signer))
         if self._signer is None:
-            self.ended["told"] += 1
+            self.ended["told"] += 1  # the released name for "counted, but not sent"
             return
         usual_gas = next(task.gas_units for task in view.tasks if task.task == act.task)
         profit_wei = fee_cap_of(expected - value, native_price_of(future_venue))
@@ -258,7 +260,7 @@ class OracleAuctionBidder:
     async def _poll_receipts(self, sender: bytes) -> None:
         while True:
             await self._catch_errors("outcome", partial(self._check_receipts, sender))
-            await trio.sleep(SETTLE_S)
+            await trio.sleep(POLL_S)
 
     async def _check_receipts(self, sender: bytes) -> None:
         """Find out how the open bids ended."""

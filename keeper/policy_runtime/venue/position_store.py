@@ -1,4 +1,4 @@
-"""The position book on disk, so that a restart does not read every borrower again.
+"""Store the position book on disk, so that a restart does not read every borrower again.
 
 The book is the liquidator's local copy of every borrower's position on one venue.
 """

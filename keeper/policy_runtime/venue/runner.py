@@ -2,11 +2,12 @@
 
     new head -> Venue.view -> policy process -> ActDispatcher -> executor
 
-The indexer, the venue's slow refresh and the acts run in tasks of their own, so none of them delays
+The indexer, the venue's slow refresh and the acts run in their own trio tasks, so none delays
 the next block. The executor's mode decides how far an act goes: shadow and dry mode send nothing.
 
 A view here is one block's market data, and an act is the policy's decision to liquidate. Dry mode
-simulates the transactions. In the status, "people" counts borrowers and "trouble" holds errors.
+simulates the transactions. An `IndexedVenue` keeps a local copy of all positions, its book.
+In the status, "people" counts borrowers, "near" those near liquidation, and "trouble" holds errors.
 In the names of log events, `desk` means the liquidator of one venue.
 """
 
@@ -186,7 +187,7 @@ class VenueRunner:
             self.near = len(venue.near)
         self.tasks = len(view.tasks)
         if self.scoreboard is not None:
-            self.scoreboard.examined(head, (task.account for task in view.tasks))
+            self.scoreboard.record_block(head, (task.account for task in view.tasks))
         decisions = (await self.policy.decide(view)).decisions if view.tasks else ()
         self.acts.dispatch(view, decisions, head, nursery)
         self._examined = state
@@ -213,6 +214,7 @@ class VenueRunner:
             "policy_fault": self.policy.host.last_fault,
             **({} if self.oracle_bidder is None else {"auction": self.oracle_bidder.status()}),
             "notes": "; ".join(
+                # `lacks` is the setup that live mode still needs.
                 filter(None, [self.venue.lacks, self.acts.caveat if self.tasks else ""])
             ),
             "trouble": "; ".join(dict.fromkeys(filter(None, errors))),

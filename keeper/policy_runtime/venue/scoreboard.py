@@ -18,7 +18,8 @@ from keeper.venues.indexed import IndexedVenue, ObservedLiquidation
 MAX_ROWS = 10_000
 """Liquidations kept per venue; older ones are deleted."""
 DECISION_S = 120
-"""A decision expires when its account has had no task for this long: four times `REVIEW_S`."""
+"""A decision expires when its account has not been liquidatable for this long. That is four times
+`keeper.venues.candidates.REVIEW_S`."""
 SAVE_S = 60
 """How often the observed time and the RPC rate are stored. A longer gap counts as downtime."""
 USD_PER_MILLION_CALLS = 11.7
@@ -30,7 +31,11 @@ _MONTH_S = 30 * 86_400
 
 
 class Verdict(StrEnum):
-    """How this keeper compares with the real liquidator."""
+    """How this keeper compares with the real liquidator.
+
+    WON: the transaction was this keeper's. EARLIER, SAME_BLOCK, LATER: when its own would have been
+    mined. DECLINED: it chose not to liquidate. MISSED: it did not know the position yet.
+    """
 
     WON = "won"
     EARLIER = "earlier"
@@ -42,7 +47,10 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class LiquidationScore:
-    """One real liquidation. Amounts are µUSD; `expected` is this keeper's profit after gas."""
+    """One real liquidation of the position `key`.
+
+    Amounts are µUSD; `expected` is this keeper's profit after gas.
+    """
 
     transaction: bytes
     key: bytes
@@ -60,7 +68,7 @@ class _Decision:
     block: int
     seen_s: int
     expected: int
-    refusal: str
+    decline_reason: str
 
 
 def monthly(
@@ -127,6 +135,7 @@ class ScoreboardStore:
             "observed_s": seconds,
             "calls_a_day": calls,
             "liquidations": {verdict: count for verdict, count, _ in rows},
+            # The profit where this keeper was first, and where it would have shared the block.
             "ahead_uusd": expected[Verdict.WON] + expected[Verdict.EARLIER],
             "contested_uusd": expected[Verdict.SAME_BLOCK],
         }
@@ -139,13 +148,13 @@ class Scoreboard:
         self._venue, self._borrowers, self._store = venue, borrowers, store
         self.summary = store.summary()
         self._decisions: dict[bytes, _Decision] = {}
-        self._own: deque[bytes] = deque(maxlen=256)
+        self._own_transactions: deque[bytes] = deque(maxlen=256)
         self._postponed: list[ObservedLiquidation] = []
         self._first_block: int | None = None
         self._now_s = self._saved_s = 0
 
-    def examined(self, head: Header, accounts: Iterable[bytes]) -> None:
-        """Record an examined block, and the accounts that had a task in it."""
+    def record_block(self, head: Header, accounts: Iterable[bytes]) -> None:
+        """Record an examined block, and the accounts that were liquidatable in it."""
         self._now_s = head.timestamp
         if self._first_block is None:
             self._first_block, self._saved_s = head.ref.number, head.timestamp
@@ -153,16 +162,18 @@ class Scoreboard:
             if account in self._decisions:
                 self._decisions[account].seen_s = head.timestamp
 
-    def decided(self, account: bytes, block: int, expected: int, refusal: str = "") -> None:
+    def record_decision(
+        self, account: bytes, block: int, expected: int, decline_reason: str = ""
+    ) -> None:
         """Record that the keeper would liquidate an account, or why it would not."""
         earlier = self._decisions.get(account)
-        if earlier is not None and not earlier.refusal and not refusal:
+        if earlier is not None and not earlier.decline_reason and not decline_reason:
             block = earlier.block
-        self._decisions[account] = _Decision(block, self._now_s, expected, refusal)
+        self._decisions[account] = _Decision(block, self._now_s, expected, decline_reason)
 
-    def sent(self, transactions: Iterable[bytes]) -> None:
+    def record_mined(self, transactions: Iterable[bytes]) -> None:
         """Record transactions of this keeper that were mined."""
-        self._own.extend(transactions)
+        self._own_transactions.extend(transactions)
 
     def observe(self, logs: Sequence[Log], pending: Collection[bytes]) -> None:
         """Score the liquidations among new events, except those of accounts being liquidated."""
@@ -191,10 +202,10 @@ class Scoreboard:
             self._decisions.pop(self._venue.account(real.key), None),
         )
         lead, expected, reason = None, 0, ""
-        if real.log.transaction in self._own:
+        if real.log.transaction in self._own_transactions:
             verdict, expected = Verdict.WON, decision.expected if decision else 0
-        elif decision is not None and decision.refusal:
-            verdict, reason = Verdict.DECLINED, decision.refusal
+        elif decision is not None and decision.decline_reason:
+            verdict, reason = Verdict.DECLINED, decision.decline_reason
         elif decision is not None:
             lead, expected = block - decision.block - 1, decision.expected
             verdict = Verdict.EARLIER if lead > 0 else Verdict.LATER if lead else Verdict.SAME_BLOCK
@@ -220,5 +231,5 @@ class Scoreboard:
             return Verdict.DECLINED, "the bonus is smaller than this keeper's gas"
         return Verdict.LATER, (
             "it was not liquidatable in any block that the keeper examined;"
-            " an auction winner or a faster bot followed the price directly"
+            " an auction winner or a faster bot backran the oracle update"
         )
