@@ -1,4 +1,4 @@
-"""Replay prices against model loans, with the guard's own planner deciding. Pure.
+"""Replay prices against model loans, with the guard's own planner deciding. No I/O.
 
 Each loan owes USDC against one token, and has its own local funds, its own funds behind a bridge
 and perhaps an unwind order: the owner's permission to sell collateral to repay the debt. An action
@@ -15,7 +15,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 
-from keeper.common.units import PPM, ChainId, ceil_div, ppm_ceil
+from keeper.common.units import PPM, WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div, ppm_ceil
 from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.history import DAY_S, route_health, usage_of
 from keeper.guard.planner import REACTION_S, Action, PlannedAccount, plan
@@ -24,12 +24,17 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.guard.rescue import GuardSettings, Rescue, RescueMethod, RescueState
 from keeper.guard.trigger import VOLATILE_RULE, TriggerRule
 
-THRESHOLD_PPM = 830_000
+LIQUIDATION_THRESHOLD_PPM = 830_000
 BLOCK_S = 2
 BRIDGE_S, LATE_S = 30, 900
 """The time that the guard expects a transfer to take at most, and the time of a late one."""
-UNWIND_PPM = 3_500
-FIXED_RULE = TriggerRule(((DAY_S, 1_100_000),), 100_000, 1_030_000, 1_080_000)
+UNWIND_COST_PPM = 3_500
+FIXED_RULE = TriggerRule(
+    levels=((DAY_S, 1_100_000),),
+    step_ppm=100_000,
+    unwind_below_ppm=1_030_000,
+    unwind_to_ppm=1_080_000,
+)
 """The baseline: below 1.10 restore 1.20, and unwind below 1.03."""
 USDC, WETH = b"\x01" * 20, b"\x02" * 20
 NEVER = 1 << 62
@@ -85,7 +90,7 @@ class BacktestOutcomes:
         positions: their number.
         unguarded_lost: liquidated without a guard.
         lost: liquidated with it.
-        savable: see the module's description.
+        savable: would survive with all their spendable funds repaid at the first price.
         lost_though_savable: savable, and liquidated with the guard.
         lost_after_late_transfer: those of them that were waiting for a late transfer.
         moved: the rescues by kind.
@@ -115,13 +120,20 @@ class _Loan:
     def __init__(
         self, case: ModelLoan, price: int, settings: GuardSettings, block_s: int, rule: TriggerRule
     ) -> None:
-        self._case, self._settings, self._rule, self._effect_s = case, settings, rule, 2 * block_s
+        self._case, self._settings, self._rule, self._confirmation_s = (
+            case,
+            settings,
+            rule,
+            2 * block_s,
+        )
         self._debt, self._local_funds, self._remote_funds = (
             case.debt,
             case.local_funds,
             case.remote_funds,
         )
-        self._collateral = ceil_div(case.debt * case.health_ppm * 10**20, THRESHOLD_PPM * price)
+        self._collateral = ceil_div(
+            case.debt * case.health_ppm * WEI_PRICE_PER_MICRO_USD, LIQUIDATION_THRESHOLD_PPM * price
+        )
         self._trigger = highest_trigger(settings, block_s, rule)
         self._rescues: list[Rescue] = []
         self._due_s: dict[bytes, int] = {}
@@ -134,16 +146,26 @@ class _Loan:
         """Return its health factor at a price in 10**-8 USD."""
         if self._debt <= 0:
             return NO_DEBT
-        return self._collateral * price // 10**20 * THRESHOLD_PPM // self._debt
+        return (
+            self._collateral
+            * price
+            // WEI_PRICE_PER_MICRO_USD
+            * LIQUIDATION_THRESHOLD_PPM
+            // self._debt
+        )
 
     def _price_at(self, health_ppm: int) -> int:
         return (
-            ceil_div((health_ppm + 1) * self._debt * 10**20, self._collateral * THRESHOLD_PPM) + 1
+            ceil_div(
+                (health_ppm + 1) * self._debt * WEI_PRICE_PER_MICRO_USD,
+                self._collateral * LIQUIDATION_THRESHOLD_PPM,
+            )
+            + 1
         )
 
     def step(self, now: int, price: int) -> None:
         """Apply the rescues that are due, and let the planner decide."""
-        self._settle(now, price)
+        self._apply_due_rescues(now, price)
         health = self.health(price)
         self.worst = min(self.worst, health)
         if not PPM <= health < NO_DEBT:
@@ -159,14 +181,14 @@ class _Loan:
         }
         position = Position(
             b"", ChainId(0), health, (TokenPosition(USDC, "USDC", 6, self._debt, 10**8),),
-            (TokenPosition(WETH, "WETH", 18, self._collateral, price, THRESHOLD_PPM),),
+            (TokenPosition(WETH, "WETH", 18, self._collateral, price, LIQUIDATION_THRESHOLD_PPM),),
             fixed_rule=self._rule,
         )  # fmt: skip
         # The guard avoids a bridge route that is overdue, or that refunds or loses transfers.
-        blocked = route_health(self._rescues, progress, now).blocked.get("far", "")
+        blocked = route_health(self._rescues, progress, now).blocked.get("remote", "")
         usage = usage_of(self._rescues, progress, now)
         account = PlannedAccount(self._settings, position, self._sources(position, blocked), usage)
-        (decision,) = plan([account], {"here": self._local_funds, "far": self._remote_funds})
+        (decision,) = plan([account], {"local": self._local_funds, "remote": self._remote_funds})
         for action in decision.actions:
             self._start(action, health, now)
         # The decision stays the same at higher prices, until money moves or the limit renews.
@@ -175,34 +197,44 @@ class _Loan:
         self.next_s = min(self._due_s.values(), default=renewal)
 
     def _sources(self, position: Position, blocked: str) -> list[FundingSource]:
-        debt, seconds = position.debt, self._effect_s
+        debt, seconds = position.debt, self._confirmation_s
         sources = [
-            FundingSource(RescueMethod.REPAY, "here", "", debt, seconds, "here", USD // 10),
+            FundingSource(
+                RescueMethod.REPAY,
+                "local",
+                "",
+                capacity=debt,
+                seconds=seconds,
+                reserve="local",
+                fixed_cost=USD // 10,
+            ),
             FundingSource(
                 RescueMethod.TRANSFER,
-                "far",
+                "remote",
                 "",
-                debt,
-                BRIDGE_S + seconds,
-                "far",
-                USD,
-                1_000,
-                blocked,
+                capacity=debt,
+                seconds=BRIDGE_S + seconds,
+                reserve="remote",
+                fixed_cost=USD,
+                cost_ppm=1_000,
+                unusable=blocked,
             ),
         ]
         if self._case.has_unwind_order:
-            sellable = min(debt, position.collaterals[0].value * PPM // (PPM + UNWIND_PPM + 500))
+            sellable = min(
+                debt, position.collaterals[0].value * PPM // (PPM + UNWIND_COST_PPM + 500)
+            )
             sources.append(
                 FundingSource(
-                    RescueMethod.UNWIND, "order", "", sellable, seconds, "", USD, UNWIND_PPM,
-                    threshold_ppm=THRESHOLD_PPM,
+                    RescueMethod.UNWIND, "order", "", sellable, seconds, fixed_cost=USD,
+                    cost_ppm=UNWIND_COST_PPM, threshold_ppm=LIQUIDATION_THRESHOLD_PPM,
                 )
             )  # fmt: skip
         return sources
 
     def _start(self, action: Action, health: int, now: int) -> None:
         source, amount = action.source, action.amount
-        totals, due = self.moved[source.method], now + REACTION_S + self._effect_s
+        totals, due = self.moved[source.method], now + REACTION_S + self._confirmation_s
         if source.method is RescueMethod.REPAY:
             self._local_funds -= amount
         elif source.method is RescueMethod.TRANSFER:
@@ -218,7 +250,7 @@ class _Loan:
             )
         )
 
-    def _settle(self, now: int, price: int) -> None:
+    def _apply_due_rescues(self, now: int, price: int) -> None:
         """Apply the due rescues to debt, collateral and funds, and drop those a day old."""
         remaining = []
         for rescue in self._rescues:
@@ -230,8 +262,10 @@ class _Loan:
                 else:
                     self._debt -= repaid
                 if rescue.method is RescueMethod.UNWIND:
-                    sold = ppm_ceil(repaid, PPM + UNWIND_PPM)
-                    self._collateral -= min(self._collateral, ceil_div(sold * 10**20, price))
+                    sold = ppm_ceil(repaid, PPM + UNWIND_COST_PPM)
+                    self._collateral -= min(
+                        self._collateral, ceil_div(sold * WEI_PRICE_PER_MICRO_USD, price)
+                    )
                 rescue = rescue.ended(RescueState.DONE, now, "")
             if rescue.id in self._due_s or now - rescue.began_s < DAY_S:
                 remaining.append(rescue)

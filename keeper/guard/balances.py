@@ -1,4 +1,4 @@
-"""The guard account's tokens and gas on every chain, and what gas costs there.
+"""Read the token and gas balances of the guard's account on every chain, and the gas prices.
 
 On a chain with guarded accounts, the balances are part of the call that reads the positions. A
 chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
@@ -17,10 +17,11 @@ from keeper.common.errors import RemoteFault
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 
 IDLE_S, URGENT_S, RETRY_S = 150, 6, 20
+"""The time between two reads of a chain: normally, while a rescue is near, and after an error."""
 FEES_IDLE_S, FEES_URGENT_S = 1_800, 60
 TIMEOUT_S = 20
 DEFAULT_NATIVE_PRICE = 3_000 * 10**8
-"""The price of a native token while no market reports one."""
+"""The price of a native token in 10**-8 USD while no market reports one."""
 NEVER = float("-inf")
 
 
@@ -96,7 +97,7 @@ class Balances:
     async def read(
         self, chain: ChainId, calls: Sequence[Call] = ()
     ) -> tuple[ChainFunds, list[bytes]]:
-        """Read the balances and other views in one call. A failed view has an empty output.
+        """Read the balances and more view calls in one request. A failed call's output is empty.
 
         Raises:
             RemoteFault: the chain cannot be read.
@@ -138,6 +139,7 @@ class Balances:
                     funds, _ = await self.read(chain)
                 if not funds.error and now - fees_at >= (FEES_URGENT_S if urgent else FEES_IDLE_S):
                     self._fees[chain] = await self.chains[chain].fees(), now
+                    # `amsterdam` is whether the gas schedule of that Ethereum fork applies.
                     self.gas.observe(chain, self._fees[chain][0].amsterdam)
         except (RemoteFault, trio.TooSlowError) as fault:
             self._record_failure(chain, str(fault) or f"no answer within {TIMEOUT_S} s")

@@ -1,15 +1,17 @@
-"""Send the transactions of rescues, deliver transfers, and determine how far each one is.
+"""Send the transactions of the guard's rescues, deliver transfers, and determine their progress.
 
-    rescue ─▶ executor ─▶ ledger ──────────────────────────────┬─▶ Progress
+    rescue ─▶ executor ─▶ ledger ──────────────────────────────┬─▶ RescueProgress
     transfer ─▶ keeper/bridges/tracking.py ─▶ arrival ─────────┘
 
-Progress is derived again at every reading, so a reorg needs no special handling. The executor
-sends each key at most once, so after a crash the same rescue is simply executed again.
+Progress is derived again at every reading (the guard's poll of a chain), so a reorg needs no
+special handling. The executor sends one transaction per idempotency key, so after a crash the same
+rescue is simply executed again.
 
 A rescue is one action of the guard: a repayment, a bridge transfer, or an unwind (a sale of the
 loan's own collateral). The executor sends the keeper's transactions, and the ledger is its durable
-list of them, with one task per transaction. An attestation is a bridge's signed proof that a
-transfer left its origin. A `crossing` is a transfer's origin, destination and asset.
+list of them. An attestation is a bridge's signed proof that a transfer left its origin. Only a
+transfer has a `crossing` (its origin, destination and asset) and a `departure` (the hash of its
+origin transaction, once that is final).
 """
 
 from collections.abc import Callable, Sequence
@@ -54,22 +56,22 @@ class _TransferState:
     """What this process knows about a transfer.
 
     Args:
-        sent_here: this process sent it, so the time of its arrival is a measurement.
+        sent_by_this_process: only then is the time of its arrival a measurement.
         tracked, block_hash: the transfer with its attestation, and the block in which it left.
         queried: the transfer that the current reading asks about; `execute` may change `tracked`
             while that reading waits for its answer.
-        stage, since: its stage at the last reading, and the block at which that was first seen.
-        checked: the last reading could have shown an arrival.
+        stage, stage_since_block: its stage at the last reading, and the block that first showed it.
+        arrival_was_polled: the last reading could have shown an arrival.
         attempt: the index of its delivery transaction; earlier ones failed.
     """
 
-    sent_here: bool = False
+    sent_by_this_process: bool = False
     tracked: TrackedTransfer = field(default_factory=TrackedTransfer)
     block_hash: bytes = b""
     queried: Transfer | None = None
     stage: Stage | None = None
-    since: int = 0
-    checked: bool = False
+    stage_since_block: int = 0
+    arrival_was_polled: bool = False
     attempt: int = 0
 
 
@@ -90,29 +92,30 @@ class RescueTracker:
         self._refusals: dict[bytes, str] = {}
         self._final_blocks: dict[ChainId, tuple[int, float]] = {}
 
-    async def task(self, rescue: Rescue) -> LedgerTask | None:
+    async def ledger_entry(self, rescue: Rescue) -> LedgerTask | None:
         """Return the ledger's entry for the transaction that moves the money."""
         if rescue.departure:  # it is final, and the ledger may have dropped the entry
             return None
         return await self._executor.find_task(rescue.key(len(rescue.sends) - 1))
 
     async def execute(self, rescue: Rescue) -> None:
-        """Send a rescue; for a transfer, go on until the guard closes it and cancels this task.
+        """Send a rescue; for a transfer, go on until the guard closes it and cancels this call.
 
         Raises:
             RemoteFault: nothing was sent, because the chain cannot be reached.
         """
-        is_new = not rescue.departure and await self.task(rescue) is None
+        is_new = not rescue.departure and await self.ledger_entry(rescue) is None
         state = self._transfer_state(rescue) if rescue.crossing is not None else None
         if is_new and self._executor.mode is Mode.LIVE:
             if state is not None:
-                state.sent_here = self._clock() - rescue.began_s < SLOW_POLL_S
+                state.sent_by_this_process = self._clock() - rescue.began_s < SLOW_POLL_S
             await self._send(rescue)
         while state is not None:
             try:
                 await self._advance(rescue, state)
             except RemoteFault as fault:
                 state.tracked.delay = str(fault)
+            # READY: attested, but not delivered yet. `due_s` is when the rescue becomes overdue.
             waiting = state.stage in (None, Stage.SENT, Stage.READY)
             await trio.sleep(POLL_S if waiting and self._clock() <= due_s(rescue) else SLOW_POLL_S)
 
@@ -146,30 +149,30 @@ class RescueTracker:
         if bridge is None:
             state.tracked.delay = "its bridge or one of its chains is no longer in keeper.toml"
             return
-        if state.stage in (Stage.ARRIVED, Stage.RETURNED):
+        if state.stage in (Stage.ARRIVED, Stage.RETURNED):  # RETURNED: expired, to be refunded
             await self._read_finality(rescue.crossing.destination)
             return
         await self._find_transfer(rescue, bridge, state)
         # After a restart, the delivery waits one step, so that a reading can show an earlier one.
         ready = (
             self._executor.mode is Mode.LIVE
-            and (state.sent_here or state.tracked.attested is not None)
+            and (state.sent_by_this_process or state.tracked.attested is not None)
             and await self._needs_delivery(rescue, state)
         )
         send = partial(self._deliver, rescue, state.attempt)
         result = await state.tracked.advance(bridge, send, ready=ready, fetch=self._fetch)
-        if result is StepResult.RENEWING:
+        if result is StepResult.RENEWING:  # the delivery failed; a new attestation was requested
             log.warning("guard_proof_ran_out", rescue=rescue.id.hex())
 
     async def _find_transfer(self, rescue: Rescue, bridge: Bridge, state: _TransferState) -> None:
         """Read the transfer from its receipt, and again if a reorg moved the transaction."""
         assert rescue.crossing is not None
-        task = await self.task(rescue)
-        if task is not None and not (task.state in MINED and task.outcome.succeeded):
+        entry = await self.ledger_entry(rescue)
+        if entry is not None and not (entry.state in MINED and entry.outcome.succeeded):
             return
-        if state.tracked.sent and (task is None or task.outcome.block_hash == state.block_hash):
+        if state.tracked.sent and (entry is None or entry.outcome.block_hash == state.block_hash):
             return
-        transaction = rescue.departure if task is None else task.outcome.transaction
+        transaction = rescue.departure if entry is None else entry.outcome.transaction
         if not transaction:
             return
         receipt = await self._balances.chains[rescue.crossing.origin].receipt(transaction)
@@ -178,18 +181,18 @@ class RescueTracker:
 
     async def _needs_delivery(self, rescue: Rescue, state: _TransferState) -> bool:
         """Skip the keys of failed deliveries, and return whether none is pending or succeeded."""
-        while (task := await self._executor.find_task(rescue.key(state.attempt))) is not None:
-            if not had_no_effect(task):
+        while (entry := await self._executor.find_task(rescue.key(state.attempt))) is not None:
+            if not had_no_effect(entry):
                 return False
             state.attempt += 1
         return True
 
     async def _deliver(self, rescue: Rescue, attempt: int, call: BridgeCall) -> str | None:
-        terms = rescue.changed(
+        delivery = rescue.changed(
             deadline=self.deadline(call.chain),
             fee_cap=self._balances.to_wei(call.chain, rescue.amount),
         )
-        intent = _intent(terms, attempt, call, CallKind.BRIDGE_DELIVERY)
+        intent = _intent(delivery, attempt, call, CallKind.BRIDGE_DELIVERY)
         outcome = await self._executor.submit(intent, wait_for_finality=False)
         log.info("guard_delivery", rescue=rescue.id.hex(), status=outcome.status.value)
         return None if outcome.succeeded else outcome.detail
@@ -208,7 +211,7 @@ class RescueTracker:
         return funds.timestamp + int(age) + LIFETIME_S
 
     def arrival_reads(self, rescue: Rescue) -> list[Call]:
-        """Return the views on the destination that show a transfer's stage."""
+        """Return the view calls on the destination that show a transfer's stage."""
         state = self._transfer_states.get(rescue.id)
         bridge = self._bridge(rescue) if state is not None else None
         if state is None or state.tracked.transfer is None or bridge is None:
@@ -217,49 +220,49 @@ class RescueTracker:
         return [read.call for read in bridge.arrival_reads(state.queried)]
 
     def progress(
-        self, rescue: Rescue, task: LedgerTask | None, funds: ChainFunds, arrival: Sequence[bytes]
+        self, rescue: Rescue, entry: LedgerTask | None, funds: ChainFunds, arrival: Sequence[bytes]
     ) -> RescueProgress:
-        """Return how far a rescue is.
+        """Return a rescue's progress. APPLIED and REVERTED become DONE and FAILED at finality.
 
         Args:
             rescue: an open one.
-            task: its entry in the ledger.
-            funds: the reading of the position's chain.
+            entry: its transaction in the ledger.
+            funds: the balances on the position's chain, at the block `funds.number`.
             arrival: the outputs of `arrival_reads` in that reading.
         """
         chain = rescue.sends[-1].chain
         origin = funds if rescue.crossing is None else self._balances.funds.get(chain, ChainFunds())
         if rescue.departure:
             progress = self._transfer_progress(rescue, funds, arrival, debited=True)
-        elif task is None:
+        elif entry is None:
             refusal = self._refusals.get(rescue.id)
             if refusal is None and origin.timestamp > rescue.deadline + LIFETIME_S:
                 refusal = "it was not sent before its deadline"
             progress = RescueProgress(
                 rescue, Phase.FAILED if refusal else Phase.SENDING, detail=refusal or ""
             )
-        elif had_no_effect(task):
-            cause = task.outcome.detail or f"the transaction was {task.outcome.status.value}"
+        elif had_no_effect(entry):
+            cause = entry.outcome.detail or f"the transaction was {entry.outcome.status.value}"
             progress = RescueProgress(
-                rescue, Phase.REVERTED if task.open else Phase.FAILED, detail=cause
+                rescue, Phase.REVERTED if entry.open else Phase.FAILED, detail=cause
             )
-        elif task.state not in MINED:
-            cause = "its transaction is not signed yet" if task.nonce is None else ""
+        elif entry.state not in MINED:
+            cause = "its transaction is not signed yet" if entry.nonce is None else ""
             progress = RescueProgress(
                 rescue, Phase.SENDING, detail=cause or "its transaction is not mined yet"
             )
         elif rescue.crossing is not None:
-            debited = task.outcome.block <= origin.number
+            debited = entry.outcome.block <= origin.number
             if not debited:
                 self._balances.poll_faster()
-            elif task.state is TaskState.FINAL:
-                rescue = rescue.changed(departure=task.outcome.transaction)
+            elif entry.state is TaskState.FINAL:
+                rescue = rescue.changed(departure=entry.outcome.transaction)
             progress = self._transfer_progress(rescue, funds, arrival, debited=debited)
-        elif task.outcome.block > funds.number:
+        elif entry.outcome.block > funds.number:
             progress = RescueProgress(rescue, Phase.SENDING)
         else:
-            phase = Phase.DONE if task.state is TaskState.FINAL else Phase.APPLIED
-            progress = RescueProgress(rescue, phase, True, "0x" + task.outcome.transaction.hex())
+            phase = Phase.DONE if entry.state is TaskState.FINAL else Phase.APPLIED
+            progress = RescueProgress(rescue, phase, True, "0x" + entry.outcome.transaction.hex())
         if progress.phase in (Phase.DONE, Phase.FAILED):
             self._transfer_states.pop(rescue.id, None)
             self._refusals.pop(rescue.id, None)
@@ -277,22 +280,24 @@ class RescueTracker:
             or transfer != state.queried
             or (stage := stage_of(bridge, transfer, arrival)) is None
         ):
-            state.checked = False
+            state.arrival_was_polled = False
             phase = Phase.APPLIED if rescue.delivered else Phase.IN_TRANSIT
             return RescueProgress(rescue, phase, debited, state.tracked.delay)
         if stage is not state.stage:
-            state.stage, state.since = stage, funds.number
+            state.stage, state.stage_since_block = stage, funds.number
         if stage is Stage.ARRIVED and not rescue.delivered:
             balance = funds.tokens.get(bridge.tokens(crossing)[1], transfer.amount)
-            expected = state.checked and not rescue.repays_on_arrival
+            expected = state.arrival_was_polled and not rescue.repays_on_arrival
             rescue = rescue.changed(
                 delivered=True,
-                arrived_s=int(self._clock()) if state.sent_here else 0,
+                arrived_s=int(self._clock()) if state.sent_by_this_process else 0,
                 missing=expected and balance < transfer.amount,
             )
-        state.checked = True
+        state.arrival_was_polled = True
         # The stage has held since a block that is final now, so no archive state is needed.
-        final = self._final_blocks.get(crossing.destination, (0, NEVER))[0] >= state.since
+        final = (
+            self._final_blocks.get(crossing.destination, (0, NEVER))[0] >= state.stage_since_block
+        )
         if stage is Stage.ARRIVED:
             phase = Phase.DONE if final and rescue.departure else Phase.APPLIED
             return RescueProgress(rescue, phase, debited, "0x" + rescue.departure.hex())
@@ -303,12 +308,15 @@ class RescueTracker:
         return RescueProgress(rescue, Phase.IN_TRANSIT, debited, state.tracked.delay)
 
 
-def had_no_effect(task: LedgerTask) -> bool:
-    """Return whether a transaction reverted, was dropped, or gave up its nonce."""
-    return (task.state in MINED or not task.open or task.released) and not task.outcome.succeeded
+def had_no_effect(entry: LedgerTask) -> bool:
+    """Return whether a transaction reverted, was dropped, or released its nonce to another one."""
+    return (
+        entry.state in MINED or not entry.open or entry.released
+    ) and not entry.outcome.succeeded
 
 
 def _intent(rescue: Rescue, index: int, call: BridgeCall, kind: CallKind | None) -> Intent:
+    # The guard's funds are in the account `SETTLEMENT`; `urgent` only raises the fees.
     return Intent(
         key=rescue.key(index), chain=call.chain, role=SenderRole.SETTLEMENT, to=call.to,
         data=call.data, deadline=rescue.deadline, fee_cap=Wei(rescue.fee_cap), value=call.value,

@@ -1,4 +1,4 @@
-"""Health factors, dollar amounts and durations as text, for the guard's messages."""
+"""Format health factors, dollar amounts and durations for the guard's messages."""
 
 from keeper.common.units import PPM
 

@@ -1,4 +1,4 @@
-"""The funding sources of a lending position, and the transactions that use them.
+"""List the funding sources of a lending position, and build the transactions that use them.
 
 The funds are those of the keeper's `settlement` account. Liquidations are sent from another
 account, so they never spend what is meant for a rescue.
@@ -42,7 +42,7 @@ def repay_id(token: bytes) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class _Offer:
+class _SharedSource:
     """A source for any debt in one token. `origin` is (chain, asset) for a transfer."""
 
     source: FundingSource
@@ -68,11 +68,11 @@ class SourceFinder:
         routes: RouteQuotes,
         seconds: int,
     ) -> None:
-        self._chain, self._funds, self._seconds = chain, funds, seconds
+        self._chain, self._funds, self._confirmation_s = chain, funds, seconds
         self._balances, self._routes = balances, routes
         self._repay_gas = balances.gas.with_approval(chain, CallKind.REPAYMENT)
         self._unwind_gas = balances.gas.units(chain, CallKind.UNWIND)
-        self._offers: dict[tuple[bytes, str], list[_Offer]] = {}
+        self._offers: dict[tuple[bytes, str], list[_SharedSource]] = {}
         self.reserves: dict[str, Reserve] = {}
 
     def sources_for(self, account: GuardedAccount, position: Position) -> list[FundingSource]:
@@ -92,7 +92,9 @@ class SourceFinder:
                 name = f"{symbol_text(asset)} from {chain_name(chain)}"
                 reason = "no configured bridge delivers it as a token that the account owes"
                 sources.append(
-                    FundingSource(RescueMethod.TRANSFER, name, name, 0, 0, unusable=reason)
+                    FundingSource(
+                        RescueMethod.TRANSFER, name, name, capacity=0, seconds=0, unusable=reason
+                    )
                 )
         return sources
 
@@ -101,24 +103,24 @@ class SourceFinder:
         self.reserves[key] = Reserve(f"{debt.symbol} on {chain_name(chain)}", debt.value_of(units))
         return key
 
-    def _gas_missing(self, gas: int) -> str:
+    def _missing_gas_reason(self, gas: int) -> str:
         needed = gas * self._balances.gas_price(self._chain)
         if self._funds.native >= max(needed, 1):
             return ""
         return f"the guard's account lacks gas on {chain_name(self._chain)}"
 
-    def _local(self, debt: TokenPosition) -> _Offer:
+    def _local(self, debt: TokenPosition) -> _SharedSource:
         chain = self._chain
         source = FundingSource(
             RescueMethod.REPAY, repay_id(debt.token), f"{debt.symbol} on {chain_name(chain)}",
-            UNLIMITED, self._seconds,
-            self._reserve(chain, debt.token, self._funds.tokens.get(debt.token, 0), debt),
-            self._balances.gas_cost(chain, self._repay_gas),
-            unusable=_blocked_text(debt) or self._gas_missing(self._repay_gas),
+            capacity=UNLIMITED, seconds=self._confirmation_s,
+            reserve=self._reserve(chain, debt.token, self._funds.tokens.get(debt.token, 0), debt),
+            fixed_cost=self._balances.gas_cost(chain, self._repay_gas),
+            unusable=_blocked_text(debt) or self._missing_gas_reason(self._repay_gas),
         )  # fmt: skip
-        return _Offer(source)
+        return _SharedSource(source)
 
-    def _transfers(self, debt: TokenPosition) -> list[_Offer]:
+    def _transfers(self, debt: TokenPosition) -> list[_SharedSource]:
         offers = []
         for route in self._routes.routes:
             bridge, crossing = route.bridge, route.crossing
@@ -126,18 +128,23 @@ class SourceFinder:
                 continue
             origin = crossing.origin, crossing.asset
             if bridge.tokens(crossing)[1] == debt.token:
-                offers.append(_Offer(self._transfer(route, debt), origin))
+                offers.append(_SharedSource(self._transfer(route, debt), origin))
             elif reason := token_mismatch(bridge, crossing, debt.token, debt.symbol):
                 source = FundingSource(
-                    RescueMethod.TRANSFER, route.id, route.name, 0, 0, unusable=reason
+                    RescueMethod.TRANSFER,
+                    route.id,
+                    route.name,
+                    capacity=0,
+                    seconds=0,
+                    unusable=reason,
                 )
-                offers.append(_Offer(source, origin))
+                offers.append(_SharedSource(source, origin))
         return offers
 
     def _transfer(self, route: BridgeRoute, debt: TokenPosition) -> FundingSource:
         balances, crossing, quote = self._balances, route.crossing, route.quote
         token, origin_funds = route.bridge.tokens(crossing)[0], balances.funds[crossing.origin]
-        source = FundingSource(RescueMethod.TRANSFER, route.id, route.name, 0, 0)
+        source = FundingSource(RescueMethod.TRANSFER, route.id, route.name, capacity=0, seconds=0)
         if token in origin_funds.tokens:
             reserve = self._reserve(crossing.origin, token, origin_funds.tokens[token], debt)
             source = replace(source, reserve=reserve)
@@ -146,6 +153,7 @@ class SourceFinder:
             return replace(source, unusable=reason)
         if quote is None or quote.reason:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
+        # A bridge that can run calls on arrival repays the debt without a further transaction.
         terms, repays = quote.terms, quote.can_call
         fixed = debt.value_of(terms.fee_fixed)
         bridge = route.bridge.address(crossing)
@@ -153,20 +161,24 @@ class SourceFinder:
         fixed += balances.gas_cost(crossing.origin, send_gas, terms.value)
         delivery_gas = balances.gas.units(self._chain, CallKind.BRIDGE_DELIVERY, bridge)
         fixed += 0 if repays else balances.gas_cost(self._chain, delivery_gas)
+        # The cost includes the expected loss: `failure_ppm` is the chance that the lane fails.
         return replace(
             source,
             capacity=debt.value_of(max(amount_after_fees(terms, quote.capacity), 0)),
-            seconds=quote.seconds + (0 if repays else self._seconds),
+            seconds=quote.seconds + (0 if repays else self._confirmation_s),
             fixed_cost=fixed,
             cost_ppm=terms.fee_ppm + failure_ppm(build_lane(route.bridge, crossing, terms)),
-            unusable=_blocked_text(debt) or ("" if repays else self._gas_missing(self._repay_gas)),
+            unusable=_blocked_text(debt)
+            or ("" if repays else self._missing_gas_reason(self._repay_gas)),
             minimum=debt.value_of(quote.min_amount),
             repays_on_arrival=repays,
         )
 
     def unwind(self, position: Position, quote: UnwindQuote | None) -> FundingSource:
         """Return the source that sells collateral under the owner's order."""
-        source = FundingSource(RescueMethod.UNWIND, UNWIND_ID, "the unwind order", 0, self._seconds)
+        source = FundingSource(
+            RescueMethod.UNWIND, UNWIND_ID, "the unwind order", 0, self._confirmation_s
+        )
         if quote is None or quote.reason:
             return replace(source, unusable=quote.reason if quote else "it was not checked yet")
         order = quote.signed.order
@@ -182,7 +194,7 @@ class SourceFinder:
             cost_ppm=quote.cost_ppm,
             unusable=_blocked_text(debt)
             or _blocked_text(sold)
-            or self._gas_missing(min(quote.gas or self._unwind_gas, self._unwind_gas)),
+            or self._missing_gas_reason(min(quote.gas or self._unwind_gas, self._unwind_gas)),
             threshold_ppm=sold.threshold_ppm,
             below_ppm=order.below_ppm,
             above_ppm=order.above_ppm,
@@ -219,10 +231,10 @@ def transfer(
     """Return a transfer with its transactions, and the token units that it takes.
 
     Args:
-        draft: what the planner decided.
+        draft: the rescue as the planner decided it, without transactions.
         route: with a quote that was just checked.
         market: where the debt is.
-        position: what the funds are for.
+        position: the loan that the funds are for.
         free: by reserve id, the token units that no other rescue takes.
         below_ppm: repay on arrival only below this health factor; None repays unconditionally.
 

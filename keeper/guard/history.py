@@ -1,10 +1,12 @@
-"""What an account's rescues add up to: pending actions, the daily limit, and backoff. Pure.
+"""Derive pending actions, daily spending and backoff from an account's past rescues. No I/O.
 
 Everything that left the keeper counts against the daily limit until it is known to be back or
 unspent. A rescue whose progress is unknown counts as pending.
 
 A rescue is one action of the guard: a repayment, a bridge transfer, or an unwind (a sale of the
-position's own collateral).
+position's own collateral). Its phase is APPLIED or REVERTED until finality, then DONE or FAILED.
+A `missing` one left the keeper and did not show at its destination, an `outgoing` one withdraws an
+account's profit, and a RECORDED one was only logged, outside live mode.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -116,11 +118,11 @@ def paused_sources(
 
 @dataclass(frozen=True, slots=True)
 class RouteHealth:
-    """What the transfers of all accounts show about the bridge routes, by source id.
+    """The state of the bridge routes, by source id, as the transfers of all accounts show it.
 
     Args:
         blocked: why a route gets no more funds.
-        seconds: the time that its transfers took, in 95 of 100 cases.
+        seconds: the 95th percentile of the time that its transfers took.
     """
 
     blocked: Mapping[str, str]

@@ -1,6 +1,6 @@
-"""Read a keeper's guard once from another process, for commands. Nothing is stored or sent.
+"""Run one round of the guard's reading and planning for a command. Nothing is stored or sent.
 
-A home is a keeper's directory. The ledger is its stored list of transactions, one task each.
+The ledger is the keeper's stored list of transactions, with one `LedgerTask` for each.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -74,7 +74,7 @@ async def inspect(
     """Read and plan for all accounts as the running keeper would, and pass the guard to `work`.
 
     Args:
-        config: the home.
+        config: the keeper's settings.
         funds: the address of the guard's account.
         work: extracts a result.
         changed: accounts that are added to the stored ones, or replace them. None reads no account.
@@ -103,7 +103,7 @@ async def inspect(
 
 
 def _ledger(config: Config, stack: ExitStack) -> TransactionLedger:
-    """Open the keeper's transactions for reading; they show how far the open rescues are."""
+    """Open the keeper's transactions for reading; they show the open rescues' progress."""
     try:
         store = stack.enter_context(closing(Store(config.store_file, read_only=True)))
         return TransactionLedger(store)

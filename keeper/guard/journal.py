@@ -1,4 +1,4 @@
-"""The running guard's rescues: held in memory, and written through to `guard.db`.
+"""Hold the running guard's rescues in memory, and write them through to `guard.db`.
 
 A rescue is one action of the guard, such as a repayment or a bridge transfer.
 """
@@ -30,7 +30,7 @@ class RescueJournal:
     """
 
     def __init__(self, store: GuardStore, blocking: Blocking = trio.to_thread.run_sync) -> None:
-        self._store, self._blocking = store, blocking
+        self._store, self._run_blocking = store, blocking
         self.rescues = {rescue.id: rescue for rescue in store.rescues()}
         self._unsaved: dict[bytes, Rescue] = {}
         self._writing = trio.StrictFIFOLock()
@@ -50,7 +50,7 @@ class RescueJournal:
         async with self._writing:
             batch, expired = list(self._unsaved.values()), self._expired(now_s)
             try:
-                await self._blocking(partial(self._store.save, batch, expired))
+                await self._run_blocking(partial(self._store.save, batch, expired))
             except StoreBlockedError as error:
                 if not self.error:
                     log.warning("guard_not_stored", error=str(error))
@@ -74,5 +74,6 @@ class RescueJournal:
             rescue.id
             for rescue in closed[:-MAX_CLOSED]
             if now_s - rescue.began_s >= DAY_S
+            # A failed rescue matters only if its funds are being refunded or never arrived.
             or (rescue.state is not RescueState.DONE and not (rescue.returned or rescue.missing))
         ]

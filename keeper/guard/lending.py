@@ -1,4 +1,4 @@
-"""All lending markets of one EVM chain, as a `GuardedVenue`.
+"""Read and rescue the guarded loans in all lending markets of one EVM chain (a `GuardedVenue`).
 
 One RPC call reads every position, the guard's balances and allowances, and the arrival of every
 transfer, all at the same block.
@@ -6,6 +6,7 @@ transfer, all at the same block.
 A rescue is a repayment, a bridge transfer, or an unwind (a sale of the loan's own collateral). A
 draft is a rescue that the planner has decided and that has no transactions yet. A reserve is a
 balance of the keeper, not an Aave reserve. The ledger is the keeper's list of its transactions.
+A rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED.
 """
 
 from collections import defaultdict, deque
@@ -46,12 +47,13 @@ from keeper.guard.unwind_order import SignedOrder
 
 log = structlog.get_logger(__name__)
 
-BLOCKS_TO_EFFECT, MIN_EFFECT_S = 2, 2
+CONFIRMATION_BLOCKS, MIN_CONFIRMATION_S = 2, 2
 SAMPLE_BLOCKS, MAX_BLOCK_S = 100, 15
 """The block time is averaged over some blocks, and capped because the chain may have halted."""
 FIRST_CHECK_S = 3.0
 """How long a reading waits for the first check of a route or an order."""
 PREPARE_S = 8.0
+"""How long a transfer waits for the check of its route before it is sent."""
 SEARCH_PAGE_BLOCKS = 200
 """Blocks searched for a liquidation at a time, since free plans allow ten blocks per call."""
 MAX_SEARCH_BLOCKS = 20_000
@@ -62,7 +64,7 @@ MAX_POSSIBLY_LIQUIDATED = 1_000
 
 @dataclass(frozen=True, slots=True)
 class LendingServices:
-    """What the venues of all chains share."""
+    """The components that the `LendingChain`s of all chains share."""
 
     balances: Balances
     routes: RouteQuotes
@@ -90,15 +92,15 @@ class LendingChain:
 
     def __init__(self, chain: ChainId, services: LendingServices) -> None:
         self.chain, self._services = chain, services
-        self.conditional = False
-        """Whether the contract for conditional repayments is deployed here."""
+        self.has_repay_helper = False
+        """Whether `ConditionalRepay`, which repays only below a health factor, is deployed here."""
         self._block_s = 0
         self._funds = ChainFunds()
-        self._advanced_at = 0.0
+        self._last_new_block_at = 0.0
         self._last_final_repayment_block = 0
         self._positions: dict[bytes, tuple[LendingMarket, Position]] = {}
         self._allowances: dict[tuple[bytes, bytes], int] = {}
-        self._undebited: list[Rescue] = []
+        self._not_yet_debited: list[Rescue] = []
         self._reverted: set[bytes] = set()
         self._possibly_liquidated: deque[_LiquidationSearch] = deque(maxlen=MAX_POSSIBLY_LIQUIDATED)
         self._liquidations: list[LiquidationEvent] = []
@@ -153,7 +155,7 @@ class LendingChain:
             arrivals = await self._read_once(groups, rescues, readings)
         self._note_possible_liquidations(previous, previous_number)
         progress = await self._progress(rescues, arrivals)
-        seconds = max(MIN_EFFECT_S, BLOCKS_TO_EFFECT * self._block_s)
+        seconds = max(MIN_CONFIRMATION_S, CONFIRMATION_BLOCKS * self._block_s)
         finder = funding.SourceFinder(
             self.chain, self._funds, services.balances, services.routes, seconds
         )
@@ -168,12 +170,13 @@ class LendingChain:
                     sources.append(finder.unwind(position, quote))
                 readings[account.key] = AccountReading(position, tuple(sources))
         liquidations, self._liquidations = self._liquidations, []
-        silence = services.clock() - self._advanced_at
-        age = max(silence - BLOCKS_TO_EFFECT * self._block_s, 0)
-        stalled = f"{chain_name(self.chain)} has shown no new block for {duration(int(silence))}"
+        since_last_block_s = services.clock() - self._last_new_block_at
+        age = max(since_last_block_s - CONFIRMATION_BLOCKS * self._block_s, 0)
+        stalled_for = duration(int(since_last_block_s))
+        stalled = f"{chain_name(self.chain)} has shown no new block for {stalled_for}"
         return VenueReading(
-            readings, finder.reserves, progress, min(self._block_s, 2), age, stalled if age else "",
-            liquidations,
+            readings, finder.reserves, progress, interval_s=min(self._block_s, 2), age_s=age,
+            stalled=stalled if age else "", liquidations=liquidations,
         )  # fmt: skip
 
     async def _measure_block_time(self) -> int:
@@ -223,9 +226,9 @@ class LendingChain:
             cause = f"the endpoint is at block {funds.number}, behind a final repayment"
             raise RemoteFault(chain_name(self.chain), Reason.MISSING_BLOCK, cause)
         if funds.number != self._funds.number:
-            self._advanced_at = self._services.clock()
+            self._last_new_block_at = self._services.clock()
         self._funds, self._positions, outputs = funds, {}, iter(all_outputs)
-        self.conditional = repay_helper.is_deployed(next(outputs))
+        self.has_repay_helper = repay_helper.is_deployed(next(outputs))
         for spender in spenders:
             self._allowances[spender] = int.from_bytes(next(outputs)[:32], "big")
         for (market, accounts), reads in zip(groups.items(), market_reads, strict=True):
@@ -266,7 +269,7 @@ class LendingChain:
         self, rescues: Sequence[Rescue], arrivals: Sequence[Sequence[bytes]]
     ) -> dict[bytes, RescueProgress]:
         tracker = self._services.tracker
-        tasks = [await tracker.task(rescue) for rescue in rescues]
+        tasks = [await tracker.ledger_entry(rescue) for rescue in rescues]
         by_id = {}
         for rescue, task, arrival in zip(rescues, tasks, arrivals, strict=True):
             progress = by_id[rescue.id] = tracker.progress(rescue, task, self._funds, arrival)
@@ -274,7 +277,7 @@ class LendingChain:
                 self._last_final_repayment_block = max(
                     self._last_final_repayment_block, task.outcome.block
                 )
-        self._undebited = [
+        self._not_yet_debited = [
             entry.rescue
             for entry in by_id.values()
             if not entry.debited and entry.phase is not Phase.FAILED
@@ -341,7 +344,7 @@ class LendingChain:
     async def confirm(self, rescues: Sequence[Rescue]) -> set[bytes]:
         """Ask for receipts, because the ledger may not have noticed a reorg yet."""
         tracker, number = self._services.tracker, self._funds.number
-        tasks = [(rescue.id, await tracker.task(rescue)) for rescue in rescues]
+        tasks = [(rescue.id, await tracker.ledger_entry(rescue)) for rescue in rescues]
         # The ledger may have recorded another outcome since the reading.
         outcomes = {
             rescue_id: task.outcome
@@ -379,20 +382,21 @@ class LendingChain:
                     rescue = unwind
                 else:
                     route = self._services.routes.by_id[draft.source]
-                    below = draft.below_ppm if self.conditional else None
+                    below = draft.below_ppm if self.has_repay_helper else None
                     rescue, units = funding.transfer(draft, route, market, position, free, below)
                     free[rescue.reserve] -= units
             except ValueError as error:
                 prepared.append(str(error))
                 continue
             chain = rescue.sends[-1].chain
-            # A hedge order's sale beyond the debt avoids no penalty, but closes an open delta.
+            # The gas may cost as much as the liquidation penalty (`at_stake`). A sale beyond the
+            # debt avoids no penalty but rebalances a hedge, and may spend 5 % of that part.
             at_stake = max(position.at_stake, (rescue.amount - position.debt) // 20)
             fee_cap = self._services.balances.to_wei(chain, at_stake)
             rescue = rescue.changed(
                 deadline=self._services.tracker.deadline(chain), fee_cap=fee_cap
             )
-            self._undebited.append(rescue)
+            self._not_yet_debited.append(rescue)
             prepared.append(rescue)
         return prepared
 
@@ -428,10 +432,10 @@ class LendingChain:
         units = min(funding.units_to_repay(debt, draft.amount), free[reserve])
         if units <= 0:
             raise ValueError(f"no {debt.symbol} is left")
-        others = [other for other in self._undebited if other.reserve == reserve]
+        others = [other for other in self._not_yet_debited if other.reserve == reserve]
         remaining_allowance = self._allowances[debt.token, market.contract]
         if (
-            not self.conditional
+            not self.has_repay_helper
             and self._is_retry(draft, others)
             and debt.value_of(remaining_allowance) >= USD
         ):
@@ -446,12 +450,12 @@ class LendingChain:
             return draft.changed(sends=(retry,), token=debt.token, amount=amount)
         free[reserve] -= units
         call = market.repay(
-            position.owner, debt, units, draft.below_ppm if self.conditional else None
+            position.owner, debt, units, draft.below_ppm if self.has_repay_helper else None
         )
         allowance = self._allowances[debt.token, call.to]
-        # The helper pulls only from its caller, so one approval serves all repayments. The
+        # The repay helper pulls only from its caller, so one approval serves all repayments. The
         # venue's own contract is approved for the exact amount.
-        new_allowance = funding.UNLIMITED if self.conditional else units
+        new_allowance = funding.UNLIMITED if self.has_repay_helper else units
         covered = allowance > funding.UNLIMITED // 2 or (allowance >= units and not others)
         approvals = [] if covered else funding.approvals(call, debt.token, allowance, new_allowance)
         return draft.changed(sends=(*approvals, call), token=debt.token)
@@ -489,9 +493,9 @@ class LendingChain:
         """Simulate an action at the latest block, with its health factor bound lifted."""
         if draft.method is RescueMethod.UNWIND:
             return ""  # the order's quote has simulated the sale
-        promised = list(self._undebited)
+        promised = list(self._not_yet_debited)
         (rescue,) = await self.prepare([draft.changed(below_ppm=NO_DEBT)])
-        self._undebited = promised
+        self._not_yet_debited = promised
         if isinstance(rescue, str):
             return rescue
         balances = self._services.balances

@@ -1,4 +1,4 @@
-"""The lending markets of all chains, as a `VenueDirectory`, with the background work they share.
+"""Map guarded loans to their chains (a `VenueDirectory`), and run the shared background jobs.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. An
 unwind order is an owner's signed permission for such a sale.
@@ -40,7 +40,7 @@ class LendingVenues:
     Args:
         chains: those that have endpoints.
         market_of: returns the same market for the same venue name, or raises `ValueError`.
-        bridges: over which funds can move.
+        bridges: those over which funds can move.
         executor: sends transactions.
         account: the address that holds the guard's funds on every chain.
         store: has the unwind orders.

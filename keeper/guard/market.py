@@ -1,4 +1,4 @@
-"""What the guard needs from one lending market on an EVM chain.
+"""Define the interface between the guard and one lending market on an EVM chain.
 
 An adapter does not read positions itself. It lists its reads and decodes their outputs, so that all
 markets of a chain, the keeper's balances and the bridge arrivals share one RPC call.
@@ -29,12 +29,12 @@ class LendingMarket(Protocol):
 
     @property
     def dex(self) -> Dex | None:
-        """Where collateral can be sold, if the guard can sell it to repay debt."""
+        """The Uniswap deployment where the guard can sell collateral to repay debt, if any."""
         ...
 
     @property
     def routes(self) -> Mapping[str, Any]:
-        """The venue's table of optional sale routes."""
+        """The venue's `routes` table in `keeper.toml`: more ways to sell, such as aggregators."""
         ...
 
     @property
@@ -78,7 +78,7 @@ class LendingMarket(Protocol):
 
 
 async def read_outputs(chain: Chain, calls: Sequence[Call]) -> list[bytes]:
-    """Read views at the latest block. A view that fails has an empty output."""
+    """Make view calls at the latest block. A call that fails has an empty output."""
     return [result.output if result.ok else b"" for result in (await read(chain, calls)).results]
 
 

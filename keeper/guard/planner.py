@@ -1,10 +1,10 @@
-"""Decide for all accounts and all funds together. Pure, and linear in the number of accounts.
+"""Decide the guard's actions for all accounts and funds together, without I/O and in linear time.
 
 1. The slowest funding source that an account needs sets its trigger (`trigger.py`).
 2. Each account claims what restores its target: from funds at the venue first, then from transfers.
 3. If a reserve does not cover its claims, the lowest health factors are raised to a common level.
    The share of an account that is still above its trigger is held back for it.
-4. An account that remains below the unwind level sells collateral, if its owner ordered that.
+4. Below a lower health factor, the unwind level, collateral is sold if the owner allowed that.
 
 A trigger is the health factor below which the guard acts, and a target is the one that it restores.
 A reserve is a balance of the keeper that several accounts may draw on. A funding source is one way
@@ -28,7 +28,7 @@ REACTION_S = 5
 MIN_COST_MULTIPLE = 2
 """An action must move at least this multiple of its cost, and at least a dollar."""
 CEILING_MARGIN_PPM = 5_000
-"""An unwind aims this far below its order's ceiling, which the contract enforces."""
+"""An unwind aims this far below the highest health factor that its order allows (`above_ppm`)."""
 
 
 class Shortage(StrEnum):
@@ -86,7 +86,11 @@ class AccountPlan:
 
 @dataclass(slots=True)
 class _PlanInProgress:
-    """One account while the plan is being made; `covered` is what earlier sources provide."""
+    """One account while the plan is being made. Amounts are µUSD.
+
+    `share` is its part of the reserves, in proportion to its debt. `covered` is the amount that
+    this plan has given it so far, and `committed` is that amount plus the cost of transfers.
+    """
 
     account: PlannedAccount
     ranked: list[FundingSource]
@@ -122,10 +126,11 @@ def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> lis
             exposure[reserve] += draft.account.state.debt
     for draft in drafts:
         _set_levels(draft, reserves, exposure)
-    free = [draft for draft in drafts if not draft.account.usage.acting]
-    if any(draft.endangered for draft in free):
-        _allocate(free, dict(reserves))
-        for draft in free:
+    # `acting`: a repayment or an unwind of the account is still pending.
+    idle = [draft for draft in drafts if not draft.account.usage.acting]
+    if any(draft.endangered for draft in idle):
+        _allocate(idle, dict(reserves))
+        for draft in idle:
             _add_unwind(draft)
     return [_decision(draft, reserves) for draft in drafts]
 
@@ -159,7 +164,7 @@ def _ranked_sources(account: PlannedAccount, reserves: Mapping[str, int]) -> lis
 def _set_levels(
     draft: _PlanInProgress, reserves: Mapping[str, int], exposure: Mapping[str, int]
 ) -> None:
-    """Add sources until the account's share of them covers one rescue."""
+    """Set trigger and target by the slowest source that the account needs for one full rescue."""
     state, settings = draft.account.state, draft.account.settings
     draft.trigger, draft.target = state.rule.trigger_and_target(settings, 0)
     counted: set[str] = set()
@@ -176,7 +181,7 @@ def _set_levels(
     draft.full_rescue = _full_rescue(draft)
 
 
-ANY_OWN_FUNDS = FundingSource(RescueMethod.REPAY, "", "", NO_DEBT, 0)
+ANY_OWN_FUNDS = FundingSource(RescueMethod.REPAY, "", "", capacity=NO_DEBT, seconds=0)
 """Stands for any of the keeper's funds when an amount is converted to a health factor."""
 
 
@@ -218,7 +223,7 @@ def _claim(draft: _PlanInProgress, source: FundingSource) -> int:
     usage, allowed = draft.account.usage, draft.remaining_limit
     if source.method is RescueMethod.TRANSFER:
         safe_ppm = draft.trigger + draft.account.state.rule.step_ppm
-        # A transfer is not worth its fee if this round's funds already restore a full step.
+        # A transfer is not worth its fee if this plan's other actions already reach `safe_ppm`.
         if usage.incoming or (draft.actions and not _shortfall(draft, source, safe_ppm)):
             return 0
         repaying = sum(
@@ -226,6 +231,7 @@ def _claim(draft: _PlanInProgress, source: FundingSource) -> int:
             for action in draft.actions
             if action.source.method is ANY_OWN_FUNDS.method
         )
+        # Funds that were bridged earlier and are still `unused` count against the limit.
         allowed -= max(usage.unused - repaying, 0)
         allowed -= source.cost(max(allowed, 0))
     shortfall = _shortfall(draft, source, draft.target)
@@ -269,7 +275,7 @@ def _grant(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
                 )
             draft.obstacles.append((Shortage.FUNDS, text))
             return 0
-        if cost >= draft.account.state.at_stake:
+        if cost >= draft.account.state.at_stake:  # the owner's loss in a liquidation
             text = f"{source.name} would cost {approx_dollars(cost)}, more than a liquidation"
             draft.obstacles.append((Shortage.SOURCE, text))
             return 0
@@ -292,12 +298,13 @@ def _add_unwind(draft: _PlanInProgress) -> None:
         if source.unusable or source.capacity <= 0 or not draft.endangered:
             continue
         if state.health_ppm >= below:
+            # Only a source on a margin account has its own `wording`.
             effect = "the position is reduced" if source.wording else "collateral is sold"
             draft.obstacles.append((Shortage.FUNDS, f"{effect} only below {ratio(below)}"))
             continue
         target = min(state.rule.unwind_to_ppm, source.above_ppm - CEILING_MARGIN_PPM)
         amount = min(state.needs(source, target), source.capacity)
-        if source.whole:
+        if source.whole:  # it repays all of the debt or nothing
             amount = state.debt if source.capacity >= state.debt else 0
         if amount <= 0 or state.after(source, amount) <= state.health_ppm:
             text = "selling collateral would not raise the health factor"

@@ -1,4 +1,4 @@
-"""What the guard needs from a venue. Nothing here assumes a chain, a block or a transaction.
+"""Define the interface between the guard and a venue, without assuming a chain or a transaction.
 
 An account is described by its distance to liquidation d: the fraction by which prices must move
 against it until it is liquidated. The guard works with the health factor 1 / (1 − d), which is a
@@ -31,7 +31,7 @@ class FundingSource:
         id: stable between readings; failures and transfer times are recorded under it.
         name: for people, such as "USDC on Base".
         capacity: the maximum that it can do for this account, whatever the reserve holds.
-        seconds: the time until it takes effect, in 95 of 100 cases.
+        seconds: the 95th percentile of the time until it takes effect.
         reserve: the id of the keeper's funds that it draws on; empty for an unwind.
         fixed_cost, cost_ppm: gas, fees and slippage.
         unusable: why it cannot be used now; empty if it can.
@@ -97,7 +97,7 @@ class AccountState(Protocol):
 
     @property
     def rule(self) -> TriggerRule:
-        """The levels that suit this account."""
+        """The health factors at which the guard acts on this account."""
         ...
 
     @property
@@ -158,7 +158,7 @@ class AccountReading:
 
 
 class Phase(StrEnum):
-    """How far an open rescue is, as far as one reading of its venue shows."""
+    """The progress of an open rescue, as one reading (poll) of its venue shows it."""
 
     SENDING = "sending"
     """The reading does not include its effect, and it can still take effect."""
@@ -177,7 +177,7 @@ class RescueProgress:
 
     Args:
         rescue: the record, with anything new that should be stored.
-        phase: how far it is.
+        phase: its progress.
         debited: the reported reserve no longer includes its amount.
         detail: its transaction hash, or the cause of a delay or a failure.
     """
@@ -207,7 +207,7 @@ class LiquidationEvent:
 
 @dataclass(frozen=True, slots=True)
 class VenueReading:
-    """One consistent view of a venue.
+    """The result of one poll of a venue, consistent in itself.
 
     Args:
         accounts: by account key, its reading or the reason why it could not be read.

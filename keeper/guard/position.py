@@ -1,8 +1,8 @@
-"""A position in a lending market, as an `AccountState`, the input of the guard's planner. Pure.
+"""Model a loan as an `AccountState`, the input of the guard's planner. No I/O.
 
     health factor h = Σ collateral value · liquidation threshold / debt D
 
-    x = D · (1 − h/t)                  repayment that raises h to t
+    x = D · (1 − h/t)                  repayment that raises h to a target t
     x = D · (t − h) / (t − l·(1 + c))  the same by selling collateral of threshold l at a cost c
 
 Values are µUSD and ratios are ppm. Needed amounts are rounded up. A repayment by selling collateral
@@ -53,6 +53,7 @@ class TokenPosition:
 
     def value_of(self, units: int) -> int:
         """Convert an amount of the token to µUSD, rounding down."""
+        # The extra 2 decimals convert from 10**-8 USD to µUSD.
         value: int = units * self.price // 10 ** (self.decimals + 2)
         return value
 

@@ -1,6 +1,7 @@
-"""How well an account is protected, computed from observed facts. Pure.
+"""Compute the status that says how well a guarded account is protected. No I/O.
 
-`explain`, `doctor`, the dashboard, the metrics and the notifications all show this one result.
+`keeper guard explain`, `keeper doctor`, the dashboard, the metrics and the notifications all show
+this one result.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
 trigger is the health factor below which the guard acts.
@@ -65,7 +66,7 @@ def unknown(reason: str) -> Protection:
 
 
 def while_stopped(protection: Protection) -> Protection:
-    """Return the protection in a home without a running keeper, where no rescue advances."""
+    """Return an account's protection while its keeper is not running, so no rescue advances."""
     if protection.state in (ProtectionState.UNPROTECTED, ProtectionState.UNKNOWN):
         return protection
     reason = f"no keeper is running in this home; with `keeper run`, {protection.reason}"
@@ -103,7 +104,7 @@ def assess(
     shortage = decision.shortage
     if pending is not None:
         method_names = {RescueMethod.TRANSFER: "a transfer", RescueMethod.UNWIND: "an unwind"}
-        payment = "a top-up" if pending.venue else "a repayment"
+        payment = "a top-up" if pending.venue else "a repayment"  # `venue` names an exchange
         subject = f"{method_names.get(pending.method, payment)} of {approx_dollars(pending.amount)}"
         pending_progress = progress.get(pending.id)
         cause = (
@@ -150,6 +151,7 @@ def _assess_above_trigger(
         return ProtectionState.UNPROTECTED, "; ".join((reason, *notes))
     reason = f"the funds cover a price {move}"
     if unwinds:
+        # Only a source on a margin account has its own `wording`.
         reduces = any(source.wording for source in account.sources)
         reason += (
             f", and {'the pair can be reduced' if reduces else 'collateral can be sold'} after that"

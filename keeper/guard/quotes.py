@@ -1,4 +1,4 @@
-"""Cached checks of bridge routes and unwind orders.
+"""Check bridge routes and unwind orders in the background, and cache the results.
 
 An unwind repays a loan by selling its own collateral, under an order that the owner signed.
 A hedge order is an unwind order that may also sell beyond the debt, to keep a hedge matched.
@@ -22,6 +22,7 @@ from keeper.guard.position import Position
 from keeper.guard.unwind_order import SignedOrder
 from keeper.guard.unwind_quote import UnwindQuote, quote_unwind
 
+# The ages at which a check is repeated. FAULTY applies to a route or order that is unusable.
 ROUTE_IDLE_S, ROUTE_URGENT_S, ROUTE_RETRY_S = 1_800, 60, 10
 ROUTE_FAULTY_S = 900
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S, ORDER_RETRY_S = 3_600, 600, 60, 4
@@ -35,7 +36,8 @@ HEDGE_MOVE_PPM = 50_000
 class BridgeRoute:
     """One direction of one bridge for one token, and its last check.
 
-    `needed` means that it delivers a token which a guarded account owes.
+    `crossing` is its origin, destination and asset. `needed` means that it delivers a token which a
+    guarded account owes. `inputs` are the balances and read errors at the time of the check.
     """
 
     bridge: Bridge
@@ -78,7 +80,7 @@ class RouteQuotes:
         return new
 
     async def refresh(self) -> None:
-        """Check all wanted routes if one is due; one batch costs no more than one route."""
+        """Check all needed routes if one is due; one batch costs no more than one route."""
         needed_routes = [route for route in self.routes if route.needed]
         funds = self._balances.funds
         ready = [route for route in needed_routes if funds[route.crossing.origin].read_at > NEVER]
@@ -127,7 +129,7 @@ class RouteQuotes:
 
 
 def route_id(bridge_address: bytes, crossing: Crossing) -> str:
-    """Return the id of the funding source that uses a route."""
+    """Return the id of the funding source that uses a route. It is stored with each rescue."""
     asset = symbol_text(crossing.asset)
     return f"bring {asset} {crossing.origin} {crossing.destination} {bridge_address.hex()}"
 
@@ -213,7 +215,8 @@ class OrderQuotes:
         # A hedge order is needed at any health factor, and its size follows the collateral's value.
         moved = abs(_collateral_value(position) - order.quoted_collateral) * PPM
         tolerated = PRICE_MOVE_PPM if faulty else HEDGE_MOVE_PPM
-        if order.signed.order.max_sold and moved > order.quoted_collateral * tolerated:
+        is_hedge_order = order.signed.order.max_sold > 0
+        if is_hedge_order and moved > order.quoted_collateral * tolerated:
             return age >= ORDER_RETRY_S
         if position.health_ppm < rule.unwind_below_ppm and faulty:
             return age >= ORDER_RETRY_S

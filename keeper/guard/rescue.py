@@ -1,7 +1,8 @@
-"""The guard's stored records: accounts, their settings, and rescues. Pure.
+"""Define the guard's stored records: accounts, their settings, and rescues.
 
 A rescue is one action of the guard. A trigger is the health factor below which the guard acts.
-`guard.db` stores these records by field name. `rename` keeps the names of the released format.
+`guard.db` stores these records by field name, so the names and enum values below must not change.
+Where a field has a clearer name in the code, `rename` maps it to the stored one.
 """
 
 from enum import StrEnum
@@ -21,8 +22,8 @@ class GuardSettings(msgspec.Struct, frozen=True, rename={"daily_limit": "most"})
     """The owner's settings for one account.
 
     Args:
-        floor_ppm: the guard acts below this health factor, or below its automatic level if that is
-            higher.
+        floor_ppm: the owner's minimum for the trigger. The guard also computes a minimum from the
+            time that its funds need, and trigger = max(floor_ppm, computed minimum).
         target_ppm: the health factor to restore, or `AUTO`.
         daily_limit: the keeper's funds that the account may use within 24 hours, in µUSD.
     """
@@ -37,7 +38,7 @@ class GuardedAccount(msgspec.Struct, frozen=True, dict=True, rename={"settings":
 
     Args:
         owner: its address, 20 bytes.
-        venue: the section of `keeper.toml` where it borrows.
+        venue: the name of its market or exchange, as in `[venues.NAME]` of `keeper.toml`.
         settings: floor, target and limit.
         sources: the (chain, asset) pairs from which funds may be bridged; empty allows all.
     """
@@ -84,7 +85,7 @@ _STORED_NAMES = {
 
 
 class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
-    """One repayment, transfer or unwind. Values are µUSD and times are unix seconds.
+    """One repayment, transfer or unwind (collateral sale), in µUSD and unix seconds.
 
     Args:
         id: 32 random bytes.
@@ -115,7 +116,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
             may have left for an exchange and did not show there.
         venue, action: the exchange that carries it out, and the signed request as JSON.
         paid_from: the id of its reserve (the balance that pays for it), if that is at an exchange.
-        outgoing: it withdraws the account's profit for the other leg of a pair.
+        outgoing: it withdraws the account's profit for the other side of a hedged position.
     """
 
     id: bytes
@@ -152,7 +153,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
 
     @property
     def reserve(self) -> str:
-        """The id of the reserve that pays for it, or an empty string."""
+        """The id of the keeper's balance that pays for it, or an empty string."""
         if self.token and self.sends:
             return reserve_id(self.sends[-1].chain, self.token)
         return self.paid_from

@@ -1,11 +1,12 @@
-"""The running guard: read each venue, plan for all accounts, store the rescues, and execute them.
+"""Run the guard: read each venue, plan for all accounts, store the rescues, and execute them.
 
-Each venue has its own task, so an unreachable one delays no other. Outside live mode nothing is
-sent, and each danger is recorded once with what the guard would have done.
+Each venue has its own trio task, so an unreachable one delays no other. Outside live mode nothing
+is sent, and the guard records what it would have done once each time an account passes its trigger.
 
 A rescue is one action of the guard: a repayment, a transfer, or an unwind (a sale of the position's
-own collateral). A trigger is the health factor below which the guard acts. A danger lasts while an
-account is below it. A reserve is a balance of the keeper that several accounts may draw on.
+own collateral). A trigger is the health factor below which the guard acts. A reserve is a balance
+of the keeper that several accounts may draw on. A reading is the result of one poll of a venue. A
+rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED.
 """
 
 import time
@@ -77,7 +78,10 @@ class _VenueLoop:
 
 @dataclass(slots=True)
 class _AccountRecord:
-    """One account's last reading and plan. `recorded` are the methods logged for this danger."""
+    """One account's last reading and plan.
+
+    `recorded` are the methods logged outside live mode since the account fell below its trigger.
+    """
 
     account: GuardedAccount
     reading: AccountReading | None = None
@@ -115,6 +119,7 @@ class Guard:
         self.mode, self.live = mode, mode is Mode.LIVE
         self.journal = RescueJournal(store, blocking)
         self.hedging = HedgeMonitor(MarginStore(store.database), blocking)
+        """Runs the planner, and adds the actions that keep hedged long and short pairs equal."""
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
         self._records: dict[bytes, _AccountRecord] = {}
@@ -401,7 +406,7 @@ class Guard:
                 self._on_rescue_closed(rescue)
 
     def _execute(self, loop: _VenueLoop, rescue: Rescue, nursery: trio.Nursery) -> None:
-        """Start the task that drives an open rescue, unless it has one."""
+        """Start the trio task that executes an open rescue, unless it has one."""
         if rescue.id in self._executing:
             return
         scope = self._executing[rescue.id] = trio.CancelScope()
@@ -471,7 +476,9 @@ class Guard:
             age_s=age, now_s=int(now), live=self.live, error=record.error,
         )  # fmt: skip
         error = protection.reason if age > STALE_S else ""
-        protection = self.hedging.amend(record.account.key, protection, int(now), live=self.live)
+        protection = self.hedging.apply_pair_status(
+            record.account.key, protection, int(now), live=self.live
+        )
         return AccountStatus(record.account, protection, record.planned, record.decision, error)
 
     def status(self) -> list[dict[str, Any]]:
@@ -488,7 +495,7 @@ class Guard:
 
 
 def _needs_every_block(status: AccountStatus) -> bool:
-    """Return whether a rescue is pending, or an unwind, with its thin margin, may soon be due."""
+    """Return whether a rescue is pending, or an unwind (the last resort) may soon be due."""
     planned = status.planned
     if status.protection.state is ProtectionState.RESCUING:
         return True

@@ -17,4 +17,5 @@ async def simulate_in_order(chain: Chain, sender: bytes, calls: Sequence[BridgeC
     result = await chain.simulate(in_sequence(sender, steps))
     if not result.ok:
         return result.reason or "a transaction reverted"
+    # `in_sequence` injects a program that returns 1, so no output means that it was not injected.
     return "" if any(result.output) else "the endpoint does not support state overrides"

@@ -1,4 +1,4 @@
-"""The status of a guarded account, as /status and the metrics show it.
+"""Present the status of a guarded account for /status, /readyz and the metrics.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
 trigger is the health factor below which the guard acts.
@@ -19,7 +19,7 @@ from keeper.guard.protection import Protection, ProtectionState
 from keeper.guard.rescue import GuardedAccount, Rescue
 
 FALLS_PPM = (100_000, 200_000, 300_000)
-"""The price falls that `explain` and the dashboard show."""
+"""The price falls that `keeper guard explain` and the dashboard show."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,11 @@ def draft_of(status: AccountStatus, action: Action, now_s: int) -> Rescue:
 
 
 def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> dict[str, Any]:
-    """Return one account as JSON; `pending` describes its open rescues."""
+    """Return one account as JSON; `pending` describes its open rescues.
+
+    Of the released keys, `begins_at` is the trigger, `holds_s` is how long the account survives the
+    worst recorded price fall, `says` is the planner's explanation, and `trouble` is a read error.
+    """
     planned, decision, protection = status.planned, status.decision, status.protection
     state = planned.state if planned else None
     left = max(planned.settings.daily_limit - planned.usage.spent, 0) if planned else None

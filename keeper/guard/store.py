@@ -1,4 +1,4 @@
-"""`guard.db`: guarded accounts, their owners' unwind orders, and rescues.
+"""Store guarded accounts, their owners' unwind orders, and rescues in `guard.db`.
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. An
 unwind order is an owner's signed permission for such a sale. In table and column names, `ward`
@@ -50,21 +50,21 @@ class GuardStore:
     def save_account(self, account: GuardedAccount) -> None:
         """Add an account, or replace its settings."""
         row = account.key, _encode(account)
-        with self._store.durable() as rows:
-            rows.execute("INSERT OR REPLACE INTO guard_ward VALUES (?, ?)", row)
+        with self._store.durable() as connection:
+            connection.execute("INSERT OR REPLACE INTO guard_ward VALUES (?, ?)", row)
         self._edits += 1
 
     def remove_account(self, account: GuardedAccount) -> None:
         """Remove an account and its order. Its rescues stay."""
-        with self._store.durable() as rows:
-            rows.execute("DELETE FROM guard_ward WHERE key = ?", (account.key,))
-            rows.execute("DELETE FROM guard_order WHERE ward = ?", (account.key,))
+        with self._store.durable() as connection:
+            connection.execute("DELETE FROM guard_ward WHERE key = ?", (account.key,))
+            connection.execute("DELETE FROM guard_order WHERE ward = ?", (account.key,))
         self._edits += 1
 
     def signal_change(self) -> None:
         """Change `version` for every connection, without changing any content."""
-        with self._store.durable() as rows:
-            rows.execute("INSERT OR REPLACE INTO guard_ward SELECT * FROM guard_ward LIMIT 1")
+        with self._store.durable() as connection:
+            connection.execute("INSERT OR REPLACE INTO guard_ward SELECT * FROM guard_ward LIMIT 1")
         self._edits += 1
 
     def order(self, account: GuardedAccount) -> SignedOrder | None:
@@ -81,14 +81,14 @@ class GuardStore:
     def save_order(self, account: GuardedAccount, signed: SignedOrder) -> None:
         """Store an unwind order in place of the previous one."""
         row = account.key, _encode(signed)
-        with self._store.durable() as rows:
-            rows.execute("INSERT OR REPLACE INTO guard_order VALUES (?, ?)", row)
+        with self._store.durable() as connection:
+            connection.execute("INSERT OR REPLACE INTO guard_order VALUES (?, ?)", row)
         self._edits += 1
 
     def save(self, rescues: Iterable[Rescue], delete: Iterable[bytes] = ()) -> None:
         """Write new or changed rescues and delete others by id, in one durable transaction."""
-        with self._store.durable() as rows:
-            rows.executemany(
+        with self._store.durable() as connection:
+            connection.executemany(
                 "INSERT INTO guard_rescue (id, ward, open, body) VALUES (?, ?, ?, ?)"
                 " ON CONFLICT (id) DO UPDATE SET open = excluded.open, body = excluded.body",
                 [
@@ -96,7 +96,7 @@ class GuardStore:
                     for rescue in rescues
                 ],
             )
-            rows.executemany(
+            connection.executemany(
                 "DELETE FROM guard_rescue WHERE id = ?", [(rescue_id,) for rescue_id in delete]
             )
 

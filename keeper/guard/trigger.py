@@ -1,4 +1,4 @@
-"""The health factors at which the guard acts. Pure.
+"""Compute the health factors at which the guard acts on a loan. No I/O.
 
 A level is 1.01 / (1 − J), rounded up to a hundredth. J is the worst price fall within the time that
 the funds need, and within no less than a minute. docs/explanation/guard.md gives the data.
@@ -23,8 +23,8 @@ class TriggerRule:
     """The levels for one kind of account; all values are health factors in ppm.
 
     Args:
-        levels: (seconds, level), ascending. Funds that need up to that time start below the level.
-            Slower funds use the last level.
+        levels: (seconds, level), ascending. The level is the trigger if the funds need at most that
+            time. Slower funds use the last level.
         step_ppm: how far above the level a rescue restores the health factor.
         unwind_below_ppm, unwind_to_ppm: where selling collateral starts, and what it restores.
     """
@@ -51,18 +51,22 @@ class TriggerRule:
         return trigger, max(settings.target_ppm, lowest)
 
     def survives_s(self, health_ppm: int) -> int:
-        """Return the longest time of `levels` over which the worst fall leaves an account alive."""
+        """Return the longest time of `levels` whose worst fall does not liquidate an account."""
         return max((seconds for seconds, ppm in self.levels if health_ppm >= ppm), default=0)
 
 
-def _levels(divisor: int) -> tuple[tuple[int, int], ...]:
+def _levels(fall_divisor: int) -> tuple[tuple[int, int], ...]:
     return tuple(
-        (seconds, ceil_div((PPM + MARGIN_PPM) * 100, PPM - fall // divisor) * 10_000)
+        (seconds, ceil_div((PPM + MARGIN_PPM) * 100, PPM - fall // fall_divisor) * 10_000)
         for seconds, fall in WORST_FALLS
     )
 
 
-VOLATILE_RULE = TriggerRule(_levels(1), 100_000, 1_100_000, 1_150_000)
-"""Starts at 1.12, 1.16 or 1.25."""
-CORRELATED_RULE = TriggerRule(_levels(10), 20_000, 1_015_000, 1_030_000)
+VOLATILE_RULE = TriggerRule(
+    _levels(fall_divisor=1), step_ppm=100_000, unwind_below_ppm=1_100_000, unwind_to_ppm=1_150_000
+)
+"""Its triggers are 1.12, 1.16 and 1.25."""
+CORRELATED_RULE = TriggerRule(
+    _levels(fall_divisor=10), step_ppm=20_000, unwind_below_ppm=1_015_000, unwind_to_ppm=1_030_000
+)
 """For collateral that tracks its debt. It assumes a tenth of each fall, because pegs can break."""

@@ -1,4 +1,4 @@
-"""An owner's unwind order: the data that a wallet signs, and the calls that use it. Pure.
+"""Build the data that a wallet signs for an unwind order, and the calls that use it. No I/O.
 
 The order lets the guard repay an Aave loan by selling the loan's own collateral (an unwind). The
 helper is the contract that makes the sale.
@@ -43,8 +43,8 @@ class UnwindOrder:
         owner, collateral, debt: addresses of the borrower, the token sold and the token repaid.
         below_ppm: the order applies only below this health factor.
         above_ppm: the health factor must not end above this. `NO_DEBT` lifts either limit.
-        slip_bps: how much the collateral may cost above the oracle price.
-        until: Unix seconds.
+        slip_bps: the maximum slippage of the sale against the oracle price.
+        until: its expiry, in unix seconds.
         version: of the helper contract. The remaining fields apply from version 2.
         max_amount: debt token units that all uses of the order may repay together.
         allow_full: whether the account's whole debt may be repaid, regardless of `above_ppm`.

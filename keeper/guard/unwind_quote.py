@@ -7,7 +7,9 @@ pool, the permit and the route while the position is still healthy.
 
 An unwind repays a loan by selling its own collateral, under an order that the owner signed. The
 helper is the contract that makes the sale. A hedge order is an unwind order that may also sell
-beyond the debt, to keep a hedge matched. The sandbox is explained in `unwind_routes.py`.
+beyond the debt, to keep a hedge matched. Such an order has `max_sold` set. The sandbox is a
+contract, one per sender, that runs a route's calls without the helper's allowances. `signed.share`
+is the collateral's aToken, and `slip_bps` is the order's maximum slippage.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,7 +23,7 @@ from keeper.common.abi import calldata
 from keeper.common.errors import RemoteFault
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.contracts import encode_call
-from keeper.guard.formatting import NO_DEBT
+from keeper.guard.formatting import NO_DEBT, USD
 from keeper.guard.position import Position, TokenPosition, find_token, to_unwind
 from keeper.guard.unwind_order import (
     UNLIMITED,
@@ -39,14 +41,14 @@ from keeper.venues.routes.port import RouteSource
 from keeper.venues.tokens import decode_symbol, symbol_read
 from keeper.venues.uniswap_v3 import Dex, candidate_paths, quoted_amount, router_read
 
-_DIVISORS = (1, 2, 4, 10, 30, 100)
+_SIZE_DIVISORS = (1, 2, 4, 10, 30, 100)
 """The largest possible amount is quoted in these fractions."""
 _PRICE_MARGIN_PPM = 5_000
 """A sale may be this much cheaper than quoted without lifting the health factor over the limit."""
 _HEALTH_MARGIN_PPM = 2_000
 _HOP_BYTES = 23
 """Bytes that each pool adds to a path: a fee and a token."""
-_MAX_PATH = 20 + 3 * _HOP_BYTES
+_MAX_PATH_BYTES = 20 + 3 * _HOP_BYTES
 _POSITION_CHANGED = "the position no longer has the order's debt and collateral"
 _REFUSALS = {
     "too late": "the order has expired",
@@ -56,6 +58,7 @@ _REFUSALS = {
     "GS0": "the contract does not accept the order's signature",  # the error codes of a Safe
     "invalid signature": "the contract does not accept the order's signature",
 }
+"""Parts of the helper's revert reasons, and their explanations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,7 @@ class UnwindQuote:
         offers: the sizes that fit the order's slippage, smallest first.
         needs_permit: the permit has not been submitted yet.
         router02: whether the router is a SwapRouter02.
-        gas: of the simulated unwind.
+        gas: of the simulated unwind; 0 if it could not be simulated.
         whole_only: the venue releases the collateral only if the whole debt is repaid.
         warning: a limitation that leaves the order usable.
         proceeds: the debt token with an amount of zero, for a hedge order of a repaid loan.
@@ -83,7 +86,6 @@ class UnwindQuote:
     needs_permit: bool = False
     router02: bool = True
     gas: int = 0
-    """The gas of its simulation; 0 if it could not be simulated."""
     whole_only: bool = False
     warning: str = ""
     proceeds: TokenPosition | None = None
@@ -279,11 +281,11 @@ async def _quote(
     largest = _worst_case_proceeds(order, debt, replace(sold, amount=sellable))
     if quote.proceeds is None or remaining < debt.amount:
         largest = min(largest, debt.amount, remaining)
-    via = [hub for hub in (wrapped.output[12:32], known.tokens(chain.id).get("USDC")) if hub]
+    via = [token for token in (wrapped.output[12:32], known.tokens(chain.id).get("USDC")) if token]
     paths = candidate_paths(debt.token, sold.token, via)
     if order.version == 1 and not quote.router02:
         paths = [path for path in paths if len(path) == 20 + _HOP_BYTES]
-    sizes = sorted({largest // divisor for divisor in _DIVISORS} - {0})
+    sizes = sorted({largest // divisor for divisor in _SIZE_DIVISORS} - {0})
     offers, premium_bps = await _uniswap_offers(
         chain, dex, factory.output[12:32], paths, signed, debt, sold, sizes, at
     )
@@ -305,7 +307,7 @@ async def _quote(
         return replace(quote, reason="; ".join([reason, *problems]))
     quote = replace(quote, offers=fitting)
     if quote.capacity < largest:
-        dollars = replace(debt, amount=quote.capacity).value // PPM
+        dollars = replace(debt, amount=quote.capacity).value // USD
         problems.insert(0, f"only ${dollars:,} sell at once within the order's slippage")
     quote = replace(quote, warning="; ".join(problems))
     if position.debts and (blocked := position.withdrawal_blocker(sold.symbol)):
@@ -346,6 +348,7 @@ async def _with_routes(
                     continue
             best.update((offer.amount, offer) for offer in cheaper)
 
+    # First try to unwrap or redeem the collateral, which needs no outside service.
     await add({"": sale.sales.unwrapping})
     filled = {offer.amount for offer in _within_slippage(order, list(best.values()))}
     if table and not filled.issuperset(sizes[-1:]):
@@ -418,7 +421,9 @@ async def _uniswap_offers(
     pools = {
         hop: output[12:32] for hop, output in zip(hops, pool_outputs, strict=True) if any(output)
     }
-    paths = [path for path in paths if len(path) <= _MAX_PATH and set(_hops(path)) <= set(pools)]
+    paths = [
+        path for path in paths if len(path) <= _MAX_PATH_BYTES and set(_hops(path)) <= set(pools)
+    ]
     requests = [(size, path) for size in sizes for path in paths]
     reads = [
         Call(dex.quoter, calldata("quoteExactOutput(bytes,uint256)", path, size))

@@ -1,4 +1,4 @@
-"""The liquidator's sale routes, applied to an unwind.
+"""Quote and build an unwind's sale over the routes that the liquidator uses, such as aggregators.
 
 An unwind repays a loan by selling its own collateral, under an order that the owner signed.
 The helper is the contract that makes the sale. The sandbox is a separate contract, one per sender,
@@ -78,7 +78,7 @@ class SandboxSale:
         premium_bps: int,
         reader: BlockReader,
     ) -> list[tuple[Route, list[SaleOffer]]]:
-        """Return each route of the sources, with an offer for each amount that has a quote."""
+        """Return each route with an offer per quoted amount. `premium_bps` is Aave's loan fee."""
         if not amounts or not self.debt.price or not self.sold.price:
             return []
         sizes = [self.collateral_for(amount) for amount in amounts]

@@ -144,9 +144,9 @@ async def read_signing_inputs(
     permit_nonce, allowance, order_nonce = (int.from_bytes(raw, "big") for raw in numbers)
     code = str(await chain.endpoints.call("eth_getCode", ("0x" + owner.hex(), "latest")))
     return SigningInputs(
-        chain.id, helper, max(deployed), sold, owed, a_token, str(decode_output(("string",),
-        name)[0]),
-        permit_nonce, allowance, order_nonce, code != "0x" and not code.startswith(_DELEGATION),
+        chain.id, helper, max(deployed), sold, owed, a_token,
+        str(decode_output(("string",), name)[0]), permit_nonce, allowance, order_nonce,
+        is_contract=code != "0x" and not code.startswith(_DELEGATION),
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Build the guard of a home (a keeper's directory) from `keeper.toml` and `guard.db`.
+"""Build a keeper's guard from `keeper.toml` and `guard.db` in its directory, `config.home`.
 
 The guard has its own database, because commands write to it while the keeper runs.
 """
@@ -31,9 +31,9 @@ from keeper.venues.settings import venues_of
 
 
 class Markets:
-    """The markets of a home: an Aave pool by its section, a Morpho market as SECTION/0xID.
+    """Opens the lending market of a `[venues.NAME]` section: NAME on Aave, NAME/0xID on Morpho.
 
-    Only sections with a guarded account are parsed, so a broken plug-in does not affect the guard.
+    Only sections with a guarded account are parsed, so a broken venue plug-in has no effect here.
     """
 
     def __init__(self, config: Config, chains: Mapping[ChainId, Chain]) -> None:
@@ -77,7 +77,7 @@ class Markets:
 
 
 def open_store(config: Config, *, read_only: bool = False) -> GuardStore:
-    """Open a home's `guard.db`; the caller closes it.
+    """Open the keeper's `guard.db`; the caller closes it.
 
     Raises:
         StoreError: the database cannot be used.
@@ -85,34 +85,37 @@ def open_store(config: Config, *, read_only: bool = False) -> GuardStore:
     return GuardStore(Store(config.home / "guard.db", read_only=read_only))
 
 
-def guards_accounts(config: Config) -> bool:
-    """Return whether a home has a guarded account."""
+def has_guarded_accounts(config: Config) -> bool:
+    """Return whether the keeper has a guarded account."""
     if not (config.home / "guard.db").exists():
         return False
     with closing(open_store(config, read_only=True)) as store:
         return bool(store.guarded_accounts())
 
 
-def report_moved_funds(config: Config) -> None:
-    """Make a running guard read its balances now; it reads a funds-only chain rarely.
+def request_balance_refresh(config: Config) -> None:
+    """Make a running guard read its balances now. It rarely polls a chain without positions.
 
     Raises:
         StoreError: the database cannot be used.
     """
-    if guards_accounts(config):
+    if has_guarded_accounts(config):
         with closing(open_store(config)) as store:
             store.signal_change()
 
 
 def liquidator_chains(config: Config) -> set[ChainId]:
-    """Return the chains on which a home runs a liquidator."""
+    """Return the chains on which the keeper runs a liquidator."""
     rows = config.venues.values() if config.mode_of("liquidation") != "off" else ()
     return {ChainId(row.get("chain", 0)) for row in rows if row.get("liquidate", True)}
 
 
-def roles_of(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
-    """Return the accounts that a standalone keeper sends from on a chain, the guard's first."""
-    if not guards_accounts(config):
+def sender_roles(config: Config, chain: ChainId) -> tuple[SenderRole, ...]:
+    """Return the accounts that a standalone keeper sends from on a chain.
+
+    The guard sends from `SETTLEMENT`, which comes first, and the liquidator sends from `URGENT`.
+    """
+    if not has_guarded_accounts(config):
         return (SenderRole.URGENT,)
     liquidates = chain in liquidator_chains(config)
     return (SenderRole.SETTLEMENT, SenderRole.URGENT) if liquidates else (SenderRole.SETTLEMENT,)
@@ -125,7 +128,7 @@ def build_guard(
     account: bytes,
     metrics: Metrics,
 ) -> Guard:
-    """Return the guard of a home; `account` holds its funds.
+    """Return the keeper's guard; `account` holds its funds.
 
     Raises:
         ConfigError: a bridge section is invalid.

@@ -37,7 +37,7 @@ from keeper.common.units import PPM
 from keeper.guard.backtest import (
     BLOCK_S,
     FIXED_RULE,
-    THRESHOLD_PPM,
+    LIQUIDATION_THRESHOLD_PPM,
     BacktestOutcomes,
     ModelLoan,
     highest_trigger,
@@ -222,7 +222,7 @@ def loans_of(start: MarketView, market: str, rng: random.Random) -> list[ModelLo
             local_funds, remote_funds = (
                 part * debt // case.debt for part in (case.local_funds, case.remote_funds)
             )
-            health = collateral_value * THRESHOLD_PPM // debt
+            health = collateral_value * LIQUIDATION_THRESHOLD_PPM // debt
             loans.append(
                 ModelLoan(
                     health, local_funds, remote_funds, case.latency, case.has_unwind_order, debt

@@ -314,7 +314,10 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 "delta_uusd": None if unread(status.pair) else status.delta,
                 "band_uusd": status.pair.band,
                 "max_reduce_ppm": status.pair.max_reduce_ppm,
-                "state": unread(status.pair) or status.text or status.weakness or "matched",
+                "state": unread(status.pair)
+                or status.text
+                or status.cannot_reduce_reason
+                or "matched",
             }
             for status in running.hedging.statuses
         ]

@@ -113,7 +113,7 @@ def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     ]
     if not running:
         steps.append("Start the keeper: keeper run")
-    if isinstance(venue, LendingChain) and not venue.conditional:
+    if isinstance(venue, LendingChain) and not venue.has_repay_helper:
         steps.append(
             "Optional, so that a repayment cannot coincide with your own:"
             f" keeper guard deploy-helper --venue {status.account.venue}"

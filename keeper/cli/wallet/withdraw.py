@@ -35,7 +35,7 @@ from keeper.cli.wallet.holdings import (
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
 from keeper.common.units import ChainId, ppm_ceil
-from keeper.guard.wiring import report_moved_funds
+from keeper.guard.wiring import request_balance_refresh
 from keeper.settings import config, keys
 from keeper.transactions import fees
 from keeper.transactions.accounts import account_of, sender_for
@@ -111,7 +111,7 @@ def withdraw(
         typer.confirm(f"Send this to {to_checksum_address(recipient)}?", abort=True, err=True)
     rows = _send_all(settings, own_keys, planned, recipient)
     try:
-        report_moved_funds(settings)
+        request_balance_refresh(settings)
     except StoreError as error:
         text = f"A running guard may count the withdrawn funds for some minutes: {error}"
         console(err=True).print(text, markup=False)

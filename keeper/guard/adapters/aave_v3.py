@@ -1,4 +1,4 @@
-"""An Aave v3 pool as a `LendingMarket`, through which the guard reads and repays loans.
+"""Read and repay loans in an Aave v3 pool for the guard (a `LendingMarket`).
 
 A reading costs one call per account, `getUserAccountData`, and a few per reserve in use. The tokens
 that an account holds are cached. They are loaded again every hour, and as soon as they no longer
@@ -25,16 +25,20 @@ from keeper.venues.uniswap_v3 import Dex
 
 CACHE_S, LOW_CACHE_S = 3_600, 60
 """The lifetime of cached holdings, and the shorter one for an account close to liquidation."""
-TOLERANCE = 2_000
+TOLERANCE_DIVISOR = 2_000
 """Cached holdings may differ from the pool's totals by one part in this many, for interest."""
 MAX_RELOADS = 3
 """Holdings that never add up, as in a fork with another base currency, are not reloaded forever."""
-VARIABLE_RATE = 2
+VARIABLE_RATE_MODE = 2
 
 
 @dataclass(frozen=True, slots=True)
 class _Holdings:
-    """One account's debts as (asset, amount), and its collateral with threshold and bonus too."""
+    """One account's debts as (asset, amount), and its collateral with threshold and bonus too.
+
+    `reserve_ids` is a bitmap of the reserves in use. `withdraw_first` names collateral with a
+    loan-to-value of zero, which Aave requires to be withdrawn before any other.
+    """
 
     reserve_ids: int = 0
     debts: tuple[tuple[bytes, int], ...] = ()
@@ -51,7 +55,7 @@ class AaveMarket:
         deployment: its contracts.
         tokens: (32-byte symbol, address) of the reserves that the operator named.
         native_asset: the symbol of the reserve that prices the chain's native token.
-        dex: where its collateral can be sold.
+        dex: the Uniswap deployment where its collateral can be sold.
         routes: the table of optional sale routes.
     """
 
@@ -70,7 +74,7 @@ class AaveMarket:
         self.routes = routes or {}
         self._all_reserves = self._used_reserves = deployment
         self._tokens, self._native_asset = tokens, native_asset
-        self._loaded_s: int | None = None
+        self._reserves_loaded_s: int | None = None
         self._holdings: dict[bytes, _Holdings] = {}
         self._account_reads: dict[bytes, Call] = {}
         self._outdated: set[bytes] = set()
@@ -82,7 +86,7 @@ class AaveMarket:
 
         The caches change only after the last request, so a failure leaves them consistent.
         """
-        expired = self._loaded_s is None or now_s - self._loaded_s >= CACHE_S
+        expired = self._reserves_loaded_s is None or now_s - self._reserves_loaded_s >= CACHE_S
         due = [o for o in owners if expired or o not in self._holdings or o in self._outdated]
         if not due and not expired:
             return False
@@ -93,7 +97,7 @@ class AaveMarket:
         )
         loaded = await self._load(pool, due)
         if expired:
-            self._all_reserves, self._loaded_s = pool, now_s
+            self._all_reserves, self._reserves_loaded_s = pool, now_s
             self._holdings, self._account_reads, self._mismatches = {}, {}, {}
         self._holdings.update(zip(due, loaded, strict=True))
         self._outdated.difference_update(due)
@@ -164,9 +168,10 @@ class AaveMarket:
 
         def part(asset: bytes, amount: int, threshold_ppm: int = 0) -> TokenPosition:
             reserve, name = reserves[asset]
+            # The grace period after a pause blocks only liquidations, not repayments.
             blocked_reason = (
                 "" if reserve.blocked_reason == aave_v3.GRACE else reserve.blocked_reason
-            )  # repaying stays possible
+            )
             return TokenPosition(
                 reserve.token,
                 name,
@@ -187,11 +192,13 @@ class AaveMarket:
             debts = sorted((part(*row) for row in holdings.debts), key=lambda debt: -debt.value)
             collaterals = [(part(*row[:3]), row[3]) for row in holdings.collaterals]
             collaterals.sort(key=lambda row: -row[0].value)
+            # getUserAccountData's words 0, 1 and 5 are collateral, debt and health factor (WAD).
+            health_ppm = min(aave_v3.first_word(output[5 * 32 :]) // 10**12, NO_DEBT)
             position = Position(
-                owner, self.chain.id, min(aave_v3.first_word(output[160:]) // 10**12, NO_DEBT),
+                owner, self.chain.id, health_ppm,
                 tuple(debts), tuple(token_position for token_position, _ in collaterals),
-                collaterals[0][1] if collaterals else 0,
-                holdings.withdraw_first, "Aave v3",
+                penalty_ppm=collaterals[0][1] if collaterals else 0,
+                withdraw_first=holdings.withdraw_first, protocol="Aave v3",
             )  # fmt: skip
             collateral = sum(collateral.value for collateral in position.collaterals)
             matches = _matches_total(collateral, output) and _matches_total(
@@ -222,7 +229,7 @@ class AaveMarket:
                 self.chain.id, self.contract, owner, debt.token, units, below_ppm
             )
         signature = "repay(address,uint256,uint256,address)"
-        data = calldata(signature, debt.token, units, VARIABLE_RATE, owner)
+        data = calldata(signature, debt.token, units, VARIABLE_RATE_MODE, owner)
         return BridgeCall(self.chain.id, self.contract, data)
 
     def liquidated(self, log: Log) -> bytes:
@@ -233,7 +240,7 @@ class AaveMarket:
 def _matches_total(value: int, word: bytes) -> bool:
     """Return whether µUSD agree with a total of the pool, which is in 10**-8 USD."""
     total = aave_v3.first_word(word) // 100
-    return abs(value - total) <= total // TOLERANCE + USD // 100
+    return abs(value - total) <= total // TOLERANCE_DIVISOR + USD // 100
 
 
 def _decode_holdings(

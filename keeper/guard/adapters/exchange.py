@@ -1,4 +1,4 @@
-"""Binance, Bybit and OKX as guarded venues, through ccxt.
+"""Guard margin accounts on Binance, Bybit and OKX, through the library ccxt.
 
 These exchanges do not reliably reject a repeated request, so an action is sent once and never
 again. After a lost answer, an order is looked up by its client order id. A transfer with an unknown
@@ -6,7 +6,8 @@ outcome counts against the daily limit, and the next reading shows whether more 
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
 draft is a rescue that is decided but not signed yet. A reserve is a balance of the keeper that
-several accounts may draw on.
+several accounts may draw on. An `outgoing` rescue withdraws profit for the other side of a hedge
+(the setting `move_profit`). A `missing` one may have moved funds without a confirmation.
 """
 
 from collections.abc import Sequence
@@ -44,6 +45,7 @@ from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
 from keeper.venues.underlyings import underlying_of
 
 POLL_S, ACTION_S, WALLET_S, PERMISSIONS_S = 3.0, 3, 30, 600
+"""`ACTION_S` is an action's expected duration. The others are the intervals between reads."""
 EXPIRY_S = 40
 """An exchange refuses a request that was signed longer ago: by default 5 to 30 s."""
 MIN_ORDER = Decimal(6)
@@ -77,7 +79,7 @@ class ExchangeVenue(base.MarginVenue):
         self._wallet: dict[str, int] = {}
         self._wallet_at = self._checked_at = float("-inf")
         self._wallet_error = ""
-        self._key = KeyCheck("the API key has not been checked yet", "keeper doctor", True)
+        self._key = KeyCheck("the API key has not been checked yet", "keeper doctor", fatal=True)
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Refuse a key that can withdraw, unless `move_profit` asks for one."""
@@ -92,7 +94,7 @@ class ExchangeVenue(base.MarginVenue):
                 if can_withdraw
                 else "grant that permission, or remove move_profit"
             )
-            self._key = KeyCheck(self._key.text, remedy, can_withdraw)
+            self._key = KeyCheck(self._key.text, remedy, fatal=can_withdraw)
         self._checked_at = self.clock()
         return [self._key]
 
@@ -108,7 +110,7 @@ class ExchangeVenue(base.MarginVenue):
             self._checked_at = self.clock()
             if self._key.fatal:
                 self._key = KeyCheck(
-                    f"the API key cannot be checked: {fault}", "keeper doctor", True
+                    f"the API key cannot be checked: {fault}", "keeper doctor", fatal=True
                 )
         if self.clock() - self._wallet_at >= WALLET_S:
             self._wallet_at = self.clock()
@@ -140,16 +142,17 @@ class ExchangeVenue(base.MarginVenue):
         margin = by_name.get(name, MarginAccount(self.name, name, (), ZERO))
         key_problem = f"{self._key.text}; {self._key.remedy}" if self._key.remedy else ""
         blocked = margin.unsupported or (key_problem if self._key.fatal else "")
+        # `mismatch`: our liquidation price differs from the exchange's.
         state, currency = (
             self.observe(margin, blocked or margin.mismatch or key_problem),
             settlement_currency(margin),
         )
         if margin.isolated:
-            pool = by_name.get(
+            cross_account = by_name.get(
                 f"{currency}:cross", by_name["cross"] if currency == "USDT" else None
             )
             operation, source_name = "margin", f"the free {currency} margin"
-            available = MarginState(pool).spare_margin() if pool else 0
+            available = MarginState(cross_account).spare_margin() if cross_account else 0
             problem = (
                 "" if self._kind.adds_isolated_margin else "ccxt cannot add isolated margin here"
             )
@@ -170,6 +173,7 @@ class ExchangeVenue(base.MarginVenue):
     async def sign(self, draft: Rescue) -> Rescue:
         """Return a draft with its calls of ccxt."""
         state, (operation, _, target) = self.state_of(draft.account), draft.source.partition(" ")
+        # The amount is truncated to cents. `kind` names the exchange's trading and funding wallets.
         amount, kind = f"{Decimal(draft.amount // 10_000).scaleb(-2):f}", self._kind
         action: dict[str, Any] = {}
         if draft.outgoing:
@@ -252,12 +256,12 @@ class ExchangeVenue(base.MarginVenue):
                     return RescueProgress(rescue, Phase.FAILED, detail="the order was not filled")
                 done = rescue.changed(amount=micro(filled * Decimal(action["value"])))
                 return RescueProgress(
-                    done, Phase.DONE, True, f"order {order['id']} filled {filled}"
+                    done, Phase.DONE, debited=True, detail=f"order {order['id']} filled {filled}"
                 )
         elif response is not None or rescue.delivered:
             if rescue.outgoing:
                 return base.withdrawn(rescue.changed(delivered=True), now, "accepted")
-            return RescueProgress(rescue, Phase.DONE, True, "accepted")
+            return RescueProgress(rescue, Phase.DONE, debited=True, detail="accepted")
         if now < rescue.began_s + EXPIRY_S:
             return RescueProgress(
                 rescue, Phase.SENDING, detail="the exchange has not confirmed it yet"

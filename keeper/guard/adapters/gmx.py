@@ -1,4 +1,4 @@
-"""GMX v2 as a guarded venue that only raises alerts: GMX lets no third party help a position."""
+"""Watch GMX v2 positions and only raise alerts, because GMX lets no third party add margin."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -53,7 +53,7 @@ class GmxVenue(MarginVenue):
         """Read each owner's positions."""
         readings: dict[bytes, AccountReading | str] = {}
         manual_top_up = FundingSource(
-            RescueMethod.REPAY, "none", "a top-up", 0, 0, unusable=gmx.READ_ONLY
+            RescueMethod.REPAY, "none", "a top-up", capacity=0, seconds=0, unusable=gmx.READ_ONLY
         )
         for owner in dict.fromkeys(account.owner for account in accounts):
             owner_accounts = [account for account in accounts if account.owner == owner]

@@ -1,4 +1,4 @@
-"""Hyperliquid as a guarded venue.
+"""Guard margin accounts on Hyperliquid: read them, add margin, reduce and withdraw profit.
 
 | action                             | signed by            | its outcome is found in     |
 | transfer from the keeper's balance | the keeper           | the recipient's ledger      |
@@ -9,9 +9,11 @@
 
 The venue accepts each nonce of a signer once, so an action can safely be sent again.
 
-A dex is one of Hyperliquid's perpetual exchanges. An agent wallet is an API key that may trade for
-an account but cannot withdraw. A rescue is one of these actions, and a draft is a rescue that is
-not signed yet. A reserve is a balance of the keeper that several accounts may draw on.
+A dex is one of Hyperliquid's perpetual exchanges, and the first one is named "". An agent wallet is
+an API key that may trade for an account but cannot withdraw; the account's master approves it. In
+`STANDARD_MODES`, an address has separate balances for spot and for each dex. A rescue is one of the
+actions above, and a draft is a rescue that is not signed yet. A reserve is a balance of the keeper
+that several accounts may draw on.
 """
 
 from collections import defaultdict
@@ -72,6 +74,7 @@ from keeper.venues.margin_account import ZERO, MarginAccount, decimal_of
 from keeper.venues.underlyings import underlying_of
 
 ACTION_S, BALANCE_S, URGENT_BALANCE_S = 2, 60, 10
+"""An action's expected duration, and the intervals between reads of the keeper's balance."""
 ISOLATED = "isolated margin"
 UNKNOWN_SIGNER = "does not exist"
 """Part of the venue's refusal of an agent wallet that was revoked or has expired."""
@@ -144,9 +147,10 @@ class HyperliquidVenue(base.MarginVenue):
     async def _approval(self, user: str, *, needed: bool = False) -> KeyCheck:
         command = f"keeper guard key {self.name} --account {user}"
         if (stored := self.context.store.agents(self.name).get(user)) is None:
-            return KeyCheck("the guard has no agent wallet for it", command, True)
-        agent = await self.agent(stored[1])
-        return await check_approval(self._users, stored[0], agent.address, command, needed=needed)
+            return KeyCheck("the guard has no agent wallet for it", command, fatal=True)
+        master, salt = stored
+        agent = await self.agent(salt)
+        return await check_approval(self._users, master, agent.address, command, needed=needed)
 
     async def check_keys(self, accounts: Sequence[GuardedAccount]) -> list[KeyCheck]:
         """Check the approvals of the agent wallets, and the key for withdrawals."""
@@ -157,7 +161,9 @@ class HyperliquidVenue(base.MarginVenue):
         checks = [await self._approval(user, needed=True) for user in sorted(users)]
         if self.section.move_profit and isinstance(self._profit_key, str):
             checks.append(
-                KeyCheck(self._profit_key, f"correct [exchanges.{self.name}.move_profit]", True)
+                KeyCheck(
+                    self._profit_key, f"correct [exchanges.{self.name}.move_profit]", fatal=True
+                )
             )
         return checks
 
@@ -281,9 +287,9 @@ class HyperliquidVenue(base.MarginVenue):
         dex, mode = dex_of(name), user.state.mode
         if dex not in markets.collateral or not (name in markets.by_coin or name.endswith("cross")):
             return f"{name} is not a market or a dex of {self.name}"
-        pool = user.accounts[cross_account_of(name, mode, markets)]
+        cross_account = user.accounts[cross_account_of(name, mode, markets)]
         margin = user.accounts.get(name, MarginAccount(self.name, name, (), ZERO, isolated=True))
-        margin = pool if name.endswith("cross") else margin
+        margin = cross_account if name.endswith("cross") else margin
         agent_problem = f"{approval.text}; run `{approval.remedy}`" if approval.remedy else ""
         state = self.observe(margin, margin.unsupported or margin.mismatch or agent_problem)
         blocked = agent_problem if approval.fatal else ""
@@ -299,22 +305,22 @@ class HyperliquidVenue(base.MarginVenue):
                 method,
                 f"send {origin}",
                 _balance_name(origin),
-                NO_DEBT,
-                ACTION_S,
-                self._reserve_id(origin),
+                capacity=NO_DEBT,  # unlimited
+                seconds=ACTION_S,
+                reserve=self._reserve_id(origin),
                 unusable=remote or self._balance_error,
                 wording="" if margin.isolated else ADD_MARGIN,
             )
             for origin in ("", SPOT)
         ]
-        # A deposit arrives on the first dex; the forwarder sends it to spot for others.
-        if pool.name == "cross":
+        # A CCTP deposit arrives on the first dex. One for another dex would be sent to spot.
+        if cross_account.name == "cross":
             sources += self._deposits.sources(account, direct=not margin.isolated)
         sources = [replace(source, unusable=unusable or source.unusable) for source in sources]
         if margin.isolated:
-            reserve = f"{self.name}:{_user(account)}:{pool.name}"
+            reserve = f"{self.name}:{_user(account)}:{cross_account.name}"
             reserves[reserve] = Reserve(
-                f"free margin of {_user(account)[:8]}…", MarginState(pool).spare_margin()
+                f"free margin of {_user(account)[:8]}…", MarginState(cross_account).spare_margin()
             )
             sources.append(
                 base.margin_source(
@@ -327,7 +333,9 @@ class HyperliquidVenue(base.MarginVenue):
             )
         key = self._profit_key
         own_key = (
-            not isinstance(key, str) and key.address == _user(account) and pool.name == "cross"
+            not isinstance(key, str)
+            and key.address == _user(account)
+            and cross_account.name == "cross"
         )
         withdrawals = base.withdrawals_of(
             self.name, self.section.move_profit if own_key else None, state
@@ -375,7 +383,7 @@ class HyperliquidVenue(base.MarginVenue):
             return base.with_action(
                 draft, details | {"request": request}, paid_from=self._reserve_id(target)
             )
-        if draft.outgoing:
+        if draft.outgoing:  # a withdrawal of profit
             return base.with_action(
                 draft, details | {"request": await self._withdrawal(draft, dex)}
             )
@@ -394,9 +402,10 @@ class HyperliquidVenue(base.MarginVenue):
                 market.asset, size, limit, "0x" + draft.id[:16].hex(), buy=order.buy
             )
             details["price"] = str(holding.price * multiple)
-        expires_ms, agent = self._users.now_ms() + EXPIRY_S * 1000, await self.agent(stored[1])
+        master, salt = stored
+        expires_ms, agent = self._users.now_ms() + EXPIRY_S * 1000, await self.agent(salt)
         request = agent.sign(
-            action, self._next_nonce(), expires_ms, None if stored[0] == user else user
+            action, self._next_nonce(), expires_ms, None if master == user else user
         )
         return base.with_action(
             draft, details | {"request": request}, deadline=int(self.clock()) + EXPIRY_S

@@ -1,4 +1,4 @@
-"""The guard's agent wallets on Hyperliquid, and the state of their approvals.
+"""Derive the guard's agent wallets on Hyperliquid, and check their approvals.
 
 An agent wallet is a Hyperliquid API key that may trade for an account but cannot withdraw. The
 account's owner must approve it, and the approval can expire.
@@ -37,7 +37,7 @@ async def check_approval(
         command: the command that prints an approval.
         needed: do not trust an old answer, and ask even if the rate limit has no headroom.
     """
-    ends: list[int | None] = []
+    expiries_ms: list[int | None] = []
     users.unapproved.discard(master)
     recheck_s = MISSING_APPROVAL_S * (len(users.unapproved) + 1)
     for max_age_s in (MISSING_APPROVAL_S,) if needed else (APPROVAL_S, recheck_s):
@@ -45,17 +45,17 @@ async def check_approval(
         if listed is None:
             return KeyCheck("the approval has not been checked yet")
         with parsing():
-            ends = [row["validUntil"] for row in listed if row["address"].lower() == agent]
-            if None in ends:
+            expiries_ms = [row["validUntil"] for row in listed if row["address"].lower() == agent]
+            if None in expiries_ms:
                 return KeyCheck("the agent wallet is approved")
-            until_ms = max((int(end or 0) for end in ends), default=0)
+            until_ms = max((int(expiry_ms or 0) for expiry_ms in expiries_ms), default=0)
             if until_ms > users.now_ms():
                 day = datetime.fromtimestamp(until_ms // 1000, UTC).date()
                 remedy = f"{command} --renew" if until_ms < users.now_ms() + WARN_MS else ""
                 return KeyCheck(f"the agent wallet is approved until {day}", remedy)
     users.unapproved.add(master)
-    if ends:
+    if expiries_ms:
         text = f"the approval of the agent wallet {agent} has expired"
-        return KeyCheck(text, f"{command} --renew", True)
+        return KeyCheck(text, f"{command} --renew", fatal=True)
     text = f"the agent wallet {agent} is not approved (add --renew if it was approved before)"
-    return KeyCheck(text, command, True)
+    return KeyCheck(text, command, fatal=True)

@@ -25,7 +25,7 @@ from keeper.bridges.services import Fetch
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
-from keeper.common.units import PPM, ChainId, ppm_ceil, symbol
+from keeper.common.units import ChainId, ppm_ceil, symbol
 from keeper.guard.formatting import USD
 from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.settings import StrictSection
@@ -131,7 +131,7 @@ class HookDeposits:
             answer = await self._fetch("GET", url)
             try:
                 (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST_THRESHOLD)
-                # The margin of a fifth keeps the transfer fast if the fee rises slightly.
+                # Basis points to ppm, plus 20 %, so that it stays fast if the fee rises slightly.
                 fee_ppm = math.ceil(Decimal(str(fast["minimumFee"])) * 120)
                 quote = _Quote(self._clock(), fee_ppm, int(fast["forwardFee"]["high"]), "")
                 if not (0 <= fee_ppm <= MAX_FEE_PPM and 0 <= quote.forward_fee <= MAX_FORWARD_FEE):
@@ -153,14 +153,14 @@ class HookDeposits:
                 RescueMethod.TRANSFER,
                 f"deposit {chain}",
                 f"USDC on {chain_name}",
-                BURN_LIMIT // 2,
-                DEPOSIT_S,
-                reserve_id(chain, self._tokens[chain]),
-                quote.forward_fee + balances.gas_cost(chain, gas),
-                quote.fee_ppm,
-                quote.error,
-                MIN_DEPOSIT,
-                direct,
+                capacity=BURN_LIMIT // 2,  # half of CCTP's limit for one transfer
+                seconds=DEPOSIT_S,
+                reserve=reserve_id(chain, self._tokens[chain]),
+                fixed_cost=quote.forward_fee + balances.gas_cost(chain, gas),
+                cost_ppm=quote.fee_ppm,
+                unusable=quote.error,
+                minimum=MIN_DEPOSIT,
+                repays_on_arrival=direct,
             )
             if funds.error:
                 source = replace(
@@ -168,9 +168,8 @@ class HookDeposits:
                 )
             elif funds.native < max(gas * balances.gas_price(chain), 1):
                 source = replace(source, unusable=f"the guard's account lacks gas on {chain_name}")
-            elif quote.error and not self._usdc_balance(
-                chain
-            ):  # the fee is read only for chains with USDC
+            elif quote.error and not self._usdc_balance(chain):
+                # The fee is read only for chains with USDC.
                 source = replace(
                     source, unusable=f"the guard's account has no USDC on {chain_name}"
                 )
@@ -178,7 +177,10 @@ class HookDeposits:
         return sources
 
     def prepare(self, draft: Rescue, recipient: bytes, at_stake: int) -> Rescue:
-        """Return a draft with the approval and the burn. The fee is taken from its amount."""
+        """Return a draft with the approval and the burn. The fee is taken from its amount.
+
+        Gas may cost up to `at_stake`, the µUSD that a liquidation would cost the owner.
+        """
         chain = ChainId(int(draft.source.split()[1]))
         origin, token, quote = self._origins[chain], self._tokens[chain], self._quotes[chain]
         messenger, units = (
@@ -186,7 +188,7 @@ class HookDeposits:
             min(draft.amount, self._usdc_balance(chain)),
         )
         fee = quote.forward_fee + ppm_ceil(units, quote.fee_ppm)
-        if quote.error or units - fee < PPM:
+        if quote.error or units - fee < USD:
             raise ValueError(quote.error or "the balance does not cover Circle's fee")
         burn = calldata(
             DEPOSIT,
@@ -214,12 +216,12 @@ class HookDeposits:
         await self._evm.tracker.execute(rescue)
 
     async def burn_progress(self, rescue: Rescue) -> RescueProgress:
-        """Return how far the burn is on its own chain."""
-        if rescue.departure:  # it is final, and the transaction ledger may have dropped it
+        """Return the progress of the burn on its origin chain."""
+        if rescue.departure:  # the burn is final, and the keeper may have pruned its transaction
             return RescueProgress(rescue, Phase.DONE, True, "0x" + rescue.departure.hex())
         tracker, funds = self._evm.tracker, self._evm.balances.funds.get(rescue.sends[-1].chain)
         if funds is None:
             return RescueProgress(
                 rescue, Phase.SENDING, detail="its chain is no longer in keeper.toml"
             )
-        return tracker.progress(rescue, await tracker.task(rescue), funds, ())
+        return tracker.progress(rescue, await tracker.ledger_entry(rescue), funds, ())

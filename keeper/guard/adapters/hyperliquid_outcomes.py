@@ -1,10 +1,11 @@
-"""Find out what became of an action on Hyperliquid.
+"""Look up the outcome of the guard's actions on Hyperliquid.
 
 Money counts as arrived only when the recipient's ledger shows it. Money that left and does not show
 is marked as missing, so it still counts against the daily limit.
 
 A rescue is one action of the guard, such as a deposit or an order. A deposit over CCTP begins with
-a burn of USDC on its origin chain. Headroom is unused capacity in the venue's rate limit.
+a burn of USDC on its origin chain. Headroom is unused capacity in the venue's rate limit. The
+ledger is Hyperliquid's history of an account's deposits, transfers and withdrawals.
 """
 
 from collections import deque
@@ -25,7 +26,7 @@ from keeper.venues.margin_account import decimal_of
 
 EXPIRY_S = 8
 """How long an order or a margin change stays valid."""
-INDEX_S = 5
+INDEXING_DELAY_S = 5
 """The time that the venue is given to show an action that it has processed."""
 MISSING_S = 12
 """An accepted transfer that is not shown by then must no longer hold up other rescues."""
@@ -78,13 +79,13 @@ class HyperliquidOutcomes:
         kind = request["action"]["type"]
         if kind in ("sendAsset", "withdraw3"):
             return await self._transfer_progress(
-                rescue, request["nonce"], response, leaves=kind == "withdraw3"
+                rescue, request["nonce"], response, is_withdrawal=kind == "withdraw3"
             )
-        expired = self._users.time_ms > request["expiresAfter"] + INDEX_S * 1000
+        expired = self._users.time_ms > request["expiresAfter"] + INDEXING_DELAY_S * 1000
         if kind == "order" and (progress := await self._order_progress(rescue)) is not None:
             return progress
         if response is not None and not response.refusal and (kind != "order" or expired):
-            return RescueProgress(rescue, Phase.DONE, True, "accepted")
+            return RescueProgress(rescue, Phase.DONE, debited=True, detail="accepted")
         if expired:
             detail = "it expired without a confirmation; the next reading decides what is needed"
             return RescueProgress(rescue, Phase.FAILED, detail=detail)
@@ -93,6 +94,7 @@ class HyperliquidOutcomes:
     async def _order_progress(self, rescue: Rescue) -> RescueProgress | None:
         action = action_of(rescue)
         (order,) = action["request"]["action"]["orders"]
+        # In a signed order, "c" is the client order id and "s" is the size.
         answer = await self._client.info("orderStatus", user=action["user"], oid=order["c"])
         with parsing():
             if answer["status"] != "order" or answer["order"]["status"] == "open":
@@ -107,12 +109,12 @@ class HyperliquidOutcomes:
         return RescueProgress(
             rescue.changed(amount=micro(filled * Decimal(action["price"]))),
             Phase.DONE,
-            True,
-            detail,
+            debited=True,
+            detail=detail,
         )
 
     async def _transfer_progress(
-        self, rescue: Rescue, nonce: int, response: ActionResponse | None, *, leaves: bool
+        self, rescue: Rescue, nonce: int, response: ActionResponse | None, *, is_withdrawal: bool
     ) -> RescueProgress:
         if rescue.delivered:
             return withdrawn(rescue, self._clock(), rescue.result)
@@ -120,17 +122,19 @@ class HyperliquidOutcomes:
         for entry_hash, delta in entries or ():
             if delta.get("nonce") == nonce:
                 self._settled = True
-                if leaves:
+                if is_withdrawal:
                     return withdrawn(
                         rescue.changed(delivered=True, result=entry_hash), asked_at, entry_hash
                     )
-                return RescueProgress(rescue, Phase.DONE, True, entry_hash)
+                return RescueProgress(rescue, Phase.DONE, debited=True, detail=entry_hash)
         if entries is None or response is None or asked_at - response.at < MISSING_S:
             return RescueProgress(rescue, Phase.SENDING, detail="the account does not show it yet")
         # A refused repetition proves only that the nonce is used, so the money may have left.
         self._settled = True
         detail = response.refusal or "the venue accepted it, but the account does not show it"
-        return RescueProgress(rescue.changed(missing=True), Phase.FAILED, True, detail)
+        return RescueProgress(
+            rescue.changed(missing=True), Phase.FAILED, debited=True, detail=detail
+        )
 
     async def deposit_progress(self, burn: RescueProgress) -> RescueProgress:
         """Return the progress of a deposit from that of its burn."""
@@ -143,16 +147,22 @@ class HyperliquidOutcomes:
             if entry_hash in claimed or not _is_deposit(delta, action["user"], rescue):
                 continue
             self._claimed.append((entry_hash, rescue.id))
+            # In the standard account mode, spot and perpetuals have separate balances.
             if action["standard"] and (
                 delta["type"] == "spotTransfer" or delta.get("destinationDex") == SPOT
             ):
                 detail = "it arrived in the spot balance, where it is not margin; move it to perps"
-                return RescueProgress(rescue.changed(missing=True), Phase.FAILED, True, detail)
+                return RescueProgress(
+                    rescue.changed(missing=True), Phase.FAILED, debited=True, detail=detail
+                )
             if not burn.debited:
                 break  # the origin's balance is older than the burn, so the amount stays reserved
             arrived_s = int(self._clock()) if self._clock() - rescue.began_s < SLOW_AFTER_S else 0
             return RescueProgress(
-                rescue.changed(delivered=True, arrived_s=arrived_s), Phase.DONE, True, entry_hash
+                rescue.changed(delivered=True, arrived_s=arrived_s),
+                Phase.DONE,
+                debited=True,
+                detail=entry_hash,
             )
         if burn.phase is Phase.SENDING:
             return burn

@@ -1,7 +1,8 @@
 """Read guarded addresses on Hyperliquid within its rate limit, and keep what rarely changes.
 
-Of the 1,200 weight per minute, 600 go to account states: 15 reads of weight 2 every 3 seconds. The
-rest is for account modes, approvals, markets, the keeper's own balance, look-ups and actions.
+Each request has a weight, and the limit is 1,200 per minute. Account states take 600: 15 reads of
+weight 2 every 3 seconds. The rest is for account modes, approvals, markets, the keeper's own
+balance, look-ups and actions.
 Answers that rarely change are cached in `guard.db`, because commands share the IP address, and
 would otherwise use up the running keeper's limit.
 
@@ -25,6 +26,7 @@ from keeper.venues.margin_account import MarginAccount
 
 POLL_S, MAX_READS = 3.0, 15
 MODE_S, APPROVAL_S, MARKETS_S, FILLS_S = 300, 300, 900, 30
+"""How long each kind of answer is cached."""
 RECHECK_S = 20
 """How soon the mode is read again if an account is unsupported, or if our liquidation price differs
 from the venue's."""
@@ -126,7 +128,7 @@ class HyperliquidUsers:
         return mode, dexes, len(dexes) + (mode not in STANDARD_MODES)
 
     async def read(self, user: str, mode: str, dexes: Sequence[str]) -> HyperliquidUser:
-        """Read an address, and look for forced fills if one of its positions has shrunk."""
+        """Read an address, and look for liquidation or deleveraging fills if a position shrank."""
         state = await accounts.read_user(
             self._client, user, mode, dexes, spot=mode not in STANDARD_MODES
         )

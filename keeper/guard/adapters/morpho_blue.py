@@ -1,6 +1,7 @@
-"""One market of Morpho Blue as a `LendingMarket`: each position has one debt and one collateral.
+"""Read and repay loans in one market of Morpho Blue for the guard (a `LendingMarket`).
 
-The guard reads and repays loans through it.
+Each position has one debt and one collateral. Dollar prices come from the oracle in the venue's
+settings, or from Uniswap for a loan token that this oracle does not list.
 Morpho rejects a repayment above the debt, so a whole debt is repaid by its shares.
 Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
 """
@@ -43,12 +44,12 @@ class MorphoMarket:
     def __init__(self, chain: Chain, spec: MorphoSpec, market_id: bytes) -> None:
         self.chain, self.contract, self.native_price = chain, spec.blue, 0
         self._spec, self._id = spec, market_id
-        self._names = TokenMetadata(chain)
+        self._token_metadata = TokenMetadata(chain)
         self._params: calls.MorphoMarketParams | None = None
         self._totals = b""
         """The market's totals at the previous reading, from which the interest rate is read."""
         self._shares: dict[bytes, int] = {}
-        self._unlisted = False
+        self._loan_is_unlisted = False
         self._swap_price, self._swap_price_s = 0, -SWAP_PRICE_S
         """The loan token's price from Uniswap, for a token that the oracle does not list."""
 
@@ -59,9 +60,9 @@ class MorphoMarket:
 
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
         """Load the market's parameters, which never change, and the price of an unlisted loan."""
-        if self._unlisted and now_s - self._swap_price_s >= SWAP_PRICE_S:
+        if self._loan_is_unlisted and now_s - self._swap_price_s >= SWAP_PRICE_S:
             spec, loan, at = self._spec, self._market.loan, (await self.chain.head()).ref
-            via = spec.dollar, spec.coin
+            via = spec.dollar, spec.coin  # a stablecoin and the wrapped native token
             prices = await usd_prices(self.chain, spec.oracle, spec.dex, via, [loan], at)
             self._swap_price, self._swap_price_s = prices[loan], now_s
             return True
@@ -74,7 +75,7 @@ class MorphoMarket:
             raise ValueError(
                 f"0x{self._id.hex()} is not a market of Morpho Blue at 0x{self.contract.hex()}"
             )
-        await self._names.load((params.loan, params.collateral), at)
+        await self._token_metadata.load((params.loan, params.collateral), at)
         self._totals, _ = await outputs_at(self.chain, calls.state_reads(self.contract, params), at)
         self._params = params
         return True
@@ -93,10 +94,10 @@ class MorphoMarket:
         self, owners: Sequence[bytes], outputs: Sequence[bytes], block_time_s: int
     ) -> list[Position | str]:
         """Compute each position as the contract would, with the interest up to this block."""
-        market, metadata = self._market, self._names
+        market, metadata = self._market, self._token_metadata
         totals, price, rate, loan_usd, native_usd = outputs[:_SHARED_READS]
         self.native_price = int.from_bytes(native_usd[:32], "big")
-        self._unlisted = not any(loan_usd)
+        self._loan_is_unlisted = not any(loan_usd)
         usd = int.from_bytes(loan_usd[:32], "big") or self._swap_price
         if not any(price):
             return [f"the oracle of market 0x{self._id.hex()} has no price"] * len(owners)
@@ -125,8 +126,7 @@ class MorphoMarket:
                 Position(
                     owner, self.chain.id, min(NO_DEBT, raw.health_ppm(market, pool)),
                     (debt,) if owed else (), (collateral,) if raw.collateral else (),
-                    market.bonus_ppm,
-                    protocol="Morpho Blue",
+                    penalty_ppm=market.bonus_ppm, protocol="Morpho Blue",
                 )
             )  # fmt: skip
         return positions

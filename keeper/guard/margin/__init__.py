@@ -1,1 +1,1 @@
-"""The guard for margin accounts and hedged pairs, with the same interface and planner as loans."""
+"""Guard margin accounts and hedged pairs, with the same interface and planner as loans."""

@@ -1,4 +1,4 @@
-"""Replay prices against hedged pairs, with the guard's own planner deciding. Pure.
+"""Replay prices against hedged pairs, with the guard's own planner deciding. No I/O.
 
 A pair is a long and a short of equal size on two venues with the same mark price and a maintenance
 margin of 2 %. Its reserve arrives after 30 s. An order fills after 6 s, for a fee of 4.5 basis
@@ -30,13 +30,13 @@ from keeper.guard.port import AccountReading, FundingSource
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
 from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 
-TICK_S, RESERVE_S, ORDER_S = 3, 30, 6
-NOTIONAL, RATE, FEE, SPREAD = 100_000.0, 0.02, 0.00045, 0.0002
+TICK_S, RESERVE_DELAY_S, FILL_DELAY_S = 3, 30, 6
+NOTIONAL, MAINTENANCE_RATE, FEE, SPREAD = 100_000.0, 0.02, 0.00045, 0.0002
 _KEYS = b"long", b"short"
-_SETTINGS = GuardSettings(PPM, AUTO, NO_DEBT)
+_SETTINGS = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=NO_DEBT)  # no limit
 _DEPOSIT = FundingSource(
-    RescueMethod.TRANSFER, "deposit", "", NO_DEBT, RESERVE_S, "reserve", USD, minimum=10 * USD,
-    repays_on_arrival=True,
+    RescueMethod.TRANSFER, "deposit", "", capacity=NO_DEBT, seconds=RESERVE_DELAY_S,
+    reserve="reserve", fixed_cost=USD, minimum=10 * USD, repays_on_arrival=True,
 )  # fmt: skip
 _CHUNK_TICKS = 4_096
 Floats = NDArray[np.float64]
@@ -52,7 +52,7 @@ class PairTerms:
 
 @dataclass(frozen=True, slots=True)
 class PairOutcome:
-    """How a pair ended. `cost` is fees, slippage and the result of its open deltas."""
+    """How a pair ended. `cost` is fees, slippage and the result of unhedged periods."""
 
     liquidated: bool
     twin_liquidated: bool
@@ -65,7 +65,7 @@ class PricePath:
 
     def __init__(self, prices: Floats, slippage: Floats) -> None:
         self.prices, self.slippage = prices, slippage
-        # This is `Swing` for all prices at once. A decay is a straight line in logarithms.
+        # This computes `trigger.Swing` for all prices at once; the decay is linear in log space.
         ticks = WINDOW_S // TICK_S
         window = {"size": ticks + 1, "origin": ticks // 2, "mode": "nearest"}
         ranges = maximum_filter1d(prices, **window) / minimum_filter1d(prices, **window) - 1
@@ -75,7 +75,9 @@ class PricePath:
         )
         distinct, index = np.unique(self.swings.round(3), return_inverse=True)
         rules = [rule_for(float(swing)) for swing in distinct]
-        levels = [(rule.unwind_below_ppm, rule.level(RESERVE_S + REACTION_S)) for rule in rules]
+        levels = [
+            (rule.unwind_below_ppm, rule.level(RESERVE_DELAY_S + REACTION_S)) for rule in rules
+        ]
         self.reduce_below, self.top_up_below = (1 - PPM / np.array(levels, np.float64))[index].T
 
 
@@ -89,7 +91,7 @@ def path_of(times: Floats, prices: Floats) -> PricePath:
 
 
 class _SimulatedPair:
-    """One guarded pair. A leg's equity is `cash + size · price`."""
+    """One guarded pair; leg 0 is long and leg 1 short. A leg's equity is `cash + size · price`."""
 
     def __init__(self, path: PricePath, start: int, terms: PairTerms) -> None:
         self.path, size = path, NOTIONAL / float(path.prices[start])
@@ -102,14 +104,14 @@ class _SimulatedPair:
             PairLeg(key, "", Decimal(leg_size))
             for key, leg_size in zip(_KEYS, self.sizes, strict=True)
         )
-        self.pair = Pair(b"", "X", (long, short), int(NOTIONAL * USD) // 200)
+        self.pair = Pair(b"", "X", (long, short), band=int(NOTIONAL * USD) // 200)
         self.rescues: list[Rescue] = []
 
     def liquidation_price(self, leg: int) -> float:
         size = self.sizes[leg]
         if not size:
             return (0.0, np.inf)[leg]
-        return -self.cash[leg] / (size - abs(size) * RATE)
+        return -self.cash[leg] / (size - abs(size) * MAINTENANCE_RATE)
 
     def settle(self, now: float, price: float, slippage: float) -> None:
         for _, leg, method, amount in (action for action in self.pending if action[0] <= now):
@@ -130,7 +132,11 @@ class _SimulatedPair:
         for leg, key in enumerate(_KEYS):
             size = self.sizes[leg]
             holding = MarginHolding(
-                "X", "X", Decimal(size), Decimal(price), tiers=((Decimal(str(RATE)), ZERO),)
+                "X",
+                "X",
+                Decimal(size),
+                Decimal(price),
+                tiers=((Decimal(str(MAINTENANCE_RATE)), ZERO),),
             )
             equity = Decimal(self.cash[leg] + size * price)
             state = MarginState(
@@ -138,7 +144,11 @@ class _SimulatedPair:
             )
             readings[key] = AccountReading(state, (_DEPOSIT,), state.reductions())
             incoming = int(self._pending_amount(leg, RescueMethod.TRANSFER) * USD)
-            usage = Usage(self._pending_amount(leg, RescueMethod.UNWIND) > 0, incoming, incoming)
+            usage = Usage(
+                acting=self._pending_amount(leg, RescueMethod.UNWIND) > 0,
+                incoming=incoming,
+                incoming_repayment=incoming,
+            )
             accounts[key] = PlannedAccount(
                 _SETTINGS, state, (_DEPOSIT, *readings[key].reductions), usage
             )
@@ -152,9 +162,9 @@ class _SimulatedPair:
                 method, dollars = action.source.method, action.amount / USD
                 if method is RescueMethod.TRANSFER:
                     self.reserve -= action.amount
-                    self.pending.append((now + RESERVE_S, leg, method, dollars - 1))
+                    self.pending.append((now + RESERVE_DELAY_S, leg, method, dollars - 1))
                 else:
-                    self.pending.append((now + ORDER_S, leg, method, dollars / price))
+                    self.pending.append((now + FILL_DELAY_S, leg, method, dollars / price))
                     self.rescues = [Rescue(b"", key, method, action.amount, 0, "", 0, 0)]
 
     def next_tick(self, tick: int) -> int:
@@ -185,7 +195,10 @@ def replay_pair(path: PricePath, start: int, terms: PairTerms) -> PairOutcome:
         path.prices[start:] / path.prices[start],
     )
     margin = 1 / terms.leverage + terms.reserve / 2
-    twin = bool(later.min() < (1 - margin) / (1 - RATE) or later.max() > (1 + margin) / (1 + RATE))
+    twin = bool(
+        later.min() < (1 - margin) / (1 - MAINTENANCE_RATE)
+        or later.max() > (1 + margin) / (1 + MAINTENANCE_RATE)
+    )
     while tick < len(path.prices):
         now, price = float(tick * TICK_S), float(path.prices[tick])
         # A price can liquidate a leg before the actions of the same tick take effect.

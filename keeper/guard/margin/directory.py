@@ -1,4 +1,4 @@
-"""All venues that a keeper's guard can use: the lending markets, and the exchanges by kind.
+"""Find and open the venue of each guarded account: a lending market, or an exchange by its kind.
 
 A package adds a kind with an entry point in the group `keeper.guarded_venues`. It names a callable
 that takes a `VenueContext` and returns a `GuardedVenue`, usually a subclass of `MarginVenue`.

@@ -1,8 +1,8 @@
-"""The pairs of a running guard: their records, and their effect on an account's protection.
+"""Hold the state of hedged pairs across the guard's planning rounds, and report it per account.
 
-A hedged pair is a long and a short (its legs) in one asset. A leg's scale is its size relative to
-the declared size, and an open delta is the value by which the legs differ. A weakness is a reason
-why one leg could not be reduced to follow the other. The rules are in `pairs.py`.
+A hedged pair is a long and a short (its legs) in one asset. If one leg shrinks, the guard reduces
+the other to match it, by the rules in `pairs.py`. The open delta is the value by which the legs
+differ. An account's `Protection` is the status that commands, metrics and alerts show for it.
 """
 
 from collections.abc import Mapping
@@ -20,22 +20,23 @@ from keeper.guard.protection import Protection, ProtectionState
 
 log = structlog.get_logger(__name__)
 
-MATCH_S = 30
-"""An open delta is overdue after this time: two readings, the settling time, and a transaction."""
+REBALANCE_TIMEOUT_S = 30
+"""An open delta is overdue after this time. It covers two polls, a transaction, and the guard's
+wait for the trader to change the other leg."""
 
 
 class HedgeMonitor:
-    """Keeps the pairs between two plans."""
+    """Plans with the declared pairs, and stores their changes."""
 
-    def __init__(self, store: MarginStore, blocking: Blocking) -> None:
-        self._store, self._blocking = store, blocking
+    def __init__(self, store: MarginStore, run_blocking: Blocking) -> None:
+        self._store, self._run_blocking = store, run_blocking
         self._pairs: dict[bytes, Pair] = {}
         self._unsaved: dict[bytes, Pair] = {}
         self.statuses: list[PairStatus] = []
         self._by_account: dict[bytes, list[PairStatus]] = {}
 
     def reload(self) -> None:
-        """Load the pairs that commands added, and forget those that they deleted."""
+        """Load the pairs that were added through the CLI, and forget the deleted ones."""
         self._pairs = {pair.id: self._pairs.get(pair.id, pair) for pair in self._store.pairs()}
 
     def plan(
@@ -66,11 +67,11 @@ class HedgeMonitor:
         return inputs, decisions
 
     async def save(self) -> None:
-        """Write the pairs whose scale has changed. After a failure the next call tries again."""
+        """Write the pairs whose size has changed. After a failure the next call tries again."""
         batch, self._unsaved = self._unsaved, {}
         try:
             if batch:
-                await self._blocking(partial(self._store.update_pairs, batch.values()))
+                await self._run_blocking(partial(self._store.update_pairs, batch.values()))
         except StoreBlockedError as error:
             log.warning("guard_not_stored", error=str(error))
             self._unsaved = batch | self._unsaved
@@ -79,27 +80,31 @@ class HedgeMonitor:
         """Return the pairs that an account is a leg of."""
         return self._by_account.get(key, [])
 
-    def amend(self, key: bytes, protection: Protection, now_s: int, *, live: bool) -> Protection:
-        """Return an account's protection with the open deltas and weaknesses of its pairs."""
+    def apply_pair_status(
+        self, key: bytes, protection: Protection, now_s: int, *, live: bool
+    ) -> Protection:
+        """Lower an account's status if its pair has an open delta or a leg cannot be reduced."""
         for status in self.pairs_of(key):
             state = protection.state
             if status.open_since_s is not None:
-                late = now_s - status.open_since_s > MATCH_S or not live
+                late = now_s - status.open_since_s > REBALANCE_TIMEOUT_S or not live
                 if state in (
                     ProtectionState.PROTECTED,
                     ProtectionState.DEGRADED,
                     ProtectionState.RESCUING,
                 ):
                     state = (
-                        ProtectionState.RESCUING if status.matching else ProtectionState.DEGRADED
+                        ProtectionState.RESCUING
+                        if status.is_rebalancing
+                        else ProtectionState.DEGRADED
                     )
                     state = ProtectionState.OVERDUE if late else state
                 reason = f"{status.text}; {protection.reason}"
                 protection = replace(
                     protection, state=state, reason=reason, open_delta=status.delta
                 )
-            elif status.weakness and state is not ProtectionState.UNKNOWN:
+            elif status.cannot_reduce_reason and state is not ProtectionState.UNKNOWN:
                 state = ProtectionState.DEGRADED if state is ProtectionState.PROTECTED else state
-                reason = f"{protection.reason}; {status.weakness}"
+                reason = f"{protection.reason}; {status.cannot_reduce_reason}"
                 protection = replace(protection, state=state, reason=reason)
         return protection

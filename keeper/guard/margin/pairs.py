@@ -1,4 +1,4 @@
-"""Hedged pairs: what the owner declared, and what the guard adds to its plan for them. Pure.
+"""Define hedged pairs, and add the actions that keep their legs equal to the guard's plan. No I/O.
 
 A pair is a long and a short (its legs) in one asset. A leg's *scale* is its size relative to the
 declared size. The *open delta* is the value by which the legs differ. A pair is matched while that
@@ -30,7 +30,7 @@ from keeper.guard.portfolio.view import micro, size_text
 from keeper.guard.rescue import Rescue, RescueMethod, RescueState
 from keeper.venues.margin_account import ZERO
 
-SETTLE_S = 6
+TRADER_GRACE_S = 6
 """A change that the guard did not cause must last this long. The trader's own program may be
 about to change the other leg."""
 RECENT_S = 120
@@ -38,8 +38,8 @@ RECENT_S = 120
 SHRUNK_PPM = 10
 """The smallest change of scale that counts as a change."""
 SELLABLE_PPM = 800_000
-"""One sale of a hedge order should cover this part of a leg. A second sale takes what the slippage
-limit and the age of the quote have left."""
+"""The guard warns if one sale under a hedge order covers less than this part of a leg. The rest,
+which the slippage limit or an old quote leaves unsold, takes a second sale."""
 MIN_ORDER = 11 * USD
 MIN_WITHDRAWAL = 50 * USD
 
@@ -89,16 +89,16 @@ class PairStatus:
         delta: the value of the unmatched size in µUSD; positive if it is long.
         open_since_s: since when the delta has been outside the band; None while it is inside.
         text: a clause about the open delta, or an empty string.
-        weakness: why a leg could not follow the other one, or an empty string.
-        matching: the guard is closing the delta, or is about to.
+        cannot_reduce_reason: why a leg could not follow the other one, or an empty string.
+        is_rebalancing: the guard is closing the delta, or is about to.
     """
 
     pair: Pair
     delta: int = 0
     open_since_s: int | None = None
     text: str = ""
-    weakness: str = ""
-    matching: bool = False
+    cannot_reduce_reason: str = ""
+    is_rebalancing: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +230,7 @@ def _obstacle(pair: Pair, side: _LegState, account: PlannedAccount | None) -> st
 def _loan_limit(pair: Pair, side: _LegState, account: PlannedAccount) -> str:
     """Return why a loan with a usable order could follow only a part of the way, if that is so."""
     source, value = _reduction(pair, account), side.value(side.scale)
-    if source is None or not source.threshold_ppm:
+    if source is None or not source.threshold_ppm:  # only a loan has a liquidation threshold
         return ""
     if source.below_ppm < NO_DEBT:
         return (
@@ -269,7 +269,7 @@ def _match_legs(
         for rescue in hedge_inputs.rescues
     )
     obstacles = [(side, _obstacle(pair, side, accounts.get(side.leg.account))) for side in sides]
-    weakness = "; ".join(
+    cannot_reduce_reason = "; ".join(
         f"{side.leg.venue} cannot {'' if obstacle else 'fully '}follow its partner: {text}"
         for side, obstacle in obstacles
         if side.scale > 0
@@ -283,7 +283,7 @@ def _match_legs(
                 pair, matched_ppm=scale, peak_ppm=max(pair.peak_ppm, scale),
                 reduced_ppm=pair.reduced_ppm + closed,
             )  # fmt: skip
-        return PairStatus(pair, delta, weakness=weakness)
+        return PairStatus(pair, delta, cannot_reduce_reason=cannot_reduce_reason)
     since_s, key = hedge_inputs.open_since_s.get(pair.id, now_s), large.leg.account
     size = size_text(gap * large.leg.size, pair.underlying)
     text = f"the pair {pair.name} has an open delta of {size} ({approx_dollars(abs(delta))})"
@@ -301,7 +301,7 @@ def _match_legs(
     busy = account.usage.acting or any(
         action.source.method is not RescueMethod.TRANSFER for action in decisions[key].actions
     )
-    if not busy and (caused_by_guard or now_s - since_s >= SETTLE_S):
+    if not busy and (caused_by_guard or now_s - since_s >= TRADER_GRACE_S):
         amount = large.value(large.scale - max(small.scale, ZERO))
         if source.threshold_ppm:  # a loan's amount is what the sale raises
             amount = amount * PPM // (PPM + source.cost_ppm)
@@ -311,7 +311,7 @@ def _match_legs(
         )
         _prepend_action(decisions, key, Action(source, amount, reason))
     return PairStatus(
-        pair, delta, since_s, f"{text}; {large.leg.venue} is being reduced", matching=True
+        pair, delta, since_s, f"{text}; {large.leg.venue} is being reduced", is_rebalancing=True
     )
 
 
@@ -329,9 +329,10 @@ def _move_profit(
     earlier = [
         rescue
         for rescue in hedge_inputs.rescues
-        if rescue.outgoing and rescue.venue == winner.venue.partition("/")[0]
+        if rescue.outgoing  # a withdrawal of profit
+        and rescue.venue == winner.venue.partition("/")[0]
     ]
-    pause_s = RECENT_S if earlier and earlier[-1].state is RescueState.FAILED else SETTLE_S
+    pause_s = RECENT_S if earlier and earlier[-1].state is RescueState.FAILED else TRADER_GRACE_S
     if any(
         withdrawal.state is RescueState.OPEN or hedge_inputs.now_s - withdrawal.ended_s < pause_s
         for withdrawal in earlier
@@ -341,7 +342,7 @@ def _move_profit(
         withdrawal.amount
         for withdrawal in earlier
         if hedge_inputs.now_s - withdrawal.began_s < DAY_S
-        and (withdrawal.state is RescueState.DONE or withdrawal.missing)
+        and (withdrawal.state is RescueState.DONE or withdrawal.missing)  # it may have left
     )
     pending = [action for decision in decisions.values() for action in decision.actions]
     spent += sum(action.amount for action in pending if action.source.id == offer.source.id)

@@ -1,4 +1,4 @@
-"""The `[exchanges.NAME]` sections of `keeper.toml`. NAME is also the kind, unless `kind` is set."""
+"""Parse the `[exchanges.NAME]` sections of `keeper.toml`. NAME is the kind unless `kind` is set."""
 
 from collections.abc import Mapping
 from decimal import Decimal

@@ -1,4 +1,4 @@
-"""A margin account on an exchange as an `AccountState`, the input of the guard's planner. Pure.
+"""Model an exchange's margin account as an `AccountState`, the guard's planner input. No I/O.
 
 The guard gets the health factor 1 / (1 − distance to liquidation). At 10 times leverage that is
 1.09. Equity divided by maintenance margin would be 5, which suggests that it survives a fall of
@@ -6,7 +6,7 @@ The guard gets the health factor 1 / (1 − distance to liquidation). At 10 time
 
 The swing is a measure of recent volatility; see `trigger.py`. A trigger is the health factor below
 which the guard acts. A source is one way to help the account: added margin, or a reduction of a
-position (`UNWIND`).
+position (`UNWIND`). An account's surplus is its equity minus its maintenance margin.
 """
 
 from dataclasses import dataclass, replace
@@ -108,9 +108,10 @@ class MarginState:
         if source.method is RescueMethod.UNWIND and missing:
             holding = self.position(source.underlying)
             move, value = moves[holding.underlying], abs(holding.value)
+            # The surplus that closing the whole position adds: its margin and its loss, less fees.
             relief = holding.margin(move)[0] - holding.value * move - value * source.cost_ppm / PPM
             missing = min(missing * value / relief, value) if relief > 0 else ZERO
-        return -micro(-missing)
+        return -micro(-missing)  # µUSD, rounded up
 
     def after(self, source: FundingSource, amount: int) -> int:
         """Return the health factor after adding margin or closing part of a position."""
@@ -136,6 +137,7 @@ class MarginState:
     def reductions(self, unusable: str = "") -> tuple[FundingSource, ...]:
         """Return a source for each position that an order could reduce."""
         account = self.account
+        # `mismatch`: our liquidation price differs from the venue's.
         unusable = account.unsupported or unusable or account.mismatch
         return tuple(
             FundingSource(

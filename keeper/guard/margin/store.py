@@ -1,8 +1,8 @@
-"""The tables of `guard.db` for hedged pairs, agent wallets, and cached answers of venues.
+"""Store hedged pairs, agent wallets, and cached answers of venues in `guard.db`.
 
 A hedged pair is a long and a short (its legs) in one asset. Its scale is its size relative to the
 declared size. An agent wallet is a Hyperliquid API key that may trade for an account but cannot
-withdraw. The master is the address that approves it.
+withdraw. Its master is the address that approves it, and its key is derived from a stored salt.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""The distances to liquidation at which the guard acts on a margin account. Pure.
+"""Compute the distances to liquidation at which the guard acts on a margin account. No I/O.
 
 A distance is the fraction by which prices must move to liquidate the account. The guard first adds
 margin (a top-up). Closer to liquidation, it reduces both sides of a hedged pair.
@@ -18,9 +18,10 @@ from keeper.guard.trigger import TriggerRule
 
 WINDOW_S, HALF_LIFE_S = 60, 600
 REDUCE_BASE, SWING_FACTOR, REDUCE_MIN, REDUCE_MAX, REDUCE_STEP = 0.02, 1.6, 0.03, 0.14, 0.005
-"""A pair is reduced below base + factor · swing, within two bounds, to one step above that."""
+"""A pair is reduced below the distance clamp(BASE + FACTOR · swing, MIN, MAX), to that + STEP."""
 TOP_UP_LEVELS = ((90, 0.05, 0.015), (1_200, 0.12, 0.05))
-"""(seconds that the funds need, the lowest level, its lead over the level of reducing)."""
+"""(seconds that the funds need, minimum, lead). A top-up starts below the distance
+max(minimum, distance of reducing + lead)."""
 TOP_UP_STEP = 0.03
 BASE_RATE, MAX_SCALE = 0.02, 3.0
 """A venue sets a higher maintenance rate for a more volatile market. The bounds grow with it."""

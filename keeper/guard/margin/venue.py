@@ -1,4 +1,4 @@
-"""The common part of venues with margin accounts: each action takes effect at most once.
+"""Provide the base class of guarded exchanges, which makes each action take effect at most once.
 
     prepare: sign ─▶ the guard stores the rescue ─▶ execute: send ─▶ read: look up the outcome
 
@@ -45,11 +45,12 @@ ADD_MARGIN = "add {amount} of margin from {name}"
 WITHDRAWAL_S = 360
 """The time that a withdrawal is given to reach its destination."""
 PROFIT = "profit"
+"""Starts the id of a source that withdraws profit for the other side of a hedged pair."""
 
 
 @dataclass(frozen=True, slots=True)
 class VenueContext:
-    """What a venue gets when it is opened.
+    """The settings and services that a venue gets when it is opened.
 
     Args:
         name, section: its name, and its table in `keeper.toml`.
@@ -83,7 +84,7 @@ class ActionResponse:
 
 @dataclass(frozen=True, slots=True)
 class KeyCheck:
-    """A finding about a venue's keys. It is in order if there is no remedy."""
+    """A finding about a venue's keys. `remedy` is empty if all is well; `fatal` blocks actions."""
 
     text: str
     remedy: str = ""
@@ -220,7 +221,7 @@ class MarginVenue(ABC):
         expired = 0 < rescue.deadline < self.clock()
         if self.context.live and (first or (self.rejects_duplicates and not expired)):
             self._responses[rescue.id] = ActionResponse(
-                await self.send(action), first, self.clock()
+                refusal=await self.send(action), certain=first, at=self.clock()
             )
 
 
@@ -245,7 +246,7 @@ def margin_source(
 ) -> FundingSource:
     """Return a funding source that adds margin from a reserve at the venue itself."""
     return FundingSource(
-        RescueMethod.REPAY, source_id, name, NO_DEBT, seconds, reserve,
+        RescueMethod.REPAY, source_id, name, capacity=NO_DEBT, seconds=seconds, reserve=reserve,
         unusable=unusable, wording=ADD_MARGIN,
     )  # fmt: skip
 
@@ -296,4 +297,6 @@ def withdrawals_of(
 def withdrawn(rescue: Rescue, now: float, detail: str) -> RescueProgress:
     """Return the progress of a withdrawal that has left. Its arrival is not observed."""
     waited = now >= rescue.began_s + WITHDRAWAL_S
-    return RescueProgress(rescue, Phase.DONE if waited else Phase.IN_TRANSIT, True, detail)
+    return RescueProgress(
+        rescue, Phase.DONE if waited else Phase.IN_TRANSIT, debited=True, detail=detail
+    )

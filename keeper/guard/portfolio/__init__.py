@@ -1,4 +1,4 @@
-"""One view of an address's positions on all venues. It needs no keeper directory and no key.
+"""Read an address's positions on all venues. This needs no keeper directory and no key.
 
 portfolio = read_portfolio("0x…", venues=["hyperliquid", "aave_v3@base"])
 portfolio.accounts, portfolio.unknown, portfolio.to_json()

@@ -1,4 +1,4 @@
-"""Loans on Aave v3 and Morpho Blue as margin accounts for `keeper portfolio`, without a cache.
+"""Read loans on Aave v3 and Morpho Blue as margin accounts for `keeper portfolio`, without a cache.
 
 An account's surplus is its equity less its maintenance margin.
 """
@@ -101,7 +101,7 @@ async def read_aave(
             symbol_read(token),
         ]
     (totals, *rest), _ = await _outputs(chain, calls)
-    outputs, pledged, debts, idle = iter(rest), [], [], []
+    outputs, enabled_collateral, debts, supplied_only = iter(rest), [], [], []
     for token in tokens:
         user_reserve, terms, price, name = islice(outputs, 4)
         supplied, stable, variable, *_, enabled = _words(user_reserve, 9, "getUserReserveData")
@@ -110,22 +110,26 @@ async def read_aave(
         decimals, _, threshold_bps = _words(terms, 3, "getReserveConfigurationData")
         facts, (usd,) = (token, _symbol(name, token), decimals), _words(price, 1, "getAssetPrice")
         if supplied and enabled:
-            pledged.append(TokenPosition(*facts, supplied, usd, threshold_bps * 100))
+            enabled_collateral.append(TokenPosition(*facts, supplied, usd, threshold_bps * 100))
         elif supplied:
-            idle.append(TokenPosition(*facts, supplied, usd))
+            supplied_only.append(TokenPosition(*facts, supplied, usd))
         if stable or variable:
             debts.append(TokenPosition(*facts, stable + variable, usd))
     # An efficiency mode raises the thresholds. The pool reports their true weighted average.
     average = _words(totals, 4, "getUserAccountData of the pool")[3] * 100
-    value = max(sum(part.value for part in pledged), 1)
-    raised = average - sum(part.value * part.threshold_ppm for part in pledged) // value
+    value = max(sum(part.value for part in enabled_collateral), 1)
+    emode_increase_ppm = (
+        average - sum(part.value * part.threshold_ppm for part in enabled_collateral) // value
+    )
     collaterals = [
-        TokenPosition(p.token, p.symbol, p.decimals, p.amount, p.price, p.threshold_ppm + raised)
-        for p in pledged
+        TokenPosition(
+            p.token, p.symbol, p.decimals, p.amount, p.price, p.threshold_ppm + emode_increase_ppm
+        )
+        for p in enabled_collateral
     ]
     accounts = [loan_account(venue, "loan", collaterals, debts)] if collaterals or debts else []
-    if idle:
-        balance = loan_account(venue, "supplied", idle, ())
+    if supplied_only:
+        balance = loan_account(venue, "supplied", supplied_only, ())
         holdings = tuple(replace(holding, kind="spot") for holding in balance.holdings)
         accounts.append(replace(balance, holdings=holdings))
     return accounts
@@ -170,14 +174,17 @@ async def read_morpho(
     rest, now_s = await _outputs(chain, calls) if calls else ([], 0)
     outputs, accounts = iter(rest), []
     for params, position, totals in used:
-        price, rate, loan_name, loan_places, name, places, loan_usd = islice(outputs, 7)
+        price, rate, loan_name, loan_decimals_output, name, decimals_output, loan_usd = islice(
+            outputs, 7
+        )
         (loan_decimals,), (decimals,) = (
-            _words(output, 1, "decimals") for output in (loan_places, places)
+            _words(output, 1, "decimals") for output in (loan_decimals_output, decimals_output)
         )
         symbol, pool = (
             _symbol(loan_name, params.loan),
             morpho.decode_market_state((totals, price, rate), now_s),
         )
+        # Without an oracle price, a dollar stablecoin (it has no underlying) counts as $1.
         usd = int.from_bytes(loan_usd[:32], "big") or (0 if underlying_of(symbol)[0] else 10**8)
         if not usd or not pool.price:
             raise ValueError(f"there is no dollar price for market 0x{params.id.hex()} ({symbol})")

@@ -1,4 +1,4 @@
-"""Read all venues of a portfolio at once. A venue that fails is named, and delays no other."""
+"""Read all venues of a portfolio at once. A venue that fails is reported, and delays no other."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

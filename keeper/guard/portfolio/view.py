@@ -1,4 +1,4 @@
-"""A portfolio, the accounts of one address on all venues, as JSON and as text. Pure."""
+"""Format a portfolio, the accounts of one address on all venues, as JSON and as text."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -98,7 +98,7 @@ def _account_json(account: MarginAccount, moves: Sequence[Decimal]) -> dict[str,
         "venue": account.venue,
         "account": account.name,
         "equity_uusd": micro(account.equity),
-        "maintenance_uusd": -micro(-account.maintenance),
+        "maintenance_uusd": -micro(-account.maintenance),  # rounded up
         "distance_ppm": None if account.distance is None else micro(account.distance),
         "mismatch": account.mismatch or None,
         "unsupported": account.unsupported or None,

@@ -50,8 +50,8 @@ def portfolio_section(guard: Guard) -> dict[str, Any]:
     )
     unread = len(statuses) - len(accounts)
     without = f", without {count(unread, 'unknown account')}" if unread else ""
-    # A pair's `text` describes an open delta, which is critical (ACT). Its `weakness` says why one
-    # side could not be reduced with the other, which is a warning (SOON).
+    # A pair's `text` describes an open delta, which is critical (ACT). A side that could not be
+    # reduced with the other (`cannot_reduce_reason`) is a warning (SOON).
     return {
         "say": f"Net delta{without}: {deltas or 'none'}.",
         "accounts": rows,
@@ -62,12 +62,12 @@ def portfolio_section(guard: Guard) -> dict[str, Any]:
                 "state": Urgency.ACT
                 if hedge.text
                 else Urgency.SOON
-                if hedge.weakness
+                if hedge.cannot_reduce_reason
                 else Urgency.FINE,
                 "standing": "open delta"
                 if hedge.text
                 else "degraded"
-                if hedge.weakness
+                if hedge.cannot_reduce_reason
                 else "matched",
                 "uusd": hedge.delta,
                 "kept": f"{percent(hedge.pair.matched_ppm)} of the declared size",

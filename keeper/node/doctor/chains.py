@@ -18,7 +18,7 @@ from keeper.chain.evm.connect import with_chain
 from keeper.common.endpoint_url import redact_url
 from keeper.common.errors import FlowkeeperError
 from keeper.common.units import ChainId
-from keeper.guard.wiring import roles_of
+from keeper.guard.wiring import sender_roles
 from keeper.node.doctor import endpoints
 from keeper.node.doctor.accounts import check_accounts
 from keeper.node.doctor.contracts import check_contracts
@@ -114,7 +114,7 @@ async def _check_chain(
             findings.findings += await check_accounts(
                 chain,
                 keys,
-                tuple(SenderRole) if chain.contracts else roles_of(settings, chain.id),
+                tuple(SenderRole) if chain.contracts else sender_roles(settings, chain.id),
                 call,
                 gas_units=estimates.largest(chain.id),
                 live=settings.node.mode == "live",

@@ -12,7 +12,7 @@ from keeper.guard.margin.venue import KeyCheck, MarginVenue
 from keeper.guard.protection import ProtectionState, while_stopped
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
-from keeper.guard.wiring import guards_accounts
+from keeper.guard.wiring import has_guarded_accounts
 from keeper.node.dashboard.formatting import short
 from keeper.node.dashboard.guard_alerts import remedy_of
 from keeper.node.doctor.finding import Finding, Grade, failure, ok, warning
@@ -36,7 +36,7 @@ async def examine(config: Config, keys: Keys | None, running: bool) -> list[Find
         return graded + await _key_findings(guard)
 
     try:
-        if keys is None or not guards_accounts(config):
+        if keys is None or not has_guarded_accounts(config):
             return []
         return await inspect(config, account_of(keys, SenderRole.SETTLEMENT), findings)
     except FlowkeeperError as error:

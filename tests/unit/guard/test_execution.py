@@ -60,7 +60,10 @@ async def delivery_keys(executor, *, sent_here=True, steps=1):
     tracker._bridge = lambda _: MemoryBridge()
     rescue = REPAY.changed(method=RescueMethod.TRANSFER, crossing=CROSSING)
     state = tracker._transfer_state(rescue)
-    state.sent_here, state.tracked.sent = sent_here, Transfer(b"id", CROSSING, KEEPER, 99)
+    state.sent_by_this_process, state.tracked.sent = (
+        sent_here,
+        Transfer(b"id", CROSSING, KEEPER, 99),
+    )
     for _ in range(steps):
         await tracker._advance(rescue, state)
     return [intent.key for intent in executor.submitted]

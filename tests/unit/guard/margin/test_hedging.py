@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from keeper.guard.margin.hedging import MATCH_S, HedgeMonitor
+from keeper.guard.margin.hedging import REBALANCE_TIMEOUT_S, HedgeMonitor
 from keeper.guard.margin.pairs import Pair, PairLeg, PairStatus
 from keeper.guard.protection import Protection, ProtectionState
 
@@ -15,17 +15,17 @@ PAIR = Pair(b"p", "ETH", (PairLeg(b"l", "", Decimal(1)), PairLeg(b"s", "", Decim
 @pytest.mark.parametrize(
     ("open_s", "live", "matching", "state"),
     [
-        (MATCH_S, True, True, ProtectionState.RESCUING),
-        (MATCH_S, True, False, ProtectionState.DEGRADED),
-        (MATCH_S + 1, True, True, ProtectionState.OVERDUE),
+        (REBALANCE_TIMEOUT_S, True, True, ProtectionState.RESCUING),
+        (REBALANCE_TIMEOUT_S, True, False, ProtectionState.DEGRADED),
+        (REBALANCE_TIMEOUT_S + 1, True, True, ProtectionState.OVERDUE),
         (0, False, True, ProtectionState.OVERDUE),
     ],
 )
 def test_an_open_delta_is_overdue_after_30_seconds_or_outside_live_mode(
     open_s, live, matching, state
 ):
-    status = PairStatus(PAIR, 77, 1_000, "open delta", matching=matching)
+    status = PairStatus(PAIR, 77, 1_000, "open delta", is_rebalancing=matching)
     hedging = SimpleNamespace(pairs_of=lambda key: [status])
     before = Protection(ProtectionState.PROTECTED, "funded")
-    after = HedgeMonitor.amend(hedging, b"l", before, 1_000 + open_s, live=live)
+    after = HedgeMonitor.apply_pair_status(hedging, b"l", before, 1_000 + open_s, live=live)
     assert (after.state, after.reason, after.open_delta) == (state, "open delta; funded", 77)

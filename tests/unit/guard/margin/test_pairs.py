@@ -52,9 +52,9 @@ def test_the_cap_counts_withdrawals_of_the_last_day_including_unconfirmed_ones(
 
 
 @pytest.mark.parametrize(("size", "weak_legs"), [(50, 2), (0, 0)])
-def test_a_leg_that_cannot_be_reduced_is_a_weakness_only_while_it_is_open(size, weak_legs):
+def test_a_leg_that_cannot_be_reduced_is_reported_only_while_it_is_open(size, weak_legs):
     _, _, (status,) = plan(size)
-    assert status.weakness.count("its partner: it has no unwind order") == weak_legs
+    assert status.cannot_reduce_reason.count("its partner: it has no unwind order") == weak_legs
 
 
 def test_profit_is_withdrawn_only_for_what_the_reserves_lack():

@@ -89,8 +89,8 @@ def test_a_loan_that_cannot_follow_the_whole_short_is_reported_beforehand(
     readings = {key: AccountReading(planned.state, ()) for key, planned in accounts.items()}
     pair = Pair(b"p", "ETH", legs, 200 * USD)
     (status,) = plan_hedged(accounts, {}, [pair], HedgeInputs(0, readings, accounts))[2]
-    assert warning in status.weakness
-    assert bool(warning) == bool(status.weakness)
+    assert warning in status.cannot_reduce_reason
+    assert bool(warning) == bool(status.cannot_reduce_reason)
 
 
 @pytest.mark.parametrize("mode", [Mode.LIVE, Mode.SHADOW])
