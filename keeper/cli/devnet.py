@@ -55,6 +55,7 @@ from keeper.devnet.scenarios import (
     quorum,
     upgrade,
 )
+from keeper.devnet.scenarios.report_text import report_rows
 
 app = typer.Typer(no_args_is_help=True, help="Start and drive a local network on real chains.")
 
@@ -184,7 +185,9 @@ def up(
             if scenario == "guard":
                 script = guard.replay_of(prices) if prices else None
                 keep_running = (
-                    partial(_keep_running, folder, progress, value, report) if keep else None
+                    partial(_keep_running, folder, progress, value, report, as_json)
+                    if keep
+                    else None
                 )
                 play = partial(
                     guard.run, folder, CACHE, progress.announce, profiles, script, keep_running
@@ -201,8 +204,8 @@ def up(
                 )  # fmt: skip
         if as_json:
             print_json({"report": value})
-        elif value and (not keep or scenario in STANDALONE):
-            _show(value)
+        elif value and not keep:
+            _show(scenario, value)
         if exit_status == 1:
             raise typer.Exit(1)  # inside the block, so that the logs are kept
     raise typer.Exit(exit_status)
@@ -312,7 +315,7 @@ async def _up(
             ) as cluster, mining(cluster.litecoin_daemons):  # fmt: skip
                 control.write(cluster)
                 page = dashboard_url("127.0.0.1", cluster.keepers[0].http_port)
-                progress.announce(f"look at keeper 0: {page}")
+                progress.announce(f"dashboard of keeper-0: {page}")
                 nursery.start_soon(progress.watch, cluster)
                 play = _play_and_keep if keep else _play
                 result = await play(cluster, scenario, options, progress)
@@ -320,7 +323,7 @@ async def _up(
                 _record(folder, value, report, result)
                 if keep:
                     if not as_json:
-                        _show(value)
+                        _show(scenario, value)
                     await _run_playground(cluster, progress)
         nursery.cancel_scope.cancel()
     if not value:
@@ -365,10 +368,13 @@ async def _keep_running(
     progress: Progress,
     value: dict[str, Any],
     report: Path | None,
+    as_json: bool,
     result: dict[str, Any],
 ) -> None:
-    """Record the result of a standalone scenario, and leave its devnet running until Ctrl-C."""
+    """Report the result of the scenario `guard`, and leave its devnet running until Ctrl-C."""
     _record(folder, value, report, result)
+    if not as_json:
+        print_rows("Report", report_rows("guard", value))
     outcome = "every assertion holds" if value["ok"] else "failed: " + "; ".join(value["failed"])
     progress.announce(f"{outcome}; the devnet runs until Ctrl-C")
     await trio.sleep_forever()
@@ -437,9 +443,8 @@ async def _stop_on_signal(scope: trio.CancelScope) -> None:
             return
 
 
-def _show(value: dict[str, Any]) -> None:
-    rows = [(name, item) for name, item in value.items() if name not in {"ok", "failed"}]
-    print_rows("Report", rows)
+def _show(scenario: str, value: dict[str, Any]) -> None:
+    print_rows("Report", report_rows(scenario, value))
     failed = value.get("failed") or []
     verdict = "[green]every assertion holds[/]" if value["ok"] else "[red]failed[/]: "
     console().print(verdict + escape("; ".join(failed)))

@@ -1,7 +1,7 @@
 """A devnet's progress output: one line per step, and a status line that updates in place.
 
     12.4 s  credit is certified and applied; positions are opened
-    view 41 · sealed 41 · 61 accounts · 12 unhealthy · 4 tasks · 8 awards · 3 on their way
+    view 41 · 4 keepers up · 12 unhealthy accounts · 3 pending decisions
 
 When the output is not a terminal, the status is printed as a line during long steps. With --json,
 the same information is printed as JSON lines.
@@ -17,9 +17,26 @@ from rich.console import Console
 from rich.status import Status
 
 from keeper.devnet.cluster import Cluster
+from keeper.node.dashboard.formatting import count
 
 SILENCE_S = 8.0
 """The time without output after which the status is printed, if it cannot update in place."""
+OPEN_WORK = {
+    "unhealthy": "unhealthy account",
+    "tasks": "open task",
+    "awards": "open award",
+    "outstanding": "pending decision",
+}
+"""The counts that the status line shows unless they are 0, with their nouns."""
+
+
+def status_line(status: dict[str, Any], keepers_up: int) -> str:
+    """Return the newest view of a keeper's status, and the work that is open in it."""
+    parts = [f"view {status['final_view']}", f"{count(keepers_up, 'keeper')} up"]
+    if status["sealed_view"] < status["final_view"] - 1:  # a seal follows its view
+        parts.insert(1, f"sealed up to view {status['sealed_view']}")
+    parts += [count(status[key], noun) for key, noun in OPEN_WORK.items() if status.get(key)]
+    return " · ".join(parts)
 
 
 class Progress:
@@ -73,9 +90,8 @@ class Progress:
             self._show(top, len(alive))
 
     def _show(self, top: dict[str, Any], alive: int) -> None:
-        names = ("accounts", "unhealthy", "tasks", "awards", "outstanding")
-        counts = {name: top.get(name, 0) for name in names}
         if self._as_json:
+            counts = {name: top.get(name, 0) for name in ("accounts", *OPEN_WORK)}
             self._line(
                 {
                     "view": top["final_view"],
@@ -85,10 +101,7 @@ class Progress:
                 }
             )
             return
-        summary = " · ".join(f"{count} {name}" for name, count in counts.items())
-        text = (
-            f"view {top['final_view']} · sealed {top['sealed_view']} · {alive} keepers · {summary}"
-        )
+        text = status_line(top, alive)
         if self._status is not None:
             self._status.update(text)
         elif time.monotonic() - self._printed >= SILENCE_S and not self.finished:

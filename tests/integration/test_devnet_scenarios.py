@@ -91,7 +91,7 @@ async def test_the_tutorial_shows_that_collateral_secures_positions_on_another_c
         assert "The price has moved" in await shell.types(shock)
 
         key = re.findall(r"group_key +(0x\w{64})", await shell.types(committee))[-1]
-        dashboard = re.findall(r"look at keeper 0: (http://127.0.0.1:\d+)", output)[0]
+        dashboard = re.findall(r"dashboard of keeper-0: (http://127.0.0.1:\d+)", output)[0]
         safe = "/positions?first=30"  # sorted by health, so the shock does not close this one
         answer = await request("GET", dashboard, path=safe, timeout_s=LIMIT_S)
         account = answer.json()["rows"][0]["id"]

@@ -34,3 +34,8 @@ async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Pa
     assert "unprotected" in seen["explain"], "the owner has withdrawn the funds"
     assert "bring" in seen["history"]
     assert "repay" in seen["history"]
+    prices = [at for at, line in enumerate(progress) if line.startswith("ether at $")]
+    assert any(line.startswith("dashboard: http") for line in progress[: prices[0]])
+    assert progress[prices[0]] == "ether at $1,700: the guarded health factor is 1.176"
+    assert any(line.startswith("rescue: the guard repays $") for line in progress)
+    assert progress.count("the guarded account is liquidated") == 0

@@ -294,7 +294,7 @@ class _FlowsScenario:
         if victim.process is not None:
             await victim.process.wait()
         await victim.start()
-        self.announce(f"keeper {victim.index} was killed while the flow waited, and starts again")
+        self.announce(f"keeper-{victim.index} was killed while the flow waited, and starts again")
 
     async def _reduce_pair(self) -> tuple[ScenarioFlow, PlannedReduction]:
         """Reduce a long and a short at two venues by one flow."""

@@ -36,8 +36,10 @@ from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import run_reaper
+from keeper.devnet.scenarios.guard_events import UNWOUND_TOPIC, GuardEvents, logs_of
 from keeper.devnet.scenarios.guard_replay import steps_of
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
+from keeper.guard.unwind_order import helper_of
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
 from keeper.transactions.key_derivation import role_address
@@ -329,10 +331,14 @@ async def run(
                     announce("the owner withdraws the guard's remaining USDC")
                     report |= await _withdraw(stages, keeper.home, keys, report["failed"])
                 if keep is not None:
-                    announce(f"dashboard: http://127.0.0.1:{keeper.http_port}/ home: {keeper.home}")
+                    announce(f"{_dashboard(keeper)} home: {keeper.home}")
                     await keep(report)
             nursery.cancel_scope.cancel()
     return report
+
+
+def _dashboard(keeper: KeeperProcess) -> str:
+    return f"dashboard: http://127.0.0.1:{keeper.http_port}/"
 
 
 async def _play(
@@ -343,22 +349,31 @@ async def _play(
     script: ScenarioInputs,
 ) -> dict[str, Any]:
     await _ready(keeper)
+    loan_stage = stages[0]
+    guarded, twin = (loan_stage.harness.accounts[at] for at in (GUARDED, TWIN))
+    bridges = [stage.cctp for stage in stages]
+    events = GuardEvents(loan_stage.aave.pool, _unwind_helper(loan_stage), bridges, guarded, twin)
+    announce(_dashboard(keeper))
+    announce(f"guarded account: {guarded}")
+    announce(f"it and an unguarded twin each owe ${script.debt:,} against 10 ether")
     lowest_health = 100 * ETHER
     for dollars in script.steps:
-        announce(f"ether is at {dollars} dollars")
         end = trio.current_time() + scaled_timeout(REPLAY_PAUSE_S)
         async with trio.open_nursery() as nursery:
             for stage in stages:
                 nursery.start_soon(stage.price, dollars)
         # The health factor is read before the pause, in which the guard answers this price.
-        health = await stages[0].aave.health(stages[0].harness.accounts[GUARDED])
+        health = await loan_stage.aave.health(guarded)
         lowest_health = min(lowest_health, health)
+        announce(f"ether at ${dollars:,}: the guarded health factor is {health / ETHER:.3f}")
         # A replay's pause includes the time that the prices took.
         await trio.sleep_until(
             end if script.is_replay else trio.current_time() + scaled_timeout(PAUSE_S)
         )
         if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
             await trio.sleep(scaled_timeout(2 * PAUSE_S))
+        for sentence in await events.new():
+            announce(sentence)
     status = await keeper.status() or {}
     # "desks" has one row for each venue on which the keeper liquidates.
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))
@@ -395,12 +410,6 @@ async def _ready(keeper: KeeperProcess) -> None:
     raise LocalError(f"the keeper is not ready: {await keeper.ready()}", where=str(keeper.home))
 
 
-async def _logs(contract: Contract, topic: bytes) -> list[dict[str, Any]]:
-    query = {"address": contract.address, "topics": ["0x" + topic.hex()], "fromBlock": "0x0"}
-    logs: list[dict[str, Any]] = await contract.chain.anvil.rpc.call("eth_getLogs", [query])
-    return logs
-
-
 async def _time(stage: GuardStage, log: dict[str, Any]) -> int:
     block = await stage.anvil.rpc.call("eth_getBlockByNumber", [log["blockNumber"], False])
     return int(block["timestamp"], 16)
@@ -418,19 +427,19 @@ async def _report(
     guarded = loan_stage.harness.accounts[GUARDED].lower()
     closed, earned = list[tuple[int, str]](), 0
     for stage in stages:
-        logs = await _logs(stage.aave.pool, LIQUIDATION_CALL)
+        logs = await logs_of(stage.aave.pool, LIQUIDATION_CALL)
         closed += [(stage.domain, "0x" + log["topics"][3][-40:]) for log in logs]
         earned += await _earned(stage, to_checksum_address(keys.address), script.steps[-1])
     lost = {borrower for borrower in closed if borrower == (0, guarded)}
     sent_at = [
         await _time(stage, log)
         for stage in stages
-        for log in await _logs(stage.cctp, MESSAGE_SENT_TOPIC)
+        for log in await logs_of(stage.cctp, MESSAGE_SENT_TOPIC)
     ]
     arrived = [
         await _time(stage, log)
         for stage in stages
-        for log in await _logs(stage.cctp, MESSAGE_RECEIVED_TOPIC)
+        for log in await logs_of(stage.cctp, MESSAGE_RECEIVED_TOPIC)
     ]
     latencies = [
         after - before for before, after in zip(sorted(sent_at), sorted(arrived), strict=False)
@@ -445,7 +454,7 @@ async def _report(
         "profit_realised": round(earned / PPM, 2),
         "transfers": len(arrived),
         "latency": max(latencies, default=0),
-        "unwound": len(await _unwound(loan_stage)),
+        "unwound": len(await logs_of(_unwind_helper(loan_stage), UNWOUND_TOPIC)),
     }
     failed = [
         assertion
@@ -465,12 +474,8 @@ async def _report(
     return value | {"ok": not failed, "failed": failed}
 
 
-async def _unwound(stage: GuardStage) -> list[dict[str, Any]]:
-    from keeper.contracts import topic
-    from keeper.guard.unwind_order import helper_of
-
-    helper = Contract(stage.harness, to_checksum_address(helper_of(stage.aave.pool.raw)), ())
-    return await _logs(helper, topic("UnwindV2", "Unwound"))
+def _unwind_helper(stage: GuardStage) -> Contract:
+    return Contract(stage.harness, to_checksum_address(helper_of(stage.aave.pool.raw)), ())
 
 
 async def _earned(stage: GuardStage, account: str, price: int) -> int:

@@ -207,14 +207,14 @@ async def _restart_keeper_and_wait(
     if options.kill:
         victim = cluster.keepers[-1]
         await trio.sleep(2.0)
-        announce(f"keeper {victim.index} is killed")
+        announce(f"keeper-{victim.index} is killed")
         victim.kill()
         if victim.process is not None:
             await victim.process.wait()
         await trio.sleep(2.0)
         await victim.start()
         record = replace(record, restarts=record.restarts + 1)
-        announce(f"keeper {victim.index} restarts; the others continued")
+        announce(f"keeper-{victim.index} restarts; the others continued")
     # an account with credit may still gain, so bad debt is shared only when the credit expires
     await wait_until_idle(cluster, "liquidations and claims", options.timeout_s(180))
     return record

@@ -124,12 +124,13 @@ def make_report(
 def _failed(report: Mapping[str, Any], record: RunRecord) -> list[str]:
     """Return the assertions that do not hold."""
     checks = {
-        "healthy_touched is 0": report["healthy_touched"] == 0,
-        "double_executions is 0": report["double_executions"] == 0,
-        "conserved": report["conserved"] is True,
-        "liquidated equals liquidatable": report["liquidated"] == report["liquidatable"],
-        "claims_paid equals liquidatable": report["claims_paid"] == report["liquidatable"],
-        "the winner's or the next one's transaction per task": report["transactions_per_task"] <= 2,
+        "no healthy account was liquidated": report["healthy_touched"] == 0,
+        "no liquidation was executed twice": report["double_executions"] == 0,
+        "funds add up on all chains": report["conserved"] is True,
+        "every account below maintenance was liquidated": report["liquidated"]
+        == report["liquidatable"],
+        "every loss was paid from collateral": report["claims_paid"] == report["liquidatable"],
+        "a liquidation took at most two transactions": report["transactions_per_task"] <= 2,
         "seals verified on every chain": all(report["seals_verified"].values()),
         "withdrawals were paid": report["withdrawn_uusd"]["got"]
         == report["withdrawn_uusd"]["asked"],

@@ -4,6 +4,7 @@ import json
 import tempfile
 
 import pytest
+import trio
 from typer.testing import CliRunner
 
 from keeper.cli import devnet
@@ -82,3 +83,19 @@ def test_a_failure_in_a_keepers_log_fails_the_scenario(monkeypatch, tmp_path):
         "keeper-1: the component relayer failed",
         "keeper-1: value is not conserved in view 7: 1 USDC",
     ]
+
+
+def test_a_kept_guard_devnet_prints_its_report_before_it_waits(monkeypatch, tmp_path):
+    async def run(*arguments):
+        report = {"ok": True, "failed": [], "latency": 14}
+        with trio.CancelScope() as ctrl_c:
+            ctrl_c.cancel()
+            await arguments[-1](report)
+        return report
+
+    monkeypatch.setattr(devnet.guard, "run", run)
+    result = up("--scenario=guard", "--keep", f"--dir={tmp_path / 'net'}")
+    title, figure, last = result.output.splitlines()
+    assert (result.exit_code, title.strip()) == (0, "Report")
+    assert figure.split() == ["Slowest", "bridge", "transfer", "14", "s"]
+    assert last.endswith("every assertion holds; the devnet runs until Ctrl-C")

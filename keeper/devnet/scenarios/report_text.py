@@ -1,0 +1,242 @@
+"""Format a scenario's report as labelled values with units.
+
+The keys and values of `--json` and `--report` are released, and are not changed here. Several
+scenarios use one key for different things, so each scenario has its own table of lines.
+"""
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any
+
+from keeper.common.units import PPM
+from keeper.devnet.litecoind import UNITS_PER_COIN
+from keeper.node.dashboard.formatting import count, native_amount, truncated_dollars
+from keeper.snapshot.settlement.flow import ABORT, COMMIT
+
+Format = Callable[[Any], str]
+Lines = Mapping[str, tuple[str, Format]]
+"""A report's key → its label and the format of its value."""
+
+VERDICT_KEYS = ("ok", "failed")
+"""The keys that the last line of the output shows."""
+OUTCOMES = {COMMIT: "committed", ABORT: "aborted", -1: "settled more than once"}
+
+
+def _number(value: float | None) -> str:
+    return "unknown" if value is None else f"{value:,}"
+
+
+def _yes_or_no(value: object) -> str:
+    return "yes" if value else "no"
+
+
+def _dollars(value: float) -> str:
+    return truncated_dollars(round(value * PPM))
+
+
+def _listed(items: Iterable[object]) -> str:
+    return ", ".join(map(str, items)) or "none"
+
+
+def _one_per_line(items: Iterable[str]) -> str:
+    return "\n".join(items) or "none"
+
+
+def _named(format_value: Format, **names: str) -> Format:
+    """Return the format of a mapping as "name value" pairs. `names` replaces keys."""
+    return lambda values: _listed(
+        f"{names.get(key, key)} {format_value(value)}" for key, value in values.items()
+    )
+
+
+def _by_chain(format_value: Format) -> Format:
+    return lambda values: _listed(
+        f"{format_value(value)} on chain {chain}" for chain, value in values.items()
+    )
+
+
+def _percentiles(unit: str, decimals: int = 1) -> Format:
+    """Return the format of p50 and p99, which are both 0 if there was nothing to measure."""
+    named = _named(lambda value: f"{value:,.{decimals}f} {unit}", p50="median")
+    return lambda values: named(values) if any(values.values()) else "not measured"
+
+
+def _coins(units: Mapping[str, int]) -> str:
+    named = _named(lambda value: f"{value / UNITS_PER_COIN:,.8f} LTC", paid_in="deposited")
+    return _one_per_line(named({name: value}) for name, value in units.items())
+
+
+def _routes(routes: Iterable[Mapping[str, Any]]) -> str:
+    return _one_per_line(
+        f"{route['why']}: {truncated_dollars(route['sent'])} sent and"
+        f" {truncated_dollars(route['delivered'])} delivered,"
+        f" chains {' → '.join(map(str, route['chains']))}, makers {_listed(route['makers'])}"
+        for route in routes
+    )
+
+
+def _outcomes(flows: Mapping[str, Mapping[str, int]]) -> str:
+    by_chain = _by_chain(OUTCOMES.__getitem__)
+    return _one_per_line(f"{flow}: {by_chain(chains)}" for flow, chains in flows.items())
+
+
+def _order(order: Mapping[str, Any]) -> str:
+    receiver = "the keeper that filled it" if order["to_a_keeper"] else "another account"
+    paid = truncated_dollars(order["paid"])
+    return f"delivered {count(order['delivered'], 'time')}; {paid} paid to {receiver}"
+
+
+def _reduction(pair: Mapping[str, Any]) -> str:
+    closed, left = (" and ".join(map(_number, pair[key])) for key in ("closed", "left"))
+    venues = count(pair["venues"], "venue")
+    return f"{venues}; in base units: closed {closed}, left {left}, net {pair['net']:,}"
+
+
+def _native(wei: int) -> str:
+    return f"{native_amount(wei)} native tokens"
+
+
+_SHARED: Lines = {
+    "chains": ("Chains", _number),
+    "keepers": ("Keepers", _number),
+    "conserved": ("Funds add up on all chains", _yes_or_no),
+}
+_LIQUIDATION: Lines = {
+    "views_final": ("Views finalized", _number),
+    "seals_verified": ("Seals verified by contracts", _by_chain(_number)),
+    "liquidatable": ("Accounts below maintenance", _number),
+    "liquidated": ("Of these, liquidated", _number),
+    "healthy_touched": ("Healthy accounts liquidated", _number),
+    "claims_paid": ("Losses paid from collateral", _number),
+    "double_executions": ("Liquidations executed twice", _number),
+    "keeper_restarts": ("Keepers killed and restarted", _number),
+    "tick_to_final_ms": ("Time to finalize a view", _percentiles("ms", 0)),
+    "shock_to_award_s": ("Price fall to auction award", _percentiles("s")),
+    "shock_to_claim_s": ("Price fall to loss paid", _percentiles("s")),
+    "gas": ("Mean gas used", _named(_number, execute="liquidation", claim="transfer")),
+    "transactions_per_task": ("Transactions per liquidation", lambda value: f"{value:.2f}"),
+    "extra_transactions": ("Reverted or voiding transactions", _one_per_line),
+    "tasks_executed": ("Liquidations executed", _number),
+    "withdrawn_uusd": ("Withdrawals", _named(truncated_dollars, asked="requested", got="paid")),
+}
+_UPGRADE: Lines = {
+    "owned_alike": ("Balances preserved", _number),
+    "owned_otherwise": ("Balances changed", _number),
+    "left_in_old_vaults": ("Left in the old vaults", lambda units: count(units, "base unit")),
+    "views_while_moving": ("Views during the migration", _number),
+    "equities_while_moving": ("Distinct total equities in them", _number),
+}
+_QUORUM: Lines = {
+    "stopped": ("Keepers stopped", _number),
+    "sealed_without_quorum": ("Keepers that sealed in the outage", _number),
+    "ready_without_quorum": ("Keepers ready in the outage", _number),
+    "reasons": ("Reason codes that they reported", _listed),
+    "tasks_executed": ("Liquidations in the outage", _number),
+    "liquidatable": ("Accounts below maintenance", _number),
+    "tasks_executed_after": ("Liquidations after the outage", _number),
+    "sealed_view_after": ("Sealed view after the outage", _number),
+}
+_FLOWS: Lines = {
+    "routes": ("Routes", _routes),
+    "outcomes": ("Outcomes", _outcomes),
+    "conflicting_outcomes": ("Conflicting outcomes", _number),
+    "delivered": ("Collateral delivered", _named(truncated_dollars)),
+    "deposit_paid_to_who_had_locked": ("Late payer's forfeited deposit", truncated_dollars),
+    "order": ("Cross-chain order", _order),
+    "reduced": ("Hedged pair reduced", _reduction),
+    "off_by": ("Balance differences", _named(lambda units: count(units, "base unit"))),
+    "left_in_escrows": ("Left in escrows", _by_chain(truncated_dollars)),
+    "liquidated": ("Accounts liquidated", _listed),
+    "open_to_committed_s": ("Opened to committed", _percentiles("s")),
+    "open_to_committed_ticks": ("Opened to committed", _percentiles("ticks")),
+    "locked_to_committed_s": ("Locked to committed", _percentiles("s")),
+    "locked_to_sealed_ticks": ("Locked to sealed", _percentiles("ticks")),
+    "final_to_sealed_ticks": ("Lock final to sealed", _percentiles("ticks")),
+    "gas": ("Mean gas used", _named(_number)),
+}
+_GUARD: Lines = {
+    "guarded_saved": ("Guarded account saved", _yes_or_no),
+    "lowest_health": ("Its lowest health factor", lambda value: f"{value:.3f}"),
+    "guarded_liquidated": ("Guarded account liquidated", _yes_or_no),
+    "unguarded_liquidated": ("Unguarded loans liquidated (twin and others)", _number),
+    "profit_predicted": ("Liquidation profit, predicted", _dollars),
+    "profit_realised": ("Liquidation profit, realized", _dollars),
+    "transfers": ("Bridge transfers for rescues", _number),
+    "latency": ("Slowest bridge transfer", lambda seconds: f"{seconds:,} s"),
+    "unwound": ("Unwinds (collateral sold to repay)", _number),
+    "withdrawn": ("Unused funds withdrawn", _dollars),
+}
+_BITCOIN: Lines = {
+    "daemons": ("Litecoin daemons", _number),
+    "committees": ("Committees that held the vault", _number),
+    "liquidated": ("Liquidations executed", _number),
+    "units": ("Coins in the vault", _coins),
+}
+_NEUTRAL: Lines = {
+    "views": ("Views finalized", _number),
+    "inside_ppm": ("Time with exposure in its band", lambda ppm: f"{ppm * 100 / PPM:.1f} %"),
+    "most_open_usd": ("Largest net exposure", _named(_dollars)),
+    "trades": ("Hedging trades", _one_per_line),
+    "liquidated": ("Accounts liquidated", _listed),
+}
+_ORDERS: Lines = {
+    "intents": ("Kinds of intent", _listed),
+    "orders": ("Orders opened", _number),
+    "delivered": ("Orders delivered", _number),
+    "rebates_uusd": ("Rebates paid to the user", truncated_dollars),
+    "slashed": ("Keepers slashed", _number),
+    "slashed_wei": ("Slashed from the killed winner", _native),
+    "lock_wei": ("Bond that it had locked", _native),
+    "views_to_award": ("Views from order to award", _named(_number)),
+}
+_FOUNDING: Lines = {
+    "founding_commands": ("Commands to found the network", _number),
+    "unseated_awards": ("Liquidations by the keeper without a seat", _number),
+    "unseated_bids": ("Its bids", _number),
+    "unseated_bids_uncertified": ("Its bids that came too late", _number),
+    "members_paid": ("Members paid", _number),
+    "member_rewards_uusd": ("Member rewards", truncated_dollars),
+    "member_refunds_uusd": ("Gas refunds to members", truncated_dollars),
+    "replaced": ("It replaced the member that left", _yes_or_no),
+    "relayed_links": ("Relayed peer links", _number),
+    "dial_back": (
+        "Dial-back checks",
+        lambda grades: _listed(f"keeper-{at} {grade}" for at, grade in grades.items()),
+    ),
+}
+_BASIS: Lines = {
+    "guarded_liquidated": ("Guarded pair liquidated", _yes_or_no),
+    "unguarded_liquidated": ("Unguarded twin liquidated", _yes_or_no),
+    "max_open_delta_usd": ("Largest open delta after a price move", _dollars),
+    "delta_band_usd": ("Open delta allowed", _dollars),
+    "peak_delta_between_legs_usd": ("Largest delta during a reduction", _dollars),
+    "size_kept": ("Size of the pair kept", lambda share: f"{share * 100:.1f} %"),
+    "deposits": ("Deposits to the exchange", _number),
+    "orders": ("Orders on the exchange", _number),
+}
+LINES: Mapping[str, Lines] = {
+    "cross-chain-liquidation": {**_SHARED, **_LIQUIDATION},
+    "calm": {**_SHARED, **_LIQUIDATION},
+    "quorum-lost": {**_SHARED, **_QUORUM},
+    "flows": {**_SHARED, **_FLOWS},
+    "guard": _GUARD,
+    "upgrade": {**_SHARED, **_LIQUIDATION, **_UPGRADE},
+    "bitcoin": {**_SHARED, **_BITCOIN},
+    "neutral": _NEUTRAL,
+    "orders": {**_SHARED, **_ORDERS},
+    "founding": _FOUNDING,
+    "basis": _BASIS,
+    "idle": _SHARED,
+}
+"""The lines of each scenario's report."""
+
+
+def report_rows(scenario: str, report: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the label and the text of each figure, in the report's order.
+
+    A figure without a line is shown as JSON under its key, so that no result of a run is lost.
+    """
+    for key, value in report.items():
+        if key not in VERDICT_KEYS:
+            label, format_value = LINES[scenario].get(key, (key, json.dumps))
+            yield label, format_value(value)
