@@ -1,12 +1,15 @@
 """A newcomer opens a keeper's page in a real browser and finds every answer on it."""
 
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from keeper.node.dashboard.event_log import EarningKind
 from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Urgency
 from tests.support.browser import Browser, chromium
@@ -53,7 +56,8 @@ def questions(browser: Browser, shop: DashboardFixture) -> dict[str, bool]:
         ),
         "what did that bring?": "+$31.25" in history,
         "what have I earned in all?": "Earned $31.25 after costs" in money,
-        "which keeper is slow?": "1,900" in rows["Keeper 2"] and "20" in rows["Keeper 1"],
+        "which keeper is slow?": "1,900" in rows["Member 2 (0x6666…6666)"]
+        and "20" in rows["Member 1 (0x6565…6565)"],
         "which account is nearest to its end?": accounts.index("0.85") < accounts.index("1.13"),
         "what does it hold?": "1,040.0000 USDC" in accounts,
         "what if prices fall by a tenth?": "$29,575 would be liquidated" in risk,
@@ -109,3 +113,62 @@ async def test_the_dashboard_answers_a_new_operators_questions(
     async with served(shop.overview) as url:
         await trio.to_thread.run_sync(ask, url)
     assert shop.overview.verdict(shop.now).state is Urgency.ACT
+
+
+def list_only(shop: DashboardFixture, accounts: Sequence[bytes]) -> None:
+    """Let the newest view contain only these accounts, as after liquidations or deposits."""
+    full = shop.env.snapshot
+    shop.snapshots.newest = replace(full, margins={key: full.margins[key] for key in accounts})
+    shop.poll()
+
+
+async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: Path) -> None:
+    shop = DashboardFixture(tmp_path, traders=20)
+    shop.poll()
+    ranked = [bytes.fromhex(account[2:]) for account in shop.dashboard.accounts.find("")]
+
+    def expect(browser: Browser, accounts: Sequence[bytes], pages: str) -> None:
+        script = """
+            const rows = document.querySelectorAll(".position");
+            const ids = Array.from(rows, (row) => row.dataset.key);
+            return ids.join() === arguments[0]
+                && document.querySelector('#positions nav span').textContent === arguments[1];
+        """
+        browser.wait(script, ",".join("0x" + account.hex() for account in accounts), pages)
+
+    def watch(url: str) -> None:
+        change = partial(trio.from_thread.run_sync, list_only, shop)
+        with chromium(tmp_path) as browser:
+            browser.open(url)
+            expect(browser, ranked[:6], "1 to 6 of 20")
+            change(ranked[6:])  # every account on screen is liquidated
+            expect(browser, ranked[6:12], "1 to 6 of 14")
+            assert "14 accounts" in browser.text("#positions .say")
+            change(ranked[6:19])  # an account on another page closes
+            expect(browser, ranked[6:12], "1 to 6 of 13")
+            browser.click("[data-turn='1']")
+            expect(browser, ranked[12:18], "7 to 12 of 13")
+            change(ranked[:2])  # the second page no longer exists
+            expect(browser, ranked[:2], "")
+            change(ranked)  # new accounts fill the page
+            expect(browser, ranked[:6], "1 to 6 of 20")
+
+    async with served(shop.overview) as url:
+        await trio.to_thread.run_sync(watch, url)
+
+
+async def test_a_table_and_its_summary_show_the_same_cents(tmp_path: Path) -> None:
+    shop = DashboardFixture(tmp_path)
+    shop.event_log.record_earning(b"fees", EarningKind.FILL_FEES, 1_958_367_000)
+    shop.poll()
+
+    def read(url: str) -> str:
+        with chromium(tmp_path) as browser:
+            browser.open(url)
+            browser.wait(READY)
+            return browser.text("#money")
+
+    async with served(shop.overview) as url:
+        money = await trio.to_thread.run_sync(read, url)
+    assert "Earned $1,958.36 after costs" in money
+    assert "After costs\t\t+1,958.36" in money

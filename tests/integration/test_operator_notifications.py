@@ -52,13 +52,13 @@ async def test_a_fault_and_its_recovery_each_send_one_message(
         looks(60)
         nursery.cancel_scope.cancel()
     assert receiver.got.empty()
-    assert first["title"] == "Keeper 0, live mode: A chain cannot be read"
+    assert first["title"] == "Keeper 0x6464…6464, live mode: A chain cannot be read"
     assert first["message"].splitlines() == [
         "Chain 31501: no new block for 12 s.",
         "Check its endpoints: keeper doctor",
     ]
     assert (second["title"], second["type"]) == (
-        "Keeper 0, live mode: The chain is read again",
+        "Keeper 0x6464…6464, live mode: The chain is read again",
         "success",
     )
 

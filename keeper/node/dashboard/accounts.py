@@ -139,14 +139,19 @@ class NetworkAccounts:
                 healths[index] = health
 
     def summary(self) -> str:
-        """Return the number of accounts and how many are unhealthy."""
+        """Return the number of accounts and how many are unhealthy.
+
+        The equity, like the count in `keeper status`, includes the system accounts.
+        """
         newest = self._snapshot
         if newest is None or not self._order:
             return "None yet. Accounts appear here after their first deposit."
         equity = truncated_dollars(newest.header.totals.equity)
         risky = f" {count(self._unhealthy, 'is', 'are')} unhealthy." if self._unhealthy else ""
         accounts = count(len(self._order), "account")
-        return f"{accounts}, {equity} of equity.{risky} The lowest health factor is first."
+        if system := len(newest.margins) - len(self._order):
+            accounts += f" and {count(system, 'unlisted system account')}"
+        return f"{accounts}, with {equity} of equity.{risky} The lowest health factor is first."
 
     def find(self, text: str) -> Sequence[str]:
         """Return the ids that contain this text, or all ids if it is empty."""

@@ -11,6 +11,11 @@ def short(identity: bytes) -> str:
     return f"0x{identity.hex()[:4]}…{identity.hex()[-4:]}"
 
 
+def keeper_name(address: bytes) -> str:
+    """Return a keeper's name. Unlike its member number, it is the same in every epoch."""
+    return f"Keeper {short(address)}"
+
+
 def truncated_dollars(uusd: int) -> str:
     """Return µUSD as dollars and cents, truncated toward zero: $1,234.56, −$0.92."""
     cents = abs(uusd) // 10_000

@@ -308,7 +308,7 @@ class GuardDashboard:
     def summary(self) -> str:
         """Return the caption of the list of positions."""
         if not self._guard.owners:
-            return "No position is guarded yet: keeper guard add ACCOUNT"
+            return "No position is guarded yet: keeper guard add ADDRESS --venue VENUE"
         guarded = count(len(self._guard.accounts), "position")
         return f"The guard watches {guarded}. The lowest health factor is first."
 

@@ -9,21 +9,23 @@ critical), `standing` its label, and `uusd` millionths of a dollar.
 
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from keeper.common.units import ChainId
-from keeper.margin.breaker import DESCRIPTIONS, LEVELS_BY_RULE, TripRule, scope_text
+from keeper.margin.breaker import LEVELS_BY_RULE, TripRule
 from keeper.margin.marks import Marks
 from keeper.margin.report import Report
 from keeper.node.api.network_status import NetworkStatus
 from keeper.node.components import NodeComponents
 from keeper.node.dashboard.accounts import NetworkAccounts
+from keeper.node.dashboard.breaker_text import cause_text
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import (
     chain_name,
     count,
+    keeper_name,
     sentence,
     short,
     title,
@@ -43,8 +45,10 @@ from keeper.transactions.ledger import TransactionLedger
 from keeper.transactions.request import SenderRole
 from p2p.consensus.wal import StoreLog
 from p2p.port import PeerView
-from p2p.types import Committee, Kind
+from p2p.types import Committee, Kind, Member
 
+AGREEMENT_VIEWS = 5
+"""A member agrees if it signed one of this many views; a certificate may omit a slow signer."""
 VIEW_SAMPLES = 20
 """Polls over which the view rate is measured: one minute."""
 PRICE_FALLS_PPM = (50_000, 100_000, 200_000, 300_000, 500_000)
@@ -78,7 +82,7 @@ class NetworkDashboard:
         self._config = config
         self._consensus_log = StoreLog(parts.store)
         self._view_samples: deque[tuple[float, int]] = deque(maxlen=VIEW_SAMPLES)
-        self._alerts = NetworkAlerts(parts, epochs, status, self.keeper_name)
+        self._alerts = NetworkAlerts(parts, epochs, status)
         # A Bitcoin chain has no gas accounts, and its timestamps may be two hours ahead.
         chains = {
             chain: watcher.chain
@@ -104,7 +108,6 @@ class NetworkDashboard:
             self.accounts,
             event_log,
             self._native_price,
-            self.keeper_name,
             self._income.on_transfer,
         )
         parts.recorder.on_entry = self._events.on_record_entry
@@ -150,27 +153,22 @@ class NetworkDashboard:
         """The committee of the active epoch."""
         return self._epochs.committee
 
-    def keeper_name(self, address: bytes) -> str:
-        """Return the name of a keeper: its index in the committee (seat), or else its address."""
-        committee = self.committee
-        seat = None if committee is None else committee.index_of(address)
-        return f"Keeper {short(address)}" if seat is None else f"Keeper {seat}"
-
     def name(self) -> str:
         """Return this keeper's name and mode."""
-        return f"{self.keeper_name(self._parts.keys.address)}, {self._config.modes_text}"
+        return f"{keeper_name(self._parts.keys.address)}, {self._config.modes_text}"
 
     # dashboard sections
 
     def status_sentence(self) -> str:
         """Return the status sentence for when there is no alert."""
-        committee = self.committee
-        if committee is None:
+        committee, work = self.committee, self._epochs.work
+        if committee is None or work is None:
             return "It is reading its chains."
-        activity = f"It votes in a committee of {committee.size}."
-        if not isinstance(self._epochs.work, MemberWork):
-            activity = f"It verifies the views of a committee of {committee.size}, without voting."
-        return " ".join([activity, *(sentence(wait.text) for wait in self._epochs.waits())])
+        role = "It verifies the committee's views without voting."
+        if isinstance(work, MemberWork):
+            role = f"It is member {committee.index_of(self._parts.keys.address)} of the committee."
+        agreement = _agreement(committee, self._member_rows(committee, work.state.view))
+        return " ".join([role, agreement, *(sentence(wait.text) for wait in self._epochs.waits())])
 
     def sections(self, now: float) -> dict[str, dict[str, Any]]:
         """Return the dashboard sections of a network keeper."""
@@ -181,32 +179,28 @@ class NetworkDashboard:
             by_name["risk"] = self._risk(self._epochs.work.risk.report)
         return by_name
 
+    def _member_rows(self, committee: Committee, view: int) -> list[dict[str, Any]]:
+        """Return one row per member, from the signers of the newest views and the peer links."""
+        signers: set[int] = set()
+        for number in range(max(1, view - AGREEMENT_VIEWS + 1), view + 1):
+            certificate = self._consensus_log.certificate(committee.epoch, Kind.FINALIZE, number)
+            signers |= set(certificate.signers) if certificate else set()
+        peers = {row.peer: row for row in self._parts.p2p.peers()}
+        me = self._parts.keys.address
+        return [
+            _member(seat, member, member.address == me, seat in signers, peers.get(member.peer_id))
+            for seat, member in enumerate(committee.members)
+        ]
+
     def _network(self, now: float) -> dict[str, Any]:
         committee, work = self.committee, self._epochs.work
         rows: list[dict[str, Any]] = []
         summary = "No committee is active yet."
         if committee is not None and work is not None:
-            view = work.state.view
-            signers: set[int] = set()
-            for number in range(max(1, view - 4), view + 1):
-                certificate = self._consensus_log.certificate(
-                    committee.epoch, Kind.FINALIZE, number
-                )
-                signers |= set(certificate.signers) if certificate else set()
-            peers = {row.peer: row for row in self._parts.p2p.peers()}
-            for seat, member in enumerate(committee.members):
-                is_self = member.address == self._parts.keys.address
-                rows.append(_member(seat, is_self, seat in signers, peers.get(member.peer_id)))
-            agree = sum(row["state"] == Urgency.FINE for row in rows)
-            summary = f"{agree} of {count(committee.size, 'keeper')} agree on view {view:,}"
-            summary += (
-                f"; a new one comes every {view_s:.1f} s."
-                if (view_s := self._view_duration_s())
-                else "."
-            )
-            spare = agree - committee.quorum
-            if spare == 0 and committee.size > 1:
-                summary += " If one more fails, consensus loses its quorum."
+            rows = self._member_rows(committee, work.state.view)
+            summary = f"{_agreement(committee, rows)} The newest view is {work.state.view:,}"
+            view_s = self._view_duration_s()
+            summary += f"; a new one comes every {view_s:.1f} s." if view_s else "."
         return {
             "title": "Network",
             "say": summary,
@@ -271,7 +265,7 @@ class NetworkDashboard:
             "breakers": [
                 {
                     "id": f"{trip.rule} {trip.scope.hex()}",
-                    "name": f"{scope_text(trip.scope)}: {DESCRIPTIONS[trip.rule]}",
+                    "name": title(cause_text(trip)),
                     "state": Urgency.SOON,
                     "holds": _restricted_actions(trip.rule),
                 }
@@ -287,8 +281,22 @@ def _hedged(work: object) -> list[dict[str, Any]]:
     return [{"id": coin["coin"], "name": coin["coin"], "says": coin["says"]} for coin in coins]
 
 
-def _member(seat: int, is_self: bool, agrees: bool, row: PeerView | None) -> dict[str, Any]:
-    """Return one member's row; `agrees` is whether it signed one of the last five views."""
+def _agreement(committee: Committee, rows: Sequence[Mapping[str, Any]]) -> str:
+    """Return how many members agree, with a warning if the quorum is at risk or lost."""
+    agreeing = sum(row["state"] == Urgency.FINE for row in rows)
+    verb = "agrees" if agreeing == 1 else "agree"
+    text = f"{agreeing} of {count(committee.size, 'member')} {verb}."
+    if agreeing < committee.quorum:
+        return f"{text} Consensus needs {committee.quorum}."
+    if agreeing == committee.quorum and committee.size > 1:
+        return f"{text} If one more fails, consensus loses its quorum."
+    return text
+
+
+def _member(
+    seat: int, member: Member, is_self: bool, agrees: bool, row: PeerView | None
+) -> dict[str, Any]:
+    """Return one member's row; `agrees` is whether it signed one of the newest views."""
     state, standing = Urgency.FINE, "agrees"
     if not is_self and (row is None or not row.reachable):
         state, standing = Urgency.SOON, "silent"
@@ -298,7 +306,7 @@ def _member(seat: int, is_self: bool, agrees: bool, row: PeerView | None) -> dic
         state, standing = Urgency.UNKNOWN, "late"
     return {
         "id": seat,
-        "name": f"Keeper {seat} (yours)" if is_self else f"Keeper {seat}",
+        "name": f"Member {seat} ({'yours' if is_self else short(member.address)})",
         "state": state,
         "standing": standing,
         "round_trip_ms": _ms(row.round_trip_s if row else None),

@@ -19,6 +19,7 @@ from keeper.node.dashboard.formatting import (
     chain_name,
     gas,
     health,
+    keeper_name,
     short,
     title,
     truncated_dollars,
@@ -49,7 +50,6 @@ class NetworkEvents:
         accounts: provides the accounts' health history.
         event_log: stores the events.
         native_price: prices gas and bonds.
-        member: returns a keeper's name for its address.
         on_transfer: receives every transfer that a finalized view decided.
     """
 
@@ -60,12 +60,11 @@ class NetworkEvents:
         accounts: NetworkAccounts,
         event_log: EventLog,
         native_price: NativePrice,
-        member: Callable[[bytes], str],
         on_transfer: Callable[[Decision], None] = lambda _: None,
     ) -> None:
         self._on_transfer = on_transfer
         self._me, self._archive, self._accounts = me, archive, accounts
-        self._event_log, self._native_price, self._member = event_log, native_price, member
+        self._event_log, self._native_price = event_log, native_price
         self._view: int | None = None
         self._targets: OrderedDict[bytes, Target] = OrderedDict()
 
@@ -96,7 +95,7 @@ class NetworkEvents:
         self._targets[target.subject] = target
         while len(self._targets) > MAX_TARGETS:
             self._targets.popitem(last=False)
-        winner = "Your keeper" if ranks[0] == self._me else self._member(ranks[0])
+        winner = "Your keeper" if ranks[0] == self._me else keeper_name(ranks[0])
         lowest = self._accounts.lowest_health(account)
         health_note = "" if lowest is None else f" Its health had fallen to {health(lowest)}."
         self._event_log.add(

@@ -24,6 +24,7 @@ from keeper import __version__
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.accounts import Accounts
+from keeper.node.dashboard.breaker_text import subject_text
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
 from keeper.node.dashboard.formatting import chain_name, sentence
 from keeper.node.monitoring.alert_tracker import (
@@ -150,7 +151,9 @@ class Overview:
         state = Urgency.INFO if resolved or alert.kind == "starting" else alert.definition.urgency
         text = alert.definition.resolved if resolved else alert.definition.title.removesuffix(".")
         about = alert.about
-        if about.isdigit():
+        if alert.kind == "breaker":
+            about = subject_text(about)
+        elif about.isdigit():
             about = chain_name(int(about))
         text += f": {about}" if about else ""
         explanation = "" if resolved else sentence(alert.cause)
@@ -198,7 +201,7 @@ class Overview:
 
     def _history(self) -> dict[str, Any]:
         rows = self._event_log.newest(PAGE_ROWS)
-        summary = "The newest first. Open a row for details." if rows else "Nothing yet."
+        summary = "The newest event is first." if rows else "Nothing yet."
         return {"say": summary, "rows": rows}
 
     # HTTP
@@ -235,19 +238,22 @@ class Overview:
             self._clients -= 1
 
     def _positions(self, query: str) -> Response:
-        """Answer /positions?first=&count=&find= or ?ids=: rows of accounts."""
+        """Answer /positions?first=&count=&find= or ?ids=&find=: rows of accounts.
+
+        `matches` counts the accounts that match the search. With `ids`, `total` counts those ids.
+        """
         parameters = {name: values[0] for name, values in parse_qs(query).items()}
         text = parameters.get("find", "")[:MAX_SEARCH_LENGTH]
+        lists = self._accounts if text else (self._primary_accounts(),)
+        ids = [account for accounts in lists for account in accounts.find(text)]
         if "ids" in parameters:
             chosen: Sequence[str] = parameters["ids"].split(",")[:MAX_ROWS]
             total = len(chosen)
         else:
-            lists = self._accounts if text else (self._primary_accounts(),)
-            ids = [account for accounts in lists for account in accounts.find(text)]
             first, count = _number(parameters, "first", 0), _number(parameters, "count", PAGE_ROWS)
             chosen, total = ids[first : first + min(count, MAX_ROWS)], len(ids)
         rows = [row for account in chosen if (row := self._row(account)) is not None]
-        return Response(_json({"total": total, "rows": rows}))
+        return Response(_json({"total": total, "matches": len(ids), "rows": rows}))
 
     def _row(self, account: str) -> dict[str, Any] | None:
         return next((row for accounts in self._accounts if (row := accounts.row(account))), None)

@@ -17,8 +17,8 @@ from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.formatting import (
     chain_name,
     count,
+    keeper_name,
     sentence,
-    short,
     title,
     truncated_dollars,
 )
@@ -103,7 +103,7 @@ class StandaloneDashboard:
 
     def name(self) -> str:
         """Return this keeper's name and mode."""
-        return f"Keeper {short(self._address)}, {self._config.modes_text}"
+        return f"{keeper_name(self._address)}, {self._config.modes_text}"
 
     def status_sentence(self) -> str:
         """Return the status sentence for when there is no alert."""
@@ -174,7 +174,7 @@ class StandaloneDashboard:
                     "age_s": reported.get("age_s"),
                 }
             )
-        summary = "This is a standalone keeper. To join a network, run: keeper join"
+        summary = "This is a standalone keeper. To join a network, see: keeper join --help"
         network = {"title": "Chains", "say": summary, "members": [], "chains": rows}
         network |= {"venues": venue_rows(self._venue_statuses())}
         return {"network": network, "money": self._earnings.section()}

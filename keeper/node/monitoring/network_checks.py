@@ -7,18 +7,20 @@ it. `epochs.work` runs the active epoch. The home is the keeper's data directory
 
 import re
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 from keeper.common.endpoint_url import redact_url
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
-from keeper.margin.breaker import DESCRIPTIONS, Board, scope_text
+from keeper.margin.breaker import Board
 from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.status import STALE_VIEWS_S
 from keeper.node.components import NodeComponents
-from keeper.node.dashboard.formatting import chain_name, count
+from keeper.node.dashboard.breaker_text import alert_subject, cause_text
+from keeper.node.dashboard.formatting import chain_name, count, keeper_name
 from keeper.node.doctor.machine import LOW_FREE_BYTES, MIN_FREE_BYTES
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork
@@ -52,17 +54,10 @@ class NetworkAlerts:
         parts: the node's components.
         epochs: provides the active epoch.
         status: provides the chains' status.
-        member: returns a keeper's name for its address.
     """
 
-    def __init__(
-        self,
-        parts: NodeComponents,
-        epochs: EpochManager,
-        status: NetworkStatus,
-        member: Callable[[bytes], str],
-    ) -> None:
-        self._parts, self._epochs, self._status, self._member = parts, epochs, status, member
+    def __init__(self, parts: NodeComponents, epochs: EpochManager, status: NetworkStatus) -> None:
+        self._parts, self._epochs, self._status = parts, epochs, status
         self._faults = (0, -FAULT_S)
         """The number of policy faults in this epoch, and the time of the last one."""
         self._began = (0, 0.0)
@@ -108,14 +103,15 @@ class NetworkAlerts:
             )
             step = Remedy("Check the machine's load and the round trips:", "keeper peers")
             yield Alert("uncertified", "", cause, (step,))
-        faults = sum(work.auction.policy.host.faults.values())
+        host = work.auction.policy.host
+        faults = sum(host.faults.values())
         known, last = self._faults
         self._faults = faults, now if faults > known else last  # each epoch counts from zero
-        if now - self._faults[1] < FAULT_S:
-            step = Remedy("Test the policy:", "keeper policy check")
-            cause = f"it failed {count(faults, 'time')} in this epoch"
-            cause += f"; the last: {work.auction.policy.host.last_fault}"
-            yield Alert("policy", "", cause[:400], (step,))
+        if faults and now - self._faults[1] < FAULT_S:
+            step = Remedy("Test the policy:", f"keeper policy check {quote(host.spec.target)}")
+            cause = f"the policy {host.spec.name} failed {count(faults, 'time')} in this epoch"
+            cause += f" (last fault: {host.last_fault[:300]})"
+            yield Alert("policy", host.spec.name, cause, (step,))
 
     def _failed_rules(self) -> Iterator[Alert]:
         snapshots = self._epochs.snapshots
@@ -205,13 +201,13 @@ class NetworkAlerts:
                 f" {work.state.sealed_view:,}, so decisions reach the chains late"
             )
             yield Alert("seal_gap", "", cause, (check_peers,))
-        for member in others:
-            if member not in linked:
-                name = self._member(member.address)
-                yield Alert("member", name, f"{name} cannot be reached", (check_peers,))
+        for seat, member in enumerate(committee.members):
+            if member in others and member not in linked:
+                cause = f"member {seat} cannot be reached"
+                yield Alert("member", keeper_name(member.address), cause, (check_peers,))
         for seat, cause in missing.items():
             if (member := committee.members[seat]) in linked:
-                yield Alert("votes", self._member(member.address), cause)
+                yield Alert("votes", keeper_name(member.address), cause)
 
     def _epoch_started_at(self, epoch: int, now: float) -> float:
         """Return the time at which this node first saw the epoch active."""
@@ -244,10 +240,7 @@ class NetworkAlerts:
             step = Remedy(
                 "See what it restricts, and for how long:", f"keeper breaker explain {trip.rule}"
             )
-            about = f"{trip.rule.value} {scope_text(trip.scope)}"
-            yield Alert(
-                "breaker", about, f"{scope_text(trip.scope)}: {DESCRIPTIONS[trip.rule]}", (step,)
-            )
+            yield Alert("breaker", alert_subject(trip), cause_text(trip), (step,))
 
 
 def _ago(now: float, at: float | None) -> str:

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from keeper.common.units import PPM
+from keeper.contracts.records.positions import system_accounts
 from keeper.node.dashboard.accounts import NetworkAccounts
 from tests.support.clearing_model import NETWORK, trader
 
@@ -27,6 +28,12 @@ def polled(*views):
 
 def test_every_unhealthy_account_is_counted():
     assert "300 are unhealthy" in polled({trader(n): PPM // 2 for n in range(300)}).summary()
+
+
+def test_the_summary_counts_the_system_accounts_that_are_not_listed():
+    table = polled({trader(1): PPM, trader(2): PPM, min(system_accounts(NETWORK)): PPM})
+    assert table.summary().startswith("2 accounts and 1 unlisted system account, with $0.00")
+    assert len(table.find("")) == 2
 
 
 def test_a_history_stays_with_its_account_when_an_index_is_reused():

@@ -1,0 +1,43 @@
+"""Describe a circuit breaker's rule and scope for the dashboard and for notifications."""
+
+from keeper.margin.breaker import DESCRIPTIONS, Trip, TripRule, scope_text
+from keeper.node.dashboard.formatting import chain_name
+
+RULE_NAMES: dict[str, str] = {
+    TripRule.ORACLE: "unreliable price",
+    TripRule.STATE_AGE: "stale state",
+    TripRule.CURSE: "finality violation",
+    TripRule.NEGATIVE: "uncovered bad debt",
+    TripRule.CASCADE: "liquidation cascade risk",
+    TripRule.OUTFLOW: "large outflow",
+    TripRule.EXPOSURE: "high bridge exposure",
+    TripRule.PAUSE: "governance pause",
+}
+
+
+def alert_subject(trip: Trip) -> str:
+    """Return the subject of a breaker's alert. It is released as a Prometheus label value."""
+    return f"{trip.rule.value} {scope_text(trip.scope)}"
+
+
+def subject_text(subject: str) -> str:
+    """Return an `alert_subject` in words: uncovered bad debt on chain 31502."""
+    rule, _, scope = subject.partition(" ")
+    return f"{RULE_NAMES.get(rule, rule)} {_place(scope)}"
+
+
+def cause_text(trip: Trip) -> str:
+    """Return a clause that says where a breaker has tripped, and why."""
+    return f"{_place(scope_text(trip.scope))}, {DESCRIPTIONS[trip.rule]}"
+
+
+def _place(scope: str) -> str:
+    match scope.split(":"):
+        case ["everywhere"]:
+            return "on all chains"
+        case ["chain", chain] if chain.isdigit():
+            return f"on {chain_name(int(chain))}"
+        case ["class", bridge_class]:
+            return f"for bridge class {bridge_class}"
+        case _:
+            return f"for {scope}"
