@@ -17,8 +17,7 @@ from keeper.chain.batching import AdaptiveBatcher, request_timeout_s
 from keeper.chain.evm.client import connect
 from keeper.cli.common.output import JsonFlag, console, print_json
 from keeper.cli.common.reload import is_running
-from keeper.cli.status import fetch
-from keeper.common.errors import UnreachableError
+from keeper.cli.status import PortTakenError, ask_if_running
 from keeper.common.units import ChainId
 from keeper.node.api.status import NOT_YET
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
@@ -96,7 +95,11 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     yield finding
     yield home.database(settings)
     yield home.policies(settings)
-    status = _status(settings)
+    try:
+        status = ask_if_running(settings)
+    except PortTakenError as error:
+        status = None
+        yield failure("running", error.what, error.remedy)
     yield from home.ports(settings, status is not None)
     yield from peers.loopback(settings)
     if status is not None:
@@ -116,14 +119,6 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
         yield machine.clock(time.time(), chain_findings.head_timestamps)
         yield from trio.run(guard.examine, settings, keys, is_running(settings.home))
-
-
-def _status(settings: Config) -> Any:
-    """Return the running node's status, or None if it is not running."""
-    try:
-        return fetch(settings.http.host, settings.http.port, timeout_s=2.0)
-    except UnreachableError:
-        return None
 
 
 def _has_peer(status: Any) -> bool:

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_table
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.errors import ConfigError
 from keeper.settings import config
 
@@ -28,7 +28,7 @@ def hedging_status(home: Path) -> dict[str, Any]:
         UnreachableError: the node does not answer.
     """
     settings = config.load(home.resolve())
-    value = fetch(settings.http.host, settings.http.port).get("hedging")
+    value = ask_keeper(settings).get("hedging")
     if value is None:
         raise ConfigError(
             "this node runs no hedging policy",

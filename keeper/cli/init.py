@@ -5,6 +5,9 @@ are the keeper's sending accounts, one per role.
 """
 
 import re
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -103,7 +106,10 @@ def init(
     mode: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
     address: Address = "",
-    http_port: Annotated[int, typer.Option(help="Port of health and status.")] = 9640,
+    http_port: Annotated[
+        int,
+        typer.Option(help="Port of the dashboard, status and metrics. Each keeper needs its own."),
+    ] = 9640,
     bootstrap: Annotated[
         list[str] | None, typer.Option(help="Multiaddr of a bootstrap peer; repeatable.")
     ] = None,
@@ -121,8 +127,8 @@ def init(
 ) -> None:
     """Create a keeper's home: its configuration and encrypted keys. Keys are never overwritten.
 
-    An endpoint that serves another chain is refused. One that does not answer is accepted, so the
-    command works offline.
+    An endpoint that serves another chain is refused. One that does not answer is accepted with
+    a warning, so the command works offline.
 
     A standalone keeper with two or more chains that CCTP serves gets that bridge for USDC. A keeper
     in a network needs funded accounts and `keeper bond join` before `keeper run`.
@@ -140,7 +146,7 @@ def init(
             remedy="name the network.json of a network, or use --standalone (--alone) without one",
         )
     home, endpoints = home or home_folder.default_home(), parse_endpoints(rpc)
-    _check_chain_ids(endpoints, network_file)
+    silent = _check_chain_ids(endpoints, network_file)
     bridged = known.supported("cctp", "USDC", endpoints) if standalone else []
     bridge = ""
     if len(bridged) > 1:
@@ -187,10 +193,52 @@ def init(
     if bridge:
         rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))
     print_rows("Created a keeper home", rows)
+    _print_advice(home.expanduser().resolve(), silent, http_port, standalone=standalone)
 
 
-def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Path | None) -> None:
-    """Refuse an endpoint of another chain. A Bitcoin-family daemon has no chain ID to ask for."""
+def _print_advice(home: Path, silent: list[ChainId], http_port: int, *, standalone: bool) -> None:
+    """Print what would keep the new keeper from running, and the next step."""
+    for chain in silent:
+        typer.echo(
+            f"warning: no endpoint of {known.chain_name(chain)} answers; check rpc under"
+            f" [chains.{chain}] in {home / 'keeper.toml'}",
+            err=True,
+        )
+    for other in _homes_with_port(home, http_port):
+        typer.echo(
+            f"warning: the home {other} also has HTTP port {http_port}; to run both keepers,"
+            f" choose another http.port in {home / 'keeper.toml'}",
+            err=True,
+        )
+    option = (
+        "" if home == home_folder.find_home().resolve() else f" --home {shlex.quote(str(home))}"
+    )
+    if standalone:
+        typer.echo(f"To guard a loan: keeper guard add ADDRESS --venue VENUE{option}")
+        typer.echo(f"To liquidate: keeper venue add VENUE{option}")
+        typer.echo("`keeper venue list` shows the venues.")
+    else:
+        typer.echo(f"Next, check what the keeper still needs: keeper doctor{option}")
+
+
+def _homes_with_port(home: Path, port: int) -> Iterator[Path]:
+    """Yield the homes with this HTTP port among the default home and the siblings of `home`."""
+    others = {home_folder.default_home().resolve()}
+    with suppress(OSError):  # the parent may be unlistable
+        others.update(home.parent.iterdir())
+    for other in sorted(others - {home}):
+        with suppress(ConfigError):  # most of them are not homes
+            if config.load(other).http.port == port:
+                yield other
+
+
+def _check_chain_ids(
+    endpoints: dict[ChainId, tuple[str, ...]], network_file: Path | None
+) -> list[ChainId]:
+    """Refuse an endpoint of another chain, and return the chains of which no endpoint answers.
+
+    A Bitcoin-family daemon has no chain ID to ask for.
+    """
     chains = network.load(network_file).chains if network_file else ()
     ledgers = {chain.id for chain in chains if chain.ledger}
     to_check = {
@@ -198,7 +246,7 @@ def _check_chain_ids(endpoints: dict[ChainId, tuple[str, ...]], network_file: Pa
         for chain, urls in endpoints.items()
         if chain not in ledgers and all(map(_URL.match, urls))  # the settings refuse other URLs
     }
-    check_endpoints(to_check, "--rpc")
+    return check_endpoints(to_check, "--rpc")
 
 
 def _password(password_file: Path | None) -> str:

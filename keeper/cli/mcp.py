@@ -14,7 +14,7 @@ import typer
 
 from keeper.cli.common.output import Home
 from keeper.cli.portfolio import home_sections
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.guard.portfolio import read_portfolio
@@ -68,7 +68,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
 
     def ask(path: str, **query: object) -> Any:
         target = f"{path}?{urlencode(query)}" if query else path
-        return fetch(settings.http.host, settings.http.port, target)
+        return ask_keeper(settings, target)
 
     @reads
     def how_things_stand() -> dict[str, Any]:

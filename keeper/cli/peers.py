@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.reasons import TEXTS, Reason
 from keeper.settings import config
 
@@ -61,7 +61,7 @@ def peers(
 ) -> None:
     """Show every peer: role, link, round trip, lateness of votes, score, drops by reason."""
     settings = config.load(home.resolve())
-    peer_statuses = fetch(settings.http.host, settings.http.port)["peers"]
+    peer_statuses = ask_keeper(settings)["peers"]
     if as_json:
         print_json(peer_statuses)
         return

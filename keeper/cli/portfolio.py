@@ -9,6 +9,7 @@ import trio
 import typer
 
 from keeper.cli.common.output import JsonFlag, console, print_json, print_table
+from keeper.cli.status import ask_if_running, dashboard_url
 from keeper.common.endpoint_url import parse
 from keeper.common.errors import ConfigError
 from keeper.common.text import printable
@@ -60,15 +61,19 @@ def _chain_id(name: str) -> ChainId:
 
 
 def home_sections(settings: config.Config) -> dict[str, dict[str, Any]]:
-    """Return a home's venues and exchanges, and its own network, as portfolio sections."""
+    """Return a home's venues and exchanges, and its own network, as portfolio sections.
+
+    Raises:
+        PortTakenError: another keeper, perhaps of another network, answers on the home's port.
+    """
     sections = dict(settings.venues)
     for name, row in settings.exchanges.items():
         sections[name] = {"kind": name, **row}
         if "api_key_file" in row:
             sections[name]["api_key_file"] = settings.home / Path(row["api_key_file"]).expanduser()
     if not settings.standalone:
-        host = "127.0.0.1" if settings.http.host in ("0.0.0.0", "::") else settings.http.host  # noqa: S104
-        url = f"http://{f'[{host}]' if ':' in host else host}:{settings.http.port}"
+        ask_if_running(settings, "/livez")  # the portfolio itself reports a stopped keeper
+        url = dashboard_url(settings.http.host, settings.http.port).removesuffix("/")
         sections["flowkeeper"] = {"kind": "flowkeeper", "url": url}
     return sections
 

@@ -35,7 +35,7 @@ from keeper.cli.common.output import (
     print_rows,
 )
 from keeper.cli.common.wallet import sign_in_browser
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.amounts import dollars
 from keeper.common.durations import parse_duration
 from keeper.common.errors import ConfigError
@@ -93,7 +93,7 @@ def ask(
             remedy="write a number such as 1.3",
         )
     settings = config.load(home.resolve())
-    body = fetch(settings.http.host, settings.http.port, "/margins")
+    body = ask_keeper(settings, "/margins")
     if "error" in body:
         raise ConfigError(body["error"], where="/margins", remedy="`keeper status` shows the cause")
     # The statement shows only this secret's hash, so others cannot ask the wallet to sign it again.

@@ -7,9 +7,12 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.cli.common.reload import is_running
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.node.dashboard.status_text import rows
+from keeper.node.supervisor import LOCK_FILE
 from keeper.settings import config
+from keeper.settings.config import Config
 
 app = typer.Typer()
 
@@ -18,6 +21,12 @@ _WILDCARD_TO_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  
 
 MAX_BODY = 256 << 20
 """Bytes of a response. The largest is a snapshot, which grows with the number of accounts."""
+VERSION_WITHOUT_LOCK = "0.1.0"
+"""The version that the first release reports. That release does not lock its home."""
+
+
+class PortTakenError(UnreachableError):
+    """A home's HTTP port answers although no keeper runs in that home."""
 
 
 def dashboard_url(host: str, port: int) -> str:
@@ -40,10 +49,56 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
         return response.json() if response.status < 400 else _error_body(response.body, url)
     except RemoteFault as error:
         raise UnreachableError(
-            f"the node does not answer: {error.detail}",
+            f"the keeper does not answer: {error.detail}",
             where=url,
-            remedy="is `keeper run` running?",
+            remedy="start it with `keeper run`",
         ) from error
+
+
+def ask_keeper(settings: Config, path: str = "/status", timeout_s: float = 5.0) -> Any:
+    """Return the JSON that the keeper of this home serves.
+
+    A keeper locks its home before it listens, and exits if its port is taken. An answer therefore
+    comes from this home's keeper only while the home is locked. The lock is tested after the
+    answer, because the test could make the lock of a starting keeper fail.
+
+    Raises:
+        PortTakenError: something else answers on the home's port.
+        UnreachableError: the keeper does not answer, or has no such page.
+    """
+    host, port = settings.http.host, settings.http.port
+    value = fetch(host, port, path, timeout_s)
+    if is_running(settings.home) or _is_first_release(settings, timeout_s):
+        return value
+    raise PortTakenError(
+        f"no keeper is running in {settings.home}, and its HTTP port is served by the keeper of"
+        " another home or by another program",
+        where=dashboard_url(host, port),
+        remedy="select the running keeper with --home, or choose another http.port in this home's"
+        " keeper.toml and start it with `keeper run`",
+    )
+
+
+def ask_if_running(settings: Config, path: str = "/status") -> Any:
+    """Return the answer of `ask_keeper`, or None if there is none within two seconds.
+
+    Raises:
+        PortTakenError: something else answers on the home's port.
+    """
+    try:
+        return ask_keeper(settings, path, timeout_s=2.0)
+    except PortTakenError:
+        raise
+    except UnreachableError:
+        return None
+
+
+def _is_first_release(settings: Config, timeout_s: float) -> bool:
+    """Return whether only the first release has run in this home, and that version answers."""
+    if (settings.home / LOCK_FILE).exists() or not settings.store_file.exists():
+        return False
+    value = fetch(settings.http.host, settings.http.port, "/status", timeout_s)
+    return isinstance(value, dict) and value.get("version") == VERSION_WITHOUT_LOCK
 
 
 def _error_body(raw: bytes, url: str) -> Any:
@@ -74,7 +129,7 @@ def status(
     `keeper top` and the dashboard explain the same status in sentences.
     """
     settings = config.load(home.resolve())
-    value = fetch(settings.http.host, settings.http.port)
+    value = ask_keeper(settings)
     if as_json:
         print_json(value)
         return

@@ -14,7 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from keeper.cli.common.output import JsonFlag, console, print_json, print_out
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.errors import UnreachableError
 from keeper.node.dashboard.formatting import health, truncated_dollars
 from keeper.settings import config
@@ -101,9 +101,8 @@ def _ms(value: int | None) -> str:
 
 
 def _fetch_overview(settings: Config, rows: int) -> tuple[Any, Any]:
-    host, port = settings.http.host, settings.http.port
-    overview = fetch(host, port, "/overview")
-    return overview, fetch(host, port, f"/positions?count={rows}")["rows"]
+    overview = ask_keeper(settings, "/overview")
+    return overview, ask_keeper(settings, f"/positions?count={rows}")["rows"]
 
 
 @app.command()

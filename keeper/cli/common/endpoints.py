@@ -16,13 +16,16 @@ from keeper.common.units import ChainId
 TIMEOUT_S = 5.0
 
 
-def check_endpoints(endpoints: Mapping[ChainId, Sequence[str]], option: str = "") -> None:
-    """Connect to the endpoints of EVM chains, and run `check_chain_ids`."""
-    trio.run(with_chains, endpoints, partial(check_chain_ids, option=option))
+def check_endpoints(endpoints: Mapping[ChainId, Sequence[str]], option: str = "") -> list[ChainId]:
+    """Connect to the endpoints of EVM chains, and return the result of `check_chain_ids`."""
+    silent: list[ChainId] = trio.run(
+        with_chains, endpoints, partial(check_chain_ids, option=option)
+    )
+    return silent
 
 
-async def check_chain_ids(chains: Mapping[ChainId, EvmChain], option: str = "") -> None:
-    """Ask every endpoint for its chain ID. A later read reports one that does not answer.
+async def check_chain_ids(chains: Mapping[ChainId, EvmChain], option: str = "") -> list[ChainId]:
+    """Ask every endpoint for its chain ID, and return the chains of which none answers.
 
     Args:
         chains: the clients.
@@ -32,12 +35,14 @@ async def check_chain_ids(chains: Mapping[ChainId, EvmChain], option: str = "") 
         ConfigError: an endpoint serves another chain.
     """
     wrong: list[tuple[ChainId, str, ChainId]] = []
+    answered: set[ChainId] = set()
 
     async def check(chain: ChainId) -> None:
         async def identify(rpc: Rpc) -> None:
             with suppress(RemoteFault, TypeError, ValueError):
                 if (served := int(await rpc.call("eth_chainId"), 16)) != chain:
                     wrong.append((chain, rpc.name, ChainId(served)))
+                answered.add(chain)
 
         await chains[chain].endpoints.poll(identify)
 
@@ -58,3 +63,4 @@ async def check_chain_ids(chains: Mapping[ChainId, EvmChain], option: str = "") 
             if option
             else "set rpc in each section to an endpoint of that chain",
         )
+    return sorted(chains.keys() - answered)

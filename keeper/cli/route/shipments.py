@@ -13,7 +13,7 @@ import typer
 from keeper.bridges.shipment_store import ShipmentStore
 from keeper.bridges.shipments import Shipment, ShipmentState
 from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.amounts import format_units
 from keeper.common.errors import ConfigError, StoreError, UnreachableError
 from keeper.common.store import Store
@@ -65,7 +65,7 @@ def forget(
     """
     settings = config.load(home.resolve())
     with suppress(UnreachableError):
-        fetch(settings.http.host, settings.http.port, "/livez")
+        ask_keeper(settings, "/livez")
         raise ConfigError(
             "the node is running, and would not see the change",
             where=str(settings.home),

@@ -12,7 +12,7 @@ import typer
 from keeper.cli.common.hub_key import NoActiveKeyError, key_on_hub
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_rows
 from keeper.cli.snapshot import bring
-from keeper.cli.status import fetch
+from keeper.cli.status import ask_keeper
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_json, read_text
 from keeper.common.store import Store
@@ -81,7 +81,7 @@ def prove(
     """
     settings = config.load(home.resolve())
     name = account_id(network.load(settings.network_file), account, 0).hex()
-    texts = fetch(settings.http.host, settings.http.port, f"/proof?id={name}")
+    texts = ask_keeper(settings, f"/proof?id={name}")
     if not texts:
         raise ConfigError(
             f"the newest sealed snapshot does not know account {account}",

@@ -30,7 +30,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     status: dict[str, Any] = {"hedging": RECORDED}
     http = type("Http", (), {"host": "127.0.0.1", "port": 1})
     monkeypatch.setattr(hedge.config, "load", lambda home: type("Config", (), {"http": http}))
-    monkeypatch.setattr(hedge, "fetch", lambda host, port: status)
+    monkeypatch.setattr(hedge, "ask_keeper", lambda _: status)
     return status
 
 

@@ -157,7 +157,7 @@ def test_peer_ids_stay_distinct_in_a_narrow_terminal(
          "standing": "good", "score": 0.0, "drops": {}}
         for end in ("aaaaaaaa", "bbbbbbbb")
     ]  # fmt: skip
-    monkeypatch.setattr(peers, "fetch", lambda *_: {"peers": rows})
+    monkeypatch.setattr(peers, "ask_keeper", lambda *_: {"peers": rows})
     for columns in ("80", ""):
         if columns:
             monkeypatch.setenv("COLUMNS", columns)

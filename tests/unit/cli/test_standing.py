@@ -21,7 +21,7 @@ KEY = f"0x{GROUP_KEY:064x}"
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(standing.config, "load", lambda home: type("Home", (), {"http": HTTP}))
-    monkeypatch.setattr(standing, "fetch", lambda *_: json.loads(table_to_json(sheet(60))))
+    monkeypatch.setattr(standing, "ask_keeper", lambda *_: json.loads(table_to_json(sheet(60))))
 
 
 class HTTP:

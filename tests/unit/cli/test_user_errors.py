@@ -254,7 +254,7 @@ def test_a_missing_http_route_is_reported(port: int) -> None:
 
 
 def test_the_directory_for_proofs_is_created(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("keeper.cli.snapshot.app.fetch", lambda *_: ["proof"])
+    monkeypatch.setattr("keeper.cli.snapshot.app.ask_keeper", lambda *_: ["proof"])
     monkeypatch.setattr("keeper.cli.snapshot.app.loads", lambda _: SimpleNamespace(tree="state"))
     out = home / "new" / "proofs"
     arguments = ["snapshot", "prove", "0x" + "11" * 20, f"--home={home}", f"--out={out}"]

@@ -48,7 +48,7 @@ def test_the_status_text_has_no_raw_amounts_and_no_nested_names(
         "policies": {"liquidation": {"policy": "closer", "mode": "shadow"}},
     }  # fmt: skip
     (tmp_path / "keeper.toml").write_text(FILE)
-    monkeypatch.setattr(status, "fetch", lambda *_: json.loads(json.dumps(value)))
+    monkeypatch.setattr(status, "ask_keeper", lambda *_: json.loads(json.dumps(value)))
     monkeypatch.setenv("COLUMNS", "200")
     result = CliRunner().invoke(app, ["status", "--home", str(tmp_path)]).output
     for part in (

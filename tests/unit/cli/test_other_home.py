@@ -1,0 +1,106 @@
+"""Commands do not mistake the keeper of another home, on the same port, for their own."""
+
+import json
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+import pytest
+from typer.testing import CliRunner
+
+from keeper.cli import doctor, main
+from keeper.cli.status import PortTakenError, ask_keeper
+from keeper.node.doctor.finding import Grade
+from keeper.node.supervisor import locked
+from keeper.settings import config
+from keeper.settings import home as home_folder
+from p2p.frost.keyfile import TEST_KDF_COST
+from tests.support.clearing_model import NETWORK
+
+
+@pytest.fixture
+def status() -> dict[str, object]:
+    return {"version": "0.2.0", "health": {"ready": True, "reasons": []}, "peers": []}
+
+
+@pytest.fixture
+def home(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: dict[str, object]
+) -> Iterator[Path]:
+    """A home whose HTTP port answers every request with `status`."""
+
+    class Page(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps(status).encode())
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    monkeypatch.setenv("KEEPER_PASSWORD", "word")
+    monkeypatch.setenv("KEEPER_HOME", str(tmp_path / "default" / "home"))
+    (tmp_path / "network.json").write_text(json.dumps(NETWORK.to_json()))
+    with ThreadingHTTPServer(("127.0.0.1", 0), Page) as server:
+        Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        home_folder.create(
+            tmp_path / "home", tmp_path / "network.json",
+            {chain.id: ("http://127.0.0.1:1",) for chain in NETWORK.chains}, "word",
+            mode="shadow", p2p_port=4001, http_port=server.server_port, work=TEST_KDF_COST,
+        )  # fmt: skip
+        yield tmp_path / "home"
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "status",
+        "status --json",
+        "top --once",
+        "peers",
+        f"snapshot prove 0x{'11' * 20}",
+        f"portfolio 0x{'11' * 20} --venue flowkeeper",
+    ],
+)
+def test_a_command_refuses_the_answer_of_another_keeper(home: Path, command: str) -> None:
+    done = CliRunner().invoke(main.app, [*command.split(), f"--home={home}"])
+    assert isinstance(done.exception, PortTakenError)
+    assert f"no keeper is running in {home}" in str(done.exception)
+    assert done.stdout == ""
+
+
+def test_doctor_fails_and_names_the_other_keeper(home: Path) -> None:
+    findings = {finding.check: finding for finding in doctor.examine(home, offline=True)}
+    assert findings["running"].grade is findings["http_port"].grade is Grade.FAILURE
+    assert "the keeper of another home" in findings["running"].message
+
+
+def test_the_answer_counts_only_while_the_home_is_locked(home: Path, status: object) -> None:
+    with locked(home):
+        assert ask_keeper(config.load(home)) == status
+    with pytest.raises(PortTakenError):
+        ask_keeper(config.load(home))
+
+
+def test_the_first_release_answers_without_a_lock(home: Path, status: dict[str, object]) -> None:
+    settings = config.load(home)
+    status["version"] = "0.1.0"
+    with pytest.raises(PortTakenError):  # no keeper has run in this home
+        ask_keeper(settings)
+    settings.store_file.touch()
+    assert ask_keeper(settings) == status
+    status["version"] = "0.2.0"
+    with pytest.raises(PortTakenError):
+        ask_keeper(settings)
+
+
+def test_init_warns_of_a_shared_port_and_a_dead_endpoint(home: Path) -> None:
+    port, second = config.load(home).http.port, home.with_name("second")
+    options = ["--standalone", "--quick-keys", "--rpc=base=http://127.0.0.1:1"]
+    done = CliRunner().invoke(main.app, ["init", str(second), *options, f"--http-port={port}"])
+    assert done.exit_code == 0
+    assert f"the home {home} also has HTTP port {port}" in done.stderr
+    assert "no endpoint of base (8453) answers" in done.stderr
+    assert f"keeper venue add VENUE --home {second}" in done.stdout
