@@ -100,10 +100,14 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
             }
         )
         return
-    rounds = ", ".join(f"{r.view}: {len(r.opened)}/{len(r.frozen)}" for r in state.revealing)
+    rounds = "; ".join(
+        f"round of view {r.view}: {len(r.opened)} of {len(r.frozen)} keepers have revealed"
+        for r in state.revealing
+    )
+    collecting = f"round of view {state.collecting}" if state.collecting else "no round"
     print_rows(
         f"View {view}",
-        [("collecting for", state.collecting or "no round"), ("revealing", rounds or "no round")],
+        [("collecting bids", collecting), ("revealing bids", rounds or "no round")],
     )
     columns = ("task", "account", "chain", "market", "size", "reserve µUSD", "since view")
     print_table(
@@ -111,7 +115,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         [
             (
                 task.id.hex()[:12],
-                task.target.account.hex()[:12],
+                task.target.account,
                 task.target.chain,
                 symbol_text(task.target.market),
                 task.size,
@@ -126,14 +130,14 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     print_table(awarded, [_award_row(award) for award in state.awards], "Awards")
     if orders := describe(state.orders):
         cells = [
-            (row["order"][2:14], row["state"], (row["keeper"] or "")[:10], row["rebate_uusd"])
+            (row["order"][2:14], row["state"], row["keeper"] or "", row["rebate_uusd"])
             for row in orders
         ]
         print_table(("order", "state", "keeper", "rebate µUSD"), cells, "Orders")
     if state.in_flight:
         due = [
             (
-                decision.charge.keeper.hex()[:8],
+                decision.charge.keeper,
                 decision.charge.amount,
                 format_expiry(decision.until),
             )
@@ -145,7 +149,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
 def _award_row(award: OpenAward) -> tuple[object, ...]:
     windows = f"{award.start}…{award.start + award.exclusive}…{award.open_at}…{award.last}"
     status = "to be voided" if award.void_until else "open"
-    winner = "0x" + award.ranks[0].hex()[:8]
+    winner = award.ranks[0]
     return (award.task.id.hex()[:12], winner, len(award.ranks), award.price, windows, status)
 
 

@@ -9,15 +9,13 @@ from typing import Annotated, Any
 
 import typer
 
-from keeper.cli.common.output import JsonFlag, console, print_json, print_table
+from keeper.cli.common.output import JsonFlag, print_json, print_table
 from keeper.cli.status import ask_keeper
 from keeper.common.reasons import TEXTS, Reason
 from keeper.settings import config
 
 app = typer.Typer()
 
-FULL_ID_WIDTH = 130
-"""Columns needed for whole peer ids. All ids share a prefix, so a narrow table shows their ends."""
 COLUMNS = ("peer", "role", "link", "round trip", "lateness", "score", "dropped")
 
 
@@ -65,7 +63,4 @@ def peers(
     if as_json:
         print_json(peer_statuses)
         return
-    rows = peer_rows(peer_statuses)
-    if console().width < FULL_ID_WIDTH:
-        rows = [(f"…{row[0][-8:]}", *row[1:]) for row in rows]
-    print_table(COLUMNS, rows)
+    print_table(COLUMNS, peer_rows(peer_statuses))

@@ -55,28 +55,35 @@ def render(overview: Mapping[str, Any], rows: Sequence[Mapping[str, Any]]) -> Re
     return Group(*parts)
 
 
-def _part(overview: Mapping[str, Any], name: str, table: Table | None) -> list[RenderableType]:
+def _part(
+    overview: Mapping[str, Any], name: str, body: RenderableType | None
+) -> list[RenderableType]:
     part = overview[name]
     head = Text.assemble(("\n" + part.get("title", name.capitalize()), "bold"), f"  {part['say']}")
-    return [head] if table is None or not table.row_count else [head, table]
+    empty = isinstance(body, Table) and not body.row_count
+    return [head] if body is None or empty else [head, body]
 
 
 def _table(*columns: str) -> Table:
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
     for index, name in enumerate(columns):
         table.add_column(
-            name.lstrip(">"), justify="right" if name[:1] == ">" else "left", no_wrap=index < 2
+            name.lstrip(">"),
+            justify="right" if name[:1] == ">" else "left",
+            no_wrap=index < 2,
+            overflow="fold",
         )
     return table
 
 
-def _accounts(rows: Sequence[Mapping[str, Any]]) -> Table:
-    table = _table("", "account", ">health", "where", "last")
+def _accounts(rows: Sequence[Mapping[str, Any]]) -> RenderableType | None:
+    """Return two lines for each account: its whole id, then its health and positions."""
+    lines = []
     for row in rows:
-        name, last = Text(row["name"]), Text(row["last"] or "")
-        state = f"{health(row['health_ppm'])}"
-        table.add_row(mark(row["state"]), name, state, Text(row["where"]), last)
-    return table
+        lines.append(Text.assemble(mark(row["state"]), f"  {row.get('address') or row['id']}"))
+        details = (f"health {health(row['health_ppm'])}", row["where"], row["last"])
+        lines.append(Text("   " + "; ".join(filter(None, details))))
+    return Group(*lines) if lines else None
 
 
 def _history(rows: Sequence[Mapping[str, Any]]) -> Table:

@@ -8,12 +8,14 @@ import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import zip_longest
 from pathlib import Path
+from textwrap import TextWrapper
 from typing import Annotated, Any
 
 import typer
+from rich.cells import cell_len
 from rich.console import Console, RenderableType
-from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
@@ -29,6 +31,8 @@ JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 PIPED_WIDTH = 10_000
 """Console width when the output is piped, so that lines are not wrapped."""
+MIN_WRAP_WIDTH = 12
+"""Text in a narrower table column would have one word on each line."""
 
 
 def console(*, err: bool = False) -> Console:
@@ -85,13 +89,36 @@ def _text(value: object) -> Text:
 
 
 def print_rows(title: str, rows: Iterable[tuple[str, object]]) -> None:
-    """Print names and values as two columns."""
-    table = Table(title=escape(printable(title)), show_header=False, box=None, title_justify="left")
-    table.add_column(style="bold")
-    table.add_column(overflow="fold")
-    for name, value in rows:
-        table.add_row(_text(name), _text(value))
-    print_out(table)
+    """Print names and values as two columns.
+
+    Values wrap only at spaces, so that an address, hash or path can be copied whole. A value with
+    a word that is too long for its column starts on the next line.
+    """
+    out, cells = console(), [(_text(name), _text(value)) for name, value in rows]
+    indent = max((name.cell_len for name, _ in cells), default=0) + 3
+    lines = [Text(printable(title), style="italic")] if title else []
+    for name, value in cells:
+        label = Text.assemble(" ", (name.plain, "bold"))
+        left = indent if indent + _longest_word(value) <= out.width else 3
+        if left != indent:
+            lines.append(label)
+            label = Text()
+        for line in _wrap(value.plain, out.width - left):
+            lines.append(Text.assemble(label, " " * (left - label.cell_len), (line, value.style)))
+            label = Text()
+    for text in lines:
+        text.rstrip()
+        out.print(text, soft_wrap=True)
+
+
+def _longest_word(text: Text) -> int:
+    return max(map(cell_len, text.plain.split()), default=0)
+
+
+def _wrap(text: str, width: int) -> list[str]:
+    """Return the lines of a text, broken only at spaces."""
+    wrapper = TextWrapper(max(width, 1), break_long_words=False, break_on_hyphens=False)
+    return [part for line in text.split("\n") for part in wrapper.wrap(line) or [""]]
 
 
 def print_value(title: str, value: Mapping[str, object], *, as_json: bool) -> None:
@@ -103,11 +130,40 @@ def print_value(title: str, value: Mapping[str, object], *, as_json: bool) -> No
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
-    """Print a table with a header."""
-    table = Table(*columns, title=escape(printable(title)) or None, title_justify="left")
-    for row in rows:
-        table.add_row(*map(_text, row))
+    """Print a table with a header, or one block per row if the table would cut off a word."""
+    cells = [[_text(value) for value in row] for row in rows]
+    widths = _column_widths(columns, cells, console().width)
+    if widths is None and cells:
+        for index, row in enumerate(cells):
+            if index:
+                console().print()
+            print_rows("" if index else title, zip_longest(columns, row, fillvalue=""))
+        return
+    if title:
+        print_rows(title, ())
+    table = Table()
+    for name, width in zip_longest(columns, widths or ()):
+        table.add_column(_text(name), width=width, overflow="fold")
+    for row in cells:
+        table.add_row(*row)
     print_out(table)
+
+
+def _column_widths(
+    columns: Sequence[str], cells: Sequence[Sequence[Text]], width: int
+) -> list[int] | None:
+    """Return column widths that keep every word whole, or None if the console is too narrow."""
+    widths, wanted = [], []
+    for texts in zip_longest(map(_text, columns), *cells, fillvalue=Text()):
+        wanted.append(max(cell_len(line) for text in texts for line in text.plain.split("\n")))
+        widths.append(max(*map(_longest_word, texts), min(wanted[-1], MIN_WRAP_WIDTH)))
+    spare = width - sum(widths) - 3 * len(widths) - 1  # borders and padding
+    if spare < 0:
+        return None
+    for _ in range(min(spare, sum(wanted) - sum(widths))):
+        wrapped = (index for index, limit in enumerate(wanted) if widths[index] < limit)
+        widths[min(wrapped, key=widths.__getitem__)] += 1
+    return widths
 
 
 def print_sent(transactions: Sequence[str], title: str = "Sent") -> None:

@@ -20,3 +20,15 @@ def test_the_last_screen_stays_below_the_warning(monkeypatch):
     with pytest.raises(KeyboardInterrupt):
         top._watch(None, 1, console, "first screen")
     assert "second screen" in output.getvalue().partition("does not respond")[2]
+
+
+def test_accounts_are_listed_with_their_whole_id_or_address():
+    account, owner = "0x" + "ab" * 32, "0x" + "cd" * 20
+    row = {"id": account, "state": "fine", "health_ppm": 1_500_000, "where": "Base", "last": None}
+    output = StringIO()
+    Console(file=output, width=80).print(top._accounts([row, row | {"address": owner}]))
+    assert output.getvalue().splitlines()[:3] == [
+        f"●  {account}",
+        "   health 1.50; Base",
+        f"●  {owner}",
+    ]

@@ -1,0 +1,42 @@
+"""Tables keep addresses, hashes and paths whole at every width."""
+
+import pytest
+
+from keeper.cli.common.output import print_rows, print_table
+
+ADDRESS, HASH = "0x" + "ab" * 20, "0x" + "cd" * 32
+WHY = "the health factor is 1.180, below the trigger 1.250, so the guard repays from local funds"
+
+
+@pytest.mark.parametrize("columns", ["40", "80", "120", "150", None])
+def test_no_identifier_is_cut_or_wrapped(columns, monkeypatch, capsys):
+    monkeypatch.delenv("COLUMNS", raising=False)
+    if columns:
+        monkeypatch.setenv("COLUMNS", columns)
+    path = "/a/long-path" * 10
+    print_table(("account", "why", "transaction"), [(ADDRESS, WHY, HASH)] * 2, f"Wrote {path}")
+    print_rows("Roots", [("the state's root", HASH), ("file", path)])
+    words = capsys.readouterr().out.split()
+    assert [words.count(word) for word in (ADDRESS, HASH, path)] == [2, 3, 2]
+
+
+def test_a_table_that_is_too_wide_becomes_blocks(monkeypatch, capsys):
+    monkeypatch.setenv("COLUMNS", "80")
+    print_table(("account", "transaction hash"), [(ADDRESS, HASH), (ADDRESS, "none")], "Rescues")
+    assert capsys.readouterr().out.splitlines() == [
+        "Rescues",
+        f" account           {ADDRESS}",
+        " transaction hash",
+        f"   {HASH}",
+        "",
+        f" account           {ADDRESS}",
+        " transaction hash  none",
+    ]
+
+
+def test_text_wraps_so_that_an_address_fits(monkeypatch, capsys):
+    monkeypatch.setenv("COLUMNS", "80")
+    print_table(("account", "why"), [(ADDRESS, WHY)])
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[3] == f"│ {ADDRESS} │ the health factor is 1.180,     │"
+    assert {len(line) for line in lines} == {80}
