@@ -33,12 +33,8 @@ class LocalError(FlowkeeperError):
         self.what, self.where, self.remedy = what, where, remedy
 
     def __str__(self) -> str:
-        parts = [self.what]
-        if self.where:
-            parts.append(f"at {self.where}")
-        if self.remedy:
-            parts.append(self.remedy)
-        return "; ".join(parts)
+        problem = f"{self.what} ({self.where})" if self.where else self.what
+        return f"{problem}; {self.remedy}" if self.remedy else problem
 
 
 class ConfigError(LocalError):

@@ -96,9 +96,9 @@ def decrypt(raw: bytes, passphrase: bytes, where: str = "") -> tuple[bytes, byte
         if not passphrase.startswith(_BOM):
             return decrypt(raw, _BOM + passphrase, where)
         raise KeyFileError(
-            "the passphrase is wrong or the file is damaged",
+            "the password is wrong or the file is damaged",
             where=where,
-            remedy="try the passphrase again, or restore the file from a backup",
+            remedy="try the password again, or restore the file from a backup",
         ) from error
     return bytes(plaintext), bytes(tag)
 

@@ -287,7 +287,7 @@ def test_a_check_needs_tables_that_match_the_agreed_state(
         return replace(state(folder), differing=(FIRST + 1,))
 
     monkeypatch.setattr(flow_check, "load_state", other)
-    with pytest.raises(ConfigError, match=f"certified state; at chain {FIRST + 1}"):
+    with pytest.raises(ConfigError, match=rf"certified state \(chain {FIRST + 1}"):
         files.check()
 
 

@@ -94,7 +94,7 @@ def test_a_wrong_password(tmp_path: Path) -> None:
     home = make_home(tmp_path)
     (tmp_path / "password").write_text("wrong\n")
     error = run(home)
-    assert "passphrase is wrong or the file is damaged" in error
+    assert "password is wrong or the file is damaged" in error
     assert "operator.key" in error
 
 

@@ -73,7 +73,7 @@ def test_a_missing_file_gives_no_traceback(
         with pytest.raises(SystemExit, match="1"):
             main.main()
         output = capsys.readouterr().err
-        assert "No such file or directory; at " + str(lost) in output, arguments
+        assert "No such file or directory (" + str(lost) in output, arguments
 
 
 def test_files_that_may_hold_a_provider_key_are_private(home: Path, tmp_path: Path) -> None:
@@ -131,7 +131,7 @@ def test_a_chain_without_an_endpoint_gives_no_traceback(home: Path) -> None:
     first, file = NETWORK.chains[0].id, home / "keeper.toml"
     file.write_text(file.read_text().replace(f"[chains.{first}]", "[chains.7]"))
     output = refused("vault", "show", "--chain", first, "--home", home)
-    assert f"no endpoint for chain {first}; at {file}; add [chains.{first}]" in output
+    assert f"no endpoint for chain {first} ({file}); add [chains.{first}]" in output
 
 
 def test_committee_setup_validates_its_input_and_uses_the_home(

@@ -46,13 +46,13 @@ def deep() -> Iterator[None]:
         ('["]]]]", ' * 100_000, "nested lists"),
         ('["\\"]]]]", ' * 100_000, "nested lists"),
         ("[" * (MAX_DEPTH + 1) + "]" * (MAX_DEPTH + 1), "nested lists"),
-        ("]" * 100 + "[" * 100_000, "it$"),
-        ('"' + "[" * 100_000, "it$"),
-        ('\\"' + "[" * 100_000, "it$"),
+        ("]" * 100 + "[" * 100_000, r"it\)$"),
+        ('"' + "[" * 100_000, r"it\)$"),
+        ('\\"' + "[" * 100_000, r"it\)$"),
         (" " * MAX_BYTES + "5", "bytes"),
         ("[1.5]", "not an integer"),
         ("[Infinity]", "not an integer"),
-        ("9" * 5_000, "it$"),
+        ("9" * 5_000, r"it\)$"),
         ("", "the file is empty"),
         ('[\n"a", // one\n"b"]', "line 2 has a comment, which JSON does not allow"),
         ('```json\n{"a": 1}\n```', "line 1 is a Markdown code fence"),
@@ -173,7 +173,7 @@ def test_keys_encrypted_with_a_bom_in_the_password_decrypt_without_it() -> None:
         b"plain", codecs.BOM_UTF8 + b"devnet", b"tag", secrets.token_bytes, TEST_KDF_COST
     )
     assert decrypt(sealed, b"devnet") == (b"plain", b"tag")
-    with pytest.raises(KeyFileError, match="passphrase is wrong"):
+    with pytest.raises(KeyFileError, match="password is wrong"):
         decrypt(sealed, b"other")
 
 

@@ -89,7 +89,7 @@ def test_a_locked_database_raises_a_one_line_error_with_a_remedy(tmp_path: Path)
         store.read("PRAGMA busy_timeout=0")
         with closing(sqlite3.connect(store.path, isolation_level=None)) as editor:
             editor.execute("BEGIN IMMEDIATE")
-            with pytest.raises(StoreBlockedError, match=r"^database is locked; at .*; stop the"):
+            with pytest.raises(StoreBlockedError, match=r"^database is locked \(.*\); stop the"):
                 store.hold_write_lock()
         store.hold_write_lock()
 
@@ -100,7 +100,7 @@ def test_a_full_disk_raises_and_the_store_recovers_when_space_is_freed(tmp_path:
         pages = store.read("PRAGMA page_count")[0][0]
         store.read(f"PRAGMA max_page_count={pages}")
         with (
-            pytest.raises(StoreBlockedError, match=r"is full; .*free some disk"),
+            pytest.raises(StoreBlockedError, match=r"is full \(.*\); free some disk"),
             store.durable() as rows,
         ):
             rows.execute("INSERT INTO tallies VALUES (?, 1)", ("x" * 100_000,))

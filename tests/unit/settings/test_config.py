@@ -37,7 +37,7 @@ def test_a_rendered_file_is_read_back(tmp_path: Path) -> None:
 
 def test_a_missing_chain_error_names_the_section_to_add(tmp_path: Path) -> None:
     endpoints = read(tmp_path, TEXT).endpoints
-    with pytest.raises(ConfigError, match=r"chain 5; at .*keeper.toml; add \[chains.5\]"):
+    with pytest.raises(ConfigError, match=r"chain 5 \(.*keeper.toml\); add \[chains.5\]"):
         endpoints[ChainId(5)]
     assert endpoints.get(ChainId(5)) is None
 

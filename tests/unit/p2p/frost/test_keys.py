@@ -134,7 +134,7 @@ def test_key_file_errors(tmp_path: Path) -> None:
     path = tmp_path / "share.key"
     _, shares = deal(2, 3)
     keyfile.save_key_share(path, shares[Identifier(1)], b"right", seeded(1), keyfile.TEST_KDF_COST)
-    with pytest.raises(KeyFileError, match="passphrase is wrong"):
+    with pytest.raises(KeyFileError, match="password is wrong"):
         keyfile.load_key_share(path, b"wrong")
     path.chmod(0o644)
     with pytest.raises(KeyFileError, match="others may read"):
