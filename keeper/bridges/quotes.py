@@ -281,9 +281,11 @@ def _missing_gas(
             return f"the gas balance on {known.chain_name(chain)} is unknown{cause}"
         needed = gas * available.price + value
         if available.balance < needed:
+            token = known.native_symbol(chain) or "of the native token"
+            millionths = ceil_div(needed, 10**12)
             return (
-                f"{to_checksum_address(quote.account)} needs {amount_text(needed, 18)} of the"
-                f" native token on {known.chain_name(chain)} to {action} the transfer,"
-                f" and has {amount_text(available.balance, 18)}"
+                f"{to_checksum_address(quote.account)} needs {amount_text(millionths, 6)} {token}"
+                f" on {known.chain_name(chain)} to {action} the transfer,"
+                f" and has {amount_text(available.balance // 10**12, 6)}"
             )
     return ""

@@ -12,6 +12,7 @@ from dataclasses import replace
 from keeper.guard.formatting import USD  # one dollar in µUSD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Shortage
+from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, ProtectionState
 from keeper.guard.status import AccountStatus
 from keeper.node.dashboard.formatting import short
@@ -39,9 +40,16 @@ def remedy_of(status: AccountStatus, funding_address: str, *, live: bool) -> Rem
         command = f"keeper guard add {owner} --venue {account.venue} --max DOLLARS"
         return Remedy("Raise the daily limit:", command)
     if protection.shortage is Shortage.FUNDS:
-        margin = status.planned is not None and isinstance(status.planned.state, MarginState)
-        return Remedy(f"Send {'USDC' if margin else 'the token that it owes'} to", funding_address)
+        return Remedy(f"Send {_needed_tokens(status)} to", funding_address)
     return Remedy("See all funding sources:", f"keeper guard explain {owner}")
+
+
+def _needed_tokens(status: AccountStatus) -> str:
+    state = status.planned.state if status.planned else None
+    if isinstance(state, MarginState):
+        return "USDC"
+    debts = state.debts if isinstance(state, Position) else ()
+    return " or ".join(debt.symbol for debt in debts) or "the token that it owes"
 
 
 def _alert_kind(status: AccountStatus, *, live: bool) -> str:

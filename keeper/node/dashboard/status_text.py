@@ -16,6 +16,9 @@ from keeper.settings.config import policy_modes_text
 E8_PER_UUSD = 100
 """10**-8 USD in a µUSD."""
 Row = tuple[str, object]
+LABELS = {"finals": "final views stored", "seals": "sealed views stored"}
+ACCOUNT_LABELS = {"urgent": "operator (urgent) account", "settlement": "guard (settlement) account"}
+"""The names in `keeper wallet`, and in parentheses the roles in the settings."""
 
 
 def rows(value: Mapping[str, Any]) -> Iterator[Row]:
@@ -30,7 +33,7 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "policies", policy_modes_text(item)
             case "guards":
                 yield from (
-                    (f"guards {account['account']}", guard_text(account)) for account in item
+                    ("guards", f"{account['account']} at {guard_text(account)}") for account in item
                 )
             case "chains":
                 yield from (
@@ -38,7 +41,22 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                     for chain, chain_status in item.items()
                 )
             case "lanes":
-                yield from ((f"{role} account", address) for role, address in item.items())
+                yield from (
+                    (ACCOUNT_LABELS.get(role, f"{role} account"), address)
+                    for role, address in item.items()
+                )
+            case "keccak":
+                pass  # the hashing library matters only for benchmarks
+            case "phase" if item == "alone":
+                yield "phase", "standalone, without a network"
+            case "generated" if item:
+                yield "first group key", f"{item['group_key']} of epoch {item['epoch']}"
+            case "cut" if item:
+                blocks = (
+                    f"block {number:,} of {chain_name(int(chain))}"
+                    for chain, number in item.items()
+                )
+                yield "agreed blocks", ", ".join(blocks)
             case "peers" if item:
                 linked = sum(peer["connected"] or peer.get("relayed", False) for peer in item)
                 yield "peers", f"{linked} of {count(len(item), 'peer')} linked; see `keeper peers`"
@@ -68,7 +86,7 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
             case "routing" if item:
                 yield from routing_rows(item)
             case _ if item not in (None, "", [], {}):
-                yield name.replace("_", " "), _flat_text(item)
+                yield LABELS.get(name, name.replace("_", " ")), _flat_text(item)
 
 
 def _flat_text(item: object) -> object:
@@ -104,9 +122,10 @@ def routing_rows(routing: Mapping[str, Any]) -> Iterator[Row]:
 def guard_text(account: Mapping[str, Any]) -> str:
     """Describe a guarded position's health and the guard's pending ("open") and planned actions."""
     health_text = "not read yet" if account["health"] is None else f"health {account['health']}"
-    return f"{account['venue']}: {health_text}. " + " ".join(
-        sentence(text) for text in (*account["open"], account["says"], account["trouble"]) if text
-    )
+    texts = [text for text in (*account["open"], account["says"], account["trouble"]) if text]
+    if not account["says"] or not account["says"].startswith("the health factor is"):
+        texts.insert(0, health_text)
+    return f"{account['venue']}: " + " ".join(sentence(text) for text in texts)
 
 
 def chain_text(chain: Mapping[str, Any]) -> str:

@@ -9,6 +9,7 @@ timing with the liquidations that happened on the chain, and gives each a `Verdi
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from keeper.guard.formatting import duration
 from keeper.node.dashboard.formatting import count, sentence, truncated_dollars
 from keeper.node.monitoring.alerts import Urgency
 from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, Verdict, monthly
@@ -86,8 +87,9 @@ def scoreboard_text(
 ) -> str:
     """Return how this keeper compares with the real liquidators, and what its RPC calls cost."""
     verdicts, month = summary["liquidations"], monthly(summary, usd_per_million_calls)
-    hours = f"{summary['observed_s'] / 3600:.1f} hours"
-    parts = [f"{count(sum(verdicts.values()), 'liquidation')} on the chain in {hours}"]
+    seconds = summary["observed_s"]
+    period = f"{seconds / 3600:.1f} hours" if seconds >= 3600 else duration(seconds)
+    parts = [f"{count(sum(verdicts.values()), 'liquidation')} on the chain in {period}"]
     if verdicts:
         verdict_counts = [
             f"{verdicts[key]} {text}" for key, text in VERDICT_LABELS.items() if key in verdicts

@@ -53,8 +53,8 @@ def test_the_status_text_has_no_raw_amounts_and_no_nested_names(
     result = CliRunner().invoke(app, ["status", "--home", str(tmp_path)]).output
     for part in (
         "it ranks last", "Read, final up to block 1,200; 9,000 calls a day.", "$30.25 earned",
-        "aave: health 1.31. At 1.25 it repays.", "1 of 2 peers linked", "ETH-USD $3,000.00",
-        "urgent account", "0xcd", "closer in shadow mode", "slow 2", "$5.00 for rebates",
+        "0xab at aave: Health 1.31. At 1.25 it repays.", "1 of 2 peers linked", "ETH-USD $3,000.00",
+        "operator (urgent) account", "0xcd", "closer in shadow mode", "slow 2", "$5.00 for rebates",
         "USDC from chain 1 to 10: sent, 70 s old. It is overdue.",
     ):  # fmt: skip
         assert part in result, part
@@ -87,3 +87,22 @@ def test_nested_flags_are_words_and_unknown_values_are_left_out() -> None:
 def test_views_that_are_unknown_after_a_restart_are_not_shown_as_zero():
     assert list(rows({"began": 0, "sealed_view": 0})) == []
     assert list(rows({"began": 188, "sealed_view": 218})) == [("began", 188), ("sealed view", 218)]
+
+
+def test_internal_names_are_explained_and_the_health_is_stated_once() -> None:
+    guard = {"account": "0xab", "venue": "aave", "health": 1.4, "open": [], "trouble": ""}
+    value = {
+        "keccak": "tiny-keccak",
+        "phase": "alone",
+        "finals": 269,
+        "cut": {"8453": 1_830},
+        "generated": {"epoch": 1, "group_key": "0xcd"},
+        "guards": [guard | {"says": "the health factor is 1.400"}],
+    }
+    assert dict(rows(value)) == {
+        "phase": "standalone, without a network",
+        "final views stored": 269,
+        "agreed blocks": "block 1,830 of Base",
+        "first group key": "0xcd of epoch 1",
+        "guards": "0xab at aave: The health factor is 1.400.",
+    }
