@@ -38,7 +38,7 @@ def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
     newest = archive.newest_state()
     if newest is None or "award" not in newest[1].rules:
         raise ConfigError(
-            "this node has no finalized view yet", where=str(home), remedy="keeper status"
+            "this keeper has no finalized view yet", where=str(home), remedy="keeper status"
         )
     return newest[0], decode(newest[1].rules["award"])
 
@@ -159,7 +159,7 @@ def show(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show one task and this node's archived decisions about it."""
+    """Show one task and this keeper's archived decisions about it."""
     _, _, archive = open_archive(home)
     _, state = _state(archive, home)
     prefix = name.removeprefix("0x").lower()

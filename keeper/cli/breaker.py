@@ -33,7 +33,9 @@ def evaluate_breakers(tick: dump.TickFile, depth: int | None, insurance: int | N
 
 @app.command("list")
 def list_(
-    tick: Annotated[Path, typer.Argument(help="A tick file (keeper.margin.dump).")],
+    tick: Annotated[
+        Path, typer.Argument(help="The file HOME/tick, which a keeper in a network writes.")
+    ],
     depth: Annotated[
         int | None,
         typer.Option(

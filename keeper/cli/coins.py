@@ -45,7 +45,7 @@ from keeper.settings.keys import address_of
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 
-app = typer.Typer(no_args_is_help=True, help="Use bitcoin or litecoin as collateral.")
+app = typer.Typer(no_args_is_help=True, help="Use coins (bitcoin or litecoin) as collateral.")
 
 COIN = 10**8
 WalletKey = Annotated[Path, typer.Option(help="File with the account owner's wallet key.")]

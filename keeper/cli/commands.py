@@ -64,6 +64,6 @@ SECTIONS: dict[str, dict[str, Command]] = {
         "challenge": Command("challenge", "Challenge a large decision with its chain's history."),
         "evidence": Command("evidence", "Show, verify and submit evidence of equivocation."),
         "explain": Command("explain", "Explain why a view was finalized, skipped or late."),
-        "replay": Command("replay", "Replay a consensus flight record."),
+        "replay": Command("replay", "Replay a recording of consensus."),
     },
 }

@@ -163,7 +163,7 @@ def reshare(
     quick_keys: QuickKeys = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Create new shares of this epoch's key. Stop the node first, and restart all nodes afterwards.
+    """Create new shares of this epoch's key. Stop the keeper first, and restart all of them later.
 
     The group key stays the same on every chain. The old share files are renamed: delete them once
     all members have finished, or the old shares remain usable.
@@ -309,8 +309,9 @@ async def _run_over_p2p(
 def status(home: Home, as_json: JsonFlag = False) -> None:
     """Show the shares this home holds, and check each against its public record.
 
-    `member` counts from 0, as `reshare --dealers` does. `identifier` is the FROST identifier, which
-    is `member` + 1. `record` is `sound` if the public record is valid and restores this share.
+    `member` counts from 0, as `reshare --dealers` does. In the JSON output, `identifier` is the
+    FROST identifier, which is `member` + 1, and `record` is `sound` if the public record is valid
+    and restores this share.
     """
     settings, own_keys = _open_home(home)
     rows = []
@@ -323,7 +324,9 @@ def status(home: Home, as_json: JsonFlag = False) -> None:
     if not rows:
         typer.echo("no share yet: keeper committee accept")
     for row in rows:
-        row["identifier"] = f"{row['identifier']} (FROST counts from 1; --dealers takes member)"
+        del row["identifier"]
+        if row["record"] == "sound":
+            row["record"] = "valid: the public recovery record can restore this share"
         print_rows(f"Epoch {row['epoch']}", row.items())
 
 

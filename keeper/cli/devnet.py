@@ -11,6 +11,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
+from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -57,7 +58,9 @@ from keeper.devnet.scenarios import (
 )
 from keeper.devnet.scenarios.report_text import report_rows
 
-app = typer.Typer(no_args_is_help=True, help="Start and drive a local network on real chains.")
+app = typer.Typer(
+    no_args_is_help=True, help="Run a test network on local chains (anvil), with test funds only."
+)
 
 SCENARIOS = {
     "cross-chain-liquidation": "prices fall, unhealthy accounts are liquidated, and claims are"
@@ -87,7 +90,12 @@ REHEARSAL_WAIT_S = 30
 CACHE = Path.home() / ".cache" / "flowkeeper"
 
 
-@app.command()
+SCENARIO_HELP = "\n\n".join(
+    ("Scenarios:", *(f"{name}: {text}." for name, text in SCENARIOS.items()))
+)
+
+
+@app.command(epilog=SCENARIO_HELP)
 def up(
     keepers: Annotated[
         int, typer.Option("-n", "--keepers", min=1, max=16, help="Keeper processes.")
@@ -124,12 +132,16 @@ def up(
     weather: Annotated[
         str,
         typer.Option(
-            help="Simulate an RPC provider's limits and faults: " + ", ".join(PROFILE_SETS) + "."
+            "--rpc-profile",
+            "--weather",
+            help="Simulate an RPC provider's limits and faults: " + ", ".join(PROFILE_SETS) + ".",
         ),
     ] = "",
     faster: Annotated[
         float,
-        typer.Option(min=1, help="Speeds up the times of --weather: 100 turns 15 min into 9 s."),
+        typer.Option(
+            min=1, help="Speeds up the times of --rpc-profile: 100 turns 15 min into 9 s."
+        ),
     ] = 100,
     keep: Annotated[
         bool,
@@ -146,10 +158,12 @@ def up(
     The exit status is 0 only if every assertion holds. Ctrl-C stops everything that was started.
     """
     if scenario not in SCENARIOS:
+        similar = get_close_matches(scenario.lower(), SCENARIOS, 1)
         raise ConfigError(
             f"there is no scenario {scenario!r}",
             where="--scenario",
-            remedy="; ".join(f"{name}: {text}" for name, text in SCENARIOS.items()),
+            remedy=(f"did you mean {similar[0]}? " if similar else "")
+            + f"`keeper devnet up --help` describes {', '.join(SCENARIOS)}",
         )
     if report is not None and not report.parent.is_dir():
         devnet_dir = (directory or Path()).resolve()  # created before the report is written

@@ -31,7 +31,8 @@ from keeper.devnet.cluster import scaled_timeout
 from keeper.devnet.feeds import published_prices
 from keeper.settings import keys
 
-Folder = Annotated[Path, typer.Argument(help="Directory of a running devnet.")]
+Folder = Annotated[Path | None, typer.Argument(help="Directory of a running devnet.")]
+Directory = Annotated[Path | None, typer.Option("--dir", help="The same as FOLDER.")]
 SHOCK_TIMEOUT_S = 30.0
 MAX_ADVANCE_S = 365 * 86_400
 
@@ -53,9 +54,17 @@ def parse_price_change_ppm(text: str) -> int:
     return round(percent * PPM / 100)
 
 
-def status(folder: Folder, as_json: JsonFlag = False) -> None:
-    """Show the keepers of a running devnet."""
-    running = control.read(folder)
+def _running(folder: Path | None, directory: Path | None) -> control.Control:
+    """Return the devnet that the argument or `--dir` names."""
+    given = {path for path in (folder, directory) if path is not None}
+    if len(given) != 1:
+        raise typer.BadParameter("give the devnet's directory once, as FOLDER or with --dir")
+    return control.read(given.pop())
+
+
+def status(folder: Folder = None, directory: Directory = None, as_json: JsonFlag = False) -> None:
+    """Show the keepers and chains of a running devnet."""
+    running = _running(folder, directory)
     running.require_network()
     rows = [fetch("127.0.0.1", keeper["http_port"]) for keeper in running.keepers]
     if as_json:
@@ -80,11 +89,13 @@ def status(folder: Folder, as_json: JsonFlag = False) -> None:
             for index, row in enumerate(rows)
         ],
     )
+    print_table(("chain", "endpoint"), running.chains.items())
 
 
 def shock(
-    folder: Folder,
     move: Annotated[str, typer.Option(help="The price change, such as -12%.")],
+    folder: Folder = None,
+    directory: Directory = None,
     market: Annotated[str, typer.Option(help="The market to move.")] = "ETH-USD",
     as_json: JsonFlag = False,
 ) -> None:
@@ -92,7 +103,9 @@ def shock(
 
     During a scenario, this can make the scenario's assertions fail.
     """
-    before, after = trio.run(_shock, control.read(folder), market, parse_price_change_ppm(move))
+    before, after = trio.run(
+        _shock, _running(folder, directory), market, parse_price_change_ppm(move)
+    )
     value = {"market": market, "from_e8": before, "to_e8": after}
     if not as_json:
         value = {"market": market, "from": f"${before / 1e8:,.2f}", "to": f"${after / 1e8:,.2f}"}
@@ -179,8 +192,9 @@ def fund(
 
 
 def advance(
-    folder: Folder,
     by: Annotated[str, typer.Option(help="The time to skip, such as 14d or 48h; at most a year.")],
+    folder: Folder = None,
+    directory: Directory = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Move the clocks of a devnet's chains forward, for example past the unbonding period.
@@ -194,7 +208,7 @@ def advance(
         raise ConfigError(str(error), where="--by", remedy="use a value like 14d") from error
     if not 0 < seconds <= MAX_ADVANCE_S:
         raise ConfigError(f"{by!r} is not between 1s and 365d", where="--by")
-    times = trio.run(_advance, control.read(folder), seconds)
+    times = trio.run(_advance, _running(folder, directory), seconds)
     value = {
         f"chain {chain}": datetime.fromtimestamp(timestamp, UTC).isoformat()
         for chain, timestamp in times
@@ -215,9 +229,9 @@ async def _advance(running: control.Control, seconds: int) -> list[tuple[str, in
     return times
 
 
-def down(folder: Folder, as_json: JsonFlag = False) -> None:
+def down(folder: Folder = None, directory: Directory = None, as_json: JsonFlag = False) -> None:
     """Stop a running devnet and everything it started."""
-    running = control.read(folder)
+    running = _running(folder, directory)
     running.stop()
     if as_json:
         print_json({"stopped": running.pid})

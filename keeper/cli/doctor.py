@@ -20,6 +20,7 @@ from keeper.cli.common.reload import is_running
 from keeper.cli.status import PortTakenError, ask_if_running
 from keeper.common.units import ChainId
 from keeper.node.api.status import NOT_YET
+from keeper.node.dashboard import formatting
 from keeper.node.doctor import chains, guard, home, light_clients, machine, peers, signer
 from keeper.node.doctor.chains import ChainFindings
 from keeper.node.doctor.finding import Finding, Grade, can_start, failure, ok, warning
@@ -42,14 +43,14 @@ _NOT_WORKING = frozenset({"chain_behind", "no_final_view", "no_sealed_view"})
 
 @app.command()
 def doctor(
-    at: Annotated[Path, typer.Option("--home", help="The node's home.")] = Path(),
+    at: Annotated[Path, typer.Option("--home", help="The keeper's home.")] = Path(),
     offline: Annotated[bool, typer.Option(help="Do not contact endpoints or peers.")] = False,
     strict: Annotated[bool, typer.Option(help="Exit with status 1 on warnings too.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """Check the machine, home, chains and funds, and suggest a fix for each problem.
 
-    Nothing is changed or sent. The exit status is 1 if a problem prevents the node from working.
+    Nothing is changed or sent. The exit status is 1 if a problem prevents the keeper from working.
     """
     findings = []
     for finding in examine(at.resolve(), offline=offline):
@@ -64,10 +65,10 @@ def doctor(
             ]
         )
     else:
-        count = Counter(finding.grade for finding in findings)
+        grades = Counter(finding.grade for finding in findings)
         typer.echo(
-            f"{count[Grade.OK]} ok, {count[Grade.WARNING]} warnings,"
-            f" {count[Grade.FAILURE]} failures"
+            f"{grades[Grade.OK]} ok, {formatting.count(grades[Grade.WARNING], 'warning')},"
+            f" {formatting.count(grades[Grade.FAILURE], 'failure')}"
         )
     failed = not can_start(findings) or (strict and any(f.grade is not Grade.OK for f in findings))
     raise typer.Exit(int(failed))
@@ -134,9 +135,9 @@ def check_running_policies(status: Any, settings: Config) -> Iterator[Finding]:
     if running_modes and running_modes != settings.policy_modes:
         yield warning(
             "policies_running",
-            f"the node still runs {policy_modes_text(running_modes)}; "
+            f"the keeper still runs {policy_modes_text(running_modes)}; "
             f"keeper.toml has {policy_modes_text(settings.policy_modes)}",
-            "restart the node",
+            "restart the keeper",
         )
 
 

@@ -171,7 +171,7 @@ def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> No
     committee = _verified_committee(pair, committees)
     if committee is None:
         raise ConfigError(
-            f"pair {number} is not valid for any committee that this node knows",
+            f"pair {number} is not valid for any committee that this keeper knows",
             remedy="keeper evidence verify",
         )
     vote = pair.first

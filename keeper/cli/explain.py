@@ -153,7 +153,7 @@ def run(
         store.close()
     if not entries and not certificates and not final:
         raise ConfigError(
-            f"this node has no record of view {view} of epoch {epoch}",
+            f"this keeper has no record of view {view} of epoch {epoch}",
             remedy="it was not running then, or the view is older than its journal",
         )
     explanation = explain_view(committee, entries, certificates, final, view)

@@ -17,7 +17,7 @@ from keeper.settings import config
 
 app = typer.Typer(help="Inspect the hedging policy's exposure and trades.", no_args_is_help=True)
 
-HomeOption = Annotated[Path, typer.Option(help="The node's home.")]
+HomeOption = Annotated[Path, typer.Option(help="The keeper's home.")]
 
 
 def hedging_status(home: Path) -> dict[str, Any]:
@@ -31,7 +31,7 @@ def hedging_status(home: Path) -> dict[str, Any]:
     value = ask_keeper(settings).get("hedging")
     if value is None:
         raise ConfigError(
-            "this node runs no hedging policy",
+            "this keeper runs no hedging policy",
             where=str(home / "keeper.toml"),
             remedy="keeper policy promote hedging --home HOME, then start it again",
         )

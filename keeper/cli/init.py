@@ -15,10 +15,11 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
-from keeper.cli.common.amounts import chain_id
+from keeper.cli.common.amounts import chain_id, chain_names, known_chain
 from keeper.cli.common.endpoints import check_endpoints
 from keeper.cli.common.onchain import read_secret
-from keeper.cli.common.output import JsonFlag, print_json, print_rows
+from keeper.cli.common.output import MODE_HELP, JsonFlag, print_json, print_rows
+from keeper.cli.common.passwords import ask_password
 from keeper.common import endpoint_url
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_password
@@ -55,13 +56,15 @@ def parse_endpoints(values: list[str]) -> dict[ChainId, tuple[str, ...]]:
     endpoints: dict[ChainId, tuple[str, ...]] = {}
     for value in values:
         name, _, url = value.partition("=")
+        if url and re.fullmatch(r"\s*[A-Za-z][\w-]{0,15}\s*", name):  # longer text may be a secret
+            known_chain(name, "--rpc")
         chain = chain_id(name)
         if chain is None or not url:
             raise ConfigError(
                 f"{_without_secrets(value)!r} is not a valid endpoint",
                 where="--rpc",
                 remedy="write CHAIN=URL[,URL…], for instance 31501=http://127.0.0.1:8545;"
-                f" CHAIN is an ID or one of {', '.join(known.chain_ids())}",
+                f" CHAIN is an ID or one of {', '.join(chain_names())}",
             )
         urls = [part.strip() for part in _URL_SEPARATOR.split(url)]
         for endpoint in urls:
@@ -103,7 +106,7 @@ def init(
             help="Work without a network; `keeper join` joins one later.",
         ),
     ] = False,
-    mode: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
+    mode: Annotated[str, typer.Option(help=MODE_HELP)] = "shadow",
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
     address: Address = "",
     http_port: Annotated[
@@ -255,4 +258,6 @@ def _password(password_file: Path | None) -> str:
     password = configured_password(None)
     if password is not None:
         return password
-    return str(typer.prompt("Password for the keys", hide_input=True, confirmation_prompt=True))
+    return ask_password(
+        "Password for the keys", "set KEEPER_PASSWORD or give --password-file", confirm=True
+    )

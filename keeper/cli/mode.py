@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from keeper.cli.common import reload
-from keeper.cli.common.output import Home, JsonFlag, console, print_json
+from keeper.cli.common.output import MODE_HELP, Home, JsonFlag, console, print_json
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
 from keeper.settings import config
@@ -28,7 +28,7 @@ _NODE = re.compile(r"^\s*\[node\].*\n", re.MULTILINE)
 @app.command()
 def mode(
     to: Annotated[
-        str, typer.Argument(metavar="[MODE]", help="off, shadow, dry or live; omit it to show it.")
+        str, typer.Argument(metavar="[MODE]", help=f"{MODE_HELP} Omit it to show the mode.")
     ] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,
@@ -50,7 +50,7 @@ def mode(
 def _write(settings: config.Config, to: str) -> config.Config:
     """Change `node.mode` and nothing else in the file, and return the new settings."""
     if to not in MODES:
-        raise ConfigError(f"{to!r} is not a mode", where="MODE", remedy=f"use {', '.join(MODES)}")
+        raise ConfigError(f"{to!r} is not a mode", remedy=f"use {', '.join(MODES)}")
     path = settings.home / "keeper.toml"
     text = read_text(path)
     expected = tomllib.loads(text)

@@ -16,7 +16,7 @@ app = typer.Typer(no_args_is_help=True, help="List and test notifications.")
 
 @app.command("test")
 def try_out(
-    home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
+    home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Send a test message to every receiver in [notify], and show which ones accepted it."""

@@ -54,7 +54,7 @@ def _dropped(drops: Mapping[str, int]) -> str:
 
 @app.command()
 def peers(
-    home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
+    home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Show every peer: role, link, round trip, lateness of votes, score, drops by reason."""

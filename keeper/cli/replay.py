@@ -21,11 +21,11 @@ app = typer.Typer()
 
 @app.command()
 def run(
-    record: Annotated[Path, typer.Argument(help="A consensus flight record.")],
+    record: Annotated[Path, typer.Argument(help="A file that `keeper run --record` wrote.")],
     view: Annotated[int, typer.Option(help="Show what happened in this view.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Replay a consensus flight record, and compare the digest of every effect."""
+    """Replay a recording of consensus, and compare the digest of every effect."""
     inputs: Counter[str] = Counter()
     effects_seen: Counter[str] = Counter()
     history: list[tuple[str, str]] = []

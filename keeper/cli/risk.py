@@ -25,11 +25,15 @@ app = typer.Typer()
 
 @app.command()
 def risk(
-    tick: Annotated[Path, typer.Argument(help="A tick file (keeper.margin.dump).")],
+    tick: Annotated[
+        Path, typer.Argument(help="The file HOME/tick, which a keeper in a network writes.")
+    ],
     depth: Annotated[
         int | None,
         typer.Option(
-            min=1, help="Dollars that move the price by a factor of e; by default as agreed."
+            min=1,
+            help="Market depth in dollars: selling 1 % of it lowers prices by about 1 %."
+            " By default the network's parameter.",
         ),
     ] = None,
     engine: Annotated[str, typer.Option(help="python, numpy or numba; the best by default.")] = "",

@@ -100,7 +100,7 @@ def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
 
 @app.command()
 def run(
-    home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
+    home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
     log_json: Annotated[bool, typer.Option(help="Log JSON lines.")] = False,
     follow: Annotated[

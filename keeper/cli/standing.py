@@ -51,7 +51,8 @@ from keeper.settings import config
 from keeper.settings import network as descriptor
 
 app = typer.Typer(
-    no_args_is_help=True, help="Prove an account's solvency without revealing the account."
+    no_args_is_help=True,
+    help="Prove an account's standing (its solvency) without revealing the account.",
 )
 File = Annotated[Path, typer.Argument(help="A statement of account.")]
 MARGINS, SIGN = "margins.json", "sign.json"
@@ -81,10 +82,10 @@ def ask(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Fetch the newest sealed margins from your node, and write the statement to sign.
+    """Fetch the newest sealed margins from your keeper, and write the statement to sign.
 
     Give --holder and --challenge together; without them the statement is not tied to you.
-    The command requests all accounts from the node, so it does not learn which one is yours.
+    The command requests all accounts from the keeper, so it does not learn which one is yours.
     """
     if not math.isfinite(health * 100):
         raise ConfigError(

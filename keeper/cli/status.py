@@ -121,10 +121,10 @@ def _error_body(raw: bytes, url: str) -> Any:
 
 @app.command()
 def status(
-    home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
+    home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the running node's phase, views, seals, accounts and health.
+    """Show the running keeper's phase, views, seals, accounts and health.
 
     `keeper top` and the dashboard explain the same status in sentences.
     """

@@ -114,12 +114,12 @@ def _fetch_overview(settings: Config, rows: int) -> tuple[Any, Any]:
 
 @app.command()
 def top(
-    home: Annotated[Path, typer.Option(help="The node's home.")] = Path(),
+    home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     rows: Annotated[int, typer.Option(min=1, max=50, help="Accounts to show.")] = DEFAULT_ROWS,
     once: Annotated[bool, typer.Option("--once", help="Print once and exit.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Watch a running node's status, its cause and the recommended actions. Stop with Ctrl-C."""
+    """Watch a running keeper's status, its cause and the recommended actions. Stop with Ctrl-C."""
     settings, out = config.load(home.resolve()), console()
     overview, accounts = _fetch_overview(settings, rows)
     if as_json:

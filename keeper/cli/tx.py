@@ -27,10 +27,12 @@ from keeper.transactions.request import Status, TaskState
 
 app = typer.Typer(no_args_is_help=True, help="Transactions of this keeper.")
 
-Name = Annotated[str, typer.Argument(help="Prefix of a task id or of a transaction hash, in hex.")]
+Name = Annotated[
+    str, typer.Argument(help="Prefix of a request id or of a transaction hash, in hex.")
+]
 
 _SENTENCES = {
-    "planned": "The task was stored before any other step.",
+    "planned": "The request was stored before any other step.",
     "signed": "A transaction was signed and stored before it was sent.",
     "sent": "An endpoint accepted it.",
     "mined": "A block contains it.",
@@ -53,11 +55,11 @@ def _ledger(home: Path) -> tuple[Store, TransactionLedger]:
 def _find(ledger: TransactionLedger, name: str) -> LedgerTask:
     text = name.removeprefix("0x")
     if not text or any(digit not in "0123456789abcdefABCDEF" for digit in text):
-        raise ConfigError(f"{name!r} is not hexadecimal", remedy="keeper tx list shows task ids")
+        raise ConfigError(f"{name!r} is not hexadecimal", remedy="keeper tx list shows request ids")
     keys = ledger.find(text)
     if len(keys) != 1:
-        problem = f"{len(keys)} tasks start" if keys else "no task starts"
-        raise ConfigError(f"{problem} with {name}", remedy="keeper tx list shows task ids")
+        problem = f"{len(keys)} requests start" if keys else "no request starts"
+        raise ConfigError(f"{problem} with {name}", remedy="keeper tx list shows request ids")
     task = ledger.task(keys[0])
     assert task is not None, "a key that was found has a task"
     return task
@@ -106,11 +108,11 @@ def _json(task: LedgerTask) -> dict[str, Any]:
 @app.command("list")
 def list_tasks(
     home: Home = Path(),
-    state: Annotated[TaskState | None, typer.Option(help="Only tasks in this state.")] = None,
+    state: Annotated[TaskState | None, typer.Option(help="Only requests in this state.")] = None,
     limit: Annotated[int, typer.Option(min=1, max=10_000, help="How many.")] = 20,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the newest tasks. A task is one request, with all transactions signed for it."""
+    """Show the newest requests. A request may have several transactions, with rising fees."""
     store, ledger = _ledger(home)
     try:
         tasks = ledger.recent(limit, state)
@@ -120,7 +122,7 @@ def list_tasks(
         print_json([_json(task) for task in tasks])
         return
     print_table(
-        ("task", "chain", "lane", "nonce", "status", "why"),
+        ("request", "chain", "account", "nonce", "status", "why"),
         [
             (
                 task.intent.key.hex()[:12],
@@ -137,7 +139,7 @@ def list_tasks(
 
 @app.command()
 def show(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Show one task and every transaction signed for it."""
+    """Show one request and every transaction signed for it."""
     store, ledger = _ledger(home)
     try:
         task = _find(ledger, name)
@@ -152,13 +154,20 @@ def show(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         key: "0x" + value.hex() if isinstance(value, bytes) else value
         for key, value in shown.items()
     }
-    print_rows("Task", [(key, "–" if value is None else value) for key, value in printable.items()])
+    labels = {"task": "request", "lane": "account"}
+    print_rows(
+        "Request",
+        [
+            (labels.get(key, key), "–" if value is None else value)
+            for key, value in printable.items()
+        ],
+    )
     print_table(
         ("transaction", "for", "tip", "max fee", "gas", "at block"),
         [
             (
                 "0x" + attempt["hash"].hex(),
-                "cancelling" if attempt["cancels"] else "the task",
+                "cancelling" if attempt["cancels"] else "the request",
                 attempt["tip_wei"],
                 attempt["max_fee_wei"],
                 attempt["gas"],
@@ -180,12 +189,12 @@ def advice(task: LedgerTask) -> str:
             reason = task.outcome.reason
             return "It was not done." + (f" {long(reason)}" if reason else "")
         case Status.RECORDED | Status.REHEARSED | Status.REFUSED:
-            return "It is still open: a running node checks it at every block."
+            return "It is still open: a running keeper checks it at every block."
 
 
 @app.command()
 def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Show the history of one task."""
+    """Show the history of one request."""
     store, ledger = _ledger(home)
     try:
         task = _find(ledger, name)
@@ -204,7 +213,7 @@ def explain(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
         )
         return
     out = console()
-    out.print(f"Task {task.intent.key.hex()}: {task.intent.why or 'no reason given'}")
+    out.print(f"Request {task.intent.key.hex()}: {task.intent.why or 'no reason given'}")
     for event in history:
         out.print(_line(event))
     out.print(advice(task))

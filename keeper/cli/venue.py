@@ -22,7 +22,7 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call as Read
-from keeper.cli.common.amounts import chain_id
+from keeper.cli.common.amounts import known_chain
 from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import (
@@ -74,7 +74,7 @@ def list_venues(as_json: JsonFlag = False) -> None:
     print_table(("kind", "what"), list(about.items()))
     rows = [(name, row["chain"]) for name, row in known.items()]
     print_table(("place", "chain"), rows, f"known on {deployments.table()['as_of']}")
-    console().print("next: keeper venue add KIND@PLACE --home HOME")
+    console().print("next: keeper venue add PLACE, such as aave_v3@base")
 
 
 def _about(name: str) -> str:
@@ -87,19 +87,28 @@ def _about(name: str) -> str:
 
 @app.command()
 def add(
-    place: Annotated[str, typer.Argument(help="KIND@PLACE, such as aave_v3@base.")],
+    place: Annotated[
+        str,
+        typer.Argument(
+            help="A protocol and its deployment, such as aave_v3@base; see `venue list`."
+        ),
+    ],
     home: Home = Path(),
     name: Annotated[str, typer.Option(help="The section's name; by default the place.")] = "",
     setting: Annotated[
         list[str] | None,
-        typer.Option("--set", help="KEY=VALUE instead of the known value; KEY= leaves it out."),
+        typer.Option(
+            "--set",
+            help="KEY=VALUE instead of the known value, such as pool=0x… or tokens.WETH=0x…;"
+            " KEY= leaves it out.",
+        ),
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
     """Write a known deployment into keeper.toml, after checking its contracts."""
     settings = config.load(home.resolve())
     file = settings.home / "keeper.toml"
-    changed = deployments.section_of(place) | _changes(setting or ())
+    changed = _changed(deployments.section_of(place), setting or ())
     row = {key: value for key, value in changed.items() if value != ""}
     if not name:
         name = place.partition("@")[2]
@@ -128,11 +137,11 @@ def add(
     if spec.chain not in settings.endpoints:
         known = ", ".join(map(str, settings.endpoints))
         raise ConfigError(
-            f"this node has no endpoint of chain {spec.chain}, where {place} is; it has {known}",
+            f"this home has no endpoint of chain {spec.chain}, where {place} is; it has {known}",
             where=str(file),
             remedy=f'add [chains.{spec.chain}] with rpc = ["https://…"]',
         )
-    helper, scan = _check(settings, spec, place)
+    helper, scan = _check(settings, spec, place, row)
     warnings = on_chain(
         settings, spec.chain, lambda client: contract_warnings(client.endpoints, row)
     )
@@ -163,19 +172,30 @@ def _start_liquidating(file: Path, name: str) -> None:
     write_settings(file, text)
 
 
-def _changes(texts: Sequence[str]) -> dict[str, Any]:
-    changes: dict[str, Any] = {}
+def _changed(section: Mapping[str, Any], texts: Sequence[str]) -> dict[str, Any]:
+    """Return a section with each KEY=VALUE applied. `tokens.SYMBOL` is one of its tokens."""
+    changed = dict(section)
     for text in texts:
         key, mark, value = text.partition("=")
         if not mark or not key.strip():
             raise ConfigError(f"{text!r} is not KEY=VALUE", where="--set", remedy="coin=WETH")
         stripped = value.strip()
-        changes[key.strip()] = int(stripped) if stripped.isdecimal() else stripped
-    return changes
+        table, _, symbol = key.strip().partition(".")
+        if table == "tokens" and symbol:
+            tokens = {**_tokens(changed), symbol: stripped}
+            changed[table] = {name: address for name, address in tokens.items() if address}
+        else:
+            changed[key.strip()] = int(stripped) if stripped.isdecimal() else stripped
+    return changed
+
+
+def _tokens(section: Mapping[str, Any]) -> Mapping[str, str]:
+    tokens = section.get("tokens")
+    return tokens if isinstance(tokens, dict) else {}
 
 
 def _check(
-    settings: config.Config, spec: VenueSpec, place: str
+    settings: config.Config, spec: VenueSpec, place: str, row: Mapping[str, Any]
 ) -> tuple[bool, ScanEstimate | None]:
     """Check the venue's contracts; return whether the helper exists, and the cost of the scan.
 
@@ -192,7 +212,7 @@ def _check(
             raise ConfigError(
                 str(error),
                 where=f"{place} on chain {spec.chain}",
-                remedy="look the address up in the venue's own documentation and give it by --set",
+                remedy=_address_remedy(str(error), row),
             ) from error
         helper = Helper.decode(await outputs(chain, Helper.reads(), (await chain.head()).ref))
         try:
@@ -202,6 +222,15 @@ def _check(
         return bool(helper), scan
 
     return on_chain(settings, spec.chain, check)
+
+
+def _address_remedy(error: str, row: Mapping[str, Any]) -> str:
+    """Return how to replace the address that an error names."""
+    tokens = {f"tokens.{name}": address for name, address in _tokens(row).items()}
+    addresses = {key: str(value).lower() for key, value in {**row, **tokens}.items()}
+    keys = [key for key, value in addresses.items() if value[:2] == "0x" and value in error.lower()]
+    option = f"--set {keys[0]}=0x…" if keys else f"--set KEY=VALUE; the keys are {', '.join(row)}"
+    return f"look the address up in the venue's own documentation and give it by {option}"
 
 
 def _scan_text(scan: ScanEstimate | None) -> str:
@@ -223,10 +252,10 @@ app.command(name="export")(export_borrowers)
 
 
 def _parse_chain(text: str) -> int:
-    chain = chain_id(text)
-    if chain is None:
-        raise typer.BadParameter(f"{text!r} is neither a chain id nor a known name, such as base")
-    return chain
+    try:
+        return known_chain(text, "--chain")
+    except ConfigError as error:
+        raise typer.BadParameter(f"{error.what}; {error.remedy}") from error
 
 
 @app.command(name="deploy-helper")
@@ -247,7 +276,7 @@ def deploy_helper(
     target_chain = ChainId(chain)
     if target_chain not in settings.endpoints:
         raise ConfigError(
-            f"this node has no endpoint of chain {chain}",
+            f"this home has no endpoint of chain {chain}",
             where=str(settings.home / "keeper.toml"),
             remedy=f"one of {', '.join(map(str, settings.endpoints))}",
         )

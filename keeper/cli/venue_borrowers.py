@@ -32,7 +32,9 @@ from keeper.venues.morpho_blue.section import MorphoSpec
 from keeper.venues.settings import VenueSpec, open_venue, venues_of
 
 T = TypeVar("T")
-VenueName = Annotated[str, typer.Argument(help="A section's name, or KIND@PLACE.")]
+VenueName = Annotated[
+    str, typer.Argument(help="A section's name, or a deployment such as aave_v3@base.")
+]
 
 
 def on_chain(
@@ -78,6 +80,11 @@ def _contract(spec: VenueSpec) -> bytes:
     )
 
 
+def _print_counts(title: str, counts: dict[str, int], as_json: bool) -> None:
+    text = {**counts, "scanned": f"up to block {counts['scanned']:,}"}
+    print_value(title, counts if as_json else text, as_json=as_json)
+
+
 def export_borrowers(
     venue: VenueName,
     file: Annotated[Path, typer.Argument(help="The text file to create; it must not exist.")],
@@ -99,7 +106,7 @@ def export_borrowers(
     except OSError as error:
         raise ConfigError(f"cannot write the list: {error.strerror}", where=str(file)) from error
     counts = {"borrowers": len(borrowers), "scanned": borrowers.scanned}
-    print_value(f"Wrote {file}", counts, as_json=as_json)
+    _print_counts(f"Wrote {file}", counts, as_json)
 
 
 def import_borrowers(
@@ -137,7 +144,7 @@ def import_borrowers(
             )
         except ValueError as error:
             raise ConfigError(str(error), where=f"[venues.{spec.name}]") from error
-    print_value(f"Imported {file}", counts, as_json=as_json)
+    _print_counts(f"Imported {file}", counts, as_json)
     if origin is not None and complete_to is None and not as_json:
         console().print(f"If you trust the list, --complete-to {origin.scanned} skips the scan.")
 

@@ -14,11 +14,20 @@ from keeper.common.errors import ConfigError
 from keeper.common.store import Store
 from keeper.node.dashboard.formatting import sentence, truncated_dollars
 from keeper.node.dashboard.venues import scoreboard_text
-from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, ScoreboardStore, monthly
+from keeper.policy_runtime.venue.scoreboard import (
+    USD_PER_MILLION_CALLS,
+    ScoreboardStore,
+    Verdict,
+    monthly,
+)
 from keeper.settings import config
 
 MAX_REASONS = 5
 """The number of reasons that are listed, most frequent first."""
+NO_ESTIMATE = (
+    "A liquidation with an unknown expected profit is missing from the totals above."
+    " `keeper status` shows the profit of all transactions that the keeper sent."
+)
 
 
 def report(
@@ -55,6 +64,8 @@ def report(
         if venue_report["last"]:
             columns = ("block", "borrower", "repaid", "this keeper", "lead", "expected")
             print_table(columns, map(_row, venue_report["last"]))
+        if any(map(_lacks_estimate, venue_report["last"])):
+            console().print(NO_ESTIMATE)
         if venue_report["reasons"]:
             print_table(
                 ("count", "why not"), [(n, reason) for reason, n in venue_report["reasons"].items()]
@@ -72,8 +83,13 @@ def _report(store: ScoreboardStore, last: int, price: float) -> dict[str, Any]:
     }
 
 
+def _lacks_estimate(score: dict[str, Any]) -> bool:
+    return score["verdict"] == Verdict.WON and not score["expected"]
+
+
 def _row(score: dict[str, Any]) -> tuple[object, ...]:
     lead = "" if score["lead"] is None else f"{score['lead']:+d}"
     expected = truncated_dollars(score["expected"]) if score["expected"] else ""
+    expected = "unknown" if _lacks_estimate(score) else expected
     borrower, verdict = "0x" + score["key"][-20:].hex(), score["verdict"].replace("_", " ")
     return score["block"], borrower, truncated_dollars(score["repaid"]), verdict, lead, expected

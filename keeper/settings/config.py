@@ -14,6 +14,7 @@ that all keepers must share (committee, parameters) come from the network, never
 """
 
 import os
+import re
 import sys
 from collections.abc import Mapping
 from functools import cache
@@ -266,14 +267,34 @@ def load(home: Path) -> Config:
     """
     path = home / "keeper.toml"
     try:
-        raw = parse_toml(read_text(path))
+        text = read_text(path)
     except FileNotFoundError as error:
         raise ConfigError(
-            "there is no keeper here", where=str(path), remedy="create one with `keeper init`"
+            "there is no keeper here",
+            where=str(path),
+            remedy="name its home with --home, or create one with `keeper init --standalone`;"
+            " without --home, commands use the current directory, then $KEEPER_HOME or"
+            " ~/.flowkeeper",
+        ) from error
+    except NotADirectoryError as error:
+        raise ConfigError(
+            "the home is not a directory",
+            where=str(home),
+            remedy="--home takes the directory that contains keeper.toml",
         ) from error
     except (OSError, ValueError) as error:
         raise ConfigError(
-            f"cannot read the configuration: {error}", where=str(path), remedy="fix the file"
+            f"cannot read the configuration: {getattr(error, 'strerror', None) or error}",
+            where=str(path),
+            remedy="it must be a text file that this user can read",
+        ) from error
+    try:
+        raw = parse_toml(text)
+    except ValueError as error:
+        raise ConfigError(
+            f"cannot read the configuration: {error}",
+            where=str(path),
+            remedy=_syntax_remedy(text, str(error)),
         ) from error
     try:
         return read(home, raw)
@@ -283,6 +304,19 @@ def load(home: Path) -> Config:
             where=str(path),
             remedy="docs/reference/configuration.md lists every section and key",
         ) from error
+
+
+def _syntax_remedy(text: str, error: str) -> str:
+    """Return how to correct a TOML error. It names a key but no value, which may be a secret."""
+    position = re.search(r"at line (\d+)", error)
+    line = text.split("\n")[int(position[1]) - 1] if position else ""
+    unquoted = re.match(r"""\s*([\w.-]+)\s*=\s*(\[?)\s*[^\s"'\[{]""", line)
+    if unquoted and error.startswith("Invalid value"):
+        value = '["…"]' if unquoted[2] else '"…"'
+        return f"text needs straight quotes: write {unquoted[1]} = {value}"
+    return (
+        "correct the TOML syntax there; docs/reference/configuration.md lists every section and key"
+    )
 
 
 def read(home: Path, raw: dict[str, Any]) -> Config:

@@ -12,6 +12,7 @@ from importlib.resources import files
 from typing import Any
 
 from keeper.common.errors import ConfigError
+from keeper.common.units import ChainId
 
 
 @cache
@@ -28,6 +29,14 @@ def known_deployments() -> dict[str, Mapping[str, Any]]:
         if isinstance(places, dict)
         for place, row in places.items()
     }
+
+
+def chain_ids() -> dict[str, ChainId]:
+    """Return the chains of the deployments by name. A chain's first place has the chain's name."""
+    names: dict[int, str] = {}
+    for name, row in known_deployments().items():
+        names.setdefault(row["chain"], name.partition("@")[2])
+    return {name: ChainId(chain) for chain, name in names.items()}
 
 
 def section_name(name: str, sections: Mapping[str, Mapping[str, Any]]) -> str:
@@ -53,11 +62,12 @@ def section_of(name: str) -> dict[str, Any]:
     """
     places = known_deployments()
     if name not in places:
-        matches = get_close_matches(name, places, 1)
+        # In spark@ethereum, the user has written the place where the kind belongs.
+        matches = [known for known in places if known.endswith("@" + name.partition("@")[0])]
+        matches = matches or get_close_matches(name, places, 1)
         hint = f"did you mean {matches[0]}? " if matches else ""
         raise ConfigError(
             f"{name!r} is not a known deployment",
-            where="keeper venue add",
             remedy=f"{hint}`keeper venue list` shows them all; any other is written by hand into"
             " keeper.toml (docs/how-to/add-a-venue.md)",
         )

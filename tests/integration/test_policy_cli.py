@@ -273,7 +273,7 @@ def test_promote_raises_the_mode_one_step_at_a_time(tmp_path: Path) -> None:
     done = CliRunner().invoke(app, ["promote", "closer", "--home", str(home), "--to", "dry"])
     assert "skips shadow" in str(done.exception)
     done = CliRunner().invoke(app, ["promote", "observer", "--home", str(home), "--to", "shadow"])
-    assert "which no node runs" in str(done.exception)
+    assert "which no keeper runs" in str(done.exception)
     assert (home / "keeper.toml").read_text() == before
     for mode in ("shadow", "dry", "live"):
         promotion = run("promote", "closer", "--home", str(home), "--to", mode)

@@ -16,6 +16,7 @@ from keeper.common.units import ChainId, Wei
 from keeper.devnet.chains import free_port, mnemonic_key
 from keeper.node.doctor.finding import Finding, Grade
 from keeper.node.standalone import StandaloneNode
+from keeper.node.supervisor import locked
 from keeper.settings import config, keys
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
@@ -137,7 +138,8 @@ async def test_the_key_can_be_in_a_remote_signer(
 
 
 def examined(home: Path) -> list[Finding]:
-    return list(examine(home, offline=False))
+    with locked(home):  # as `keeper run` does
+        return list(examine(home, offline=False))
 
 
 def test_invalid_options_are_refused_before_anything_is_written(tmp_path: Path) -> None:
@@ -146,7 +148,7 @@ def test_invalid_options_are_refused_before_anything_is_written(tmp_path: Path) 
         ([good, "--mode=lively"], "lively"),
         ([good, "--http-port=70000"], "at most 65535"),
         (["--rpc=1=htp:/127.0.0.1"], "is not a URL"),
-        (["--rpc=one=http://127.0.0.1"], "is not a valid endpoint"),
+        (["--rpc=one=http://127.0.0.1"], "is not a known chain"),
         ([good, "--network=network.json"], "exclude each other"),
     ):
         with pytest.raises(ConfigError, match=expected):

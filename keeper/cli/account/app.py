@@ -254,7 +254,7 @@ def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
 
 @app.command()
 def trace(name: Name, home: Home = Path(), index: Index = 0, as_json: JsonFlag = False) -> None:
-    """List this node's archived decisions about an account, oldest first."""
+    """List this keeper's archived decisions about an account, oldest first."""
     _, spec, archive = open_archive(home)
     account = account_id(spec, name, index)
     newest = archive.newest_state()

@@ -14,6 +14,7 @@ import typer
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.connect import with_chain
+from keeper.cli.common.passwords import ask_password
 from keeper.common.errors import UnreachableError
 from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
@@ -32,8 +33,9 @@ def read_secret(path: Path) -> bytes:
     Raises:
         KeyFileError: the file has no key, or the password is wrong.
     """
+    remedy = "run the command in a terminal, or pipe the keystore's password into it"
     return keys.read_secret(
-        path.expanduser(), lambda: str(typer.prompt("Password of the keystore", hide_input=True))
+        path.expanduser(), lambda: ask_password("Password of the keystore", remedy)
     )
 
 

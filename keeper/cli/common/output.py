@@ -24,9 +24,13 @@ from keeper.common.hex_input import read_address
 from keeper.common.text import printable
 from keeper.transactions.request import MIN_TIMESTAMP
 
-Home = Annotated[Path, typer.Option(help="The node's home.")]
+Home = Annotated[Path, typer.Option(help="The keeper's home.")]
 Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin account.")]
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+MODE_HELP = (
+    "off only follows the chains; shadow decides on live data and sends nothing; dry also"
+    " simulates its transactions; live sends them."
+)
 
 
 PIPED_WIDTH = 10_000

@@ -281,7 +281,7 @@ def status(
 
 @app.command()
 def trace(name: Name, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Show one flow and this node's archived outcomes for it, oldest first."""
+    """Show one flow and this keeper's archived outcomes for it, oldest first."""
     flow = _find(load_state(home), name)
     _, _, archive = open_archive(home)
     decisions: list[dict[str, Any]] = [

@@ -52,11 +52,20 @@ VenueName = Annotated[
     str,
     typer.Option(
         "--venue",
-        help="KIND@PLACE or a section of [venues], at Morpho with /MARKET; or an exchange such as"
-        " hyperliquid, with /SYMBOL for an isolated position.",
+        help="A deployment such as aave_v3@base or a section of [venues], at Morpho with /MARKET;"
+        " or an exchange such as hyperliquid, with /SYMBOL for an isolated position.",
     ),
 ]
 OneVenue = Annotated[str, typer.Option("--venue", help="The venue, if it is guarded at several.")]
+_LABELS = {
+    "begins at": "acts below",
+    "restores": "target",
+    "holds for": "unaided, lasts",
+    "means": "funding source",
+}
+"""The labels of the report's rows, where they differ from the released names in its JSON."""
+_HEADINGS = {"means": "action", "end": "transaction or outcome"}
+"""The table headings that differ from the released JSON keys."""
 
 
 def parse_source(text: str) -> tuple[ChainId, bytes]:
@@ -156,14 +165,18 @@ def _print_report(rows: report.Rows, as_json: bool) -> None:
     if as_json:
         print_json([{"name": name, "says": text} for name, text in rows])
     else:
-        print_rows("Under guard", rows)
+        print_rows("Under guard", [(_LABELS.get(name, name), text) for name, text in rows])
 
 
 def _print_list(rows: Sequence[Mapping[str, Any]], title: str, empty: str, as_json: bool) -> None:
     if as_json:
         print_json(rows)
     elif rows:
-        print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], title)
+        print_table(
+            [_HEADINGS.get(key, key) for key in rows[0]],
+            [tuple(row.values()) for row in rows],
+            title,
+        )
     else:
         console().print(empty)
 

@@ -23,7 +23,7 @@ from keeper.cli.guard.options import (
     parse_millionths,
     settings_of,
 )
-from keeper.cli.policy.backtest import ScenarioOption
+from keeper.cli.policy.backtest import ScenarioOption, source_of
 from keeper.cli.policy.options import (
     DataOption,
     DatesOption,
@@ -63,12 +63,17 @@ MARGIN_PPM = 10_000
 
 
 def backtest(
-    record: Annotated[Path, typer.Argument(metavar="SERIES", help="Any price file, or a record.")],
+    record: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="[SERIES]", help="Any price file, or a record. Omit it with --scenario."
+        ),
+    ] = None,
     scenario: ScenarioOption = "",
     data: DataOption = Path(),
     accounts: Annotated[
         str,
-        typer.Option(help="A file with loans of your own: CSV, JSON, or a node's record."),
+        typer.Option(help="A file with loans of your own: CSV, JSON, or a keeper's record."),
     ] = "",
     market: Annotated[
         str, typer.Option(help="The market of the collateral, if the file has several.")
@@ -107,6 +112,7 @@ def backtest(
     as_json: JsonFlag = False,
 ) -> None:
     """Replay past prices for loans with the guard, with a fixed threshold, and with neither."""
+    source = source_of(record, scenario)
     for_loans = {
         "--accounts": accounts, "--floor": floor != DEFAULT_FLOOR,
         "--target": target != DEFAULT_TARGET, "--max": most != DEFAULT_DAILY_LIMIT,
@@ -129,7 +135,7 @@ def backtest(
         opening = Opening(1, step_s=TICK_S)
         with (
             user_errors(),
-            as_record(scenario or record, read_options, opening, data, 0) as record_file,
+            as_record(source, read_options, opening, data, 0) as record_file,
         ):
             outcomes, notes = (
                 replay_pairs(prices_in(record_file, market), terms, positions),
@@ -137,7 +143,7 @@ def backtest(
             )
         if seed != DEFAULT_SEED:
             notes = (*notes, "--seed has no effect: a backtest of pairs draws nothing at random.")
-        pair_backtest.show(outcomes, f"{scenario or record.name}", notes, as_json=as_json)
+        pair_backtest.show(outcomes, Path(source).name, notes, as_json=as_json)
         return
     settings = settings_of(floor, target, most)
     lowest = highest_trigger(settings, block_time) + MARGIN_PPM
@@ -153,7 +159,7 @@ def backtest(
     opening = Opening(1, step_s=block_time)
     with (
         user_errors(),
-        as_record(scenario or record, read_options, opening, data, accounts or 0) as record_file,
+        as_record(source, read_options, opening, data, accounts or 0) as record_file,
     ):
         if accounts:
             cases = loans_of(load(record_file)[0], market, rng)
@@ -171,7 +177,7 @@ def backtest(
         (name, value, other)
         for (name, value), (_, other) in zip(_rows(guarded), _rows(fixed), strict=True)
     ]
-    print_table(("", "guard", "fixed: 1.10 to 1.20"), rows, f"{scenario or record.name}")
+    print_table(("", "guard", "fixed: 1.10 to 1.20"), rows, Path(source).name)
     console().print(
         f"{guarded.positions} loans opened at health factors from {ratio(lowest)};"
         f" {guarded.unguarded_lost} are liquidated without any protection."

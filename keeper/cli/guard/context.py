@@ -36,7 +36,12 @@ from keeper.settings.home import write_settings
 from keeper.settings.template import value_text
 from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
-from keeper.venues.deployments import qualified_section_name, section_name, section_of
+from keeper.venues.deployments import (
+    known_deployments,
+    qualified_section_name,
+    section_name,
+    section_of,
+)
 
 T = TypeVar("T")
 MORPHO = "morpho_blue"
@@ -87,13 +92,10 @@ class GuardContext:
         row = self.settings.venues.get(section)
         if row is None:
             known = ", ".join(sorted(self.settings.venues)) or "none yet"
-            command = (
-                f"`keeper venue add {section}`" if "@" in name else f"a section [venues.{section}]"
-            )
             raise ConfigError(
                 f"there is no venue {section!r}; there are: {known}",
                 where=self.where,
-                remedy=f"{command} adds it",
+                remedy=self._missing_venue_remedy(section),
             )
         kind = row.get("kind")
         if kind not in GUARDED_KINDS:
@@ -126,6 +128,20 @@ class GuardContext:
                 remedy=f"add [chains.{row.get('chain')}] with rpc, or correct the venue's chain",
             )
         return row
+
+    def _missing_venue_remedy(self, name: str) -> str:
+        """Return how to name a venue that has no section."""
+        if "@" in name:
+            return f"`keeper venue add {name}` adds it"
+        places = {
+            place: row["chain"]
+            for place, row in known_deployments().items()
+            if place.startswith(name) or place.endswith(f"@{name}")
+        }
+        usable = [place for place, chain in places.items() if chain in self.settings.endpoints]
+        if name and places:
+            return f"name the protocol and its chain: {' or '.join(usable or list(places)[:1])}"
+        return f"choose one from `keeper venue list`, or add a section [venues.{name}]"
 
     def pool(self, name: str) -> bytes:
         """Return the Aave pool whose loans can be unwound (repaid by selling their collateral).

@@ -49,7 +49,7 @@ def parse_millionths(text: str, where: str, minimum: str, maximum: str) -> int:
         raise ConfigError(
             f"{text!r} is not a number in range",
             where=where,
-            remedy=f"a number from {minimum} to {maximum}, with a point before its fraction",
+            remedy=f"write {minimum} to {maximum} in digits, with a point before any decimals",
         )
     return int(value * PPM)
 

@@ -332,7 +332,9 @@ def _hex(text: str, where: str) -> bytes:
 
 
 def deploy_helper(
-    venue: Annotated[str, typer.Option(help="A configured venue, or KIND@PLACE.")],
+    venue: Annotated[
+        str, typer.Option(help="A configured venue, or a deployment such as aave_v3@base.")
+    ],
     home: Home = Path(),
 ) -> None:
     """Deploy the repayment and unwind helpers that a venue lacks. They serve every keeper.

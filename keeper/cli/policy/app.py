@@ -197,14 +197,14 @@ app.command()(records.drill)
 @app.command()
 def promote(
     policy: PolicyName,
-    home: Annotated[Path, typer.Option(help="Home of the node.")],
+    home: Annotated[Path, typer.Option(help="Home of the keeper.")],
     to: Annotated[str, typer.Option(help="off, shadow, dry or live.")] = "shadow",
     as_json: JsonFlag = False,
 ) -> None:
-    """Set a node's policy and change its mode: off → shadow → dry → live.
+    """Set a keeper's policy and change its mode: off → shadow → dry → live.
 
     A policy moves up one mode at a time, and must pass the checks to go beyond shadow. Moving down
-    is always allowed. The node reads its configuration when it starts.
+    is always allowed. The keeper reads its configuration when it starts.
     """
     with user_errors():
         _, target = discovery.resolve(policy)

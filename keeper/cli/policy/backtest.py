@@ -63,19 +63,19 @@ def _with_chain_costs(
     return msgspec.structs.replace(settings, chain=chain, gas_wei=normal_gas, crash_gas_wei=crash)
 
 
-def _allow_no_record(context: typer.Context, name: str) -> str:
-    """Make the record argument optional if --scenario is given."""
-    if name:
-        context.default_map = {**(context.default_map or {}), "record": name}
-    return name
+def source_of(record: Path | None, scenario: str) -> Path | str:
+    """Return the named day if there is one, and otherwise the file."""
+    if scenario:
+        return scenario
+    if record is None:
+        raise typer.BadParameter("give a file, or a named day such as --scenario sample")
+    return record
 
 
 ScenarioOption = Annotated[
     str,
     typer.Option(
         "--scenario",
-        is_eager=True,
-        callback=_allow_no_record,
         help="A named day instead of a record; `keeper policy days` lists them.",
     ),
 ]
@@ -83,15 +83,16 @@ AccountsOption = Annotated[
     str,
     typer.Option(
         "--accounts",
-        help="A file of accounts (CSV, JSON or a node's record), or a number to generate.",
+        help="A file of accounts (CSV, JSON or a keeper's record), or a number to generate.",
     ),
 ]
 
 
 def backtest(
     record: Annotated[
-        Path, typer.Argument(help="A record of a node or of `convert`, or any price file.")
-    ],
+        Path | None,
+        typer.Argument(help="A record of a keeper or of `convert`, or any price file."),
+    ] = None,
     policy: Annotated[
         str, typer.Option(help="Policy to test; settings may follow: closer@min_profit=0.")
     ] = "liquidation",
@@ -129,7 +130,11 @@ def backtest(
     funds: Annotated[int, typer.Option(min=0, help="Own funds in USD; 0: the record's.")] = 0,
     desk: Annotated[
         str,
-        typer.Option(help="Third-party venue in a node's record; default: the network's tasks."),
+        typer.Option(
+            "--venue",
+            "--desk",
+            help="Third-party venue in a keeper's record; default: the network's tasks.",
+        ),
     ] = "",
     html: Annotated[Path | None, typer.Option(help="Write the report as one HTML page.")] = None,
     export: Annotated[
@@ -142,7 +147,9 @@ def backtest(
 ) -> None:
     """Backtest policies, and show their liquidations, net profit, remaining bad debt and regret.
 
-    Prices are replayed in a simulator with rival bidders. On a node's record, a policy wins the
+    Regret is the best possible profit less the actual one.
+
+    Prices are replayed in a simulator with rival bidders. On a keeper's record, a policy wins the
     tasks that it would have won against the revealed bids.
     """
     settings = Settings(delay, rival_ppm, no_show_ppm, seed, funds=funds * UUSD_PER_USD)
@@ -160,7 +167,7 @@ def backtest(
             None,
             as_json,
             lambda step: run(
-                scenario or record,
+                source_of(record, scenario),
                 *specs,
                 rivals=others,
                 seeds=seeds,
@@ -208,11 +215,13 @@ def _decisions_path(export: Path) -> Path:
 
 
 def sweep(
-    record: Annotated[Path, typer.Argument(help="A record of `convert`, or any price file.")],
     choices: Annotated[
         list[str],
         typer.Option("--set", help="NAME=1,2,3 or NAME=FROM..TO..STEP; repeat."),
     ],
+    record: Annotated[
+        Path | None, typer.Argument(help="A record of `convert`, or any price file.")
+    ] = None,
     policy: Annotated[str, typer.Option(help="Policy whose settings are tried.")] = "closer",
     scenario: ScenarioOption = "",
     data: DataOption = Path(),
@@ -257,7 +266,7 @@ def sweep(
             None,
             as_json,
             lambda step: search.sweep(
-                scenario or record,
+                source_of(record, scenario),
                 policy,
                 [search.parse_range(choice) for choice in choices],
                 draw=draw,
@@ -336,11 +345,11 @@ def days(
 
 
 def rivals_of(
-    record: Annotated[Path, typer.Argument(help="Record of a node.")],
+    record: Annotated[Path, typer.Argument(help="Record of a keeper.")],
     out: Annotated[Path | None, typer.Option(help="Write them for `backtest --rivals`.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Fit rivals to the bids that a node received: their share, delay and frequency."""
+    """Fit rivals to the bids that a keeper received: their share, delay and frequency."""
     with user_errors():
         protect_inputs((out,), (record,))
         fitted = rivals.fit(record, recorded.max_profit_of)

@@ -37,7 +37,7 @@ def convert(
     step_s: Annotated[int, typer.Option(min=1, help="Seconds between two views.")] = 10,
     own: Annotated[
         Path | None,
-        typer.Option(help="Use the accounts in a CSV, JSON or node record file instead."),
+        typer.Option(help="Use the accounts in a CSV, JSON or keeper record file instead."),
     ] = None,
     also: Annotated[
         list[Path] | None, typer.Option(help="More files: other markets, or later days; repeat.")

@@ -44,9 +44,9 @@ def promote_home(
     """
     if kind not in POLICY_KINDS:
         raise ConfigError(
-            f"{policy} is of kind {kind}, which no node runs",
+            f"{policy} is of kind {kind}, which no keeper runs",
             where="keeper.toml",
-            remedy=f"a node runs policies of kind {', '.join(sorted(POLICY_KINDS))}",
+            remedy=f"a keeper runs policies of kind {', '.join(sorted(POLICY_KINDS))}",
         )
     if to not in MODES:
         raise ConfigError(f"unknown mode {to!r}", where="--to", remedy=f"one of {', '.join(MODES)}")
@@ -68,7 +68,7 @@ def promote_home(
         )
     if new_rank > MODES.index("shadow") and (failure := fault()):
         raise ConfigError(
-            f"{policy} does not pass its checks with this node's settings: {failure}",
+            f"{policy} does not pass its checks with this keeper's settings: {failure}",
             where="keeper policy check",
             remedy="fix the reported problem; shadow mode needs no check",
         )
@@ -99,7 +99,7 @@ def promote_home(
         "was": old_mode,
         "mode": to,
         "node": node,
-        "next": "restart the node to apply the change",
+        "next": "restart the keeper to apply the change",
     }
 
 

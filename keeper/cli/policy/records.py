@@ -76,7 +76,7 @@ def drill_pool(
     from keeper.devnet.drill import aave as drills
 
     if not rpc:
-        raise ValueError("name a node with --home, or an Aave v3 pool with --rpc and --pool")
+        raise ValueError("name a keeper with --home, or an Aave v3 pool with --rpc and --pool")
     tokens = {}
     for reserve in token:
         name, _, address = reserve.partition("=")
@@ -127,7 +127,7 @@ def drill(
 ) -> None:
     """Make every account liquidatable on a local fork, and liquidate each one.
 
-    With --home, the node's whole network is forked, and prices move down and up until certified
+    With --home, the keeper's whole network is forked, and prices move down and up until certified
     awards have closed every position. With --rpc and --pool, one Aave v3 pool is forked and its
     collateral price falls. Nothing is sent to the real chains. The exit status is 1 if an account
     was not liquidated.
@@ -163,12 +163,12 @@ def drill(
 
 def shadow(
     policy: PolicyName,
-    record: Annotated[Path, typer.Argument(help="Record that a running node writes.")],
+    record: Annotated[Path, typer.Argument(help="Record that a running keeper writes.")],
     seconds: Annotated[float, typer.Option(min=0, help="How long to follow it.")] = 0.0,
     config: ConfigFile = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Decide on a node's live snapshots without bond or key, and compare with the winners."""
+    """Decide on a keeper's live snapshots without bond or key, and compare with the winners."""
     with user_errors():
         spec = discovery.spec_of(policy, read_config(config))
         require_decisions(record, awaited=seconds > 0)
@@ -190,13 +190,14 @@ def shadow(
 
 def replay_(
     context: typer.Context,
-    record: Annotated[Path, typer.Argument(help="Record of a node, of this machine or another.")],
+    record: Annotated[Path, typer.Argument(help="Record of a keeper, of this machine or another.")],
     policy: Annotated[
         str, typer.Option(help="Policy that decided, if not the one that the record names.")
     ] = "liquidation",
     config: ConfigFile = None,
     desk: Annotated[
-        str, typer.Option(help="Third-party venue; default: the network's tasks.")
+        str,
+        typer.Option("--venue", "--desk", help="Third-party venue; default: the network's tasks."),
     ] = "",
     as_json: JsonFlag = False,
 ) -> None:
@@ -246,7 +247,9 @@ def _installed(policy: str, record: Path) -> str:
 
 def explain(
     task: Annotated[str, typer.Argument(help="Task id in hex, or its first digits.")],
-    record: Annotated[Path, typer.Argument(help="Record of the node that decided, or its folder.")],
+    record: Annotated[
+        Path, typer.Argument(help="Record of the keeper that decided, or its folder.")
+    ],
     policy: Annotated[str | None, typer.Option(help="Ask this policy again and compare.")] = None,
     config: ConfigFile = None,
     as_json: JsonFlag = False,
@@ -356,10 +359,10 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
 
 
 def tasks(
-    record: Annotated[Path, typer.Argument(help="Record of a node, or its folder.")],
+    record: Annotated[Path, typer.Argument(help="Record of a keeper, or its folder.")],
     as_json: JsonFlag = False,
 ) -> None:
-    """List every task a node decided on, for `explain`."""
+    """List every task a keeper decided on, for `explain`."""
     with user_errors():
         listings = replay.tasks_of(record)
     if as_json:

@@ -18,7 +18,7 @@ from keeper.route.graph import Graph, Place
 from keeper.route.plans import plan_of, plan_to_json
 from keeper.route.quote import Quote, RouteRequest, check_quote, name_of, quote
 
-app = typer.Typer(no_args_is_help=True)
+app = typer.Typer(no_args_is_help=True, help="Quote cross-chain routes and inspect transfers.")
 app.command("lanes")(lanes.lanes)
 app.command("pools")(pools.pools)
 app.command("check")(check.check)

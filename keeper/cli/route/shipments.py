@@ -60,14 +60,14 @@ def forget(
 ) -> None:
     """Write off a transfer that will never complete, so that its bridge can be used again.
 
-    Stop the node first. The amount then no longer counts as in transit or as exposure to its
+    Stop the keeper first. The amount then no longer counts as in transit or as exposure to its
     verifier. If the funds arrive later, they are used as usual.
     """
     settings = config.load(home.resolve())
     with suppress(UnreachableError):
         ask_keeper(settings, "/livez")
         raise ConfigError(
-            "the node is running, and would not see the change",
+            "the keeper is running, and would not see the change",
             where=str(settings.home),
             remedy="stop it, write the transfer off, and start it again",
         )
@@ -123,7 +123,7 @@ def _read(home: Path) -> list[Shipment]:
         raise ConfigError(
             "this home has no recorded transfers",
             where=str(settings.store_file),
-            remedy='run the node with routing = "routing" in [policies] first',
+            remedy='run the keeper with routing = "routing" in [policies] first',
         ) from error
 
 

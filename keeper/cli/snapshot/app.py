@@ -4,8 +4,9 @@ A view is certified when the committee has agreed on it. The archive is a keeper
 views.
 """
 
+from itertools import starmap
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -16,6 +17,7 @@ from keeper.cli.status import ask_keeper
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_json, read_text
 from keeper.common.store import Store
+from keeper.common.units import PPM
 from keeper.flows.certified_state import account_id
 from keeper.margin.proof import SealedFact, fault, loads
 from keeper.settings import config, network
@@ -24,7 +26,9 @@ from keeper.snapshot.seals import is_sealed
 from keeper.snapshot.summary import summary
 
 app = typer.Typer(no_args_is_help=True, help="Certified margin snapshots.")
-app.command("bring")(bring.bring)
+app.command("relay")(bring.bring)
+app.command("bring", help="The same as `relay`.")(bring.bring)
+_DOLLAR_LABELS = {"equity": "equity", "imr": "initial margin", "mmr": "maintenance margin"}
 
 
 @app.command()
@@ -55,13 +59,26 @@ def show(
     if as_json:
         print_json(value)
         return
-    printable = {
-        name: "0x" + item.hex() if isinstance(item, bytes) else item for name, item in value.items()
-    }
-    cut = {chain: ref["number"] for chain, ref in value["cut"].items()}
+    cut = ", ".join(
+        f"block {ref['number']} of chain {chain}" for chain, ref in value["cut"].items()
+    )
     kinds = [decision["kind"] for decision in value["decisions"]]
     counted = ", ".join(f"{kinds.count(kind)} {kind}" for kind in sorted(set(kinds))) or "none"
-    print_rows("Snapshot", (printable | {"cut": cut, "decisions": counted}).items())
+    print_rows(
+        "Snapshot", starmap(_with_unit, (value | {"cut": cut, "decisions": counted}).items())
+    )
+
+
+def _with_unit(name: str, value: Any) -> tuple[str, object]:
+    """Return the label and the exact text of a field of a snapshot or a proof."""
+    if label := _DOLLAR_LABELS.get(name.removesuffix("_uusd")):
+        return label, f"{_millionths(value)} USD"
+    return ("health", _millionths(value)) if name == "healthPpm" else (name, value)
+
+
+def _millionths(value: int) -> str:
+    whole, fraction = divmod(abs(value), PPM)
+    return f"{'-' if value < 0 else ''}{whole:,}.{fraction:06}"
 
 
 @app.command()
@@ -75,7 +92,7 @@ def prove(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Write proofs of an account's state in the latest sealed snapshot. The node must be running.
+    """Write proofs of an account's state in the latest sealed snapshot. The keeper must be running.
 
     Writes ACCOUNT.state.proof.json, and ACCOUNT.watch.proof.json for an account near liquidation.
     """
@@ -86,7 +103,7 @@ def prove(
         raise ConfigError(
             f"the newest sealed snapshot does not know account {account}",
             where=f"http://{settings.http.host}:{settings.http.port}",
-            remedy="check the id, and whether the node is a member: `keeper status`",
+            remedy="check the id, and whether the keeper is a member: `keeper status`",
         )
     folder = out or Path()
     folder.mkdir(parents=True, exist_ok=True)
@@ -99,7 +116,7 @@ def prove(
     if as_json:
         print_json({"written": written})
     else:
-        print_rows("Proofs", [(Path(name).name, name) for name in written])
+        print_rows("Proofs", [(file.split(".")[-3], file) for file in written])
 
 
 def _read_proofs(file: Path) -> list[SealedFact]:
@@ -155,11 +172,7 @@ def verify(
     if as_json:
         print_json({"valid": failure is None, "fault": failure, "view": fact.view, "fact": values})
     elif failure is None:
-        shown = {
-            name: "0x" + item.hex() if isinstance(item, bytes) else item
-            for name, item in values.items()
-        }
-        print_rows(f"proven in view {fact.view}", shown.items())
+        print_rows(f"proven in view {fact.view}", starmap(_with_unit, values.items()))
     else:
         console(err=True).print(f"[red]not proven[/]: {failure}")
     if failure is not None:

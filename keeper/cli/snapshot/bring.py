@@ -75,7 +75,7 @@ def bring(
     view = _view(settings, spec, archive, decision, votes)
     if view is None:
         raise ConfigError(
-            "this node has no seal or votes for the decision yet",
+            "this keeper has no seal or votes for the decision yet",
             where=str(home),
             remedy="wait for it: keeper status",
         )

@@ -23,12 +23,14 @@ from keeper.cli.common.output import (
     print_table,
     print_value,
 )
+from keeper.cli.common.passwords import ask_password
 from keeper.cli.wallet.holdings import (
     ROLE_BY_ACCOUNT_NAME,
     AccountBalances,
     account_name,
     evm_chains,
     read_holdings,
+    unread_text,
 )
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError
@@ -119,7 +121,7 @@ def _print(holdings: list[AccountBalances]) -> None:
     for chain, error in {
         holding.chain: holding.error for holding in holdings if holding.error
     }.items():
-        out.print(f"{known.chain_name(chain)} was not read: {error}", markup=False)
+        out.print(unread_text(chain, error), markup=False, soft_wrap=True)
 
 
 app.command()(withdraw)
@@ -154,7 +156,7 @@ def export(
     own_keys = keys.load_from_config(settings)
     if password_file is None:
         prompt = "Password for the new keystore"
-        password = typer.prompt(prompt, hide_input=True, confirmation_prompt=True, err=True)
+        password = ask_password(prompt, "give --password-file", confirm=True)
     else:
         password = read_password(password_file.expanduser())
     if not password.strip():

@@ -31,6 +31,7 @@ from keeper.cli.wallet.holdings import (
     account_name,
     evm_chains,
     read_holdings,
+    unread_text,
 )
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError
@@ -88,7 +89,7 @@ def withdraw(
     holdings = read_holdings(settings, accounts, chains, extra)
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
-        console(err=True).print(f"{known.chain_name(chain_id)} was not read: {error}", markup=False)
+        console(err=True).print(unread_text(chain_id, error), markup=False, soft_wrap=True)
     awaited = [holding for holding in holdings if holding.incoming]
     for holding in awaited:
         gas_note = (

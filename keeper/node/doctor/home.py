@@ -10,6 +10,7 @@ from pathlib import Path
 
 from keeper.common.errors import FlowkeeperError, LocalError, StoreError
 from keeper.common.store import Store
+from keeper.node.dashboard.formatting import count
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config
@@ -46,7 +47,9 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
     if settings.standalone:
         chains = tuple(ChainSpec(chain, ()) for chain in settings.endpoints)
         spec = NetworkSpec(bytes(32), genesis_time_ms=0, tick_ms=1, hub=chains[0].id, chains=chains)
-        return spec, ok("network", f"none: this is a standalone keeper on {len(chains)} chains")
+        return spec, ok(
+            "network", f"none: this is a standalone keeper on {count(len(chains), 'chain')}"
+        )
     try:
         spec = network.load(settings.network_file)
         parameters = Parameters.decode(spec.parameters)
@@ -63,7 +66,7 @@ def descriptor(settings: Config) -> tuple[NetworkSpec | None, Finding]:
             f'add [chains.{missing[0]}] with rpc = ["http://…"] to keeper.toml',
         )
     short = f"{spec.id.hex()[:8]}…, parameters {parameters.digest.hex()[:8]}…"
-    return spec, ok("network", f"{len(spec.chains)} chains, network {short}")
+    return spec, ok("network", f"{count(len(spec.chains), 'chain')}, network {short}")
 
 
 def check_private(

@@ -45,7 +45,7 @@ def test_a_share_is_restored_with_its_public_files(
         assert {(folder / "keys" / name).stat().st_mode & 0o777 for name in NAMES} == {0o600}
         (row,) = json.loads(run("status", "--home", folder, "--json"))
         assert (row["member"], row["identifier"], row["record"]) == (0, 1, "sound")
-    assert "FROST counts from 1" in run("status", "--home", folder)
+    assert "recovery record can restore this share" in run("status", "--home", folder)
     (folder / "keys" / NAMES[0]).write_bytes(b"damaged")
     with pytest.raises(KeyFileError, match="never overwritten"):
         run(*arguments)

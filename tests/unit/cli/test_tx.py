@@ -105,8 +105,8 @@ def test_show_finds_by_task_and_by_transaction(run: Run) -> None:
         shown = json.loads(run("show", name, "--json"))
         assert shown["task"] == "0x" + "01" * 32
         assert [attempt["hash"] for attempt in shown["attempts"]] == ["0x" + "aa" * 32]
-    assert "the task" in run("show", "01")
-    with pytest.raises(ConfigError, match="no task starts"):
+    assert "the request" in run("show", "01")
+    with pytest.raises(ConfigError, match="no request starts"):
         run("show", "ff")
     with pytest.raises(ConfigError, match="not hexadecimal"):
         run("show", "task")

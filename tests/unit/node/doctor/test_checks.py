@@ -341,7 +341,7 @@ def test_a_pending_restart_is_reported(folder: Path) -> None:
     (finding,) = cli.check_running_policies(
         {"policies": {kind: now | {"policy": "mine"}}}, settings
     )
-    assert (finding.grade, finding.remedy) == (ODD, "restart the node")
+    assert (finding.grade, finding.remedy) == (ODD, "restart the keeper")
     assert "still runs mine in" in finding.message
 
 
