@@ -209,7 +209,7 @@ class NetworkAccounts:
             "falls": self._after_price_falls(legs),
             "last": last["text"] if last else None,
             "last_at": last["at"] if last else None,
-            "next": "Keepers liquidate it if its health factor falls below 1.00"
+            "next": "Liquidation if its health factor falls below 1.00"
             if margin.healthy
             else "Keepers are bidding to liquidate it",
             "legs": [self._leg(at, leg) for at, leg in enumerate(legs)],

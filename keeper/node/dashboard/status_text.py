@@ -74,6 +74,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield from [("dial-back", item["text"])] if item["state"] != "unknown" else []
             case "listening" if item:
                 yield "announced addresses", _flat_text(item)
+            case "accounts":
+                yield "accounts", f"{item:,}, including system accounts"
             case "equity_uusd":
                 yield "equity", truncated_dollars(item)
             case "filling" if item:

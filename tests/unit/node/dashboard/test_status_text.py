@@ -106,3 +106,7 @@ def test_internal_names_are_explained_and_the_health_is_stated_once() -> None:
         "first group key": "0xcd of epoch 1",
         "guards": "0xab at aave: The health factor is 1.400.",
     }
+
+
+def test_the_number_of_accounts_says_that_it_includes_system_accounts() -> None:
+    assert dict(rows({"accounts": 1_061})) == {"accounts": "1,061, including system accounts"}
