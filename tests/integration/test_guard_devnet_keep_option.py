@@ -38,4 +38,6 @@ async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Pa
     assert any(line.startswith("dashboard: http") for line in progress[: prices[0]])
     assert progress[prices[0]] == "ether at $1,700: the guarded health factor is 1.176"
     assert any(line.startswith("rescue: the guard repays $") for line in progress)
-    assert progress.count("the guarded account is liquidated") == 0
+    liquidations = [line for line in progress if line.startswith("liquidation: $")]
+    assert liquidations
+    assert all(line.endswith("of the unguarded twin's debt") for line in liquidations)

@@ -353,6 +353,11 @@ async def _play(
     guarded, twin = (loan_stage.harness.accounts[at] for at in (GUARDED, TWIN))
     bridges = [stage.cctp for stage in stages]
     events = GuardEvents(loan_stage.aave.pool, _unwind_helper(loan_stage), bridges, guarded, twin)
+
+    async def announce_events() -> None:
+        for sentence in await events.new():
+            announce(sentence)
+
     announce(_dashboard(keeper))
     announce(f"guarded account: {guarded}")
     announce(f"it and an unguarded twin each owe ${script.debt:,} against 10 ether")
@@ -365,6 +370,7 @@ async def _play(
         # The health factor is read before the pause, in which the guard answers this price.
         health = await loan_stage.aave.health(guarded)
         lowest_health = min(lowest_health, health)
+        await announce_events()  # a rescue may have raised that health factor
         announce(f"ether at ${dollars:,}: the guarded health factor is {health / ETHER:.3f}")
         # A replay's pause includes the time that the prices took.
         await trio.sleep_until(
@@ -372,8 +378,7 @@ async def _play(
         )
         if dollars == min(script.steps):  # the last rescue and the liquidations need some blocks
             await trio.sleep(scaled_timeout(2 * PAUSE_S))
-        for sentence in await events.new():
-            announce(sentence)
+        await announce_events()
     status = await keeper.status() or {}
     # "desks" has one row for each venue on which the keeper liquidates.
     predicted = sum(row.get("predicted_uusd", 0) for row in status.get("desks", ()))

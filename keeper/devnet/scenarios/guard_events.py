@@ -67,14 +67,18 @@ class GuardEvents:
         unwinds = {log["transactionHash"] for log in await logs_of(self.helper, UNWOUND_TOPIC)}
         for log in repayments:
             if _is_account(log["topics"][2], self.guarded):
-                amount = truncated_dollars(int(log["data"][:66], 16))
                 source = "by selling collateral" if log["transactionHash"] in unwinds else "of debt"
-                events.append((log, f"rescue: the guard repays {amount} {source}"))
+                events.append((log, f"rescue: the guard repays {_repaid(log)} {source}"))
         for log in await logs_of(self.pool, LIQUIDATION_CALL):
             for account, name in ((self.guarded, "guarded account"), (self.twin, "unguarded twin")):
                 if _is_account(log["topics"][3], account):
-                    events.append((log, f"the {name} is liquidated"))
+                    events.append((log, f"liquidation: {_repaid(log)} of the {name}'s debt"))
         return events
+
+
+def _repaid(log: Log) -> str:
+    """Return the USDC of a repayment or a liquidation, which is the first word of its data."""
+    return truncated_dollars(int(log["data"][:66], 16))
 
 
 def _is_account(indexed: str, address: str) -> bool:

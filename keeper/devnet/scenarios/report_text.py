@@ -113,9 +113,9 @@ _LIQUIDATION: Lines = {
     "tick_to_final_ms": ("Time to finalize a view", _percentiles("ms", 0)),
     "shock_to_award_s": ("Price fall to auction award", _percentiles("s")),
     "shock_to_claim_s": ("Price fall to loss paid", _percentiles("s")),
-    "gas": ("Mean gas used", _named(_number, execute="liquidation", claim="transfer")),
+    "gas": ("Mean gas used", _named(_number, execute="liquidation")),
     "transactions_per_task": ("Transactions per liquidation", lambda value: f"{value:.2f}"),
-    "extra_transactions": ("Reverted or voiding transactions", _one_per_line),
+    "extra_transactions": ("Extra transactions", _one_per_line),
     "tasks_executed": ("Liquidations executed", _number),
     "withdrawn_uusd": ("Withdrawals", _named(truncated_dollars, asked="requested", got="paid")),
 }
