@@ -32,7 +32,7 @@ ROWS = {
     CallKind.WITHDRAWAL_REQUEST: "Vault.request_withdraw",
     CallKind.CREDIT_REQUEST: "Perps.request_credit",
     CallKind.CREDIT_RENEWAL: "Perps.apply_credit: renewal",
-    CallKind.TRADE: "Perps.order to grow: two markets held",
+    CallKind.TRADE: "Perps.order to increase: two markets held",
     CallKind.VAULT_TRANSFER: "Vault.transfer",
     CallKind.HEADER: "Snapshots.record_header",
     CallKind.DECIDING_VOTE: "Vault.hand_over: the vote that decides",

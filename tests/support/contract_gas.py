@@ -118,7 +118,7 @@ def awarded(env: ContractEnv, task: bytes, **changes: Any) -> tuple[dict[str, An
 
 
 def public_liquidation(evm: Evm) -> int:
-    """Return the gas of the same liquidation without any certificate."""
+    """Return the gas of the same liquidation without a seal."""
     env = prepared(evm)
     lose_keepers(env)
     env.mine(21)
@@ -170,12 +170,12 @@ def fallback(evm: Evm) -> int:
 
 def execution_rows(evm: Evm) -> Iterator[Row]:
     """Yield the gas of liquidations."""
-    yield Row("Perps.liquidate_public: no certificate, own check", public_liquidation(evm))
+    yield Row("Perps.liquidate_public: without a seal", public_liquidation(evm))
     for operators in (4, 31):
         gas, overhead = winner(evm, operators)
         yield Row(f"Awards.execute: winner, n = {operators}", gas)
         yield Row(f"winner's overhead, n = {operators}", overhead, 60_000)
-    yield Row("Awards.execute: fallback", fallback(evm))
+    yield Row("Awards.execute: second-ranked keeper", fallback(evm))
     for operators, quorum in ((4, 3), (7, 5), (16, 11), (31, 21)):
         name = f"the winner by {quorum}-of-{operators} ECDSA instead of a seal"
         yield Row(name, winner_by_votes(evm, operators))
@@ -218,7 +218,7 @@ def account_rows(evm: Evm) -> Iterator[Row]:
     leaf = leaves.CREDIT_LEAF.leaf(*env.place("Perps"), **credit)
     renewed = submit_decision(env, "Perps", "apply_credit", leaf, credit)
     yield Row("Perps.apply_credit: renewal", renewed.gas)
-    for closes, name in ((False, "to grow: two markets held"), (True, "to close")):
+    for closes, name in ((False, "to increase: two markets held"), (True, "to close")):
         order = ("Perps", "order", 0, ETH_USD, E8, closes, 0)
         yield Row(f"Perps.order {name}", env.call(*order, sender="other").gas)
         republish_prices(env)
@@ -285,11 +285,11 @@ def guard_rows(evm: Evm) -> Iterator[Row]:
         withdrawal(env, nonce + 1)
         env.mine()
         nonce += 2
-        yield Row(f"Vault.release: bound, {state}", withdrawal(env, nonce)[1].gas)
+        yield Row(f"Vault.release: with a Breaker, {state}", withdrawal(env, nonce)[1].gas)
         env.call("DevToken", "mint", env.actor("trader"), 2_000 * USD)
         env.call("DevToken", "approve", vault, 2_000 * USD, sender="trader")
         put = ("Vault", "deposit", 0, token, 1_000 * USD)
-        yield Row(f"Vault.deposit: bound, {state}", env.call(*put, sender="trader").gas)
+        yield Row(f"Vault.deposit: with a Breaker, {state}", env.call(*put, sender="trader").gas)
 
 
 def submit_decision(
