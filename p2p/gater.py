@@ -158,7 +158,9 @@ class Gate:
             "keeper_p2p_round_trip_seconds", "Smoothed round trip of keep-alives.", ["peer"]
         )
         self._lateness = metrics.gauge(
-            "keeper_p2p_lateness_seconds", "Smoothed lateness of a peer's votes.", ["peer"]
+            "keeper_p2p_lateness_seconds",
+            "Smoothed lag of a peer's votes behind the first.",
+            ["peer"],
         )
         depth = metrics.gauge("keeper_p2p_inbox_frames", "Frames waiting to be processed.")
         depth.set_function(lambda: len(self.inbox))

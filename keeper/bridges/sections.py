@@ -18,8 +18,8 @@ Threshold = Annotated[
 Security = Annotated[
     str | None,
     about(
-        "Only for a public lane that others sign for and deliver: its trust model, canonical, "
-        "optimistic, bonded or multisig. The keeper sends only funds over it."
+        "Set only if third parties sign and deliver the lane's messages. Its trust model: "
+        "canonical, optimistic, bonded or multisig. The keeper does not sign or relay them."
     ),
 ]
 
@@ -50,10 +50,11 @@ class HyperlaneChain(Section, frozen=True, kw_only=True):
 
 
 class HyperlaneSection(BridgeSection, frozen=True, kw_only=True):
-    """A Hyperlane warp route. Routes that keepers validate share validators and contracts."""
+    """A Hyperlane token bridge (warp route). Keeper-run routes share validators and contracts."""
 
     validators: Annotated[
-        tuple[str, ...] | None, about("In the multisig's order. Required without `security`.")
+        tuple[str, ...] | None,
+        about("The signers, in the multisig's order. Required without `security`."),
     ] = None
     threshold: Threshold = None
     security: Security = None
@@ -61,16 +62,16 @@ class HyperlaneSection(BridgeSection, frozen=True, kw_only=True):
 
 
 class CcipChain(Section, frozen=True, kw_only=True):
-    """A token's CCIP contracts on one chain. The lane is unusable if the chain has others."""
+    """A token's CCIP contracts on one chain. The lane is unusable if they differ on chain."""
 
     selector: Annotated[int, about("The chain's number in CCIP.")]
     router: Annotated[str, about("The Router.")]
-    on_ramp: Annotated[str, about("The OnRamp.")]
-    off_ramp: Annotated[str, about("The OffRamp.")]
+    on_ramp: Annotated[str, about("The OnRamp, which sends messages.")]
+    off_ramp: Annotated[str, about("The OffRamp, which executes them.")]
     registry: Annotated[str, about("The registry of token pools.")]
     rmn: Annotated[str, about("The proxy of the Risk Management Network.")]
-    resolver: Annotated[str, about("The verifier's address as the ramps know it.")]
-    verifier: Annotated[str, about("The committee verifier behind the resolver.")]
+    resolver: Annotated[str, about("The contract through which both ramps find the verifier.")]
+    verifier: Annotated[str, about("CCIP's CommitteeVerifier, which checks signatures.")]
     token: Annotated[str, about("The token.")]
     pool: Annotated[str, about("The token's pool.")]
     lock_box: Annotated[
@@ -80,12 +81,12 @@ class CcipChain(Section, frozen=True, kw_only=True):
 
 
 class CcipSection(BridgeSection, frozen=True, kw_only=True):
-    """A token's pools on CCIP 2.0."""
+    """A token's pools on Chainlink's bridge, CCIP 2.0."""
 
     decimals: Annotated[int, about("The token's decimals on all chains.", ge=0, le=MAX_DECIMALS)]
     signers: Annotated[
         tuple[str, ...] | None,
-        about("The committee verifier's signers, in any order. Required without `security`."),
+        about("The CommitteeVerifier's signers, in any order. Required without `security`."),
     ] = None
     threshold: Threshold = None
     tag: Annotated[
@@ -109,7 +110,7 @@ class AcrossChain(Section, frozen=True, kw_only=True):
 
 
 class AcrossSection(BridgeSection, frozen=True, kw_only=True):
-    """A token on Across, whose relayers pay at once."""
+    """A token on Across, whose relayers advance the funds on the destination chain."""
 
     fee_ppm: FeeCeiling
     fee_fixed: Annotated[int, about("Added to the fee ceiling, in units of the token.", ge=0)] = 0
@@ -133,7 +134,7 @@ class CctpChain(Section, frozen=True, kw_only=True):
 
 
 class CctpSection(BridgeSection, frozen=True, kw_only=True):
-    """USDC on CCTP v2, whose burns Circle attests."""
+    """USDC on Circle's bridge, CCTP v2, which mints once Circle has signed (attested) a burn."""
 
     fee_ppm: FeeCeiling
     service: Annotated[str | None, about("The URL for attestations; Circle's if unset.")] = None

@@ -229,7 +229,7 @@ def export(risk: Report, metrics: Metrics) -> None:
         ("keeper_risk_watched_accounts", "Accounts that are near liquidation.", risk.watched),
         (
             "keeper_risk_cascade_ratio",
-            "Cascade multiplier; above 1, liquidations cause as many again.",
+            "Further liquidations that a dollar of liquidations causes, at worst.",
             risk.multiplier_ppm / PPM,
         ),
         ("keeper_risk_concentration_hhi", "Herfindahl index of notional, 0 to 10000.", risk.hhi),

@@ -76,7 +76,7 @@ class CompetitionRecorder:
     ) -> None:
         self._archive, self._chains = archive, chains
         self._lost = metrics.counter(
-            "keeper_record_lost_total", "Entries of the record that could not be written."
+            "keeper_record_lost_total", "Policy record entries that could not be written."
         )
         self._awarded: OrderedDict[bytes, int] = OrderedDict()
         self._expected: OrderedDict[bytes, int] = OrderedDict()

@@ -198,7 +198,9 @@ class LightClientConfig(Section, frozen=True):
     ]
     forks: Annotated[
         dict[int, Version],
-        msgspec.Meta(min_length=1, description="Fork version by first epoch, from Electra on."),
+        msgspec.Meta(
+            min_length=1, description="Fork versions by first epoch, from the Electra fork on."
+        ),
     ]
     seconds_per_slot: Annotated[int, msgspec.Meta(ge=1, description="Seconds in a slot.")] = 12
     slots_per_epoch: Annotated[int, msgspec.Meta(ge=1, description="Slots in an epoch.")] = 32
@@ -209,7 +211,7 @@ class LightClientConfig(Section, frozen=True):
         int,
         msgspec.Meta(
             ge=-1,
-            description="The first epoch of Gloas, which must also be a key of `forks`. "
+            description="The first epoch of the Gloas fork; it must be a key of `forks`. "
             "-1 means that the fork is not scheduled.",
         ),
     ] = -1
@@ -324,6 +326,6 @@ class RoutingLimits(Section, frozen=True):
     late_after: Annotated[
         int,
         msgspec.Meta(
-            ge=1, description="Multiples of the 95th percentile after which a transfer is late."
+            ge=1, description="A transfer is late after this many times its route's p95 latency."
         ),
     ] = 4

@@ -150,9 +150,10 @@ def reference(named: Mapping[str, tuple[type[Section], Mapping[str, type[Section
     lines = [
         "# Configuration",
         "",
-        "`HOME/keeper.toml` holds one keeper's settings; `keeper init` writes it, and the",
-        "node reads it when it starts. Network-wide values are in `network.json`. This page is",
-        "generated from the declarations in the source.",
+        "This page lists the keys of `keeper.toml`, the settings in a keeper's directory.",
+        "`keeper init` writes the file, and the keeper (the *node*) reads it when it starts.",
+        "Network-wide values are in `network.json`. CHAIN is a chain id, NAME is your choice, and",
+        "ppm means parts per million. The page is generated from the declarations in the source.",
         "",
     ]
     free = []

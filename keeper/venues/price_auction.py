@@ -63,7 +63,7 @@ class PriceUpdate:
 
 
 class AuctionSection(Section, frozen=True):
-    """The auction of the pool's oracle updates (Chainlink SVR). It needs `sales`."""
+    """Bids for the right to liquidate right after a price update (Chainlink SVR); needs `sales`."""
 
     stream: Annotated[str, about("The URL that announces updates before they are mined.")]
     relay: Annotated[str, about("The URL that takes bundles.")]

@@ -103,13 +103,13 @@ class AuctionRunner:
         self._has_seen_state = False
         self.bids = 0
         self._bids_total = node.metrics.counter(
-            "keeper_bids_total", "Sealed bids that this keeper committed to."
+            "keeper_bids_total", "Auction bids that this keeper placed."
         )
         self.uncertified = self.unfunded = 0
         self.recent = deque[bool](maxlen=RECENT_BIDS)
         """Whether each of the latest commitments was certified."""
         self._uncertified_total = node.metrics.counter(
-            "keeper_bids_uncertified_total", "Commitments that were not included in their round."
+            "keeper_bids_uncertified_total", "Bids that missed their auction's consensus round."
         )
         self.bonded = trio.Event()
         """Set once a final view finds this keeper bonded."""

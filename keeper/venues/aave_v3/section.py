@@ -63,7 +63,10 @@ class AaveSection(Section, frozen=True):
     ] = msgspec.field(default_factory=dict)
     sales: Annotated[
         str | tuple[str, ...],
-        about('`"all"`, or fixed pools such as `["WETH USDC 500"]`. Empty keeps the collateral.'),
+        about(
+            'The Uniswap pools that buy seized collateral: `"all"`, or tokens and fee tier, as in '
+            '`["WETH USDC 500"]`. Empty keeps the collateral.'
+        ),
     ] = ()
     router: Annotated[str | None, about("Uniswap v3's router. Required with `sales`.")] = None
     quoter: Annotated[str | None, about("Uniswap v3's quoter. Required with `sales`.")] = None
@@ -76,7 +79,8 @@ class AaveSection(Section, frozen=True):
         about("Morpho Blue, for free flash loans. Without it, Aave's flash loans cost 0.05 %."),
     ] = ""
     shares_ppm: Annotated[
-        int | None, about("The minimum bonus for which aTokens are taken if a reserve has no cash.")
+        int | None,
+        about("The minimum liquidation bonus for taking aTokens if a reserve has no liquidity."),
     ] = None
     auction: price_auction.AuctionSection | None = None
 

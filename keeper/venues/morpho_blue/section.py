@@ -46,7 +46,9 @@ class MorphoSection(Section, frozen=True):
     vaults: Annotated[
         str | list[str] | None, about("MetaMorpho vaults whose markets are allowed.")
     ] = None
-    pre_liquidations: Annotated[str, about("The PreLiquidationFactory.")] = ""
+    pre_liquidations: Annotated[
+        str, about("The PreLiquidationFactory, for early liquidations that borrowers opt in to.")
+    ] = ""
     routes: Annotated[
         dict[str, Any],
         about("More sale routes. `{ zerox = {} }` adds the 0x API and takes `key_env` and `url`."),
