@@ -50,7 +50,7 @@ def mode(
 def _write(settings: config.Config, to: str) -> config.Config:
     """Change `node.mode` and nothing else in the file, and return the new settings."""
     if to not in MODES:
-        raise ConfigError(f"{to!r} is not a mode", remedy=f"use {', '.join(MODES)}")
+        raise ConfigError(f"{to!r} is not a mode", where="MODE", remedy=f"use {', '.join(MODES)}")
     path = settings.home / "keeper.toml"
     text = read_text(path)
     expected = tomllib.loads(text)

@@ -108,7 +108,7 @@ def add(
     """Write a known deployment into keeper.toml, after checking its contracts."""
     settings = config.load(home.resolve())
     file = settings.home / "keeper.toml"
-    changed = _changed(deployments.section_of(place), setting or ())
+    changed = _changed(deployments.section_of(place, "PLACE"), setting or ())
     row = {key: value for key, value in changed.items() if value != ""}
     if not name:
         name = place.partition("@")[2]

@@ -54,8 +54,8 @@ def qualified_section_name(name: str) -> str:
     return f"{place}-{kind}"
 
 
-def section_of(name: str) -> dict[str, Any]:
-    """Return the section of a known deployment.
+def section_of(name: str, where: str = "--venue") -> dict[str, Any]:
+    """Return the section of a known deployment. `where` is the option that named it.
 
     Raises:
         ConfigError: no deployment has that name.
@@ -68,6 +68,7 @@ def section_of(name: str) -> dict[str, Any]:
         hint = f"did you mean {matches[0]}? " if matches else ""
         raise ConfigError(
             f"{name!r} is not a known deployment",
+            where=where,
             remedy=f"{hint}`keeper venue list` shows them all; any other is written by hand into"
             " keeper.toml (docs/how-to/add-a-venue.md)",
         )

@@ -15,6 +15,7 @@ from keeper.cli.mcp import parse_time, server_of
 from keeper.devnet.chains import free_port
 from keeper.margin.proof import fault, loads
 from keeper.node.api.status import Health, StatusRoutes
+from keeper.node.supervisor import locked
 from keeper.settings import config
 from keeper.web.server import Server
 from policies.records.format import RecordWriter, Sealed
@@ -64,7 +65,8 @@ async def test_an_assistant_gets_an_explanation_with_its_proof(tmp_path: Path) -
                     answers[name] = json.loads(answer.content[0].text)
                 return answers
 
-        return asyncio.run(ask())
+        with locked(tmp_path):  # as `keeper run` does
+            return asyncio.run(ask())
 
     status = StatusRoutes(
         "live", dashboard.metrics, lambda: Health(()), (), lambda: dashboard.snapshots

@@ -66,7 +66,7 @@ def backtest(
     record: Annotated[
         Path | None,
         typer.Argument(
-            metavar="[SERIES]", help="Any price file, or a record. Omit it with --scenario."
+            metavar="SERIES", help="Any price file, or a record. Omit it with --scenario."
         ),
     ] = None,
     scenario: ScenarioOption = "",
