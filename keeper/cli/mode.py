@@ -28,7 +28,7 @@ _NODE = re.compile(r"^\s*\[node\].*\n", re.MULTILINE)
 @app.command()
 def mode(
     to: Annotated[
-        str, typer.Argument(metavar="[MODE]", help=f"{MODE_HELP} Omit it to show the mode.")
+        str, typer.Argument(metavar="MODE", help=f"{MODE_HELP} Omit it to show the mode.")
     ] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,

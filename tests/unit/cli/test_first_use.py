@@ -55,7 +55,7 @@ def test_the_chains_of_known_venues_have_names() -> None:
     [
         ("aave_v3", "name the protocol and its chain: aave_v3@base"),
         ("morpho", "name the protocol and its chain: morpho_blue@base"),
-        ("aave@base", "is not a known deployment; did you mean aave_v3@base?"),
+        ("aave@base", "is not a known deployment (--venue); did you mean aave_v3@base?"),
         ("spark@ethereum", "did you mean aave_v3@spark?"),
     ],
 )
