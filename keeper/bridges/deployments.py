@@ -1,7 +1,7 @@
 """The base class of bridges that have a deployment on each chain.
 
-An end is the deployment on one chain. A crossing is an asset with its origin and destination
-chains.
+An end is the bridge's contracts on one chain. A crossing is an asset with its origin and
+destination chains.
 """
 
 from collections.abc import Iterable
@@ -30,7 +30,7 @@ class DeployedBridge(Generic[End]):
         asset: its symbol.
         ends: its deployments.
         verifier: the party that secures the bridge, 32 bytes.
-        timing: advertised times.
+        timing: its advertised transfer times.
         security: its trust model.
     """
 

@@ -1,4 +1,8 @@
-"""Built-in deployments of the bridges CCTP and Across, and their tokens (`known.toml`)."""
+"""Built-in deployments of the bridges CCTP and Across, and their tokens (`known.toml`).
+
+CCTP is Circle's USDC bridge. Its fast transfers are signed before finality and its standard ones
+after. `keeper bridge add` writes these deployments into keeper.toml.
+"""
 
 import json
 import tomllib
@@ -71,7 +75,7 @@ def describe_token(chain: ChainId, token: bytes) -> str:
 
 
 def cctp_domain(chain: ChainId) -> int | None:
-    """Return the CCTP domain of a built-in chain."""
+    """Return CCTP's number for a built-in chain (its domain)."""
     domain: int | None = _chain(chain).get("cctp", {}).get("domain")
     return domain
 
@@ -82,7 +86,7 @@ def cctp_standard_s(chain: ChainId) -> int:
 
 
 def is_across_pool(chain: ChainId, pool: bytes) -> bool:
-    """Return whether a SpokePool is the public one of its chain."""
+    """Return whether an address is Across's official contract (SpokePool) on its chain."""
     return bool(_chain(chain).get("across", {}).get("pool", "").lower() == "0x" + pool.hex())
 
 
@@ -94,19 +98,21 @@ def supported(kind: str, asset: str, chains: Iterable[ChainId]) -> list[ChainId]
 
 
 def section(kind: str, asset: str, chains: Iterable[ChainId]) -> dict[str, Any]:
-    """Return the `[bridges.NAME]` section that joins chains returned by `supported`."""
+    """Return the `[bridges.NAME]` section for chains that `supported` returned."""
     row: dict[str, Any] = {"kind": kind, "asset": asset}
     if kind == "cctp":
         row |= {"fee_ppm": _CCTP_FEE_PPM, "service": CCTP_SERVICE}
     else:
         row |= {"fee_ppm": _ACROSS_FEE_PPM, "fee_fixed": _ACROSS_FEE_FIXED[asset]}
         row |= {"service": ACROSS_SERVICE}
-    ends = {}
+    deployments = {}
     for chain in chains:
         known = _chain(chain)
-        end = {"domain": cctp_domain(chain), **table()["cctp"]} if kind == "cctp" else known[kind]
-        ends[str(chain)] = {**end, "token": known["tokens"][asset]}
-    return row | {"p95_s": 30, "chains": ends}
+        deployment = (
+            {"domain": cctp_domain(chain), **table()["cctp"]} if kind == "cctp" else known[kind]
+        )
+        deployments[str(chain)] = {**deployment, "token": known["tokens"][asset]}
+    return row | {"p95_s": 30, "chains": deployments}
 
 
 def section_name(kind: str, asset: str) -> str:
@@ -121,5 +127,8 @@ def section_text(name: str, row: Mapping[str, Any]) -> str:
         pairs = (f"{key} = {json.dumps(values[key])}\n" for key in values if key != "chains")
         return f"\n[{header}]\n" + "".join(pairs)
 
-    ends = (lines(f"bridges.{name}.chains.{chain}", end) for chain, end in row["chains"].items())
-    return lines(f"bridges.{name}", row) + "".join(ends)
+    chain_sections = (
+        lines(f"bridges.{name}.chains.{chain}", deployment)
+        for chain, deployment in row["chains"].items()
+    )
+    return lines(f"bridges.{name}", row) + "".join(chain_sections)

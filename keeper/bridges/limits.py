@@ -9,7 +9,8 @@ chains and the operator's `[routing]`. It sees only the capacity that these limi
 
 A lane is one bridge for one asset in one direction. A shipment is a transfer of the keeper's own
 funds over a lane. A crossing is a lane's asset and two chains. A verifier is the party that secures
-a bridge, and exposure is the value in flight that depends on it.
+a bridge, and exposure is the value in flight that depends on it. The window is the period of the
+spending limit, `[routing] window_s`. A step's `least_out` is its minimum output.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -33,6 +34,7 @@ from keeper.settings.sections import RoutingLimits
 
 USD = 10**6
 """µUSD in a dollar."""
+_PRICE_UNITS_PER_MICRO_USD = 100
 MAX_SHIPMENTS_PER_WINDOW = 256
 """Shipments per window, whatever their outcome. This bounds the stored history."""
 MAX_TASK_BYTES = 64
@@ -45,7 +47,7 @@ class QuotedLane:
     """A lane's current state and the terms it was computed from.
 
     Args:
-        bridge, crossing: the route.
+        bridge, crossing: identify the lane.
         lane: observed fee and latency, capacity, and whether it is cursed (halted).
         terms: the bridge's fee and capacity, read at final blocks.
         native_cost: gas and the bridge's native fee, in the asset's unit; None if unknown.
@@ -74,7 +76,7 @@ class AssetPrice:
 
     def value(self, amount: int) -> int:
         """Return µUSD, rounded up."""
-        return ceil_div(amount * self.price, 100 * 10**self.decimals)
+        return ceil_div(amount * self.price, _PRICE_UNITS_PER_MICRO_USD * 10**self.decimals)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,14 +84,14 @@ class RoutingState:
     """The state against which an action is checked.
 
     Args:
-        limits: the operator's.
+        limits: the operator's `[routing]` settings.
         account: holds the funds on every chain.
         now_ms: the node's clock.
         available: the spendable balance per chain and asset.
-        quotes: by the address that a step names as its venue, and crossing.
+        quotes: by bridge address (a step's `venue`) and crossing.
         prices: per asset where it is known.
         shipments: all shipments that are kept, in the order they were decided.
-        busy_chains: chains with a shipment that has not left yet.
+        busy_chains: chains with a shipment whose transaction is not mined yet.
         is_stopped: whether a circuit breaker stops a lane.
         final_blocks: newest final block per chain.
     """
@@ -122,7 +124,7 @@ def approve_shipment(
     Args:
         state: the current state and limits.
         task: the policy's ID for the action.
-        steps: of the action.
+        steps: the action's steps; a valid action has one.
         ttl_ms: the time that the policy allows for arrival.
         reason: the policy's reason.
     """
@@ -200,10 +202,10 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
         raise ValueError(quoted.terms.fault or quoted.known_problem or "the lane is cursed")
     if state.is_stopped(quoted):
         raise ValueError("a breaker stops the lane")
-    deadline = limits.deadline_s * 1000
-    if quoted.lane.p95_ms > deadline:
-        raise ValueError(f"it takes {quoted.lane.p95_ms} ms, over the deadline of {deadline}")
-    if quoted.terms.value > limits.coin_wei:
+    deadline_ms = limits.deadline_s * 1000
+    if quoted.lane.p95_ms > deadline_ms:
+        raise ValueError(f"it takes {quoted.lane.p95_ms} ms, over the deadline of {deadline_ms}")
+    if quoted.terms.value > limits.coin_wei:  # the bridge's native-token fee, and its limit
         raise ValueError(f"it asks {quoted.terms.value} wei, over {limits.coin_wei}")
     backoff_until = shipments.backoff_until(state.shipments, crossing)
     if state.now_ms < backoff_until:
@@ -244,7 +246,7 @@ def max_sendable(state: RoutingState, quoted: QuotedLane) -> int:
     except ValueError:
         return 0
     remaining, _ = _remaining_limit(state, quoted.lane.verifier)
-    units: int = max(remaining, 0) * 100 * 10**price.decimals // price.price
+    units: int = max(remaining, 0) * _PRICE_UNITS_PER_MICRO_USD * 10**price.decimals // price.price
     return min(quoted.lane.available, units)
 
 
@@ -253,9 +255,9 @@ def _checked_calls(
 ) -> tuple[BridgeCall, ...]:
     """Return the transactions after checking funds, capacity, time and cost."""
     limits, lane = state.limits, quoted.lane
-    free = state.available[step.chain, quoted.crossing.asset]
-    if not 0 < amount <= free:
-        raise ValueError(f"{amount} of {free} that are free")
+    spendable = state.available[step.chain, quoted.crossing.asset]
+    if not 0 < amount <= spendable:
+        raise ValueError(f"{amount} of {spendable} that are free")
     if amount > lane.available:
         raise ValueError(f"{amount} over a lane with a capacity of {lane.available}")
     if lane.p95_ms > ttl_ms:

@@ -1,4 +1,4 @@
-"""Message formats of two bridges, byte for byte: Hyperlane v3, and CCIP's structs and wire form.
+"""Encode and decode the messages of the bridges Hyperlane (v3) and CCIP. Numbers are byte sizes.
 
     Hyperlane   version 1 | nonce 4 | origin 4 | sender 32 | destination 4 | recipient 32 | body
                 id = keccak(message)
@@ -7,8 +7,9 @@
     CCIP wire   MessageV1: fixed head of 69 bytes, then fields each with its length; id = keccak
                 TokenTransferV1 inside it: version, amount, then fields each with its length
 
-Reading refuses anything that is not exactly one message. Sources: Message.sol and CheckpointLib.sol
-of Hyperlane's core (Apache-2.0); Client.sol's struct layout and MessageV1Codec's field order.
+A Hyperlane domain and a CCIP selector are each bridge's number for a chain. A decoder rejects
+anything that is not exactly one message. Sources: Message.sol and CheckpointLib.sol of Hyperlane's
+core (Apache-2.0); Client.sol's struct layout and MessageV1Codec's field order.
 """
 
 from collections.abc import Sequence
@@ -66,7 +67,7 @@ class MessageReader:
 
 @dataclass(frozen=True, slots=True)
 class HyperlaneMessage:
-    """A message as the Mailbox dispatches it; sender and recipient are 32-byte words."""
+    """A message as Hyperlane's Mailbox contract emits it; sender and recipient have 32 bytes."""
 
     nonce: int
     origin: int
@@ -116,7 +117,7 @@ def checkpoint_digest(origin: int, hook: bytes, root: bytes, index: int, message
 
     Args:
         origin: Hyperlane domain.
-        hook: the Merkle tree hook as a 32-byte word.
+        hook: the address of the contract that keeps the tree, as a 32-byte word.
         root: the tree's root.
         index: the message's index in the tree.
         message: its id.
@@ -127,7 +128,7 @@ def checkpoint_digest(origin: int, hook: bytes, root: bytes, index: int, message
 
 
 def ccip_extra_args(gas_limit: int, out_of_order: bool | None = None) -> bytes:
-    """Return extraArgs: version 1 with a gas limit, or version 2 with the order flag as well."""
+    """Return extraArgs: version 1 with a gas limit, or version 2, which adds `out_of_order`."""
     if out_of_order is None:
         return EXTRA_ARGS_V1 + encode(("uint256",), (gas_limit,))
     return EXTRA_ARGS_V2 + encode(("uint256", "bool"), (gas_limit, out_of_order))
@@ -145,7 +146,8 @@ class CcipTokens:
 
     Args:
         amount: in the source token's unit.
-        source_pool, source_token: as words; token, receiver: addresses on the destination.
+        source_pool, source_token: addresses on the source chain, padded to 32 bytes.
+        token, receiver: addresses on the destination.
         pool_data: data for the destination pool: the source token's decimals.
     """
 
@@ -189,13 +191,14 @@ class CcipMessage:
     Args:
         source: chain selector.
         destination: chain selector.
-        number: of the message on its lane.
+        number: the message's sequence number between these two chains.
         execution_gas, receive_gas: gas limits.
-        finality: 4 bytes.
-        verifiers: hash over verifiers and executor, 32 bytes.
-        on_ramp, sender: as words of the source; off_ramp, receiver: addresses there.
-        destination_blob: chain family extras.
-        token_transfer: encoded, or empty: at most one.
+        finality: the confirmation level that the sender requests, 4 bytes; zero is full finality.
+        verifiers: a hash of the contracts that verify and execute the message, 32 bytes.
+        on_ramp, sender: CCIP's sending contract and its user on the source, padded to 32 bytes.
+        off_ramp, receiver: CCIP's delivering contract and the recipient on the destination.
+        destination_blob: extra data for the destination's kind of chain.
+        token_transfer: one encoded `CcipTokens`, or empty.
         data: payload.
     """
 

@@ -1,8 +1,8 @@
 """The interface for signing, verifying and delivering one chain's bridge messages. Pure.
 
-    logs of final blocks ─▶ read ─▶ SignedMessage: frames for all other keepers
+    logs of final blocks ─▶ process_logs ─▶ SignedMessage: frames for all other keepers
     peers' frames ─▶ receive ─▶ threshold reached ─▶ ready: deliveries and this keeper's turn
-    waiting: signed and not known to have arrived ─▶ arrived(id) ─▶ removed
+    undelivered: signed and not known to have arrived ─▶ mark_arrived(id) ─▶ removed
 
 The relayer (`relayer.py`) reads the chains, keeps time and sends.
 
@@ -33,7 +33,7 @@ class OriginWatch:
         addresses, topics: the log filter: contract addresses and first topics.
         keepers: the number of signers, which take turns to deliver.
         frame_size, frame_prefix: the size in bytes and the first bytes of every frame.
-        checks: calls made at the last block whose logs were read.
+        checks: calls made at the last block whose logs were read, to verify that none is missing.
     """
 
     chain: ChainId
@@ -61,7 +61,7 @@ class SignedMessage:
 
 @dataclass(frozen=True, slots=True)
 class ReadyDelivery:
-    """A delivery with enough signatures, and this keeper's position in the delivery order."""
+    """A delivery with enough signatures. `turn` is this keeper's position in the round-robin."""
 
     id: bytes
     turn: int
@@ -79,7 +79,7 @@ class Origin(Protocol):
     def process_logs(
         self, logs: Sequence[Log], answers: Sequence[bytes]
     ) -> tuple[SignedMessage, ...]:
-        """Process the logs of new final blocks, and the results of the checks after them.
+        """Process the logs of new final blocks, and the results (`answers`) of `watch.checks`.
 
         Raises:
             ValueError: logs are missing or forged. The state is reset and must be read again.

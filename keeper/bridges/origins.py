@@ -1,10 +1,11 @@
-"""Create the origins for which a keeper signs.
+"""Create a keeper's message signers (origins) for the Hyperlane and CCIP bridges that it secures.
 
 warp routes ─▶ one WarpOrigin per chain                            hyperlane/multisig.py
 CCIP tokens ─▶ one MessageSigner per chain, committee and on-ramp  ccip/committee.py
 
 An origin is the keeper's signing state for the bridge messages that leave one chain. A warp route
-is a Hyperlane token bridge. A frame is a gossip message with one keeper's signature.
+is a Hyperlane token bridge. In CCIP, the on-ramp is the contract that emits outgoing messages, and
+the committee is the set of their signers. A frame is a gossip message with one keeper's signature.
 """
 
 from collections.abc import Sequence
@@ -35,19 +36,21 @@ def origins_of(bridges: Sequence[Bridge], key: bytes) -> tuple[Origin, ...]:
     """Return the origins of the bridges for which a key is a signer.
 
     Args:
-        bridges: `settings.py` has checked that their warp routes are compatible.
-        key: this keeper's.
+        bridges: `settings.py` has checked that the warp routes share validators and contracts.
+        key: this keeper's private key.
     """
     signed_bridges = [bridge for bridge in bridges if address_of(key) in signers_of(bridge)]
     routes = [bridge for bridge in signed_bridges if isinstance(bridge, Hyperlane)]
     origins: list[Origin] = []
     if routes:
-        origins += [WarpOrigin(routes, end.chain, key) for end in routes[0].deployments]
+        origins += [
+            WarpOrigin(routes, deployment.chain, key) for deployment in routes[0].deployments
+        ]
     groups: dict[tuple[ChainId, VerifierCommittee, bytes], list[Ccip]] = {}
-    for token in signed_bridges:
-        if isinstance(token, Ccip):
-            for end in token.deployments:
-                group_key = (end.chain, token.committee, end.on_ramp)
-                groups.setdefault(group_key, []).append(token)
-    origins += [MessageSigner(tokens, chain, key) for (chain, _, _), tokens in groups.items()]
+    for ccip in signed_bridges:
+        if isinstance(ccip, Ccip):
+            for deployment in ccip.deployments:
+                group_key = (deployment.chain, ccip.committee, deployment.on_ramp)
+                groups.setdefault(group_key, []).append(ccip)
+    origins += [MessageSigner(group, chain, key) for (chain, _, _), group in groups.items()]
     return tuple(origins)

@@ -4,9 +4,9 @@
     sends ─▶ BridgeCalls ─▶ receipt logs ─▶ sent ─▶ Transfer (its ID, amount and recipient)
     arrival_reads(transfer) ─▶ results ─▶ Stage              logs of a final block ─▶ delivery
 
-An adapter is pure: it lists the reads and interprets their results. A stage read at a final block
-is never reverted. A bridge whose contracts differ from the configuration has a fault and is not
-used.
+An adapter is pure: it lists the reads (`eth_call`s) and interprets their results. A stage read at a
+final block is never reverted. If a bridge's contracts differ from the configuration, its terms have
+a `fault` (an error text), and it is not used.
 
 A lane is one bridge for one asset in one direction (a `crossing`), with its fee, capacity and
 latency.
@@ -26,8 +26,8 @@ from keeper.settings.parameters import BridgeClass
 UNBOUNDED = 1 << 128
 """The capacity of a lane whose bridge has no limit."""
 REFUND_S = 6 * 3_600
-"""How long a refund may take; Across pays it with a later bundle. The lane is not used
-meanwhile, because it could otherwise absorb all funds."""
+"""How long a refund may take; Across pays refunds in periodic batches. The lane is not used
+meanwhile, because expired transfers could otherwise tie up all funds."""
 
 
 class Stage(IntEnum):
@@ -41,7 +41,7 @@ class Stage(IntEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class Crossing:
-    """An asset with its origin and destination chains."""
+    """An asset (its symbol, padded to 32 bytes) with its origin and destination chains."""
 
     origin: ChainId
     destination: ChainId
@@ -77,7 +77,7 @@ class LaneTerms:
 
     Args:
         fee_fixed, fee_ppm: deducted from the input amount.
-        value: native tokens that a transfer costs on the origin, besides gas.
+        value: the bridge's fee in native tokens on the origin, in wei, besides gas.
         capacity: the largest input amount.
         fault: why it must not be used, or empty.
         unwraps: a plain transfer would arrive as the native token instead of the ERC-20.
@@ -167,7 +167,7 @@ class Bridge(Protocol):
         ...
 
     def quoted(self, crossing: Crossing, answers: Sequence[bytes]) -> LaneTerms:
-        """Return the terms; an unexpected result becomes their fault."""
+        """Return the terms from the results of `quote_reads`; an unexpected one sets `fault`."""
         ...
 
     def sends(
@@ -202,7 +202,7 @@ class Bridge(Protocol):
 
 @runtime_checkable
 class AttestedBridge(Protocol):
-    """A bridge whose sender must fetch an attestation and deliver it."""
+    """A bridge whose sender must fetch a signed proof (the attestation) and deliver it."""
 
     def proof_url(self, transfer: Transfer) -> str:
         """Return the URL at which the bridge's service publishes the proof as JSON."""
@@ -217,9 +217,9 @@ class AttestedBridge(Protocol):
         ...
 
     def renewal_url(self, transfer: Transfer, refusal: str) -> str:
-        """Return the URL to POST to for a new proof, if a rejected delivery needs one.
+        """Return the URL to POST to for a new proof, or "" if a new one would not help.
 
-        The new proof appears at `proof_url` later.
+        `refusal` is the reason why the delivery failed. The new proof appears at `proof_url` later.
         """
         ...
 
@@ -256,7 +256,7 @@ def amount_after_fees(terms: LaneTerms, amount: int) -> int:
 
 
 def build_lane(bridge: Bridge, crossing: Crossing, terms: LaneTerms, native_cost: int = 0) -> Lane:
-    """Return the lane of a crossing under its terms.
+    """Return the lane of a crossing under its terms. A fault marks it as halted (`cursed`).
 
     Args:
         bridge: the adapter.
@@ -265,17 +265,17 @@ def build_lane(bridge: Bridge, crossing: Crossing, terms: LaneTerms, native_cost
         native_cost: what `terms.value` is worth in the asset's unit, rounded up.
     """
     return Lane(
-        bridge.address(crossing),
-        crossing.origin,
-        crossing.destination,
-        crossing.asset,
-        terms.fee_fixed + native_cost,
-        terms.fee_ppm,
-        bridge.timing.p50_ms,
-        bridge.timing.p95_ms,
-        terms.capacity,
-        bridge.security,
-        bridge.verifier,
+        bridge=bridge.address(crossing),
+        origin=crossing.origin,
+        destination=crossing.destination,
+        asset=crossing.asset,
+        fee_fixed=terms.fee_fixed + native_cost,
+        fee_ppm=terms.fee_ppm,
+        p50_ms=bridge.timing.p50_ms,
+        p95_ms=bridge.timing.p95_ms,
+        capacity=terms.capacity,
+        security=bridge.security,
+        verifier=bridge.verifier,
         cursed=bool(terms.fault),
     )
 
@@ -283,11 +283,12 @@ def build_lane(bridge: Bridge, crossing: Crossing, terms: LaneTerms, native_cost
 def step_calls(
     bridges: Sequence[Bridge], step: Step, sender: bytes, terms: LaneTerms, max_native_fee: int
 ) -> tuple[BridgeCall, ...]:
-    """Return the transactions of a BRIDGE step, whose venue identifies the bridge.
+    """Return the transactions of a policy's BRIDGE step, whose `venue` is the bridge's address.
 
     Args:
         bridges: the bridges that this keeper uses.
-        step: with `amount`, `asset`, `destination` and `least_out`; `recipient` if not the sender.
+        step: its arguments are `amount`, `asset`, `destination`, `least_out` (the minimum output),
+            and `recipient` if that is not the sender.
         sender: the account whose funds move.
         terms: the bridge's current terms.
         max_native_fee: the most that the bridge may charge in native tokens.

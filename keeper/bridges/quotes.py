@@ -2,10 +2,11 @@
 
     contracts on both chains ─▶ token and decimals ─▶ the bridge's service ─▶ gas on both chains
 
-The result is a `RouteQuote` with either the terms or the first reason why the route is unusable.
-One check costs one batch of calls per chain for all routes together.
+The result is a `RouteQuote` with either the terms (fee and capacity) or the first reason why the
+route is unusable. One check costs one batch of calls per chain for all routes together.
 
-A route is a bridge and a crossing: an asset with its origin and destination chains.
+A route is a bridge and a crossing: an asset with its origin and destination chains. A bridge's
+service is its HTTP API.
 """
 
 from collections.abc import Mapping, Sequence
@@ -52,10 +53,10 @@ class RouteQuote:
     Args:
         bridge, crossing: the route.
         account: sends and receives.
-        terms: the current fee and limit; `terms.fault` is the reason.
+        terms: the current fee and limit; `terms.fault` is set if the route is unusable.
         seconds: expected time until the funds arrive.
-        min_amount: the smallest amount that the bridge takes within the fee ceiling.
-        balance, allowance: the account's on the origin.
+        min_amount: the smallest amount that the bridge takes within the configured maximum fee.
+        balance, allowance: the account's tokens on the origin, and its approval to the bridge.
         decimals: of the token on both chains.
         warning: a limitation that leaves the route usable.
     """
@@ -137,7 +138,10 @@ def amount_text(units: int, decimals: int) -> str:
 
 
 def token_mismatch(bridge: Bridge, crossing: Crossing, token: bytes, symbol: str) -> str:
-    """Explain why a route for the same asset cannot pay a debt; empty for another asset."""
+    """Return a message if a route delivers another variant of a debt's token, else "".
+
+    An example is native USDC for a debt in USDC.e. `token` and `symbol` are those of the debt.
+    """
     chain, arrives = crossing.destination, bridge.tokens(crossing)[1]
     asset = symbol_text(crossing.asset).upper()
     bridged = asset == "USDC" and known.token_symbol(chain, token) in known.BRIDGED_USDC
@@ -152,7 +156,7 @@ def token_mismatch(bridge: Bridge, crossing: Crossing, token: bytes, symbol: str
 async def read_gas(
     chains: Mapping[ChainId, Chain], account: bytes, estimates: GasEstimates
 ) -> dict[ChainId, GasFunds | RemoteFault]:
-    """Return the account's gas funds or the fault for each chain, and note its gas schedule."""
+    """Return the account's gas funds or the RPC error for each chain, and update `estimates`."""
     funds: dict[ChainId, GasFunds | RemoteFault] = {}
     for chain, client in chains.items():
         try:
@@ -160,7 +164,7 @@ async def read_gas(
         except RemoteFault as fault:
             funds[chain] = fault
             continue
-        estimates.observe(chain, fees.amsterdam)  # whether the Amsterdam fork's gas costs apply
+        estimates.observe(chain, fees.amsterdam)  # true if Ethereum's Amsterdam fork is active
         funds[chain] = GasFunds(balance, fees.base + fees.tip)
     return funds
 
@@ -186,12 +190,14 @@ async def check_routes(
         estimates: the gas that the account must be able to pay for.
     """
     estimates = estimates or GasEstimates()
-    ends = {chain for _, crossing, _ in routes for chain in (crossing.origin, crossing.destination)}
-    used = {chain: client for chain, client in chains.items() if chain in ends}
-    heads = await read_heads(used) if heads is None else heads
-    funds = await read_gas(used, account, estimates) if gas is None else gas
+    route_chains = {
+        chain for _, crossing, _ in routes for chain in (crossing.origin, crossing.destination)
+    }
+    clients = {chain: client for chain, client in chains.items() if chain in route_chains}
+    heads = await read_heads(clients) if heads is None else heads
+    funds = await read_gas(clients, account, estimates) if gas is None else gas
     reads = [_reads(bridge, crossing, account) for bridge, crossing, _ in routes]
-    replies = iter(await read_all(used, [read for group in reads for read in group], heads))
+    replies = iter(await read_all(clients, [read for group in reads for read in group], heads))
     quotes = [
         _quote_from_contracts(bridge, crossing, account, [(read, next(replies)) for read in group])
         for (bridge, crossing, _), group in zip(routes, reads, strict=True)
@@ -233,7 +239,7 @@ def _quote_from_contracts(
             return quote.unusable(f"no RPC endpoint of {known.chain_name(read.chain)} answers")
         outputs.append(output)
     balance, allowance, decimals, destination_decimals = (
-        int.from_bytes(x[:32], "big") for x in outputs[:4]
+        int.from_bytes(output[:32], "big") for output in outputs[:4]
     )
     quote = replace(quote, terms=bridge.quoted(crossing, outputs[4:]))
     for read, output in replies[2:4]:

@@ -1,13 +1,13 @@
 """Read Uniswap v3 pools and bridge lanes from chains, for the route planner's graph.
 
-    slot0, liquidity, spacing, fee ─▶ words of the tick bitmap around the price ─▶ ticks ─▶ TickBook
-    a bridge's reads for a crossing ─▶ each at its chain's newest final block ─▶ Terms ─▶ Lane
+    slot0, liquidity, spacing, fee ─▶ tick bitmap words around the price ─▶ ticks ─▶ TickState
+    a bridge's reads for a crossing ─▶ each at its chain's newest final block ─▶ LaneTerms ─▶ Lane
 
 All reads of a pool are pinned to one block hash, and the result is checked to be a valid pool
 state. Only a window of ticks is read, so a quoted sale stops at the window's edge.
 
-A tick is Uniswap's price step, and `MAX_INITIALIZED_TICKS` counts ticks. For a bridge, a crossing
-is an asset with its origin and destination chains, and a lane is a crossing over one bridge.
+A tick is Uniswap's price step. A crossing is an asset with its origin and destination chains, a
+lane is a crossing over one bridge, and its terms are its fee and capacity.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,17 +27,16 @@ from keeper.route.ticks import MAX_INITIALIZED_TICKS, MAX_TICK, MIN_TICK, TickSt
 log = structlog.get_logger(__name__)
 
 TICK_WINDOW = 13_864
-"""Ticks to read on either side of the price: a factor of four."""
+"""Ticks to read on either side of the price: 1.0001**13,864 is a factor of four in price."""
 _TICKS_PER_WORD = 256
-_BATCH = 256
-"""Calls in one request."""
+_CALLS_PER_REQUEST = 256
 _POOL_READS = (
     ("slot0()", ("uint160", "int24", "uint16", "uint16", "uint16", "uint8", "bool")),
     ("liquidity()", ("uint128",)),
     ("tickSpacing()", ("int24",)),
     ("fee()", ("uint24",)),
 )
-_TICK = ("uint128", "int128", "uint256", "uint256", "int56", "uint160", "uint32", "bool")
+_TICK_INFO_TYPES = ("uint128", "int128", "uint256", "uint256", "int56", "uint160", "uint32", "bool")
 
 
 async def read_ticks(
@@ -52,16 +51,17 @@ async def read_ticks(
     Raises:
         RemoteFault: the chain cannot be read, or the contract is not such a pool.
     """
-    head = await _calls(chain, [Call(pool, calldata(name)) for name, _ in _POOL_READS], at)
+    pool_replies = await _calls(chain, [Call(pool, calldata(name)) for name, _ in _POOL_READS], at)
     try:
         (price, tick, *_), (liquidity,), (spacing,), (fee,) = (
-            decode_output(types, data) for (_, types), data in zip(_POOL_READS, head, strict=True)
+            decode_output(types, data)
+            for (_, types), data in zip(_POOL_READS, pool_replies, strict=True)
         )
         if spacing <= 0:
             raise ValueError(f"a spacing of {spacing}")
-        first = max(tick - window, MIN_TICK) // spacing // _TICKS_PER_WORD
-        last = min(tick + window, MAX_TICK) // spacing // _TICKS_PER_WORD
-        word_indices = range(first, last + 1)
+        first_word = max(tick - window, MIN_TICK) // spacing // _TICKS_PER_WORD
+        last_word = min(tick + window, MAX_TICK) // spacing // _TICKS_PER_WORD
+        word_indices = range(first_word, last_word + 1)
         reads = [
             Call(pool, calldata("tickBitmap(int16)", word_index)) for word_index in word_indices
         ]
@@ -75,9 +75,13 @@ async def read_ticks(
         if len(ticks) > max_ticks:
             raise ValueError(f"{len(ticks)} ticks are more than {max_ticks}")
         reads = [Call(pool, calldata("ticks(int24)", tick)) for tick in ticks]
-        net_liquidity = [decode_output(_TICK, data)[1] for data in await _calls(chain, reads, at)]
-        crossings = tuple(zip(ticks, net_liquidity, strict=True))
-        return TickState(spacing, fee, price, tick, liquidity, crossings, first, last)
+        net_liquidity = [
+            decode_output(_TICK_INFO_TYPES, data)[1] for data in await _calls(chain, reads, at)
+        ]
+        initialized_ticks = tuple(zip(ticks, net_liquidity, strict=True))
+        return TickState(
+            spacing, fee, price, tick, liquidity, initialized_ticks, first_word, last_word
+        )
     except ValueError as error:
         source = f"0x{pool.hex()} on chain {chain.id}"
         raise RemoteFault(source, Reason.REVERTED, f"no Uniswap v3 pool: {error}") from error
@@ -109,7 +113,7 @@ async def read_all(
 async def read_heads(
     chains: Mapping[ChainId, Chain], level: Level = Level.UNSAFE
 ) -> dict[ChainId, BlockRef]:
-    """Return the newest block of each chain that answers."""
+    """Return the head of each chain that answers; `Level.UNSAFE` is JSON-RPC's `latest`."""
     heads = {}
     for chain, client in sorted(chains.items()):
         try:
@@ -170,7 +174,7 @@ async def read_lanes(
 async def _calls(chain: Chain, calls: Sequence[Call], at: BlockRef) -> list[bytes]:
     """Return the answers; an empty one where a call reverted."""
     outputs: list[bytes] = []
-    for start in range(0, len(calls), _BATCH):
-        simulations = await chain.calls(calls[start : start + _BATCH], at)
+    for start in range(0, len(calls), _CALLS_PER_REQUEST):
+        simulations = await chain.calls(calls[start : start + _CALLS_PER_REQUEST], at)
         outputs += [simulation.output if simulation.ok else b"" for simulation in simulations]
     return outputs

@@ -1,7 +1,7 @@
 """Relay bridge messages: follow final blocks, sign, exchange signatures and deliver.
 
     chain.head(FINAL) ─▶ logs, checks ─▶ Origin ─▶ frames ─▶ broadcast (to all other keepers)
-    take(frame) ◀─ peers                   │
+    receive_frame ◀─ peers                 │
     ready ─▶ arrived already? ─▶ my turn? ─▶ deliver (a transaction on the destination)
 
 A frame is a gossip message with one keeper's signature. Each kind of bridge defines its signing and
@@ -30,10 +30,12 @@ log = structlog.get_logger(__name__)
 REBROADCAST_S = 10.0
 """Frames of undelivered messages are rebroadcast at this interval, for peers that missed them."""
 MAX_DOUBLINGS = 8
-"""With four keepers five seconds apart, an undeliverable message is tried every 85 minutes."""
+"""The retry delay doubles at most this often. With four keepers five seconds apart, each then tries
+an undeliverable message every 4 × 5 s × 2**8 = 85 minutes."""
 DELIVERY_TIMEOUT_S = 60.0
-"""The time that one destination may take per round. On a halted chain nothing is mined or
-expires; the executor keeps the transaction, and other messages are no longer delayed."""
+"""The limit on one poll's deliveries to one chain, so that a halted chain does not delay the rest.
+Nothing is mined or expires on a halted chain, so the transaction stays pending after the timeout.
+"""
 
 
 @dataclass(slots=True)
@@ -55,12 +57,12 @@ class BridgeRelayer:
     """One keeper's service for the messages that it signs.
 
     Args:
-        origins: those to serve.
-        chains: all that they join.
+        origins: the signing state for each source chain.
+        chains: the clients of all source and destination chains.
         broadcast: hands a frame to all other keepers; never blocks.
-        send_transaction: sends a transaction; whether it was mined and did not revert. Safe to
-            cancel.
-        on_delivery: receives each delivery's bridge kind, crossing and latency in ms.
+        send_transaction: returns whether the transaction was mined and did not revert. It is safe
+            to cancel.
+        on_delivery: receives the bridge kind, the asset and chains, and the latency in ms.
         turn_s: how long a keeper waits for the previous one in turn.
         poll_s: the interval between reads of the final heads.
     """
@@ -148,10 +150,10 @@ class BridgeRelayer:
         self, state: _OriginState, pending: Sequence[SignedMessage]
     ) -> None:
         """Record the block timestamps of undelivered messages."""
-        for at in dict.fromkeys(message.block for message in pending):
-            block = await self._chains[state.chain].block(at.hash)
+        for block_ref in dict.fromkeys(message.block for message in pending):
+            block = await self._chains[state.chain].block(block_ref.hash)
             if block is not None:
-                message_ids = [message.id for message in pending if message.block == at]
+                message_ids = [message.id for message in pending if message.block == block_ref]
                 state.sent_at |= dict.fromkeys(message_ids, block.timestamp)
 
     async def _deliver(self, state: _OriginState) -> None:

@@ -1,6 +1,7 @@
 """Declare the keys of each kind of `[bridges.NAME]` section, with type, range and description.
 
 `settings.py` builds the bridges from them, and docs/reference/configuration.md lists them.
+A warp route is Hyperlane's token bridge. The bridges' contracts have their upstream names.
 """
 
 from typing import Annotated
@@ -9,7 +10,7 @@ from keeper.common.sections import Section, about
 from keeper.common.units import PPM, ChainId
 
 MAX_DECIMALS = 36
-"""The maximum token decimals; 10**36 units already exceed practical use of a 128-bit bucket."""
+"""The maximum token decimals; 10**36 units nearly fill CCIP's 128-bit rate limiter."""
 
 FirstBlock = Annotated[int, about("The relayer reads messages from this block on.", ge=0)]
 Threshold = Annotated[

@@ -12,9 +12,10 @@ from keeper.web.client import request
 
 TIMEOUT_S = 5.0
 MAX_BYTES = 1 << 20
-_MAX_QUOTED = 160
+_MAX_ERROR_CHARS = 160
 """Characters of a service's own error message that are shown to the user."""
-_DELAYS = {
+# Circle's `delayReason` codes. A fast transfer is attested before the origin block is final.
+_DELAY_REASONS = {
     "insufficient_fee": "the fee offered is too low for a fast transfer",
     "amount_above_max": "the amount is above the limit for a fast transfer",
     "insufficient_allowance_available": "Circle's fast transfer allowance is used up",
@@ -36,7 +37,7 @@ Fetch = Callable[..., Awaitable[ServiceAnswer]]
 
 @dataclass(frozen=True, slots=True)
 class ServiceQuote:
-    """The terms that a bridge's service offers; `terms.fault` is set if it offers none."""
+    """The fee, capacity and time that a service offers. `terms.fault` is why it offers none."""
 
     terms: LaneTerms
     seconds: int
@@ -81,7 +82,7 @@ def _parsed(host: str, status: int, raw: bytes) -> ServiceAnswer:
     if status == 200:
         return ServiceAnswer(body, "" if body is not None else f"{host} did not answer with JSON")
     message = (body.get("message") or body.get("error")) if isinstance(body, dict) else None
-    detail = f": {str(message)[:_MAX_QUOTED]!r}" if message else ""
+    detail = f": {str(message)[:_MAX_ERROR_CHARS]!r}" if message else ""
     return ServiceAnswer(error=f"{host} answered HTTP {status}{detail}", status=status)
 
 
@@ -100,6 +101,9 @@ async def fetch_proof(
     rows = answer.body.get("messages") if isinstance(answer.body, dict) else None
     for row in rows if isinstance(rows, list) else ():
         if isinstance(row, dict) and row.get("delayReason"):
-            code = str(row["delayReason"])[:_MAX_QUOTED]
-            return None, f"the attestation waits for finality: {_DELAYS.get(code, repr(code))}"
+            code = str(row["delayReason"])[:_MAX_ERROR_CHARS]
+            return (
+                None,
+                f"the attestation waits for finality: {_DELAY_REASONS.get(code, repr(code))}",
+            )
     return None, "the attestation service is waiting for block confirmations"

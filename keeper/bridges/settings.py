@@ -4,7 +4,9 @@
 may appear in only one section, or its capacity would be counted twice.
 
 A lane is one bridge for one asset in one direction. It is public if outside parties, not the
-keepers, sign its messages. A verifier is the party that secures a bridge.
+keepers, sign its messages. A verifier is the party that secures a bridge. A lane that keepers
+sign has the trust model `BONDED`, because they post bonds. Hyperlane and CCTP call their number for
+a chain its domain, and CCIP its selector.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -68,12 +70,13 @@ def bridges_of(
 
 
 def bridges_of_home(config: Config) -> tuple[Bridge, ...]:
-    """Return the configured bridges for moving the keeper's own funds, without a committee.
+    """Return the bridges in a keeper's own settings, for uses that need no keeper network.
 
     Raises:
         ConfigError: see `bridges_of`.
     """
-    return bridges_of(config.bridges, bytes(32), str(config.home / "keeper.toml"))
+    no_committee = bytes(32)
+    return bridges_of(config.bridges, no_committee, str(config.home / "keeper.toml"))
 
 
 def _bridge(row: Mapping[str, Any], verifier: bytes) -> Bridge:
@@ -92,48 +95,50 @@ def _bridge(row: Mapping[str, Any], verifier: bytes) -> Bridge:
 
 
 def _hyperlane(section: HyperlaneSection, verifier: bytes) -> Hyperlane:
-    public = _public_security(section, "validators", "threshold")
+    public_security = _public_security(section, "validators", "threshold")
     validators, threshold = tuple[bytes, ...](), 0
-    if public is None:
+    if public_security is None:
         validators, threshold = _quorum(section.validators, section.threshold, "validators")
-    ends = [
-        _hyperlane_deployment(chain, row, public is None) for chain, row in section.chains.items()
+    deployments = [
+        _hyperlane_deployment(chain, row, public_security is None)
+        for chain, row in section.chains.items()
     ]
-    _check_chains([end.domain for end in ends], "domain")
+    _check_chains([deployment.domain for deployment in deployments], "domain")
     return Hyperlane(
-        symbol(section.asset), ends, validators, threshold,
-        verifier=verifier if public is None else keccak(b"hyperlane"), timing=_timing(section),
-        security=BridgeClass.BONDED if public is None else public,
+        symbol(section.asset), deployments, validators, threshold,
+        verifier=verifier if public_security is None else keccak(b"hyperlane"),
+        timing=_timing(section),
+        security=BridgeClass.BONDED if public_security is None else public_security,
     )  # fmt: skip
 
 
 def _hyperlane_deployment(
-    chain: ChainId, row: HyperlaneChain, validated: bool
+    chain: ChainId, row: HyperlaneChain, keepers_sign: bool
 ) -> HyperlaneDeployment:
-    hook = _required(row.hook, f"chains.{chain}.hook") if validated else None
-    module = _required(row.module, f"chains.{chain}.module") if validated else row.module
+    hook = _required(row.hook, f"chains.{chain}.hook") if keepers_sign else None
+    module = _required(row.module, f"chains.{chain}.module") if keepers_sign else row.module
     addresses = map(_address, (row.router, row.mailbox, hook, module, row.token or None))
-    router, mailbox, hook_at, module_at, token = addresses
+    router, mailbox, hook_address, module_address, token = addresses
     return HyperlaneDeployment(
-        chain, row.domain, router, mailbox, hook_at, module_at, token, row.first_block
+        chain, row.domain, router, mailbox, hook_address, module_address, token, row.first_block
     )
 
 
 def _ccip(section: CcipSection, verifier: bytes) -> Ccip:
-    public = _public_security(section, "signers", "threshold", "tag")
-    committee = VerifierCommittee(b"", (), 0)
-    if public is None:
+    public_security = _public_security(section, "signers", "threshold", "tag")
+    committee = VerifierCommittee(tag=b"", signers=(), threshold=0)
+    if public_security is None:
         tag = bytes.fromhex(_required(section.tag, "tag").removeprefix("0x"))
         if len(tag) != 4 or not any(tag):
             raise ValueError(f"tag {section.tag!r} is not 4 bytes")
         signers, threshold = _quorum(section.signers, section.threshold, "signers")
         committee = VerifierCommittee(tag, tuple(sorted(signers)), threshold)
-    ends = [_ccip_deployment(chain, row) for chain, row in section.chains.items()]
-    _check_chains([end.selector for end in ends], "selector")
+    deployments = [_ccip_deployment(chain, row) for chain, row in section.chains.items()]
+    _check_chains([deployment.selector for deployment in deployments], "selector")
     return Ccip(
-        symbol(section.asset), section.decimals, ends, committee,
-        verifier=verifier if public is None else keccak(b"ccip"), timing=_timing(section),
-        security=BridgeClass.BONDED if public is None else public,
+        symbol(section.asset), section.decimals, deployments, committee,
+        verifier=verifier if public_security is None else keccak(b"ccip"), timing=_timing(section),
+        security=BridgeClass.BONDED if public_security is None else public_security,
     )  # fmt: skip
 
 
@@ -148,35 +153,37 @@ def _ccip_deployment(chain: ChainId, row: CcipChain) -> CcipDeployment:
 
 
 def _across(section: AcrossSection) -> Across:
-    ends = [
+    deployments = [
         AcrossDeployment(chain, _address(row.pool), _address(row.token), _address(row.handler))
         for chain, row in section.chains.items()
     ]
     _check_chains(section.chains, "section")
     configured = section.service is not None
-    public = all(is_across_pool(end.chain, end.pool) for end in ends)
-    url = _service(section.service, ACROSS_SERVICE) if public or configured else ""
+    official_pools = all(
+        is_across_pool(deployment.chain, deployment.pool) for deployment in deployments
+    )
+    url = _service(section.service, ACROSS_SERVICE) if official_pools or configured else ""
     key = section.api_key.strip()
     if not (key.isascii() and key.isprintable()):
         raise ValueError("api_key contains characters that an HTTP header cannot carry")
     return Across(
-        symbol(section.asset), ends, section.fee_fixed, section.fee_ppm, section.patience_s,
+        symbol(section.asset), deployments, section.fee_fixed, section.fee_ppm, section.patience_s,
         verifier=keccak(b"across"), timing=_timing(section),
         api=AcrossApi(url, key, required=configured),
     )  # fmt: skip
 
 
 def _cctp(section: CctpSection) -> Cctp:
-    ends = [
+    deployments = [
         CctpDeployment(
             chain, row.domain, *map(_address, (row.messenger, row.transmitter, row.token))
         )
         for chain, row in section.chains.items()
     ]
-    _check_chains([end.domain for end in ends], "domain")
+    _check_chains([deployment.domain for deployment in deployments], "domain")
     return Cctp(
-        symbol(section.asset), ends, section.fee_ppm, _service(section.service, CCTP_SERVICE),
-        verifier=keccak(b"cctp"), timing=_timing(section),
+        symbol(section.asset), deployments, section.fee_ppm,
+        _service(section.service, CCTP_SERVICE), verifier=keccak(b"cctp"), timing=_timing(section),
     )  # fmt: skip
 
 
@@ -196,14 +203,19 @@ def _address(text: str | None) -> bytes:
     return raw
 
 
-def _public_security(section: HyperlaneSection | CcipSection, *own_keys: str) -> BridgeClass | None:
-    """Return the trust model of a public lane, or None if keepers sign for it with `own_keys`."""
+def _public_security(
+    section: HyperlaneSection | CcipSection, *keeper_settings: str
+) -> BridgeClass | None:
+    """Return the trust model of a public lane, or None if keepers sign for it.
+
+    `keeper_settings` names the settings that only a lane signed by keepers may have.
+    """
     if section.security is None:
         return None
     name = section.security.strip().upper()
     if name not in BridgeClass.__members__:
         raise ValueError(f"security is one of {', '.join(BridgeClass.__members__).lower()}")
-    for key in own_keys:
+    for key in keeper_settings:
         if getattr(section, key) is not None:
             raise ValueError(f"a public lane, which has security, cannot have {key}")
     return BridgeClass[name]
@@ -261,9 +273,11 @@ def _share_relayer(route: Hyperlane, other: Hyperlane) -> bool:
     if (route.validators, route.threshold) != (other.validators, other.threshold):
         return False
     contracts = {
-        end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in route.deployments
+        deployment.chain: (deployment.domain, deployment.mailbox, deployment.hook, deployment.ism)
+        for deployment in route.deployments
     }
     other_contracts = {
-        end.chain: (end.domain, end.mailbox, end.hook, end.ism) for end in other.deployments
+        deployment.chain: (deployment.domain, deployment.mailbox, deployment.hook, deployment.ism)
+        for deployment in other.deployments
     }
     return contracts == other_contracts

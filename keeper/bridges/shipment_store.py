@@ -1,8 +1,8 @@
 """Store shipments, the keeper's own bridge transfers, before they are sent; load them at start.
 
-Open shipments are always kept. Ended ones are kept while a spending window counts them, and so are
-the newest `RETAINED_SHIPMENTS`, which provide the latency statistics of each lane (one direction of
-a bridge).
+Open shipments are always kept. Ended ones are kept while they count toward the spending limit
+(`[routing] window_s`). So are the newest `RETAINED_SHIPMENTS`, which provide the latency statistics
+of each lane (one direction of a bridge). Each row's body is a msgpack list.
 """
 
 import sqlite3
@@ -55,7 +55,7 @@ class ShipmentStore:
 
     def prune(self, since_ms: int) -> int:
         """Delete ended shipments decided before a time, except the newest `RETAINED_SHIPMENTS`."""
-        with self._store.cached() as rows:
+        with self._store.cached() as rows:  # a power loss may roll this back
             cursor: sqlite3.Cursor = rows.execute(
                 "DELETE FROM shipment WHERE open = 0 AND decided_ms < ? AND number NOT IN"
                 " (SELECT number FROM shipment WHERE open = 0 ORDER BY number DESC LIMIT ?)",
@@ -92,13 +92,13 @@ def _decode(body: bytes) -> Shipment:
         amount,
         quoted_out,
         value,
-        decided,
-        p95,
-        first,
+        decided_ms,
+        p95_ms,
+        first_block,
         reason,
         state,
-        left,
-        ended,
+        left_ms,
+        ended_ms,
         latency_measured,
         warned,
         sent,
@@ -107,18 +107,23 @@ def _decode(body: bytes) -> Shipment:
     if sent is not None:
         transfer_id, recipient, amount_out, payload = sent
         transfer = Transfer(transfer_id, crossing, recipient, int(amount_out), payload)
-    amounts = int(amount), int(quoted_out), int(value)
-    identity = shipment_id, task, crossing, bridge, verifier
-    outcome = ended, latency_measured, warned
     return Shipment(
-        *identity,
-        *amounts,
-        decided,
-        p95,
-        first,
-        reason,
-        ShipmentState(state),
-        left,
-        transfer,
-        *outcome,
+        id=shipment_id,
+        task=task,
+        crossing=crossing,
+        bridge=bridge,
+        verifier=verifier,
+        amount=int(amount),
+        quoted_out=int(quoted_out),
+        value=int(value),
+        decided_ms=decided_ms,
+        p95_ms=p95_ms,
+        first_block=first_block,
+        why=reason,
+        state=ShipmentState(state),
+        left_ms=left_ms,
+        transfer=transfer,
+        ended_ms=ended_ms,
+        latency_measured=latency_measured,
+        warned=warned,
     )

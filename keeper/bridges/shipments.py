@@ -1,7 +1,7 @@
 """Track the keeper's own bridge transfers from the request to a final outcome. Pure.
 
-    WANTED ──▶ SENT ──▶ ARRIVED          stored states reflect only final blocks,
-      │          └────▶ RETURNED         so a reorg cannot invalidate them
+    WANTED (approved) ──▶ SENT ──▶ ARRIVED               stored states reflect only final blocks,
+      │                     └────▶ RETURNED (expired)    so a reorg cannot invalidate them
       ▼
     DROPPED    never submitted, or its transaction ended without moving funds
     FORGOTTEN  written off by the operator, from WANTED or SENT
@@ -25,7 +25,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 
 MAX_PAYLOAD = 16 * 1024
-"""The largest payload that is stored. The bridge determines the size; a warp message has 141."""
+"""The largest payload that is stored. The bridge determines the size; Hyperlane's is 141 bytes."""
 BACKOFF_MS = 15_000
 """Backoff after a failed shipment; it doubles each time."""
 MAX_DOUBLINGS = 7
@@ -53,12 +53,13 @@ class Shipment:
     Args:
         id: 32 bytes.
         task: the policy's ID for it.
-        crossing, bridge, verifier: the lane and the party that secures it.
+        crossing: the asset with its origin and destination chains.
+        bridge, verifier: the bridge's address, and the party that secures it.
         amount: the amount sent.
         quoted_out: the amount that should arrive under the bridge's terms.
         value: of the amount in µUSD when it was decided, rounded up.
         decided_ms: Unix time by the node's clock.
-        p95_ms: of the lane when it was decided.
+        p95_ms: the lane's 95th-percentile latency when it was decided.
         first_block: the destination's newest final block at that time; no delivery can be earlier.
         left_ms: when its transaction was first seen mined, or 0.
         transfer: as the bridge logged it, once that is final.
@@ -108,7 +109,7 @@ class Shipment:
         return self.quoted_out if self.transfer is None else self.transfer.amount
 
     def key(self, index: int, last: bool) -> bytes:
-        """Return the executor's key of the transaction at index `index`; the last moves funds."""
+        """Return a transaction's idempotency key. The last moves funds, after any approval."""
         return keccak(b"shipment" + self.id + (b"" if last else index.to_bytes(4, "big")))
 
     @property
@@ -127,8 +128,8 @@ class ShipmentObservation:
         succeeded: the task has ended finally, with success.
         left: the funds are gone from the origin's balance at the head that was read.
         receipt: of its transaction, where it is mined and could be read.
-        head_stage: stage at the heads where balances are read.
-        final_stage: stage at final blocks.
+        head_stage: the transfer's progress at the head blocks where balances are read.
+        final_stage: its progress at final blocks.
         paid: the logs of final blocks prove the delivery; None: not looked for.
     """
 
@@ -185,7 +186,7 @@ def advance(
         if observed.failed:
             return _ended(shipment, ShipmentState.DROPPED, now_ms, "its transaction moved nothing")
         if not observed.succeeded or transfer is None:
-            return shipment  # funds that left and that no log shows stay in flight, and become late
+            return shipment  # if no log shows the transfer, `delay_reason` warns about it
         shipment = replace(shipment, state=ShipmentState.SENT, transfer=transfer)
     if observed.final_stage is Stage.ARRIVED and observed.paid:
         return _ended(shipment, ShipmentState.ARRIVED, now_ms, "")
@@ -280,14 +281,14 @@ def balance_changes(shipment: Shipment, observed: ShipmentObservation) -> tuple[
 
 def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
     """Return the end of a crossing's backoff in Unix ms, or 0. Shipments are oldest first."""
-    failed, last = 0, 0
+    failures, backoff_start_ms = 0, 0
     for shipment in shipments:
         if shipment.crossing == crossing and not shipment.open:
             dropped = shipment.state in (ShipmentState.DROPPED, ShipmentState.RETURNED)
-            failed, last = (failed + 1, shipment.ended_ms) if dropped else (0, 0)
+            failures, backoff_start_ms = (failures + 1, shipment.ended_ms) if dropped else (0, 0)
             if shipment.state is ShipmentState.RETURNED:
-                last += REFUND_S * 1_000
-    return last + BACKOFF_MS * 2 ** min(failed - 1, MAX_DOUBLINGS) if failed else 0
+                backoff_start_ms += REFUND_S * 1_000
+    return backoff_start_ms + BACKOFF_MS * 2 ** min(failures - 1, MAX_DOUBLINGS) if failures else 0
 
 
 def exposure(shipments: Iterable[Shipment], verifier: bytes) -> int:
@@ -308,7 +309,7 @@ def sent_since(shipments: Iterable[Shipment], since_ms: int) -> tuple[int, int]:
 def busy_chains(
     shipments: Iterable[Shipment], observed: Mapping[bytes, ShipmentObservation]
 ) -> Collection[ChainId]:
-    """Return the chains with a shipment about to leave; a second approval would replace its own."""
+    """Return the chains with a shipment about to leave; another would overwrite its allowance."""
     return {
         shipment.crossing.origin
         for shipment in shipments

@@ -1,11 +1,12 @@
-"""Observed latency and load of each lane. Pure.
+"""Estimate each bridge lane's latency, fee and amount in flight from observed transfers. Pure.
 
     own shipments: left the origin ─▶ final at the destination ─┐
     other messages that the relayer saw arrive ─────────────────┼─▶ LaneHistory ─▶ current_lane
     own overdue shipments: a lower bound ───────────────────────┘
 
 Transfers in flight use capacity but add no delay, because these bridges carry messages in parallel.
-Another sender's undeliverable message is ignored; otherwise dust could close a lane.
+Another sender's undeliverable message is ignored; otherwise a dust transfer could make a lane look
+too slow to use.
 
 A crossing is an asset with its origin and destination chains, and a lane is one bridge for one
 crossing. A shipment is a transfer of the keeper's own funds over a lane. The relayer is the part of
@@ -32,7 +33,7 @@ from keeper.route.graph import Lane
 class LaneTraffic:
     """Other senders' deliveries that the relayer saw.
 
-    It keeps at most `RETAINED_DELIVERIES` per kind and crossing.
+    It keeps at most `RETAINED_DELIVERIES` per kind of bridge (such as "ccip") and crossing.
     """
 
     latencies: dict[tuple[str, Crossing], deque[int]] = field(default_factory=dict)
@@ -64,6 +65,7 @@ def lane_history(
     for shipment in shipments:
         if shipment.open:
             in_flight += shipment.amount
+        # `left_ms` is when the sending transaction was seen mined, or 0 before that.
         elapsed_ms = (shipment.ended_ms or now_ms) - shipment.left_ms
         arrived = shipment.state is ShipmentState.ARRIVED and shipment.latency_measured
         overdue = shipment.open and shipment.left_ms > 0 and elapsed_ms > shipment.p95_ms

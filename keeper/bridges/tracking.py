@@ -7,7 +7,8 @@
 Only an `AttestedBridge`, such as CCTP, has an attestation: its signed proof that the transfer left
 the origin. The state is kept in memory and rebuilt after a restart. The guard, the routing runtime
 and `keeper bridge test` each choose the blocks to read, store their own records, and send the
-delivery with their own idempotency keys.
+delivery with their own idempotency keys. A `Crossing` is the asset with its two chains, and a
+`Stage` is the transfer's progress: sent, ready to deliver, arrived or expired.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,7 +31,7 @@ Send = Callable[[BridgeCall], Awaitable[str | None]]
 
 
 class StepResult(Enum):
-    """The result of `TrackedTransfer.advance`. RENEWING: it failed, and a renewal was requested."""
+    """The result of `TrackedTransfer.advance`. RENEWING: a new attestation was requested."""
 
     WAITING = auto()
     DELIVERED = auto()

@@ -1,8 +1,9 @@
-"""Quote an Across deposit from the `limits` and `suggested-fees` endpoints.
+"""Quote a transfer over the Across bridge from its API's `limits` and `suggested-fees` endpoints.
 
-Relayers fill a deposit only if it pays their gas and capital costs, and an unfilled deposit is
-refunded hours later. The quote therefore offers the suggested fee plus a margin, never more than
-the configured ceiling, and takes only amounts that relayers fill at once.
+The sender deposits on the origin, and one of Across's relayers fills the deposit: it pays the
+recipient from its own funds. Relayers do so only if the fee covers their gas and capital costs, and
+an unfilled deposit is refunded hours later. The quote therefore offers 125 % of the suggested fee,
+never more than the configured ceiling, and takes only amounts that relayers fill at once.
 
 `LaneTerms` are the fee and capacity of a route; their `fault` is the reason why it is unusable.
 """
@@ -14,7 +15,7 @@ from keeper.bridges.port import LaneTerms
 from keeper.bridges.services import Fetch, ServiceAnswer, ServiceQuote
 from keeper.common.units import PPM, ceil_div
 
-_MARGIN_PERCENT = 125
+_OFFERED_FEE_PERCENT = 125
 CALL_GAS_FACTOR = 5
 """The service prices a plain fill. A fill that also repays a loan uses up to this multiple."""
 
@@ -71,21 +72,23 @@ async def quote(
         fees = await fetch("GET", f"{api.url}/suggested-fees?{query}", headers)
         if fees.error:
             return unanswered(fees)
-        gas = max(int(fees.body["relayerGasFee"]["total"]), 0)
-        rate = ceil_div(max(int(fees.body["totalRelayFee"]["total"]) - gas, 0) * PPM, size)
+        gas_fee = max(int(fees.body["relayerGasFee"]["total"]), 0)
+        rate_ppm = ceil_div(max(int(fees.body["totalRelayFee"]["total"]) - gas_fee, 0) * PPM, size)
         fill_s = int(fees.body["estimatedFillTimeSec"])
     except (TypeError, KeyError, ValueError, OverflowError):
         return unusable("Across sent a quote in an unknown format")
-    if rate > ceiling.fee_ppm:
-        return unusable(f"relayers ask {rate} ppm, above fee_ppm = {ceiling.fee_ppm}")
-    gas *= CALL_GAS_FACTOR if with_calls else 1
-    fixed = min(ceil_div(gas * _MARGIN_PERCENT, 100), max(gas, ceiling.fee_fixed))
-    rate = min(ceil_div(rate * _MARGIN_PERCENT, 100), ceiling.fee_ppm)
-    if fixed > ceiling.fee_fixed:  # only a large deposit then stays below the ceiling
-        spare = ceiling.fee_ppm - rate
-        excess = (fixed - ceiling.fee_fixed) * PPM
-        if spare * capacity < excess:
-            return unusable(f"relayers ask {gas} for gas, above fee_fixed = {ceiling.fee_fixed}")
-        minimum = max(minimum, ceil_div(excess, spare))
-    terms = replace(ceiling, fee_fixed=fixed, fee_ppm=rate, capacity=capacity)
+    if rate_ppm > ceiling.fee_ppm:
+        return unusable(f"relayers ask {rate_ppm} ppm, above fee_ppm = {ceiling.fee_ppm}")
+    gas_fee *= CALL_GAS_FACTOR if with_calls else 1
+    fixed_fee = min(ceil_div(gas_fee * _OFFERED_FEE_PERCENT, 100), max(gas_fee, ceiling.fee_fixed))
+    rate_ppm = min(ceil_div(rate_ppm * _OFFERED_FEE_PERCENT, 100), ceiling.fee_ppm)
+    if fixed_fee > ceiling.fee_fixed:  # only a large deposit then stays below the ceiling
+        spare_ppm = ceiling.fee_ppm - rate_ppm
+        excess = (fixed_fee - ceiling.fee_fixed) * PPM
+        if spare_ppm * capacity < excess:
+            return unusable(
+                f"relayers ask {gas_fee} for gas, above fee_fixed = {ceiling.fee_fixed}"
+            )
+        minimum = max(minimum, ceil_div(excess, spare_ppm))
+    terms = replace(ceiling, fee_fixed=fixed_fee, fee_ppm=rate_ppm, capacity=capacity)
     return ServiceQuote(terms, max(seconds, fill_s), minimum)

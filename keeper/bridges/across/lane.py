@@ -2,14 +2,16 @@
 
     origin        SpokePool.depositNow(in, out, message) ─▶ FundsDeposited
     destination   fillRelay ─▶ the recipient has `out`, or the handler makes calls with it
-                  no fill before the deadline ─▶ refunded on the origin with a later bundle
+                  no fill before the deadline ─▶ refunded on the origin, hours later
 
 A message is a list of calls that the handler makes within the fill. The handler sends what is left,
 or everything if a call fails, to the fallback recipient. A SpokePool unwraps the wrapped native
 token for an account without code, so that token always goes through the handler.
 Contracts: npm @across-protocol/contracts 5.0.27, SpokePool and MulticallHandler, unmodified.
 
-A crossing is an asset with its origin and destination chains. A lane is a crossing over one bridge.
+The SpokePool is Across's contract on each chain, and a fill is the relayer's payment. A crossing is
+an asset with its origin and destination chains. The terms are its fee and capacity, and their
+`fault` is why it is unusable.
 """
 
 from collections.abc import Sequence
@@ -57,7 +59,10 @@ _DEPOSITED_TYPES = (
 _RELAY = (
     "(bytes32,bytes32,bytes32,bytes32,bytes32,uint256,uint256,uint256,uint256,uint32,uint32,bytes)"
 )
+"""Across's RelayData, which describes a deposit. Its hash with the destination chain is the ID."""
+_RELAY_ORIGIN_CHAIN, _RELAY_DEPOSIT_ID, _RELAY_FILL_DEADLINE = 7, 8, 9
 _MESSAGE = "((address,bytes,uint256)[],address)"
+"""The handler's instructions: (contract, data, value) of each call, and the fallback recipient."""
 _STATUS_FILLED = 2
 """FillStatus.Filled."""
 
@@ -86,7 +91,7 @@ class Across(DeployedBridge[AcrossDeployment]):
         fee_fixed, fee_ppm: the most that relayers are offered, of the input amount.
         fill_window_s: seconds until a deposit expires; the pools allow at most six hours.
         verifier: the party that secures it, 32 bytes.
-        timing: advertised times.
+        timing: its advertised transfer times.
         security: its trust model.
         api: the quote service.
     """
@@ -116,9 +121,8 @@ class Across(DeployedBridge[AcrossDeployment]):
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token that is deposited and the one that arrives."""
-        return self._deployments[crossing.origin].token, self._deployments[
-            crossing.destination
-        ].token
+        origin, destination = self._pair(crossing)
+        return origin.token, destination.token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of the pause flags, the longest deadline and the wrapped native token."""
@@ -211,10 +215,11 @@ class Across(DeployedBridge[AcrossDeployment]):
     ) -> tuple[BridgeCall, ...]:
         origin, destination = self._pair(crossing)
         approval = calldata("approve(address,uint256)", origin.pool, amount)
+        no_exclusive_relayer, exclusivity_s = bytes(32), 0
         deposit = calldata(
             _DEPOSIT, word(sender), word(recipient), word(origin.token), word(destination.token),
-            amount, amount_after_fees(terms, amount), destination.chain, bytes(32),
-            self._fill_window_s, 0, message,
+            amount, amount_after_fees(terms, amount), destination.chain, no_exclusive_relayer,
+            self._fill_window_s, exclusivity_s, message,
         )  # fmt: skip
         return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
             origin.chain, origin.pool, deposit
@@ -254,7 +259,7 @@ class Across(DeployedBridge[AcrossDeployment]):
                 fill_deadline, exclusivity_deadline, message,
             )  # fmt: skip
             payload = encode([_RELAY, "uint256"], [relay, destination.chain])
-            fallback = message[76:96]
+            fallback = message[76:96]  # the fallback recipient's address in `_MESSAGE`
             forwards = (
                 to[12:] == destination.handler and fallback and message == _forward_to(fallback)
             )
@@ -282,7 +287,7 @@ class Across(DeployedBridge[AcrossDeployment]):
             return Stage.SENT
         if status == _STATUS_FILLED:
             return Stage.ARRIVED
-        return Stage.RETURNED if now > relay[9] else Stage.SENT  # 9: the fill deadline
+        return Stage.RETURNED if now > relay[_RELAY_FILL_DEADLINE] else Stage.SENT
 
     def delivery_contracts(self, transfer: Transfer) -> tuple[bytes, ...]:
         """Return the SpokePool of the destination."""
@@ -292,8 +297,9 @@ class Across(DeployedBridge[AcrossDeployment]):
         """Return the transaction that filled the deposit."""
         destination = self._deployments[transfer.crossing.destination]
         relay, _ = decode_output((_RELAY, "uint256"), transfer.payload)
-        # The relay's fields 7 and 8 are the origin chain and the deposit ID.
-        expected_topics = tuple(relay[index].to_bytes(32, "big") for index in (7, 8))
+        expected_topics = tuple(
+            relay[index].to_bytes(32, "big") for index in (_RELAY_ORIGIN_CHAIN, _RELAY_DEPOSIT_ID)
+        )
         for log in logs:
             if log.address == destination.pool and log.topics[:3] == (FILLED, *expected_topics):
                 return Delivery(transfer, log.block, log.transaction)

@@ -1,1 +1,1 @@
-"""Token transfers over Chainlink's CCIP bridge, with keepers as the verifier's committee."""
+"""Token transfers over Chainlink's CCIP bridge, with keepers as the signers of its messages."""

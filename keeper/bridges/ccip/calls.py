@@ -1,4 +1,4 @@
-"""CCIP 2.0 messages: sending, the committee verifier's proof, execution, and the curse.
+"""Build the contract calls that send, prove and deliver a message over Chainlink's CCIP 2.0 bridge.
 
     origin        Router.ccipSend ─▶ OnRamp: CCIPMessageSent(…, encoded MessageV1, …)
     keepers       sign keccak(tag, message id); r‖s of each, in the order of the signers' addresses
@@ -8,9 +8,9 @@
 A failed message may be executed again with other proofs. `lane.py` handles the tokens that a
 message moves. Contracts: npm @chainlink/contracts-ccip 2.0.0, unmodified.
 
-CCIP is Chainlink's bridge. A selector is its number for a chain, and a lane is a directed pair of
-chains. The RMN (Risk Management Network) halts a chain by cursing it. The tag is the verifier's
-version.
+A selector is CCIP's number for a chain. The on-ramp and off-ramp are its contracts that emit and
+deliver messages. The verifier is the contract that checks the signatures of a committee of signers,
+and the tag is its version. The RMN (Risk Management Network) halts a chain by cursing it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -30,9 +30,9 @@ MESSAGE_SENT = type_hash(
 STATE_CHANGED_TOPIC = type_hash("ExecutionStateChanged(uint64,uint64,bytes32,uint8,bytes)")
 STATE_SUCCESS = 2
 """Internal.MessageExecutionState.SUCCESS."""
-_SEND = f"ccipSend(uint64,{EVM2ANY})"
-_FEE = f"getFee(uint64,{EVM2ANY})"
-_SENT = ("address", "uint256", "bytes")
+_SEND_SIGNATURE = f"ccipSend(uint64,{EVM2ANY})"
+_FEE_SIGNATURE = f"getFee(uint64,{EVM2ANY})"
+_MESSAGE_SENT_TYPES = ("address", "uint256", "bytes")
 """The event fields that are decoded. The later byte lists could be crafted to fill gigabytes."""
 
 Message = tuple[bytes, bytes, Sequence[tuple[bytes, int]], bytes, bytes]
@@ -41,12 +41,12 @@ Message = tuple[bytes, bytes, Sequence[tuple[bytes, int]], bytes, bytes]
 
 def fee_read(chain: ChainId, router: bytes, selector: int, message: Message) -> BridgeRead:
     """Return the read of a message's fee in its fee token."""
-    return BridgeRead(chain, Call(router, calldata(_FEE, selector, message)))
+    return BridgeRead(chain, Call(router, calldata(_FEE_SIGNATURE, selector, message)))
 
 
 def send(chain: ChainId, router: bytes, selector: int, message: Message, fee: int) -> BridgeCall:
     """Return the transaction that sends a message whose fee is paid in the native token."""
-    return BridgeCall(chain, router, calldata(_SEND, selector, message), fee)
+    return BridgeCall(chain, router, calldata(_SEND_SIGNATURE, selector, message), fee)
 
 
 def message_of(on_ramp: bytes, selector: int, log: Log) -> bytes:
@@ -59,21 +59,21 @@ def message_of(on_ramp: bytes, selector: int, log: Log) -> bytes:
     if int.from_bytes(log.topics[1], "big") != selector:
         return b""
     try:
-        raw: bytes = decode_output(_SENT, log.data)[2]
+        raw: bytes = decode_output(_MESSAGE_SENT_TYPES, log.data)[2]
     except ValueError:
         return b""
     return raw if keccak(raw) == log.topics[3] else b""
 
 
-def signed_digest(tag: bytes, message: bytes) -> bytes:
+def signed_digest(tag: bytes, message_id: bytes) -> bytes:
     """Return the digest that a committee signer signs for a message ID."""
-    return keccak(tag + message)
+    return keccak(tag + message_id)
 
 
 def committee_proof(tag: bytes, signatures: Mapping[bytes, bytes]) -> bytes:
     """Return the verifier's proof: r‖s of each 65-byte signature, by ascending signer address.
 
-    The verifier assumes v = 27, so a signature with 28 is turned into its other form.
+    The verifier assumes v = 27, so a signature with v = 28 becomes the equivalent (r, order − s).
     """
     parts = []
     for signer in sorted(signatures):
@@ -95,12 +95,14 @@ def execute(
 ) -> BridgeCall:
     """Return the transaction that delivers a message. Anyone may send it."""
     name = "execute(bytes,address[],bytes[],uint32)"
-    return BridgeCall(chain, off_ramp, calldata(name, message, list(verifiers), list(proofs), 0))
+    gas_limit_override = 0
+    data = calldata(name, message, list(verifiers), list(proofs), gas_limit_override)
+    return BridgeCall(chain, off_ramp, data)
 
 
-def state_read(chain: ChainId, off_ramp: bytes, message: bytes) -> BridgeRead:
+def state_read(chain: ChainId, off_ramp: bytes, message_id: bytes) -> BridgeRead:
     """Return the read of a message's execution state."""
-    return BridgeRead(chain, Call(off_ramp, calldata("getExecutionState(bytes32)", message)))
+    return BridgeRead(chain, Call(off_ramp, calldata("getExecutionState(bytes32)", message_id)))
 
 
 def stage_of(answer: bytes) -> Stage:
@@ -113,6 +115,6 @@ def stage_of(answer: bytes) -> Stage:
 
 
 def cursed_read(chain: ChainId, rmn: bytes, selector: int) -> BridgeRead:
-    """Return the read of whether the lane with a chain is cursed."""
+    """Return the read of whether messages to and from the chain `selector` are halted."""
     subject = selector.to_bytes(16, "big")
     return BridgeRead(chain, Call(rmn, calldata("isCursed(bytes16)", subject)))

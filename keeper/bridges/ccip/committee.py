@@ -1,11 +1,12 @@
 """Sign one chain's CCIP bridge messages, and collect the signatures that deliver them. No I/O.
 
-    final CCIPMessageSent, a transfer of ours ─▶ sign keccak(tag, id) ─▶ frame
+    final CCIPMessageSent of a configured token ─▶ sign keccak(tag, id) ─▶ frame
     peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: the delivery, signed by t
 
-The keeper signs only final, plain transfers between the configured pools, whose tokens are already
-locked or burned. A message carries its own ID, so there is no tree to keep. If an endpoint
-withholds a message, t other keepers can still deliver it.
+The keeper signs only final, token-only transfers between the configured pools, whose tokens are
+already locked or burned. If an RPC endpoint withholds a message, t other keepers can still deliver
+it. The committee here is the bridge's set of signers, and the tag is the version of the contract
+that checks their signatures. CCIP's on-ramp contract emits the messages.
 
 A frame is a gossip message with one keeper's signature, and t is the signature threshold. An early
 frame arrives before its message is final here. `turn` is this keeper's place in the delivery order.
@@ -32,7 +33,7 @@ from keeper.common.units import BlockNumber, ChainId
 from keeper.settings.keys import address_of
 
 CCIP_FRAME = 8 + 32 + 65
-"""Selector of the origin, message id, signature."""
+"""Bytes of a frame: the origin's selector (CCIP's number for a chain), message ID and signature."""
 MAX_ARRIVED = 1024
 """Ids of arrived messages remembered, so that late frames about them are not kept as early ones."""
 
@@ -41,7 +42,7 @@ MAX_ARRIVED = 1024
 class _PendingAttestation:
     token: Ccip
     transfer: Transfer
-    number: int
+    number: int  # the message's sequence number, which rotates the delivery order
     signatures: dict[bytes, bytes] = field(default_factory=dict)
 
 
@@ -52,25 +53,25 @@ class MessageSigner:
     `MAX_ARRIVED` ids are kept; a signature counts once, for a signer of the committee.
 
     Args:
-        tokens: the bridged tokens; they share a committee, and this chain's selector and on-ramp.
+        tokens: one adapter per bridged token; they share a committee and this chain's on-ramp.
         chain: the origin.
-        key: this keeper's, whose address is one of the signers.
+        key: this keeper's private key, whose address is one of the signers.
     """
 
     def __init__(self, tokens: Sequence[Ccip], chain: ChainId, key: bytes) -> None:
         self._tokens, self._key = tuple(tokens), key
-        self._committee, end = tokens[0].committee, tokens[0].deployment(chain)
+        self._committee, deployment = tokens[0].committee, tokens[0].deployment(chain)
         self._signers, self._own_address = self._committee.signers, address_of(key)
         if self._own_address not in self._signers:
             raise ValueError("this keeper is not a signer of the committee")
         self.watch = OriginWatch(
             chain,
             start=BlockNumber(min(token.deployment(chain).first_block for token in tokens)),
-            addresses=(end.on_ramp,),
+            addresses=(deployment.on_ramp,),
             topics=(MESSAGE_SENT,),
             keepers=len(self._signers),
             frame_size=CCIP_FRAME,
-            frame_prefix=end.selector.to_bytes(8, "big"),
+            frame_prefix=deployment.selector.to_bytes(8, "big"),
         )
         self._waiting: dict[bytes, _PendingAttestation] = {}
         self._early: dict[bytes, list[tuple[bytes, bytes]]] = {
@@ -81,7 +82,7 @@ class MessageSigner:
     def process_logs(
         self, logs: Sequence[Log], answers: Sequence[bytes]
     ) -> tuple[SignedMessage, ...]:
-        """Sign the transfers in the logs of final blocks; CCIP has no checks to go with them."""
+        """Sign the transfers in the logs of final blocks. CCIP needs no other call results."""
         del answers
         return tuple(
             SignedMessage(transfer.id, self._sign(token, transfer), log.block)

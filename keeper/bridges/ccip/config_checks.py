@@ -2,11 +2,13 @@
 
     origin        router ─▶ on-ramp ─▶ off-ramp there    resolver ─▶ verifier    not cursed
                   registry ─▶ pool ─▶ pool and token there
-    destination   off-ramp ─▶ on-ramp, and one verifier: the resolver's, with our signers
+    destination   off-ramp ─▶ on-ramp, and one verifier: the resolver's, with the right signers
                   registry ─▶ pool ─▶ pool and token of the origin    not cursed
 
 A lane is one direction of the bridge between two chains. It is cursed if CCIP's Risk Management
-Network (RMN) has halted it.
+Network (RMN) has halted it. The router is the users' entry point, the on-ramp emits messages, and
+the off-ramp delivers them. The verifier checks their signatures, and the resolver maps a version
+tag to a verifier. The registry names each token's pool.
 
 Each check is one read and its expected result. The owner of a router, ramp, resolver or pool can
 change these in one transaction. A second on-ramp, signer, verifier version or remote pool would
@@ -79,7 +81,7 @@ class CcipDeployment:
 
 @dataclass(frozen=True, slots=True)
 class VerifierCommittee:
-    """The committee: any `threshold` of the signers sign, over a 4-byte version tag.
+    """The bridge's signers, `threshold` of whom must sign a message with the 4-byte version tag.
 
     Signers are sorted by ascending address, the order of a proof and of their turns to deliver.
     """
@@ -112,7 +114,7 @@ class ConfigCheck:
 def lane_checks(
     origin: CcipDeployment, destination: CcipDeployment, committee: VerifierCommittee, decimals: int
 ) -> tuple[ConfigCheck, ...]:
-    """Return all checks, starting with the curses. A public lane's signers are not checked."""
+    """Return all checks, starting with the curses. Signers are checked only if keepers sign."""
     return (
         _curse_check(origin, destination),
         _curse_check(destination, origin),
@@ -123,15 +125,15 @@ def lane_checks(
     )
 
 
-def _curse_check(end: CcipDeployment, remote: CcipDeployment) -> ConfigCheck:
-    read = cursed_read(end.chain, end.rmn, remote.selector)
+def _curse_check(local: CcipDeployment, remote: CcipDeployment) -> ConfigCheck:
+    read = cursed_read(local.chain, local.rmn, remote.selector)
     return ConfigCheck(
-        read, ("bool",), lambda result: result == (False,), f"cursed on chain {end.chain}"
+        read, ("bool",), lambda result: result == (False,), f"cursed on chain {local.chain}"
     )
 
 
-def _read(end: CcipDeployment, to: bytes, signature: str, *values: Any) -> BridgeRead:
-    return BridgeRead(end.chain, Call(to, calldata(signature, *values)))
+def _read(local: CcipDeployment, to: bytes, signature: str, *values: Any) -> BridgeRead:
+    return BridgeRead(local.chain, Call(to, calldata(signature, *values)))
 
 
 def _is_address(expected: bytes) -> Callable[[tuple[Any, ...]], bool]:
@@ -139,7 +141,7 @@ def _is_address(expected: bytes) -> Callable[[tuple[Any, ...]], bool]:
 
 
 def _is_only_verifier(resolver: bytes, default: Any, mandated: Any) -> bool:
-    """Return whether a resolver is the one verifier of a token's message."""
+    """Return whether a ramp's default and mandatory verifier lists name only this resolver."""
     default_verifiers, mandated_verifiers = (
         [address(entry) for entry in verifiers] for verifiers in (default, mandated)
     )
@@ -242,49 +244,49 @@ def _destination_checks(
 
 
 def _pool_checks(
-    end: CcipDeployment, remote: CcipDeployment, decimals: int
+    local: CcipDeployment, remote: CcipDeployment, decimals: int
 ) -> tuple[ConfigCheck, ...]:
-    """Return the checks of a token's pool and its link to the other end."""
-    pool = end.pool
-    kinds = {LOCKING_POOL} if end.lock_box else MINTING_POOLS
+    """Return the checks of a token's pool and its link to the other chain."""
+    pool = local.pool
+    kinds = {LOCKING_POOL} if local.lock_box else MINTING_POOLS
     checks = [
         ConfigCheck(
-            _read(end, end.registry, "getPool(address)", end.token),
+            _read(local, local.registry, "getPool(address)", local.token),
             ("address",), _is_address(pool), "another pool serves its token",
         ),
         ConfigCheck(
-            _read(end, pool, "getRemoteToken(uint64)", remote.selector),
+            _read(local, pool, "getRemoteToken(uint64)", remote.selector),
             ("bytes",), lambda result: result == (word(remote.token),),
             "its tokens are not each other's",
         ),
         ConfigCheck(
-            _read(end, pool, "getRemotePools(uint64)", remote.selector),
+            _read(local, pool, "getRemotePools(uint64)", remote.selector),
             ("bytes[]",), lambda result: tuple(result[0]) == (word(remote.pool),),
             "its pools do not name each other, and only each other",
         ),
         ConfigCheck(
-            _read(end, pool, "typeAndVersion()"),
+            _read(local, pool, "typeAndVersion()"),
             ("string",), lambda result: result[0] in kinds, "its pool is of another kind",
         ),
         ConfigCheck(
-            _read(end, pool, "getTokenDecimals()"),
+            _read(local, pool, "getTokenDecimals()"),
             ("uint8",), lambda result: result == (decimals,), "its token has other decimals",
         ),
         ConfigCheck(
-            _read(end, pool, "getDynamicConfig()"),
-            ("address", "address", "address"), _is_address(end.router),
+            _read(local, pool, "getDynamicConfig()"),
+            ("address", "address", "address"), _is_address(local.router),
             "its pool obeys another router",
         ),
         ConfigCheck(
-            _read(end, pool, "getAdvancedPoolHooks()"),
+            _read(local, pool, "getAdvancedPoolHooks()"),
             ("address",), _is_address(bytes(20)), "its pool asks a contract that is not known",
         ),
     ]  # fmt: skip
-    if end.lock_box:
+    if local.lock_box:
         checks.append(
             ConfigCheck(
-                _read(end, pool, "getLockBox()"),
-                ("address",), _is_address(end.lock_box), "its pool locks elsewhere",
+                _read(local, pool, "getLockBox()"),
+                ("address",), _is_address(local.lock_box), "its pool locks elsewhere",
             )
         )  # fmt: skip
     return tuple(checks)

@@ -1,4 +1,4 @@
-"""The CCIP bridge adapter: a token has a pool on each chain, and keepers sign its messages.
+"""The adapter of Chainlink's CCIP bridge: a token has a pool on each chain, and keepers sign.
 
     origin        Router.ccipSend(token, amount) ─▶ pool locks or burns ─▶ TokenTransferV1
     keepers       sign the id of the message it is in            keeper/bridges/ccip/calls.py
@@ -9,8 +9,9 @@ points (rounded down), and a capacity bounded by both rate limits and the destin
 `config_checks.py` checks the configuration. A simulated payout of one unit by the destination's
 pool detects a revoked minting right before anything is sent.
 
-A crossing is an asset with its origin and destination chains. A lane is a crossing over one bridge.
-The lock box is the contract that holds a pool's locked tokens.
+A crossing is an asset with its origin and destination chains. A selector is CCIP's number for a
+chain. Its on-ramp contract emits messages, its off-ramp delivers them, and its verifier checks the
+signatures of the signers (`committee`). The lock box holds a pool's locked tokens.
 """
 
 from collections.abc import Mapping, Sequence
@@ -50,11 +51,15 @@ from keeper.settings.parameters import BridgeClass
 RELEASED_OR_MINTED_TOPIC = type_hash("ReleasedOrMinted(uint64,address,address,address,uint256)")
 BPS = 10_000
 FINAL = bytes(4)
-"""Ask for full finality; faster messages have rate limits and fees of their own."""
+"""Requests delivery after finality; faster messages have rate limits and fees of their own."""
+_FAST_FINALITY = False
+_OUTBOUND, _INBOUND = 0, 1
 _BUCKET = "(uint128,uint32,bool,uint128,uint128)"
 """A rate limiter's token bucket: tokens, last update, enabled, capacity, tokens a second."""
-_POOL_FEE = ("uint256", "uint32", "uint32", "uint16", "bool")
-_PAY_OUT = "releaseOrMint((bytes,uint64,address,uint256,address,bytes,bytes,bytes),bytes4)"
+_POOL_FEE_TYPES = ("uint256", "uint32", "uint32", "uint16", "bool")
+_PAY_OUT_SIGNATURE = (
+    "releaseOrMint((bytes,uint64,address,uint256,address,bytes,bytes,bytes),bytes4)"
+)
 
 
 class Ccip(DeployedBridge[CcipDeployment]):
@@ -75,7 +80,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
     ) -> None:
         super().__init__(asset, ends, verifier, timing, security)
         self.decimals, self.committee = decimals, committee
-        self._selectors = {end.selector: end for end in ends}
+        self._selectors = {deployment.selector: deployment for deployment in ends}
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the pool on the origin; unlike the router, it is specific to the token."""
@@ -100,14 +105,16 @@ class Ccip(DeployedBridge[CcipDeployment]):
                 origin.chain,
                 origin.router,
                 destination.selector,
-                _transfer_message(origin, 1, origin.router),
+                _transfer_message(origin, amount=1, recipient=origin.router),
             ),
             BridgeRead(origin.chain, Call(origin.pool, pool_fee)),
             BridgeRead(
-                origin.chain, Call(origin.pool, calldata(buckets, destination.selector, False))
+                origin.chain,
+                Call(origin.pool, calldata(buckets, destination.selector, _FAST_FINALITY)),
             ),
             BridgeRead(
-                destination.chain, Call(destination.pool, calldata(buckets, origin.selector, False))
+                destination.chain,
+                Call(destination.pool, calldata(buckets, origin.selector, _FAST_FINALITY)),
             ),
             BridgeRead(
                 destination.chain,
@@ -130,14 +137,15 @@ class Ccip(DeployedBridge[CcipDeployment]):
         term_replies = replies[len(checks) :]
         if len(term_replies) != 5 + bool(destination.lock_box):
             return LaneTerms(capacity=0, fault="its contracts were not all asked")
+        fee_reply, pool_fee_reply, outbound_reply, inbound_reply, payout_reply = term_replies[:5]
         faults = (check.evaluate(reply) for check, reply in zip(checks, replies, strict=False))
         fault = next(filter(None, faults), "")
         try:
-            (value,), (*_, bps, _) = (
-                decode_output(("uint256",), term_replies[0]),
-                decode_output(_POOL_FEE, term_replies[1]),
+            (native_fee_wei,) = decode_output(("uint256",), fee_reply)
+            *_, bps, _ = decode_output(_POOL_FEE_TYPES, pool_fee_reply)
+            headroom = min(
+                _rate_limit(outbound_reply, _OUTBOUND), _rate_limit(inbound_reply, _INBOUND)
             )
-            headroom = min(_rate_limit(term_replies[2], 0), _rate_limit(term_replies[3], 1))
             if destination.lock_box:
                 headroom = min(headroom, decode_output(("uint256",), term_replies[5])[0])
             if bps >= BPS:
@@ -146,11 +154,11 @@ class Ccip(DeployedBridge[CcipDeployment]):
             return LaneTerms(
                 capacity=0, fault=fault or "its contracts returned no valid fee or rate limit"
             )
-        if headroom > 0 and term_replies[4] != (1).to_bytes(32, "big"):
+        if headroom > 0 and payout_reply != (1).to_bytes(32, "big"):
             fault = fault or "its pool would not pay out"
-        # the pool counts what is left after its fee, rounded up
+        # The limits apply to the amount after the pool's fee, so the input may be larger.
         capacity = min(headroom * BPS // (BPS - bps), UNBOUNDED)
-        return LaneTerms(fee_ppm=bps * 100, value=value, capacity=capacity, fault=fault)
+        return LaneTerms(fee_ppm=bps * 100, value=native_fee_wei, capacity=capacity, fault=fault)
 
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
@@ -177,7 +185,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
         )
 
     def decode_transfer(self, raw: bytes) -> Transfer | None:
-        """Return the transfer of a message, or None if it is no plain transfer of this token.
+        """Return the transfer of a message, or None unless it only transfers this token.
 
         A message with data or gas calls its receiver, which may refuse it for ever.
         """
@@ -232,7 +240,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
             destination.chain,
             destination.off_ramp,
             transfer.payload,
-            [destination.resolver],
+            [destination.resolver],  # the contract that points to the verifier
             [proof],
         )
 
@@ -263,7 +271,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
             word(origin.pool),
             pool_data, b"",
         )  # fmt: skip
-        return calldata(_PAY_OUT, request, FINAL)
+        return calldata(_PAY_OUT_SIGNATURE, request, FINAL)
 
     def _expected_tokens(
         self, origin: CcipDeployment, destination: CcipDeployment, amount: int, receiver: bytes
@@ -277,12 +285,12 @@ class Ccip(DeployedBridge[CcipDeployment]):
 
 def _transfer_message(origin: CcipDeployment, amount: int, recipient: bytes) -> CcipMessage:
     """Return a message that only moves tokens, with its fee in the native token."""
-    extra = ccip_extra_args(0, True)
+    extra = ccip_extra_args(gas_limit=0, out_of_order=True)
     return word(recipient), b"", [(origin.token, amount)], bytes(20), extra
 
 
 def _rate_limit(reply: bytes, direction: int) -> int:
-    """Return the amount that a pool's outbound (0) or inbound (1) rate limit allows.
+    """Return the amount that a pool's outbound or inbound rate limit allows.
 
     Raises:
         ValueError: the reply is not a pair of token buckets.
@@ -291,10 +299,10 @@ def _rate_limit(reply: bytes, direction: int) -> int:
     return min(tokens, size) if is_enabled else UNBOUNDED
 
 
-def _executed(log: Log, origin: bytes, message: bytes) -> bool:
+def _executed(log: Log, origin_topic: bytes, message_id: bytes) -> bool:
     """Return whether a log reports the execution of a message from a chain."""
     if len(log.topics) != 4 or log.topics[0] != STATE_CHANGED_TOPIC:
         return False
-    return (log.topics[1], log.topics[3]) == (origin, message) and (
+    return (log.topics[1], log.topics[3]) == (origin_topic, message_id) and (
         int.from_bytes(log.data[:32], "big") == STATE_SUCCESS
     )

@@ -3,9 +3,10 @@
     GET /v2/burn/USDC/fees/SOURCE/DESTINATION ─▶ [{finalityThreshold, minimumFee (basis points)}]
     GET /v2/fastBurn/USDC/allowance           ─▶ {allowance (whole USDC)}
 
-The same service attests transfers, so a route is unusable while it does not answer. If the fast fee
-is above the ceiling or the allowance is too small, Circle attests after finality; the quote then
-has that time.
+The same service attests transfers, so a route is unusable while it does not answer. Circle attests
+a fast transfer before finality, up to a total for all users (the allowance). If the fast fee is
+above the ceiling or the allowance is too small, it attests after finality (a standard transfer),
+and the quote has that time.
 
 CCTP is Circle's USDC bridge. An attestation is Circle's signature of a burn, which allows the mint.
 `LaneTerms` are a route's fee and capacity; their `fault` is the reason why it is unusable.
@@ -22,7 +23,8 @@ from keeper.bridges.services import Fetch, ServiceQuote
 
 BURN_LIMIT = 10_000_000 * 10**6
 """Circle's limit for one burn."""
-_FEE_MARGIN = 2
+_PPM_PER_BASIS_POINT = 100
+_FEE_MULTIPLE = 2
 """The burn offers this multiple of the current fee. Circle charges only its actual fee."""
 
 
@@ -36,7 +38,10 @@ async def quote(
     standard_s: int,
     fetch: Fetch,
 ) -> ServiceQuote:
-    """Return the terms and time of a transfer; `terms.fee_ppm` is the fee ceiling."""
+    """Return the terms and time of a transfer; `terms.fee_ppm` is the fee ceiling.
+
+    `domains` are CCTP's numbers for the origin and the destination chain.
+    """
 
     def unusable(reason: str) -> ServiceQuote:
         return ServiceQuote(replace(terms, fault=reason), standard_s)
@@ -45,14 +50,17 @@ async def quote(
     if fees.error:
         return unusable(f"the attestation service is unavailable: {fees.error}")
     try:
-        ppm = {row["finalityThreshold"]: _scaled(row["minimumFee"], 100) for row in fees.body}
+        ppm = {
+            row["finalityThreshold"]: _scaled(row["minimumFee"], _PPM_PER_BASIS_POINT)
+            for row in fees.body
+        }
         standard_ppm = ppm[FINALIZED_THRESHOLD]
     except (TypeError, KeyError, ValueError, ArithmeticError):
         return unusable("the attestation service sent a fee table in an unknown format")
     if standard_ppm > terms.fee_ppm:
         return unusable(f"the fee is {standard_ppm} ppm, above fee_ppm = {terms.fee_ppm}")
     capacity = min(terms.capacity, BURN_LIMIT)
-    offered = min(terms.fee_ppm, _FEE_MARGIN * max(standard_ppm, ppm.get(FAST_THRESHOLD, 0)))
+    offered = min(terms.fee_ppm, _FEE_MULTIPLE * max(standard_ppm, ppm.get(FAST_THRESHOLD, 0)))
     priced = replace(terms, fee_ppm=offered, capacity=capacity)
     if standard_s <= fast_s:
         return ServiceQuote(priced, fast_s)

@@ -5,11 +5,14 @@
     destination   MessageTransmitter.receiveMessage(message, attestation) ─▶ the recipient has it
 
 The sender fetches the attestation and delivers it (`AttestedBridge`). The fee is taken on
-arrival, and a burn that offers too little waits for finality. A fast attestation expires at a block
-of the destination; Circle then signs again on request (POST /v2/reattest/NONCE).
+arrival, and a burn that offers too little waits for finality. A fast attestation (one given before
+finality) expires at a block of the destination; Circle then signs again on request
+(POST /v2/reattest/NONCE).
 
 The attestation, also called the proof, is Circle's signature of the burn. A domain is CCTP's number
-for a chain. A crossing is an asset with its origin and destination chains.
+for a chain. A crossing is an asset with its origin and destination chains. The terms are its fee
+and capacity, and their `fault` is why it is unusable. A transfer's `payload` is the burn's
+transaction hash (32 bytes), then the message, then the attestation once there is one.
 """
 
 from collections.abc import Sequence
@@ -65,9 +68,9 @@ class Cctp(DeployedBridge[CctpDeployment]):
         asset: the token's symbol.
         ends: its deployments.
         fee_ppm: the fee ceiling.
-        service: http(s) address of its attestations.
+        service: the base URL of Circle's attestation API.
         verifier: the party that secures it, 32 bytes.
-        timing: advertised times.
+        timing: its advertised transfer times.
         security: its trust model: one company signs.
     """
 
@@ -93,9 +96,8 @@ class Cctp(DeployedBridge[CctpDeployment]):
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
         """Return the token on both chains."""
-        return self._deployments[crossing.origin].token, self._deployments[
-            crossing.destination
-        ].token
+        origin, destination = self._pair(crossing)
+        return origin.token, destination.token
 
     def quote_reads(self, crossing: Crossing) -> tuple[BridgeRead, ...]:
         """Return reads of both messengers' peers, the pause flags and the domains."""
@@ -119,8 +121,8 @@ class Cctp(DeployedBridge[CctpDeployment]):
     def quoted(self, crossing: Crossing, replies: Sequence[bytes]) -> LaneTerms:
         """Return the fee ceiling, and any mismatch between the settings and the contracts."""
         origin, destination = self._pair(crossing)
-        for end, domain in zip((origin, destination), replies[5:], strict=True):
-            if fault := _configuration_error(end, domain):
+        for deployment, domain in zip((origin, destination), replies[5:], strict=True):
+            if fault := _configuration_error(deployment, domain):
                 return LaneTerms(fault=fault)
         kinds = ("bytes32", "bytes32", "address", "bool", "bool")
         try:
@@ -163,15 +165,15 @@ class Cctp(DeployedBridge[CctpDeployment]):
         del sender
         origin, destination = self._pair(crossing)
         approval = calldata("approve(address,uint256)", origin.messenger, amount)
-        fee = amount - amount_after_fees(terms, amount)
+        max_fee = amount - amount_after_fees(terms, amount)
         burn = calldata(
             _DEPOSIT,
             amount,
             destination.domain,
             word(recipient),
             origin.token,
-            bytes(32),
-            fee,
+            bytes(32),  # destinationCaller: any account
+            max_fee,
             FAST_THRESHOLD,
         )
         return BridgeCall(origin.chain, origin.token, approval), BridgeCall(
@@ -193,8 +195,8 @@ class Cctp(DeployedBridge[CctpDeployment]):
                 burn = decode(raw)
             except ValueError:
                 continue
-            ends = (burn.source, burn.destination, burn.sender, burn.messenger, burn.token)
-            if ends != (
+            route = (burn.source, burn.destination, burn.sender, burn.messenger, burn.token)
+            if route != (
                 origin.domain, destination.domain, word(origin.messenger),
                 word(destination.messenger), word(origin.token),
             ):  # fmt: skip
@@ -288,29 +290,31 @@ class Cctp(DeployedBridge[CctpDeployment]):
         return None
 
 
-def _configuration_error(end: CctpDeployment, reported_domain: bytes) -> str:
-    """Return why one end's domain or token is wrong, or an empty string.
+def _configuration_error(deployment: CctpDeployment, reported_domain: bytes) -> str:
+    """Return why one chain's domain or token is wrong, or an empty string.
 
     The messenger has one address on all public chains, so a wrong domain passes every other check
     and would mint on another chain.
     """
-    chain = known.chain_name(end.chain)
-    public = "0x" + end.messenger.hex() == known.table()["cctp"]["messenger"].lower()
-    domain = known.cctp_domain(end.chain) if public else None
+    chain = known.chain_name(deployment.chain)
+    public = "0x" + deployment.messenger.hex() == known.table()["cctp"]["messenger"].lower()
+    domain = known.cctp_domain(deployment.chain) if public else None
     if len(reported_domain) == 32:
         domain = int.from_bytes(reported_domain, "big")
-    if domain not in (None, end.domain):
-        return f"the CCTP domain of {chain} is {domain}, but {end.domain} is configured"
-    native = known.tokens(end.chain).get("USDC", end.token)
-    if end.token != native and (public or known.token_symbol(end.chain, end.token)):
+    if domain not in (None, deployment.domain):
+        return f"the CCTP domain of {chain} is {domain}, but {deployment.domain} is configured"
+    native = known.tokens(deployment.chain).get("USDC", deployment.token)
+    if deployment.token != native and (
+        public or known.token_symbol(deployment.chain, deployment.token)
+    ):
         return (
-            f"the token on {chain} is {known.describe_token(end.chain, end.token)},"
-            f" but CCTP carries only {known.describe_token(end.chain, native)}"
+            f"the token on {chain} is {known.describe_token(deployment.chain, deployment.token)},"
+            f" but CCTP carries only {known.describe_token(deployment.chain, native)}"
         )
     return ""
 
 
 def _message_and_attestation(transfer: Transfer) -> tuple[bytes, bytes]:
-    """Return message and attestation of a proven transfer; a plain burn has no hook."""
+    """Return message and attestation of a proven transfer; the message has no hook data."""
     rest = transfer.payload[32:]
     return rest[: HEADER_BYTES + BODY_BYTES], rest[HEADER_BYTES + BODY_BYTES :]

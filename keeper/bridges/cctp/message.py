@@ -5,8 +5,9 @@
     body: version 0 · token 4 · recipient 36 · amount 68 · sender 100 · maximum fee 132 · fee 164
           expiry 196 · hook 228
 
-The chain logs a message whose nonce, reached finality, fee and expiry are still zero; the issuer
-fills these in and signs the whole. Source: MessageV2 and BurnMessageV2 of evm-cctp-contracts.
+The chain logs a message whose nonce, reached finality, fee and expiry are still zero. Circle fills
+these in and signs (attests) the whole. The hook is optional data for the recipient.
+Source: MessageV2 and BurnMessageV2 of evm-cctp-contracts.
 """
 
 from dataclasses import dataclass
@@ -23,7 +24,11 @@ _ATTESTER_FIELDS = (
 
 @dataclass(frozen=True, slots=True)
 class Burn:
-    """The fields of a burn message; addresses are 32-byte words."""
+    """The fields of a burn message; addresses are 32-byte words.
+
+    `source` and `destination` are CCTP's numbers for the chains. `sender` and `messenger` are its
+    TokenMessenger contracts on these two chains, and `recipient` receives the USDC.
+    """
 
     source: int
     destination: int
@@ -57,10 +62,17 @@ def decode(raw: bytes) -> Burn:
         return raw[at : at + 32]
 
     return Burn(
-        number(4, 4), number(8, 4), word(12), word(44), word(76), word(HEADER_BYTES + 4),
-        word(HEADER_BYTES + 36), number(HEADER_BYTES + 68), number(HEADER_BYTES + 132),
-        number(HEADER_BYTES + 164),
-    )  # fmt: skip
+        source=number(4, size=4),
+        destination=number(8, size=4),
+        nonce=word(12),
+        sender=word(44),
+        messenger=word(76),
+        token=word(HEADER_BYTES + 4),
+        recipient=word(HEADER_BYTES + 36),
+        amount=number(HEADER_BYTES + 68),
+        max_fee=number(HEADER_BYTES + 132),
+        fee=number(HEADER_BYTES + 164),
+    )
 
 
 def attests(attested: bytes, logged: bytes) -> bool:

@@ -1,18 +1,19 @@
-"""Hyperlane warp routes: a token router on each chain, checked by a multisig of keepers.
+"""The Hyperlane bridge adapter: a token has a router on each chain, and keepers sign its messages.
 
     origin        router.transferRemote ─▶ Mailbox: Dispatch(sender, destination, …, message)
-    validators    sign the message's checkpoint        keeper/bridges/hyperlane/multisig.py
+    validators    sign the message and its Merkle root   keeper/bridges/hyperlane/multisig.py
     destination   Mailbox.process(metadata, message) ─▶ ISM ─▶ router.handle: ReceivedTransferRemote
 
-A public route has its own validators, whose risk class the operator sets. The keeper signs nothing
+A public route has outside validators, whose trust model the operator sets. The keeper signs nothing
 for it, and newer routers may take a fee in the token.
 
 Routers can be reconfigured, so each quote checks that they refer to each other, and that the
 security module is the multisig with the configured validators and threshold.
 Contracts: npm @hyperlane-xyz/core 5.11.5 (Apache-2.0), unmodified.
 
-A warp route is Hyperlane's token bridge, and the ISM is its interchain security module. A crossing
-is an asset with its origin and destination chains.
+A warp route is Hyperlane's token bridge, and the ISM (interchain security module) is the contract
+that checks signatures. A crossing is an asset with its origin and destination chains. The terms are
+its fee (`value` is the native-token part) and capacity, and their `fault` is why it is unusable.
 """
 
 from collections.abc import Sequence
@@ -42,7 +43,7 @@ DISPATCH_TOPIC = type_hash("Dispatch(address,uint32,bytes32,bytes)")
 PROCESS_ID_TOPIC = type_hash("ProcessId(bytes32)")
 RECEIVED_TOPIC = type_hash("ReceivedTransferRemote(uint32,bytes32,uint256)")
 INSERTED_TOPIC = type_hash("InsertedIntoTree(bytes32,uint32)")
-_QUOTE = "quoteTransferRemote(uint32,bytes32,uint256)"
+_QUOTE_SIGNATURE = "quoteTransferRemote(uint32,bytes32,uint256)"
 _PROBE_AMOUNT = 10**9
 """The amount for which the fee is quoted; large enough that the fee is not rounded to zero."""
 
@@ -54,7 +55,8 @@ class HyperlaneDeployment:
     Args:
         chain, domain: the chain ID, and the chain's number in Hyperlane.
         router: the token router, 20 bytes.
-        mailbox, hook, ism: Mailbox, MerkleTreeHook and the multisig that checks incoming messages.
+        mailbox, hook: the contracts that send and deliver messages, and keep their Merkle tree.
+        ism: the multisig that checks incoming messages.
         token: the router's collateral token; empty if the router mints and burns.
         first_block: the block from which the relayer reads the hook's leaves.
     """
@@ -87,14 +89,14 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
     ) -> None:
         super().__init__(asset, ends, verifier, timing, security)
         self.validators, self.threshold = tuple(validators), threshold
-        self._domains = {end.domain: end for end in ends}
+        self._domains = {deployment.domain: deployment for deployment in ends}
 
     def address(self, crossing: Crossing) -> bytes:
         """Return the router on the origin."""
         return self._deployments[crossing.origin].router
 
     def tokens(self, crossing: Crossing) -> tuple[bytes, bytes]:
-        """Return the collateral of each end; a router that mints and burns is its own token."""
+        """Return the collateral on each chain; a router that mints and burns is its own token."""
         origin, destination = self._pair(crossing)
         return origin.token or origin.router, destination.token or destination.router
 
@@ -124,7 +126,10 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             if self.validators
             else BridgeRead(
                 origin.chain,
-                Call(origin.router, calldata(_QUOTE, destination.domain, bytes(32), _PROBE_AMOUNT)),
+                Call(
+                    origin.router,
+                    calldata(_QUOTE_SIGNATURE, destination.domain, bytes(32), _PROBE_AMOUNT),
+                ),
             ),
         ]
         if destination.token:
@@ -132,9 +137,9 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             reads.append(BridgeRead(destination.chain, Call(destination.token, data)))
         wrapped_token_call = calldata("wrappedToken()")
         reads += [
-            BridgeRead(end.chain, Call(end.router, wrapped_token_call))
-            for end in (origin, destination)
-            if end.token
+            BridgeRead(deployment.chain, Call(deployment.router, wrapped_token_call))
+            for deployment in (origin, destination)
+            if deployment.token
         ]
         return tuple(reads)
 
@@ -151,7 +156,9 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             headroom = (
                 decode_output(("uint256",), replies[5])[0] if destination.token else UNBOUNDED
             )
-            collateral = [end.token for end in (origin, destination) if end.token]
+            collateral = [
+                deployment.token for deployment in (origin, destination) if deployment.token
+            ]
             wrapped_tokens = [
                 decode_output(("address",), reply)[0]
                 for reply in replies[6 if destination.token else 5 :]
@@ -277,6 +284,8 @@ def _public_fee_ppm(reply: bytes) -> int:
     return ceil_div((total - _PROBE_AMOUNT) * PPM, total) if total > _PROBE_AMOUNT else 0
 
 
-def process(end: HyperlaneDeployment, metadata: bytes, message: bytes) -> BridgeCall:
+def process(destination: HyperlaneDeployment, metadata: bytes, message: bytes) -> BridgeCall:
     """Return the transaction that delivers a message. Anyone may send it."""
-    return BridgeCall(end.chain, end.mailbox, calldata("process(bytes,bytes)", metadata, message))
+    return BridgeCall(
+        destination.chain, destination.mailbox, calldata("process(bytes,bytes)", metadata, message)
+    )

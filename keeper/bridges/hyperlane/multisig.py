@@ -1,6 +1,6 @@
-"""One keeper as a validator of Hyperlane's message-id multisig, and as its relayer: no I/O.
+"""Sign one chain's Hyperlane bridge messages, and collect the signatures that deliver them. No I/O.
 
-    final Dispatch(message), wanted   ─▶ waiting
+    final Dispatch(message), served   ─▶ waiting
     final InsertedIntoTree(id, index) ─▶ own Merkle tree ─▶ root ─▶ sign the checkpoint ─▶ frame
     peers' frames ─▶ recover the signer ─▶ t of them ─▶ ready: metadata in the multisig's order
 
@@ -9,7 +9,10 @@ checkpoint can be proven against its signer on the origin chain. Source: Checkpo
 and AbstractMessageIdMultisigIsm of @hyperlane-xyz/core 5.11.5.
 
 A frame is a gossip message with one keeper's signature, and t is the signature threshold. A
-checkpoint is the root and index of the origin's message tree after a message was inserted.
+checkpoint is the root and index of the origin's message tree after a message was inserted. The hook
+is the contract that keeps this tree, and a domain is Hyperlane's number for a chain. The metadata
+is the proof that the destination's multisig checks. An early frame arrives before its message is
+final here.
 """
 
 from collections.abc import Callable
@@ -24,9 +27,10 @@ from keeper.settings.keys import address_of
 
 TREE_DEPTH = 32
 HYPERLANE_FRAME = 4 + 4 + 32 + 32 + 65
-_ZEROS = [bytes(32)]
+"""Bytes of a frame: domain, index, message ID, root and signature."""
+_EMPTY_SUBTREE_ROOTS = [bytes(32)]
 for _ in range(TREE_DEPTH):
-    _ZEROS.append(keccak(_ZEROS[-1] * 2))
+    _EMPTY_SUBTREE_ROOTS.append(keccak(_EMPTY_SUBTREE_ROOTS[-1] * 2))
 
 
 class MessageTree:
@@ -54,7 +58,7 @@ class MessageTree:
         node = bytes(32)
         for level in range(TREE_DEPTH):
             left = self.count >> level & 1
-            pair = self._branch[level] + node if left else node + _ZEROS[level]
+            pair = self._branch[level] + node if left else node + _EMPTY_SUBTREE_ROOTS[level]
             node = keccak(pair)
         return node
 
@@ -86,8 +90,8 @@ class Validator:
     Args:
         domain, hook: of the origin.
         validators, threshold: of the multisig, in its order.
-        key: this keeper's, whose address is one of the validators.
-        is_served: which messages are served.
+        key: this keeper's private key, whose address is one of the validators.
+        is_served: returns whether an encoded message is one that this keeper signs.
     """
 
     def __init__(
@@ -124,7 +128,7 @@ class Validator:
             del self._waiting[next(iter(self._waiting))]
         self._waiting.setdefault(message.id, _PendingCheckpoint(raw))
 
-    def on_insert(self, message: bytes, index: int) -> bytes | None:
+    def on_insert(self, message_id: bytes, index: int) -> bytes | None:
         """Insert a leaf from a final block; return the frame to send to all other keepers.
 
         Raises:
@@ -132,35 +136,35 @@ class Validator:
         """
         if index != self.tree.count:
             raise ValueError(f"leaf {index} comes when {self.tree.count} are known")
-        root = self.tree.insert(message)
-        waiting = self._waiting.get(message)
+        root = self.tree.insert(message_id)
+        waiting = self._waiting.get(message_id)
         if waiting is None or waiting.root:  # anybody may insert the newest message once more
             return None
         waiting.index, waiting.root = index, root
-        digest = self._digest(message, waiting)
+        digest = self._digest(message_id, waiting)
         waiting.signatures[self._own_address] = sign(self._key, digest)
         for validator, frames in self._early.items():
             for signature in [
-                early_signature for message_id, early_signature in frames if message_id == message
+                early_signature for early_id, early_signature in frames if early_id == message_id
             ]:
                 if signer_of(digest, signature) == validator:  # else it is over another root
                     waiting.signatures[validator] = signature
-            self._early[validator] = [frame for frame in frames if frame[0] != message]
-        return self._frame(message, waiting)
+            self._early[validator] = [frame for frame in frames if frame[0] != message_id]
+        return self._frame(message_id, waiting)
 
     def receive(self, frame: bytes) -> Reason | None:
         """Process a peer's frame; return the reason if it is rejected."""
         if len(frame) != HYPERLANE_FRAME:
             return Reason.MALFORMED
         domain, index = int.from_bytes(frame[:4], "big"), int.from_bytes(frame[4:8], "big")
-        message, root, signature = frame[8:40], frame[40:72], frame[72:]
+        message_id, root, signature = frame[8:40], frame[40:72], frame[72:]
         if domain != self._domain:
             return Reason.WRONG_CONFIG
-        digest = checkpoint_digest(domain, self._hook, root, index, message)
+        digest = checkpoint_digest(domain, self._hook, root, index, message_id)
         validator = signer_of(digest, signature)
         if validator is None or validator not in self._early:
             return Reason.BAD_SIGNATURE
-        waiting = self._waiting.get(message)
+        waiting = self._waiting.get(message_id)
         if waiting is not None and waiting.root:
             if (waiting.index, waiting.root) != (index, root):
                 return Reason.OTHER_ROOT
@@ -171,9 +175,9 @@ class Validator:
         if index < self.tree.count:
             return Reason.STALE
         early = self._early[validator]
-        if (message, signature) in early:
+        if (message_id, signature) in early:
             return Reason.DUPLICATE
-        self._early[validator] = [*early, (message, signature)][-MAX_EARLY_FRAMES:]
+        self._early[validator] = [*early, (message_id, signature)][-MAX_EARLY_FRAMES:]
         return None
 
     def ready(self) -> tuple[ProvenMessage, ...]:
@@ -196,16 +200,16 @@ class Validator:
             if waiting.root
         )
 
-    def mark_delivered(self, message: bytes) -> None:
+    def mark_delivered(self, message_id: bytes) -> None:
         """Forget a message that has arrived."""
-        self._waiting.pop(message, None)
+        self._waiting.pop(message_id, None)
 
-    def _digest(self, message: bytes, waiting: _PendingCheckpoint) -> bytes:
-        return checkpoint_digest(self._domain, self._hook, waiting.root, waiting.index, message)
+    def _digest(self, message_id: bytes, waiting: _PendingCheckpoint) -> bytes:
+        return checkpoint_digest(self._domain, self._hook, waiting.root, waiting.index, message_id)
 
-    def _frame(self, message: bytes, waiting: _PendingCheckpoint) -> bytes:
+    def _frame(self, message_id: bytes, waiting: _PendingCheckpoint) -> bytes:
         head = self._domain.to_bytes(4, "big") + waiting.index.to_bytes(4, "big")
-        return head + message + waiting.root + waiting.signatures[self._own_address]
+        return head + message_id + waiting.root + waiting.signatures[self._own_address]
 
     def _with_proof(self, message_id: bytes, waiting: _PendingCheckpoint) -> ProvenMessage:
         ordered = [validator for validator in self._validators if validator in waiting.signatures]

@@ -3,8 +3,9 @@
 Mailbox: Dispatch ─┬─▶ Validator ─▶ frames      the local tree's root must equal the hook's at
 hook: Inserted ────┘                            the same block, or all leaves are read again
 
-Warp messages are the token transfers of the Hyperlane bridge. The hook is the contract that keeps
-their Merkle tree. A frame is a gossip message with one keeper's signature.
+Warp messages are the token transfers of the Hyperlane bridge, and a route carries one token. The
+Mailbox contract emits them, and the hook contract keeps their Merkle tree. A domain is Hyperlane's
+number for a chain. A frame is a gossip message with one keeper's signature.
 """
 
 from collections.abc import Sequence
@@ -30,23 +31,23 @@ class WarpOrigin:
 
     def __init__(self, routes: Sequence[Hyperlane], chain: ChainId, key: bytes) -> None:
         self._routes, self._key = tuple(routes), key
-        end = self._deployment = routes[0].deployment(chain)
+        deployment = self._deployment = routes[0].deployment(chain)
         self.watch = OriginWatch(
             chain,
             start=BlockNumber(min(route.deployment(chain).first_block for route in routes)),
-            addresses=(end.mailbox, end.hook),
+            addresses=(deployment.mailbox, deployment.hook),
             topics=(DISPATCH_TOPIC, INSERTED_TOPIC),
             keepers=len(routes[0].validators),
             frame_size=HYPERLANE_FRAME,
-            frame_prefix=end.domain.to_bytes(4, "big"),
-            checks=(Call(end.hook, calldata("root()")),),
+            frame_prefix=deployment.domain.to_bytes(4, "big"),
+            checks=(Call(deployment.hook, calldata("root()")),),
         )
         self._validator = self._new_validator()
 
     def _new_validator(self) -> Validator:
-        end, first = self._deployment, self._routes[0]
+        deployment, first = self._deployment, self._routes[0]
         return Validator(
-            end.domain, end.hook, first.validators, first.threshold, self._key,
+            deployment.domain, deployment.hook, first.validators, first.threshold, self._key,
             lambda raw: any(route.decode_transfer(raw) is not None for route in self._routes),
         )  # fmt: skip
 
@@ -68,13 +69,13 @@ class WarpOrigin:
         return tuple(signed)
 
     def _process_log(self, log: Log) -> list[SignedMessage]:
-        end, kind = self._deployment, log.topics[:1]
-        if (log.address, kind) == (end.mailbox, (DISPATCH_TOPIC,)):
+        deployment, kind = self._deployment, log.topics[:1]
+        if (log.address, kind) == (deployment.mailbox, (DISPATCH_TOPIC,)):
             self._validator.on_dispatch(decode_output(("bytes",), log.data)[0])
-        elif (log.address, kind) == (end.hook, (INSERTED_TOPIC,)):
-            message, index = decode_output(("bytes32", "uint32"), log.data)
-            frame = self._validator.on_insert(message, index)
-            return [SignedMessage(message, frame, log.block)] if frame is not None else []
+        elif (log.address, kind) == (deployment.hook, (INSERTED_TOPIC,)):
+            message_id, index = decode_output(("bytes32", "uint32"), log.data)
+            frame = self._validator.on_insert(message_id, index)
+            return [SignedMessage(message_id, frame, log.block)] if frame is not None else []
         return []
 
     def receive(self, frame: bytes) -> Reason | None:
