@@ -8,6 +8,7 @@ its outgoing edges can take, the surplus has no value to the optimiser and its f
 
 A place is an asset on a chain, and an edge is one direction of a swap pool or of a bridge (a lane).
 A flow here is the amount on an edge. A verifier is the party that could compromise a bridge.
+An edge's `way` is its pool or lane. An input x to a lane loses x²/(2·curvature) to slippage.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,7 +25,7 @@ _MAX_ITERATIONS = 64
 
 @dataclass(frozen=True, slots=True)
 class Hop:
-    """The input amount of one edge, and its minimum output."""
+    """The input amount of one edge, its minimum output, and its completion time from the start."""
 
     edge: Edge
     amount: int
@@ -111,7 +112,7 @@ def _marginal_rate(hop: Hop) -> tuple[int, int, tuple[object, ...]]:
     """Return a sort key that puts the edge with the lowest marginal output first."""
     way = hop.edge.way
     rate = hop.min_out * PPM // hop.amount
-    if isinstance(way, Lane):  # the fixed fee does not affect the margin
+    if isinstance(way, Lane):  # the fixed fee does not affect the marginal rate
         rate = PPM - way.fee_ppm - (hop.amount * PPM // way.curvature if way.curvature else 0)
     return rate, -hop.edge.latency_ms, hop.edge.key()
 

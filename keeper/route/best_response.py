@@ -3,11 +3,13 @@
     prices ν ──▶ one batch per kind of pool ──▶ flows f = Λ − Δ of every (pool, token)
                                                 Σ ν·f is the profit: the pools' part of the dual
 
+The route solvers (cfmm.py, conic.py) call it to evaluate the dual function.
+
 A pool's best response has a closed form. Let D be the log distance between the pool's price and
-that of ν, and g = −ln γ the fee. The pool does not trade while |D| ≤ g, and the soft threshold S =
-sign(D)·max(|D|−g, 0) gives the direction and size of the trade. `ProductPools` use one square root
-instead (x = √(kν₂/ν₁), clipped). A tick range is a constant product over virtual reserves, clipped
-to where the range runs out.
+that of ν, and g = −ln γ the fee band. The pool does not trade while |D| ≤ g, and
+sign(D)·max(|D| − g, 0) gives the direction and size of the trade. `ProductPools` use one square
+root instead (x = √(kν₂/ν₁), clipped). A Uniswap v3 tick range is a constant product over virtual
+reserves, clipped to where the range runs out.
 
 A batch holds all pools of one kind as arrays. R are a pool's reserves, Δ its input, Λ its output,
 and γ is one minus its fee (pools.py). A lane is one direction of a bridge, and `loads` are the
@@ -38,7 +40,7 @@ Indices = NDArray[np.int64]
 class ProductPools:
     """Constant-product pools and tick ranges: x₁x₂ = k over virtual reserves, x₁ in [low, high].
 
-    `mean` is √k, `sqrt_gamma` is √γ, `inverse_sqrt_gamma` its inverse, and `fee` 1/γ − 1.
+    `first` and `second` are R₁ and R₂, `mean` is √k, and `fee` is 1/γ − 1.
     """
 
     tokens: Indices
@@ -78,7 +80,8 @@ class ProductPools:
 class WeightedPairs:
     """Weighted pools of two tokens.
 
-    `powers` are (w₂, −w₁), `spot` the log spot price, `fee_band` −ln γ, `fee` 1/γ − 1.
+    `shares` are the weights w, scaled to sum to 1, and `powers` are (w₂, −w₁). `spot` is the log
+    spot price, `fee_band` is −ln γ, and `fee` is 1/γ − 1.
     """
 
     tokens: Indices
@@ -111,8 +114,9 @@ class WeightedPairs:
 class WeightedPools:
     """Weighted pools that all have the same number of tokens, more than two.
 
-    The reserves after the trade are clip(R, κγw/ν, κw/ν). In s = ln κ the invariant is piecewise
-    linear and increasing, so κ is exact after sorting the 2n breakpoints.
+    The reserves after the trade are clip(R, κγw/ν, κw/ν), for the weights w (`shares`) and the
+    multiplier κ that keeps the invariant. The log invariant is piecewise linear and increasing in
+    ln κ, so sorting the two breakpoints of each token gives κ exactly.
     """
 
     tokens: Indices
@@ -127,23 +131,25 @@ class WeightedPools:
         del loads
         fee_band = -np.log(self.gamma)
         base = np.log(self.shares) - np.log(prices)[self.tokens] - np.log(self.reserves)
-        corners = np.sort(np.concatenate((-base, fee_band - base)), axis=0)
-        levels = np.stack([self._level(base, fee_band, corner) for corner in corners])
-        above = np.clip(np.argmax(levels >= 0, axis=0), 1, len(corners) - 1)
-        column = np.arange(corners.shape[1])
-        left, right = corners[above - 1, column], corners[above, column]
+        breakpoints = np.sort(np.concatenate((-base, fee_band - base)), axis=0)
+        levels = np.stack([self._level(base, fee_band, point) for point in breakpoints])
+        above = np.clip(np.argmax(levels >= 0, axis=0), 1, len(breakpoints) - 1)
+        column = np.arange(breakpoints.shape[1])
+        left, right = breakpoints[above - 1, column], breakpoints[above, column]
         low, high = levels[above - 1, column], levels[above, column]
         rise = np.where(high > low, high - low, 1.0)
-        kappa = left + (right - left) * np.clip(-low / rise, 0.0, 1.0)
-        shift = self._shift(base, fee_band, kappa)
+        log_kappa = left + (right - left) * np.clip(-low / rise, 0.0, 1.0)
+        shift = self._shift(base, fee_band, log_kappa)
         return _add_fee(-self.reserves * np.expm1(shift), self.fee)
 
-    def _shift(self, base: Floats, fee_band: Floats, kappa: Floats) -> Floats:
-        full: Floats = np.clip(0.0, kappa + base - fee_band, kappa + base)
+    def _shift(self, base: Floats, fee_band: Floats, log_kappa: Floats) -> Floats:
+        """Return ln(reserve after / reserve before) of each token."""
+        full: Floats = np.clip(0.0, log_kappa + base - fee_band, log_kappa + base)
         return full
 
-    def _level(self, base: Floats, fee_band: Floats, kappa: Floats) -> Floats:
-        level: Floats = (self.shares * self._shift(base, fee_band, kappa)).sum(axis=0)
+    def _level(self, base: Floats, fee_band: Floats, log_kappa: Floats) -> Floats:
+        """Return the change of the log invariant."""
+        level: Floats = (self.shares * self._shift(base, fee_band, log_kappa)).sum(axis=0)
         return level
 
 
@@ -170,7 +176,10 @@ class ConstantSumPools:
 
 @dataclass(frozen=True, slots=True)
 class Lanes:
-    """Bridge lanes. The best response sends while the marginal gain exceeds the cost."""
+    """Bridge lanes. The best response sends while the marginal gain exceeds the cost.
+
+    An input s yields gain·s − s²/(2·curvature), and uses load·s of the limit number `group`.
+    """
 
     tokens: Indices
     pools: Indices
@@ -206,8 +215,8 @@ class Lanes:
 
 
 PoolBatch = ProductPools | WeightedPairs | WeightedPools | ConstantSumPools | Lanes
-"""Pools of one kind as arrays. `tokens` is indexed by (slot, pool); `pools` holds each pool's
-index in the problem.
+"""Pools of one kind as arrays. `tokens` is indexed by (token's position in the pool, pool); `pools`
+holds each pool's index in the problem.
 """
 
 
@@ -223,7 +232,7 @@ def batches_of(pools: Iterable[Pool]) -> tuple[PoolBatch, ...]:
     Raises:
         ValueError: a pool has an invalid reserve, weight, fee or capacity.
     """
-    curves: list[tuple[float, ...]] = []
+    products: list[tuple[float, ...]] = []
     pairs: list[tuple[int, WeightedPool]] = []
     weighted: dict[int, list[tuple[int, WeightedPool]]] = {}
     constant_sums: list[tuple[int, ConstantSum]] = []
@@ -232,9 +241,9 @@ def batches_of(pools: Iterable[Pool]) -> tuple[PoolBatch, ...]:
         _check(index, pool)
         match pool:
             case ConstantProduct():
-                curves.append((*pool.tokens, index, *pool.reserves, pool.gamma, 0.0, math.inf))
+                products.append((*pool.tokens, index, *pool.reserves, pool.gamma, 0.0, math.inf))
             case ConcentratedPool():
-                curves += _ranges(index, pool)
+                products += _ranges(index, pool)
             case WeightedPool():
                 token_count = len(pool.tokens)
                 (pairs if token_count == 2 else weighted.setdefault(token_count, [])).append(
@@ -244,7 +253,7 @@ def batches_of(pools: Iterable[Pool]) -> tuple[PoolBatch, ...]:
                 constant_sums.append((index, pool))
             case BridgePool():
                 lanes.append((index, pool))
-    batches: list[PoolBatch] = [_curves(curves)] if curves else []
+    batches: list[PoolBatch] = [_product_pools(products)] if products else []
     if pairs:
         batches.append(_pairs(pairs))
     batches += [_weighted_pools(rows) for _, rows in sorted(weighted.items())]
@@ -309,22 +318,23 @@ def _ranges(index: int, pool: ConcentratedPool) -> list[tuple[float, ...]]:
     return rows
 
 
-def _curves(rows: list[tuple[float, ...]]) -> ProductPools:
+def _product_pools(rows: list[tuple[float, ...]]) -> ProductPools:
+    """Return the batch of rows in the layout of `_ranges`."""
     table = np.array(rows)
     bounded = bool((table[:, 6] > 0).any())
     gamma = table[:, 5].copy()
     return ProductPools(
-        table[:, :2].T.astype(np.int64).copy(),
-        table[:, 2].astype(np.int64),
-        table[:, 3].copy(),
-        table[:, 4].copy(),
-        gamma,
-        np.sqrt(table[:, 3] * table[:, 4]),
-        np.sqrt(gamma),
-        1.0 / np.sqrt(gamma),
-        1.0 / gamma - 1.0,
-        table[:, 6].copy() if bounded else None,
-        table[:, 7].copy() if bounded else None,
+        tokens=table[:, :2].T.astype(np.int64).copy(),
+        pools=table[:, 2].astype(np.int64),
+        first=table[:, 3].copy(),
+        second=table[:, 4].copy(),
+        gamma=gamma,
+        mean=np.sqrt(table[:, 3] * table[:, 4]),
+        sqrt_gamma=np.sqrt(gamma),
+        inverse_sqrt_gamma=1.0 / np.sqrt(gamma),
+        fee=1.0 / gamma - 1.0,
+        low=table[:, 6].copy() if bounded else None,
+        high=table[:, 7].copy() if bounded else None,
     )
 
 

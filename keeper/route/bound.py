@@ -1,7 +1,7 @@
-"""The optimality certificate of a plan, which a peer verifies in one pass.
+"""Create and check the certificate that proves how close a route plan is to the optimum.
 
     certificate = prices ν, loads θ, value ≤ the plan's output, bound ≥ g(ν, θ)
-    peer:  ν ≥ c?  ─▶  one best response per pool  ─▶  bound ≥ g?  ─▶  bound − value ≤ allowed?
+    peer:  ν ≥ c?  ─▶  each pool's best trade at ν  ─▶  bound ≥ g?  ─▶  bound − value ≤ allowed?
 
 By weak duality, g(ν, θ) is an upper bound for any prices, so the peer need not trust the solver or
 the proposer. Wrong prices only loosen the bound, and a bound below g is rejected. Prices are
@@ -9,7 +9,8 @@ integers in units of 2**-96. The error of evaluating g in floats is below `ROUND
 its terms.
 
 A plan is a route for funds over pools and bridges. c is the given worth of each token, ν its dual
-price, and θ the dual price of each limit on bridges. g is the dual function (cfmm.py).
+price, and θ the dual price of each limit on bridges. The dual function is
+g(ν, θ) = (ν − c)·holdings + θ·limits + Σ each pool's best profit at these prices.
 """
 
 from collections.abc import Sequence
@@ -58,8 +59,8 @@ def certify(problem: Problem, solution: Solution, value: int) -> BoundProof:
         for price, worth in zip(solution.prices.tolist(), problem.worth, strict=True)
     )
     loads = tuple(max(ceil(load * FIXED_POINT_ONE), 0) for load in solution.loads.tolist())
-    bound = _dual(market_of(problem), prices, loads)
-    return BoundProof(prices, loads, value, max(ceil(bound[0] + bound[1]), value))
+    bound, error = _dual(market_of(problem), prices, loads)
+    return BoundProof(prices, loads, value, max(ceil(bound + error), value))
 
 
 def check_bound(problem: Problem, certificate: BoundProof, allowed_ppb: int = PPB) -> str | None:
@@ -97,6 +98,7 @@ def _dual(market: PoolMarket, prices: Sequence[int], loads: Sequence[int]) -> tu
     theta: Floats = np.array([load / FIXED_POINT_ONE for load in loads])
     value, *_ = market.dual(nu, theta)
     flows = market.respond(nu, theta)
+    # The error is proportional to the sum of the absolute values of g's terms.
     terms = float(nu @ np.abs(market.holdings)) + float(theta @ market.limits)
     for batch, flow in zip(market.batches, flows, strict=True):
         terms += float((nu[batch.tokens] * np.abs(flow)).sum())

@@ -1,15 +1,16 @@
-"""The dual router: one price per token determines every trade and bounds the optimality gap.
+"""Solve a routing problem through its dual: one price per token determines every pool's trade.
 
     maximise c·Ψ, Ψ + h ≥ 0        g(ν, θ) = (ν − c)·h + θ·limits + Σ pools' best profit at ν
     ───────────── primal           ──────────────────────────── dual: any ν ≥ c, θ ≥ 0 bounds it
 
 L-BFGS-B minimises g. The gradient is h + Ψ(ν), the leftover tokens, so the trades balance at the
-optimal prices. Linear lanes and constant sums make g non-smooth and need `keeper.route.conic`.
+optimal prices. Lanes without slippage and constant-sum pools make g non-smooth and need conic.py.
+
 Ψ is the net trade with all pools, c the worth of each token, and h the holdings. ν are the token
 prices, and θ (`loads`) the prices of the limits. A lane is one direction of a bridge, and a batch
 holds all pools of one kind as arrays. CFMM means constant function market maker.
 
-Source: arXiv 2302.04938, sections 3 and 4. The memory and the stopping rule are scipy's.
+Source: arXiv 2302.04938, sections 3 and 4, with scipy's L-BFGS-B and its stopping rule.
 """
 
 from collections.abc import Iterator
@@ -31,8 +32,8 @@ from keeper.route.pools import Problem
 OPTIMALITY_GAP = 1e-7
 """Relative distance between a solution and its bound that counts as optimal."""
 _LBFGS_MEMORY = 12
-_ROUNDS = 2
-_PROPAGATION_ROUNDS = 12
+_MAX_LBFGS_RUNS = 2
+_PRICE_PROPAGATION_ROUNDS = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,7 @@ class PoolMarket:
         return len(self.worth)
 
     def respond(self, prices: Floats, loads: Floats) -> tuple[Floats, ...]:
-        """Return each batch's best flows."""
+        """Return each pool's most profitable trade at the prices, as its net output per token."""
         return tuple(batch.respond(prices, loads) for batch in self.batches)
 
     def net(self, flows: tuple[Floats, ...]) -> Floats:
@@ -93,9 +94,9 @@ class Solution:
         value: c·Ψ of the trades, less any overspending of h, charged at the prices.
         bound: g at the prices, an upper bound on the value of any trades.
         prices, loads: ν and θ.
-        flows: per batch, Λ − Δ in the shape of the batch's tokens.
+        flows: per batch, the pools' output minus input, in the shape of the batch's tokens.
         shortfall: the largest overspending of any token, relative to its traded volume.
-        solver: the name of the router that found the trades.
+        solver: the name of the solver that found the trades.
     """
 
     value: float
@@ -157,7 +158,7 @@ def initial_prices(market: PoolMarket) -> Floats:
     prices = market.worth.copy()
     if (prices > 0).all():
         return prices
-    for _ in range(_PROPAGATION_ROUNDS):
+    for _ in range(_PRICE_PROPAGATION_ROUNDS):
         known = prices > 0
         if known.all():
             break
@@ -177,14 +178,14 @@ def _rates(batch: PoolBatch) -> list[tuple[Indices, Indices, Floats]]:
     if isinstance(batch, Lanes):
         return [(batch.tokens[1], batch.tokens[0], batch.gain)]
     if isinstance(batch, ProductPools):
-        weighed = np.stack((batch.first, batch.second))
+        reserve_per_weight = np.stack((batch.first, batch.second))
     elif isinstance(batch, ConstantSumPools):
-        weighed = np.ones(batch.reserves.shape)
+        reserve_per_weight = np.ones(batch.reserves.shape)
     else:
-        weighed = batch.reserves / batch.shares
+        reserve_per_weight = batch.reserves / batch.shares
     slots = range(len(batch.tokens))
     return [
-        (batch.tokens[a], batch.tokens[b], weighed[a] / weighed[b])
+        (batch.tokens[a], batch.tokens[b], reserve_per_weight[a] / reserve_per_weight[b])
         for a in slots
         for b in slots
         if a != b
@@ -192,25 +193,25 @@ def _rates(batch: PoolBatch) -> list[tuple[Indices, Indices, Floats]]:
 
 
 def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
-    """Return the dual router's trades. They are optimal only if the solution's `gap` is small."""
+    """Return the dual solver's trades. They are optimal only if the solution's `gap` is small."""
     from scipy.optimize import minimize  # imported lazily to save 40 MB
 
-    tokens = market.size
+    token_count = market.size
     scale = initial_prices(market) if start is None else start
     loads = np.full(len(market.limits), max(float(scale.max(initial=0.0)), 1e-300))
     units = np.concatenate((scale, loads))
     lower = np.concatenate((np.maximum(market.worth / scale, 1e-9), np.zeros(len(loads))))
-    point = np.maximum(np.concatenate((np.ones(tokens), np.zeros(len(loads)))), lower)
+    point = np.maximum(np.concatenate((np.ones(token_count), np.zeros(len(loads)))), lower)
     value, *_ = market.dual(scale, np.zeros(len(loads)))
-    size = max(abs(value), float(scale @ np.abs(market.holdings)), 1e-300)
+    objective_scale = max(abs(value), float(scale @ np.abs(market.holdings)), 1e-300)
 
     def dual(scaled_point: Floats) -> tuple[float, Floats]:
-        full = scaled_point * units
-        bound, slack, headroom = market.dual(full[:tokens], full[tokens:])
-        return bound / size, np.concatenate((slack, headroom)) * units / size
+        unscaled = scaled_point * units
+        bound, slack, headroom = market.dual(unscaled[:token_count], unscaled[token_count:])
+        return bound / objective_scale, np.concatenate((slack, headroom)) * units / objective_scale
 
     best: Solution | None = None
-    for _ in range(_ROUNDS):
+    for _ in range(_MAX_LBFGS_RUNS):
         result = minimize(
             dual,
             point,
@@ -220,8 +221,8 @@ def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
             options={"maxcor": _LBFGS_MEMORY, "ftol": 1e-15, "gtol": 1e-11, "maxiter": 200},
         )
         point = result.x
-        full = point * units
-        prices, theta = np.maximum(full[:tokens], market.worth), full[tokens:]
+        unscaled = point * units
+        prices, theta = np.maximum(unscaled[:token_count], market.worth), unscaled[token_count:]
         flows = market.respond(prices, theta)
         solution = evaluate(market, prices, theta, flows, "dual")
         if best is None or abs(solution.gap) < abs(best.gap):

@@ -37,7 +37,7 @@ class LaneHistory:
         deliveries: at most `RETAINED_DELIVERIES`, oldest first.
         queue: the amount that is waiting.
         cleared_per_s: the lane's throughput per second; 0 while it is stalled.
-        cursed: the bridge's own network has halted the lane.
+        cursed: the bridge itself or a circuit breaker has halted the lane.
     """
 
     deliveries: tuple[ObservedDelivery, ...] = ()
@@ -46,26 +46,26 @@ class LaneHistory:
     cursed: bool = False
 
 
-def waiting_ms(seen: LaneHistory) -> int:
+def waiting_ms(history: LaneHistory) -> int:
     """Return how long the queue ahead takes, or 0 if there is none."""
-    if seen.queue <= 0:
+    if history.queue <= 0:
         return 0
-    return ceil_div(seen.queue * 1000, max(seen.cleared_per_s, 1))
+    return ceil_div(history.queue * 1000, max(history.cleared_per_s, 1))
 
 
-def with_observations(lane: Lane, seen: LaneHistory) -> Lane:
+def with_observations(lane: Lane, history: LaneHistory) -> Lane:
     """Return the lane with its observed figures, and the queue's waiting time added."""
-    wait = waiting_ms(seen)
+    wait_ms = waiting_ms(history)
     fee, p50, p95 = lane.fee_ppm, lane.p50_ms, lane.p95_ms
-    if len(seen.deliveries) >= MIN_DELIVERIES:
-        latencies = [delivery.latency_ms for delivery in seen.deliveries]
-        fee = quantile([delivery.fee_ppm for delivery in seen.deliveries], P50)
+    if len(history.deliveries) >= MIN_DELIVERIES:
+        latencies = [delivery.latency_ms for delivery in history.deliveries]
+        fee = quantile([delivery.fee_ppm for delivery in history.deliveries], P50)
         p50, p95 = quantile(latencies, P50), quantile(latencies, P95)
     return replace(
         lane,
         fee_ppm=fee,
-        p50_ms=p50 + wait,
-        p95_ms=p95 + wait,
-        queue=max(seen.queue, 0),
-        cursed=lane.cursed or seen.cursed,
+        p50_ms=p50 + wait_ms,
+        p95_ms=p95 + wait_ms,
+        queue=max(history.queue, 0),
+        cursed=lane.cursed or history.cursed,
     )

@@ -1,15 +1,19 @@
-"""The conic router: Clarabel, for problems with a non-smooth dual (linear lanes, constant sums).
+"""Solve a routing problem as a conic programme, for cases in which its dual is not smooth.
 
-    per (token, pool)   tendered a ≥ 0, received b ≥ 0, as shares of the pool's reserve R
-                        x = 1 + γa − b  in the pool's cone:  x₁x₂ ≥ 1 · Π xᵢ^wᵢ ≥ 1 · Σ Rᵢxᵢ ≥ ΣRᵢ
+    per (token, pool)   input (tendered) a ≥ 0, output b ≥ 0, as shares of the pool's reserve R
+                        x = 1 + γa − b must satisfy  x₁x₂ ≥ 1,  Π xᵢ^wᵢ ≥ 1  or  Σ Rᵢxᵢ ≥ ΣRᵢ
     per lane            sent s ∈ [0, C];  received = g·s − q,  q ≥ s²/(2κ)
     per token           Ψ + h ≥ 0        its multiplier is ν − c
     per limited group   Σ load·s ≤ limit its multiplier is θ
 
 Shares of the reserve keep the numbers near one; the unscaled model fails. The multipliers give the
-same bound as the dual router's, so one checker serves both.
-Clarabel is an interior point solver. A lane is one direction of a bridge, and a batch holds all
-pools of one kind as arrays. pools.py and cfmm.py define the symbols.
+same bound as the dual solver's (cfmm.py), so one checker serves both. Clarabel, an interior point
+solver, does the work. Lanes without slippage and constant-sum pools need it.
+
+γ is one minus a pool's fee, and w are its weights. A lane is one direction of a bridge, with
+capacity C, output rate g and slippage q; a larger curvature κ means less slippage. Per token, Ψ is
+the net trade, h the holdings, c the worth and ν the price. θ (`loads`) are the limits' prices. A
+batch holds all pools of one kind as arrays, and a slot is a token's position in its pool.
 
 Source: Diamandis, Angeris, Edelman, "Convex Network Flows", arXiv 2404.00765, section 4.
 """
@@ -92,7 +96,7 @@ def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) 
     model = _Model()
     blocks = [_block(model, batch) for batch in market.batches]
     unit = _units(market)
-    balance, limits = _coupling(model, market, blocks, unit)
+    balance_row, limits_row = _coupling(model, market, blocks, unit)
     cost = np.zeros(model.columns)
     for block in blocks:
         worth = market.worth[block.batch.tokens]
@@ -100,12 +104,12 @@ def solve_conic(market: PoolMarket, regularisation: float = REGULARISATIONS[0]) 
         np.add.at(cost, block.received.ravel(), -(worth * block.output_unit).ravel())
         if block.slippage is not None:
             np.add.at(cost, block.slippage, worth[1] * block.output_unit[1])
-    size = max(float(np.abs(cost).max(initial=0.0)), 1e-300)
-    solution = _run(model, cost / size, regularisation)
+    cost_scale = max(float(np.abs(cost).max(initial=0.0)), 1e-300)
+    solution = _run(model, cost / cost_scale, regularisation)
     point = np.array(solution.x)
-    theta = np.array(solution.z) * size
-    prices = market.worth + np.maximum(theta[balance : balance + market.size], 0.0) / unit
-    multipliers = np.maximum(theta[limits : limits + len(market.limits)], 0.0)
+    duals = np.array(solution.z) * cost_scale
+    prices = market.worth + np.maximum(duals[balance_row : balance_row + market.size], 0.0) / unit
+    multipliers = np.maximum(duals[limits_row : limits_row + len(market.limits)], 0.0)
     loads = multipliers / np.maximum(market.limits, 1e-300)
     flows = tuple(_flows(block, point) for block in blocks)
     positive = np.maximum(prices, prices.max(initial=1.0) * 1e-30)
@@ -276,7 +280,7 @@ def _lanes(model: _Model, batch: Lanes) -> _VariableBlock:
     curved = np.flatnonzero(np.isfinite(batch.curvature))
     if len(curved):
         row = 3 * np.arange(len(curved))
-        # slippage ≥ s²·a in units of the output, as ‖(2s·√a, slippage − 1)‖ ≤ slippage + 1
+        # slippage ≥ (steep·s)² in output units, as ‖(2·steep·s, slippage − 1)‖ ≤ slippage + 1
         steep = np.sqrt(capacity[curved] / (2.0 * batch.curvature[curved]) / batch.gain[curved])
         unit = np.ones(len(curved))
         model.add(

@@ -1,4 +1,4 @@
-"""A routing graph as JSON, the form in which operators keep and exchange one.
+"""Read and write a routing graph of swap pools and bridge lanes as JSON, for `keeper route`.
 
     {"swaps": [{"chain", "venue", "assets", "reserves", "fee_ppm", "weights"?, "latency_ms"?},
                {"chain", "venue", "assets", "fee_ppm", "spacing", "sqrt_price", "tick",
@@ -6,10 +6,13 @@
      "lanes": [{"bridge", "origin", "destination", "asset", "fee_fixed", "fee_ppm", "p50_ms",
                 "p95_ms", "capacity", "security", "verifier", "queue"?, "curvature"?, "cursed"?}]}
 
-Addresses and verifiers are 0x text, assets are symbols, `security` is a class's name.
+"?" marks an optional key. Addresses and verifiers are hex, and assets are symbols. "venue" is a
+pool's address, and "security" a trust model: canonical, optimistic, bonded or multisig.
 
 A lane is one bridge for one asset in one direction, and its verifier is the party that could
-compromise it. A "cursed" lane is halted. "ticks" and "words" describe a Uniswap v3 pool.
+compromise it. A "cursed" lane is halted. An input x loses x²/(2·curvature) to slippage. For a
+Uniswap v3 pool, "net" is a tick's liquidityNet, and "words" the range of its tick bitmap that was
+read. A place is an asset on a chain.
 """
 
 from pathlib import Path
@@ -95,14 +98,14 @@ def swap_to_json(swap: SwapPool | TickSwap) -> dict[str, Any]:
     if isinstance(swap, SwapPool):
         weights = [str(weight) for weight in swap.weights]
         return row | {"reserves": [str(reserve) for reserve in swap.reserves], "weights": weights}
-    book = swap.book
+    state = swap.book
     return row | {
-        "spacing": book.spacing,
-        "sqrt_price": str(book.sqrt_price),
-        "tick": book.tick,
-        "liquidity": str(book.liquidity),
-        "ticks": [[tick, str(net)] for tick, net in book.initialized_ticks],
-        "words": [book.first_word, book.last_word],
+        "spacing": state.spacing,
+        "sqrt_price": str(state.sqrt_price),
+        "tick": state.tick,
+        "liquidity": str(state.liquidity),
+        "ticks": [[tick, str(net)] for tick, net in state.initialized_ticks],
+        "words": [state.first_word, state.last_word],
     }
 
 
@@ -139,15 +142,15 @@ def _pair(row: dict[str, Any], name: str) -> tuple[int, int]:
 
 def _swap(row: dict[str, Any]) -> SwapPool | TickSwap:
     first, second = row["assets"]
-    place = (
+    identity = (
         ChainId(_integer(row["chain"])),
         read_bytes(row["venue"], 20),
         (symbol(first), symbol(second)),
     )
     if "ticks" in row:
-        return TickSwap(*place, _book(row), _integer(row.get("latency_ms", 0)))
+        return TickSwap(*identity, _tick_state(row), _integer(row.get("latency_ms", 0)))
     return SwapPool(
-        *place,
+        *identity,
         _pair(row, "reserves"),
         _integer(row["fee_ppm"]),
         _pair(row, "weights") if "weights" in row else (1, 1),
@@ -155,7 +158,7 @@ def _swap(row: dict[str, Any]) -> SwapPool | TickSwap:
     )
 
 
-def _book(row: dict[str, Any]) -> TickState:
+def _tick_state(row: dict[str, Any]) -> TickState:
     return TickState(
         _integer(row["spacing"]),
         _integer(row["fee_ppm"]),

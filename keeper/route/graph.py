@@ -1,4 +1,4 @@
-"""The routing graph. Nodes are places (chain, asset); edges are swap pools and bridge lanes.
+"""Define the routing graph. Nodes are places (chain, asset); edges are swap pools and bridge lanes.
 
 A lane is one bridge for one asset in one direction. A "way" is a pool or a lane.
 
@@ -17,11 +17,11 @@ from decimal import Context, Decimal
 from typing import NamedTuple
 
 from keeper.common.units import PPM, ChainId, ceil_div
-from keeper.route import pools as shapes
+from keeper.route import pools as models
 from keeper.route.ticks import TickState, sell
 from keeper.settings.parameters import BridgeClass
 
-_EXACT = Context(prec=60)
+_HIGH_PRECISION = Context(prec=60)
 
 
 class Place(NamedTuple):
@@ -55,7 +55,7 @@ class SwapPool:
 
 @dataclass(frozen=True, slots=True)
 class TickSwap:
-    """A Uniswap v3 pool; `assets` are in the order of its tokens."""
+    """A Uniswap v3 pool at the address `venue`; `assets` are in the order of its tokens."""
 
     chain: ChainId
     venue: bytes
@@ -79,10 +79,10 @@ class Lane:
         p50_ms, p95_ms: recent quantiles of the time from sending to final delivery.
         capacity: the current maximum input, including the queue.
         queue: the amount already waiting, which uses up capacity.
-        security: how it is verified.
+        security: its trust model, such as canonical or multisig.
         verifier: the party that could compromise it; lanes that share a verifier fail together.
-        curvature: x²/(2·curvature) is lost to a large transfer; 0 is none.
-        cursed: stopped by its network or by a breaker.
+        curvature: an input x loses x²/(2·curvature) to slippage; 0 means no slippage.
+        cursed: halted by the bridge itself or by a circuit breaker.
     """
 
     bridge: bytes
@@ -183,18 +183,26 @@ def output_for(edge: Edge, amount: int) -> int:
         if way.curvature:
             out -= ceil_div(amount * amount, 2 * way.curvature)
         return max(out, 0)
-    slot = 0 if edge.origin.asset == way.assets[0] else 1
+    input_index = 0 if edge.origin.asset == way.assets[0] else 1
     if isinstance(way, TickSwap):
-        return sell(way.book, amount, down=slot == 0).amount_out
-    reserve_in, reserve_out = way.reserves[slot], way.reserves[1 - slot]
+        return sell(way.book, amount, down=input_index == 0).amount_out
+    reserve_in, reserve_out = way.reserves[input_index], way.reserves[1 - input_index]
     input_after_fee = amount * (PPM - way.fee_ppm)
     if way.weights[0] == way.weights[1]:
         return input_after_fee * reserve_out // (reserve_in * PPM + input_after_fee)
-    power = _EXACT.divide(Decimal(way.weights[slot]), Decimal(way.weights[1 - slot]))
-    ratio = _EXACT.divide(Decimal(reserve_in * PPM), Decimal(reserve_in * PPM + input_after_fee))
-    remaining_share = _EXACT.power(ratio, power)
+    power = _HIGH_PRECISION.divide(
+        Decimal(way.weights[input_index]), Decimal(way.weights[1 - input_index])
+    )
+    ratio = _HIGH_PRECISION.divide(
+        Decimal(reserve_in * PPM), Decimal(reserve_in * PPM + input_after_fee)
+    )
+    remaining_share = _HIGH_PRECISION.power(ratio, power)
     return max(
-        int(_EXACT.multiply(Decimal(reserve_out), _EXACT.subtract(Decimal(1), remaining_share)))
+        int(
+            _HIGH_PRECISION.multiply(
+                Decimal(reserve_out), _HIGH_PRECISION.subtract(Decimal(1), remaining_share)
+            )
+        )
         - 1,
         0,
     )
@@ -202,29 +210,30 @@ def output_for(edge: Edge, amount: int) -> int:
 
 def solver_model_of(
     way: PoolOrLane, index: dict[Place, int], group: int, limit: int
-) -> shapes.Pool:
+) -> models.Pool:
     """Return the optimiser's model of a swap or a lane, without the lane's fixed fee.
 
     Omitting the fee only raises the bound. The fee is deducted when the integer amounts are
-    computed.
+    computed. `index` numbers the places. For a lane, `group` is the index of its verifier's limit
+    (-1 for none), and `limit` is its capacity. The optimiser's `gamma` is one minus the fee.
     """
     if isinstance(way, Lane):
         edge = edges_of(way)[0]
-        return shapes.BridgePool(
-            (index[edge.origin], index[edge.destination]),
-            (PPM - way.fee_ppm) / PPM,
-            float(limit),
-            float(way.curvature) if way.curvature else float("inf"),
-            group,
+        return models.BridgePool(
+            tokens=(index[edge.origin], index[edge.destination]),
+            gain=(PPM - way.fee_ppm) / PPM,
+            capacity=float(limit),
+            curvature=float(way.curvature) if way.curvature else float("inf"),
+            group=group,
         )
     first, second = (index[Place(way.chain, asset)] for asset in way.assets)
     if isinstance(way, TickSwap):
         book = way.book
         gamma = (PPM - book.fee_ppm) / PPM
-        return shapes.ConcentratedPool((first, second), book.price, book.ranges(), gamma)
+        return models.ConcentratedPool((first, second), book.price, book.ranges(), gamma)
     reserves = (float(way.reserves[0]), float(way.reserves[1]))
     gamma = (PPM - way.fee_ppm) / PPM
     if way.weights[0] == way.weights[1]:
-        return shapes.ConstantProduct((first, second), reserves, gamma)
+        return models.ConstantProduct((first, second), reserves, gamma)
     weights = (float(way.weights[0]), float(way.weights[1]))
-    return shapes.WeightedPool((first, second), reserves, weights, gamma)
+    return models.WeightedPool((first, second), reserves, weights, gamma)

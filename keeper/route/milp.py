@@ -6,15 +6,16 @@
               at least k lanes into a need, where no k − 1 of them can carry it
               Σ gain·x ≥ need;  Σ x ≤ surplus;  a verifier's limit;  CVaR
 
-x is a path's amount after fixed fees. The per-need, per-surplus and k-lane rows are cuts: they
-exclude only fractional solutions, on which the search spends most of its time. The programme is a
-relaxation of the task, so its bound holds for every plan. Costs are scaled up because HiGHS uses
-absolute tolerances, and reports wrong optima if costs are a millionth of the amounts.
+x is a path's amount after fixed fees. The per-need, per-surplus and k-lane rows are cutting planes:
+they exclude only fractional solutions, on which the search spends most of its time. The programme
+is a relaxation of the task, so its bound holds for every plan. Costs are scaled up because the
+solver uses absolute tolerances, and reports wrong optima if costs are a millionth of the amounts.
 
 A rebalancing (the task here) moves one asset from chains with a surplus to chains with a need. A
 lane is one bridge for one asset in one direction, and its verifier is the party that could
-compromise it. u is 1 if a lane is used. t and z express the CVaR, the mean loss in the worst
-scenarios (rebalance.py).
+compromise it. u is 1 if a lane is used. `gain` is a path's output per unit, and `failure` the
+probability that one of its bridges fails. CVaR is the mean loss in the worst 1 − α of the failure
+scenarios s (`cases`), whose probabilities are pₛ. t is the value at risk, and zₛ the loss above it.
 """
 
 from collections.abc import Sequence
@@ -31,7 +32,7 @@ from keeper.route.moves import Path, RebalancingProblem, fee_ppm
 from keeper.route.risk import failure_ppm
 
 _OPTIMALITY_GAP = 1e-4
-_SCALE = 1e6
+_COST_SCALE = 1e6
 """Costs are counted in millionths of the largest need."""
 
 
@@ -40,7 +41,7 @@ class MilpSolution:
     """The result of the search.
 
     Args:
-        status: "optimal", "limit" or "infeasible".
+        status: "optimal", "limit" (the search reached its node limit) or "infeasible".
         amounts: of each path, after fixed fees, in the task's unit; empty if there is no plan.
         bound: no plan costs less.
     """
@@ -82,10 +83,10 @@ def search(paths: Sequence[Path], task: RebalancingProblem, nodes: int) -> MilpS
     )
     unit = float(max(amount for _, amount in task.need))
     cost, rows = _model(paths, used, task, unit)
-    ceiling = np.full(len(cost), highspy.kHighsInf)
-    ceiling[len(paths) : len(paths) + len(used)] = 1.0
+    upper_bounds = np.full(len(cost), highspy.kHighsInf)
+    upper_bounds[len(paths) : len(paths) + len(used)] = 1.0
     shape = (len(paths), len(used))
-    status, point, bound = _solve(cost * _SCALE, rows, ceiling, shape, nodes)
+    status, point, bound = _solve(cost * _COST_SCALE, rows, upper_bounds, shape, nodes)
     if point is None:
         return MilpSolution(status)
     lane_usage = zip(used, point[len(paths) :].tolist(), strict=False)
@@ -94,7 +95,7 @@ def search(paths: Sequence[Path], task: RebalancingProblem, nodes: int) -> MilpS
         max(share, 0.0) * unit if chosen_lanes.issuperset(path) else 0.0
         for path, share in zip(paths, point.tolist(), strict=False)
     )
-    return MilpSolution(status, amounts, int(bound / _SCALE * unit))
+    return MilpSolution(status, amounts, int(bound / _COST_SCALE * unit))
 
 
 def gain_of(path: Path) -> float:
@@ -109,10 +110,10 @@ def _model(
     paths: Sequence[Path], used: Sequence[Lane], task: RebalancingProblem, unit: float
 ) -> tuple[Floats, _Rows]:
     """Return the objective and the rows."""
-    path_count, cases = len(paths), len(task.cases)
-    slot = {lane: path_count + index for index, lane in enumerate(used)}
+    path_count, scenario_count = len(paths), len(task.cases)
+    lane_column = {lane: path_count + index for index, lane in enumerate(used)}
     gas = dict(task.gas)
-    rows = _Rows(path_count + len(used) + (1 + cases if cases else 0))
+    rows = _Rows(path_count + len(used) + (1 + scenario_count if scenario_count else 0))
     cost = np.zeros(rows.columns)
     through: dict[Lane, list[int]] = {lane: [] for lane in used}
     exposure_terms: dict[bytes, dict[int, float]] = {}
@@ -122,15 +123,19 @@ def _model(
             through[lane].append(index)
             coefficients = exposure_terms.setdefault(lane.verifier, {})
             coefficients[index] = coefficients.get(index, 0.0) + 1.0
-            coefficients[slot[lane]] = lane.fee_fixed / unit  # the fee amount is also exposed
+            coefficients[lane_column[lane]] = (
+                lane.fee_fixed / unit
+            )  # the fee amount is also exposed
     max_flows: dict[Lane, float] = {}
     for lane in used:
-        cost[slot[lane]] = (lane.fee_fixed + gas.get(lane.origin, 0)) / unit
-        max_flows[lane] = _add_usage_rows(rows, paths, task, lane, slot[lane], through[lane], unit)
+        cost[lane_column[lane]] = (lane.fee_fixed + gas.get(lane.origin, 0)) / unit
+        max_flows[lane] = _add_usage_rows(
+            rows, paths, task, lane, lane_column[lane], through[lane], unit
+        )
     for chain, amount in task.surplus:
         terms = [(index, 1.0) for index, path in enumerate(paths) if path[0].origin == chain]
         fees = [
-            (slot[lane], lane.fee_fixed / unit)
+            (lane_column[lane], lane.fee_fixed / unit)
             for lane in used
             if lane.origin == chain and all(paths[index][0] is lane for index in through[lane])
         ]
@@ -140,11 +145,13 @@ def _model(
         if amount > 0:
             terms = [(index, gain_of(paths[index])) for index in ending]
             rows.add(terms, amount / unit, highspy.kHighsInf)
-            into = {slot[lane]: max_flows[lane] for lane in used if lane.destination == chain}
+            into = {
+                lane_column[lane]: max_flows[lane] for lane in used if lane.destination == chain
+            }
             _add_lane_count_cut(rows, into, amount)
     for verifier, limit in task.exposure:
         rows.add(sorted(exposure_terms.get(verifier, {}).items()), 0.0, max(limit, 0) / unit)
-    if cases:
+    if scenario_count:
         _add_cvar(rows, cost, exposure_terms, task, unit)
     return cost, rows
 
@@ -154,7 +161,7 @@ def _add_usage_rows(
     paths: Sequence[Path],
     task: RebalancingProblem,
     lane: Lane,
-    slot: int,
+    lane_column: int,
     through: Sequence[int],
     unit: float,
 ) -> float:
@@ -180,7 +187,9 @@ def _add_usage_rows(
         groups += [(group, min(max_flow, surplus[chain])) for chain, group in starting.items()]
     for group, limit in groups:
         rows.add(
-            [*((index, 1.0) for index in group), (slot, -limit / unit)], -highspy.kHighsInf, 0.0
+            [*((index, 1.0) for index in group), (lane_column, -limit / unit)],
+            -highspy.kHighsInf,
+            0.0,
         )
     return max_flow
 
@@ -193,7 +202,7 @@ def _add_lane_count_cut(rows: _Rows, into: dict[int, float], amount: int) -> Non
             break
         carried += max_flow
         count += 1
-    rows.add([(slot, 1.0) for slot in into], float(count), highspy.kHighsInf)
+    rows.add([(lane_column, 1.0) for lane_column in into], float(count), highspy.kHighsInf)
 
 
 def _add_cvar(
@@ -204,20 +213,20 @@ def _add_cvar(
     unit: float,
 ) -> None:
     """Add the CVaR of the funds in flight, as a limit, a cost, or both."""
-    first = rows.columns - 1 - len(task.cases)
-    share = (PPM - task.alpha_ppm) / PPM
-    terms = [(first, 1.0)]
+    t_column = rows.columns - 1 - len(task.cases)
+    tail_share = (PPM - task.alpha_ppm) / PPM
+    terms = [(t_column, 1.0)]
     for index, case in enumerate(task.cases):
         lost: dict[int, float] = {}
         for verifier in sorted(case.failed):
             for column, amount in exposure_terms.get(verifier, {}).items():
                 lost[column] = lost.get(column, 0.0) + amount
         rows.add(
-            [(first, -1.0), (first + 1 + index, -1.0), *sorted(lost.items())],
+            [(t_column, -1.0), (t_column + 1 + index, -1.0), *sorted(lost.items())],
             -highspy.kHighsInf,
             0.0,
         )
-        terms.append((first + 1 + index, case.probability_ppt / 1e12 / share))
+        terms.append((t_column + 1 + index, case.probability_ppt / 1e12 / tail_share))
     for variable, weight in terms:
         cost[variable] = weight * task.cvar_ppm / PPM
     if task.cvar_limit:
@@ -225,7 +234,7 @@ def _add_cvar(
 
 
 def _solve(
-    cost: Floats, rows: _Rows, ceiling: Floats, shape: tuple[int, int], nodes: int
+    cost: Floats, rows: _Rows, upper_bounds: Floats, shape: tuple[int, int], nodes: int
 ) -> tuple[str, Floats | None, float]:
     """Return the status, the point if there is one, and the proven bound."""
     solver = highspy.Highs()  # type: ignore[no-untyped-call]  # an untyped binding
@@ -241,7 +250,7 @@ def _solve(
     matrix = rows.matrix()
     model = highspy.HighsLp()
     model.num_col_, model.num_row_ = len(cost), len(rows.low)
-    model.col_cost_, model.col_lower_, model.col_upper_ = cost, np.zeros(len(cost)), ceiling
+    model.col_cost_, model.col_lower_, model.col_upper_ = cost, np.zeros(len(cost)), upper_bounds
     model.row_lower_, model.row_upper_ = np.array(rows.low), np.array(rows.high)
     model.a_matrix_.format_ = highspy.MatrixFormat.kRowwise
     model.a_matrix_.start_ = matrix.indptr

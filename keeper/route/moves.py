@@ -1,11 +1,12 @@
 """Convert a rebalancing solution into integer transfers, and compute their output and cost.
 
-MILP amounts ─▶ add fixed fees ─▶ cap by capacity, surplus, limits ─▶ top up ─▶ MoveStore
+MILP amounts ─▶ add fixed fees ─▶ cap by capacity, surplus, limits ─▶ top up ─▶ Allocation
                           if a need is unmet or CVaR is too high: a tighter task ◀─┘
 
 A rebalancing (the task here) moves one asset from chains with a surplus to chains with a need. A
 lane is one bridge for one asset in one direction, and its verifier is the party that could
-compromise it. CVaR is the mean loss in the worst bridge failures.
+compromise it. MILP is the mixed-integer programme (milp.py). CVaR is the mean loss in the worst
+1 − α of the bridge failure scenarios. An input x to a lane loses x²/(2·curvature) to slippage.
 """
 
 from collections.abc import Sequence
@@ -28,7 +29,8 @@ class RebalancingProblem:
         deadline_ms: compared with the sum of the lanes' 95th percentiles; 0 for none.
         gas: (chain, cost of one send in the asset's unit).
         exposure: (verifier, maximum in flight that depends on it).
-        cases, alpha_ppm, cvar_limit: the tail risk; a limit of 0 means none.
+        cases, alpha_ppm: the failure scenarios, and the CVaR's confidence level α.
+        cvar_limit: the maximum CVaR; 0 for none.
         cvar_ppm: price of a unit of CVaR in the objective.
     """
 
@@ -81,8 +83,8 @@ class Allocation:
         amount = min(amount, self.surplus.get(path[0].origin, 0))
         amount = min([amount, *(self.capacities.get(lane, lane.available) for lane in path)])
         for verifier in {lane.verifier for lane in path} & set(self.limits):
-            crossings = sum(lane.verifier == verifier for lane in path)
-            amount = min(amount, self.limits[verifier] // crossings)
+            lane_count = sum(lane.verifier == verifier for lane in path)
+            amount = min(amount, self.limits[verifier] // lane_count)
         if amount <= 0:
             return
         self.sent[path] = self.sent.get(path, 0) + amount
@@ -125,29 +127,29 @@ def round_to_integers(
         amounts: the amount of each path after fixed fees. Paths without one stay unused.
         task: the needs and limits.
     """
-    store = Allocation(dict(task.surplus), dict(task.exposure))
+    allocation = Allocation(dict(task.surplus), dict(task.exposure))
     used_paths = [
         (path, int(amount)) for path, amount in zip(paths, amounts, strict=True) if amount >= 1
     ]
     for path, amount in used_paths:
-        store.send(path, amount + store.fixed_fees(path))
+        allocation.send(path, amount + allocation.fixed_fees(path))
     for chain, amount in task.need:
         for path, _ in used_paths:
-            shortfall = store.shortfall(chain, amount)
+            shortfall = allocation.shortfall(chain, amount)
             if shortfall > 0 and path[-1].destination == chain:
-                store.send(path, shortfall + ceil_div(shortfall, 100) + len(path))
-    return store
+                allocation.send(path, shortfall + ceil_div(shortfall, 100) + len(path))
+    return allocation
 
 
 def tightened_task(
-    current: RebalancingProblem, store: Allocation, task: RebalancingProblem
+    current: RebalancingProblem, allocation: Allocation, task: RebalancingProblem
 ) -> RebalancingProblem | None:
     """Return a stricter task if the integer amounts miss a need or the CVaR limit, else None."""
-    shortfalls = [max(store.shortfall(chain, amount), 0) for chain, amount in task.need]
+    shortfalls = [max(allocation.shortfall(chain, amount), 0) for chain, amount in task.need]
     cvar_excess = 0
     if task.cvar_limit:
-        tail = cvar(exposure_of(store.moves()), task.cases, task.alpha_ppm)
-        cvar_excess = max(tail - task.cvar_limit, 0)
+        tail_loss = cvar(exposure_of(allocation.moves()), task.cases, task.alpha_ppm)
+        cvar_excess = max(tail_loss - task.cvar_limit, 0)
     if not (any(shortfalls) or cvar_excess):
         return None
     need = tuple(
@@ -168,10 +170,10 @@ def exposure_of(moves: Sequence[Move]) -> dict[bytes, int]:
 
 
 def cost_of(moves: Sequence[Move], task: RebalancingProblem) -> int:
-    """Return fees, gas, expected loss and priced tail of the moves, rounded up."""
+    """Return fees, gas, expected loss and the price of the CVaR of the moves, rounded up."""
     gas = dict(task.gas)
     total = sum(move.amount - move.arrives for move in moves)
     total += sum(gas.get(lane.origin, 0) for lane in {lane for move in moves for lane in move.path})
-    lost = sum(move.amount * failure_ppm(lane) for move in moves for lane in move.path)
-    tail = cvar(exposure_of(moves), task.cases, task.alpha_ppm) if task.cvar_ppm else 0
-    return total + ceil_div(lost, PPM) + ceil_div(tail * task.cvar_ppm, PPM)
+    expected_loss = sum(move.amount * failure_ppm(lane) for move in moves for lane in move.path)
+    tail_loss = cvar(exposure_of(moves), task.cases, task.alpha_ppm) if task.cvar_ppm else 0
+    return total + ceil_div(expected_loss, PPM) + ceil_div(tail_loss * task.cvar_ppm, PPM)

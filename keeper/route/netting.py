@@ -6,9 +6,9 @@ An intent here is a wanted transfer of one asset between two chains.
 
     1→2: 10, 2→3: 8, 3→1: 9        8 round the cycle       1→2: 2, 3→1: 1
 
-The linear programme maximises Σ y with 0 ≤ y ≤ amount and inflow equal to outflow at each chain. It
-is a network flow problem, so integer amounts have an integer optimum. The result is rounded and
-checked again.
+The linear programme maximises the sum of the netted parts y, with 0 ≤ y ≤ amount and inflow equal
+to outflow at each chain. It is a network flow problem, so integer amounts have an integer optimum.
+The result is rounded and checked again.
 """
 
 from collections.abc import Sequence
@@ -49,7 +49,7 @@ def net(intents: Sequence[TransferRequest]) -> tuple[int, ...]:
         A_eq=matrix,
         b_eq=np.zeros(len(chains)),
         bounds=[(0.0, max(intent.amount, 0) / unit) for intent in intents],
-        method="highs-ds",
+        method="highs-ds",  # dual simplex
     )
     if result.x is None:
         return (0,) * count

@@ -1,12 +1,13 @@
 """Find the best single path with exact arithmetic, as a baseline that every plan must match.
 
-    origin ──gives──▶ places reached in one hop ──gives──▶ in two ──▶ … at most `MAX_HOPS`
-                      each keeps its best amount and the path to it
+    origin ──▶ places reached in one hop ──▶ in two ──▶ … at most `MAX_HOPS`
+               each keeps its best amount and the path to it (its label)
 
-The optimiser considers all flows at once. If the amount is small compared with the arbitrage
-between pools, its flow consists mostly of cycles, and removing them may leave no route at all.
+The convex optimiser considers all paths at once. If the amount is small compared with the arbitrage
+between pools, its solution consists mostly of cycles, and removing them may leave no route at all.
 
-A place is an asset on a chain. A hop is one swap or one bridge transfer (a lane).
+A place is an asset on a chain. A hop is one swap or one bridge transfer (a lane). `exposure` limits
+the amount on all lanes of one verifier, the party that could compromise them.
 """
 
 from dataclasses import dataclass
@@ -22,16 +23,16 @@ class _Label:
     amount: int
     done_ms: int
     path: tuple[Edge, ...]
-    groups: tuple[tuple[bytes, int], ...]
+    verifier_limits: tuple[tuple[bytes, int], ...]
 
     def along(self, edge: Edge) -> "_Label":
         """Return the label at the end of one more edge."""
-        groups = dict(self.groups)
-        part = min(self.amount, max_input(edge, groups))
-        if isinstance(edge.way, Lane) and edge.way.verifier in groups:
-            groups[edge.way.verifier] -= part
-        done = self.done_ms + edge.latency_ms
-        return _Label(output_for(edge, part), done, (*self.path, edge), tuple(groups.items()))
+        limits = dict(self.verifier_limits)
+        part = min(self.amount, max_input(edge, limits))
+        if isinstance(edge.way, Lane) and edge.way.verifier in limits:
+            limits[edge.way.verifier] -= part
+        done_ms = self.done_ms + edge.latency_ms
+        return _Label(output_for(edge, part), done_ms, (*self.path, edge), tuple(limits.items()))
 
 
 def best_path(
@@ -44,8 +45,8 @@ def best_path(
     """Return the best path found, or an empty one if none meets the deadline."""
     origin, destination = ends
     outgoing: dict[Place, list[Edge]] = {}
-    for way in (*graph.swaps, *graph.lanes):
-        for edge in edges_of(way):
+    for pool_or_lane in (*graph.swaps, *graph.lanes):
+        for edge in edges_of(pool_or_lane):
             outgoing.setdefault(edge.origin, []).append(edge)
     best = {origin: _Label(amount, 0, (), exposure)}
     frontier = {origin}

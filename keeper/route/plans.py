@@ -1,7 +1,7 @@
-"""Exchange a route plan as JSON, and resolve it against the reader's own graph.
+"""Exchange a route plan as JSON, and resolve it against the recipient's own routing graph.
 
-    Quote ─▶ plan_of ─▶ Plan ─▶ {request, hops, sent, delivered, certificate}
-                                 ─▶ read_plan ─▶ Plan ─▶ quote_of(own graph) ─▶ check_quote
+    Quote ─▶ plan_of ─▶ ClaimedPlan ─▶ {request, hops, sent, delivered, certificate}
+          ─▶ read_plan ─▶ ClaimedPlan ─▶ quote_of(own graph) ─▶ check_quote
 
 Graphs differ between readers, so a hop is identified by its venue or bridge and its ends, a price
 by its place, and a load by its verifier. Fees, capacities and latencies come from the reader's
@@ -26,7 +26,7 @@ from keeper.route.quote import Quote, RouteRequest, limits_of, priced_places, us
 
 MAX_ROWS = 4_096
 """The limit on each of a plan's hops, prices and loads: far more than any route has."""
-_WORD_LIMIT = 1 << 256
+_UINT256_LIMIT = 1 << 256
 Name = TypeVar("Name", bytes, Place)
 EdgeId = tuple[bytes, Place, Place]
 """Identifies a directed edge: venue or bridge, origin, destination."""
@@ -80,17 +80,19 @@ def plan_of(graph: Graph, quote: Quote) -> ClaimedPlan:
 
 def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
     """Resolve a plan against the reader's graph, or describe the hop or price that is missing."""
-    ways = (*graph.swaps, *graph.lanes)
-    edges = {_edge_id(edge): edge for way in ways for edge in edges_of(way)}
-    ready: dict[Place, int] = {}
+    pools_and_lanes = (*graph.swaps, *graph.lanes)
+    edges = {
+        _edge_id(edge): edge for pool_or_lane in pools_and_lanes for edge in edges_of(pool_or_lane)
+    }
+    ready_ms: dict[Place, int] = {}
     hops = []
     for step in plan.steps:
         edge = edges.get(step.ends)
         if edge is None:
             venue, start, end = step.ends
             return f"no way through 0x{venue.hex()} from {place_text(start)} to {place_text(end)}"
-        done_ms = ready.get(edge.origin, 0) + edge.latency_ms
-        ready[edge.destination] = max(ready.get(edge.destination, 0), done_ms)
+        done_ms = ready_ms.get(edge.origin, 0) + edge.latency_ms
+        ready_ms[edge.destination] = max(ready_ms.get(edge.destination, 0), done_ms)
         hops.append(Hop(edge, step.amount, step.least_out, done_ms))
     usable_graph, left_out = usable(graph, plan.request)
     prices, places = dict(plan.prices), priced_places(usable_graph, plan.request)
@@ -102,7 +104,10 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
         tuple(load for _, load in plan.loads),
     )
     certificate = BoundProof(ordered_prices, loads, plan.delivered, plan.bound)
-    return Quote(plan.request, tuple(hops), plan.sent, plan.delivered, certificate, "", left_out)
+    return Quote(
+        plan.request, tuple(hops), plan.sent, plan.delivered, certificate,
+        solver="", left_out=left_out,
+    )  # fmt: skip
 
 
 def _edge_id(edge: Edge) -> EdgeId:
@@ -156,7 +161,7 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
         row = exact_fields(value, "request hops sent delivered certificate")
         request = _request(row["request"])
         certificate = exact_fields(row["certificate"], "prices loads bound")
-        loads = _parse_mapping(certificate["loads"], _verifier, _fraction)
+        loads = _parse_mapping(certificate["loads"], _verifier, _fixed_point)
         if [name for name, _ in loads] != [name for name, _ in limits_of(request)]:
             raise ValueError("loads of other verifiers than are limited")
         return ClaimedPlan(
@@ -164,7 +169,7 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
             tuple(map(_step, _rows(row["hops"]))),
             bounded_integer(row["sent"], 0),
             bounded_integer(row["delivered"], 0),
-            _parse_mapping(certificate["prices"], parse_place, _fraction),
+            _parse_mapping(certificate["prices"], parse_place, _fixed_point),
             loads,
             bounded_integer(certificate["bound"]),
         )
@@ -187,7 +192,7 @@ def exact_fields(value: object, names: str) -> Mapping[str, Any]:
     return value
 
 
-def bounded_integer(value: object, minimum: int = 1, limit: int = _WORD_LIMIT) -> int:
+def bounded_integer(value: object, minimum: int = 1, limit: int = _UINT256_LIMIT) -> int:
     """Return the value if it is an integer in [`minimum`, `limit`).
 
     Raises:
@@ -226,11 +231,11 @@ def _rows(value: object) -> list[Any]:
 
 
 def _parse_mapping(
-    value: object, name: Callable[[str], Name], number: Callable[[Any], int]
+    value: object, parse_key: Callable[[str], Name], parse_value: Callable[[Any], int]
 ) -> tuple[tuple[Name, int], ...]:
     if not isinstance(value, dict) or len(value) > MAX_ROWS:
         raise ValueError(f"an object of at most {MAX_ROWS}")
-    parsed = {name(key): number(entry) for key, entry in value.items()}
+    parsed = {parse_key(key): parse_value(entry) for key, entry in value.items()}
     if len(parsed) < len(value):
         raise ValueError("something is named twice")
     return tuple(sorted(parsed.items()))
@@ -240,7 +245,7 @@ def _verifier(text: str) -> bytes:
     return read_bytes(text, 32)
 
 
-def _fraction(text: str) -> int:
-    if not text.isascii() or not text.isdecimal() or len(text) > len(str(_WORD_LIMIT)):
+def _fixed_point(text: str) -> int:
+    if not text.isascii() or not text.isdecimal() or len(text) > len(str(_UINT256_LIMIT)):
         raise ValueError(f"{text[:80]!r} is not a valid price or load")
     return int(text)

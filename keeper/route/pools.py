@@ -1,6 +1,6 @@
-"""The routers' models of pools and bridge lanes, each defined by its set of feasible trades.
+"""Model pools and bridge lanes for the route optimiser, each by its set of feasible trades.
 
-    a trade tenders Δ ≥ 0 and receives Λ ≥ 0; x = R + γΔ − Λ are the reserves after it
+    a trade pays in Δ ≥ 0 and receives Λ ≥ 0; x = R + γΔ − Λ are the reserves after it
 
     Product        x₁x₂ ≥ R₁R₂                                     Uniswap v2
     Weighted       Π xᵢ^wᵢ ≥ Π Rᵢ^wᵢ                               Balancer, two or more tokens
@@ -8,8 +8,9 @@
     Sum            Σ xᵢ ≥ Σ Rᵢ, x ≥ 0                              constant sum
     Bridge         0 ≤ Δ ≤ C,  Λ ≤ g·Δ − Δ²/(2κ)                   a lane; κ may be infinite
 
-R are the reserves before the trade, and γ is one minus the fee. A lane is one direction of a
-bridge, with capacity C, gain g and curvature κ.
+R are the reserves before the trade, γ is one minus the fee, and w are the weights. α and β are a
+range's virtual reserves, and k is its liquidity squared. A lane is one direction of a bridge, with
+capacity C, gain g and curvature κ.
 
 Tokens are positions in a problem's token list. Numbers are floats here and nowhere outside the
 optimiser: results are converted back to integers (`keeper.route.quote`).
@@ -90,7 +91,7 @@ class BridgePool:
 
     @property
     def linear(self) -> bool:
-        """Whether the dual has a kink at this lane."""
+        """Whether the lane has no slippage, which makes the dual function non-smooth."""
         return not math.isfinite(self.curvature)
 
 
@@ -99,7 +100,7 @@ Pool = ConstantProduct | WeightedPool | ConcentratedPool | ConstantSum | BridgeP
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Maximise c·Ψ over the net trade Ψ, with Ψ + h ≥ 0 and within every limit.
+    """Maximise c·Ψ with Ψ + h ≥ 0 and within every limit. Ψ = Σ (Λ − Δ) is the net trade.
 
     Args:
         worth: c, the value of one received unit of each token.

@@ -4,9 +4,11 @@
           ─▶ integer amounts, edge by edge ─▶ longest path within the deadline? ─▶ Quote
                                               no: drop its slowest edge and repeat
 
-The flows only give the proportions in which each place's funds are split. Amounts come from exact
-integer arithmetic, so rounding, fixed fees and float noise can lower the quoted output but never
-overstate it. A verifier's limit applies to all its lanes, across bridges.
+A flow here is the solver's amount on an edge. Flows only give the proportions in which each place's
+funds are split. Amounts come from exact integer arithmetic, so rounding, fixed fees and float noise
+can lower the quoted output but never overstate it. A verifier's limit applies to all its lanes.
+The certificate proves an upper bound on any route's output by dual prices: one per place, and one
+(a load) per limit. The gap is the output's distance from that bound, in parts per 10**9 (ppb).
 
 A place is an asset on a chain. A lane is one bridge for one asset in one direction, and its
 verifier is the party that could compromise it. A cursed lane is halted. A way is a pool or a lane.
@@ -37,7 +39,7 @@ DUST = 1e-6
 """Flows below this share of a place's inflow or outflow are treated as solver noise."""
 _MAX_ATTEMPTS = 64
 _NO_FEASIBLE_ROUTE = "it misses the deadline, or its fees and limits leave nothing to deliver"
-_SINGLE_PATH_PPB = 1_000_000
+_SINGLE_PATH_GAP_PPB = 1_000_000
 """Above this gap, the best single path is also tried, because removing cycles may have lost value.
 """
 
@@ -141,7 +143,7 @@ def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     places, limits = priced_places(graph, request), limits_of(request)
     index = {place: at for at, place in enumerate(places)}
     group = {verifier: at for at, (verifier, _) in enumerate(limits)}
-    pools = [solver_model_of(swap, index, -1, 0) for swap in graph.swaps]
+    pools = [solver_model_of(swap, index, group=-1, limit=0) for swap in graph.swaps]
     pools += [
         solver_model_of(lane, index, group.get(lane.verifier, -1), lane.available)
         for lane in graph.lanes
@@ -163,8 +165,11 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
     problem = problem_of(usable_graph, request)
     if not problem.pools:
         prices = tuple(FIXED_POINT_ONE if worth else 1 for worth in problem.worth)
-        nothing = BoundProof(prices, (0,) * len(problem.limits), 0, 1)
-        return Quote(request, (), 0, 0, nothing, "none", left_out)
+        nothing = BoundProof(prices, loads=(0,) * len(problem.limits), value=0, bound=1)
+        return Quote(
+            request, hops=(), sent=0, delivered=0, certificate=nothing,
+            solver="none", left_out=left_out,
+        )  # fmt: skip
     solution = solve(problem)
     best = _within_deadline(usable_graph, request, solution)
     for _ in range(_MAX_ATTEMPTS):  # drop each lane whose fixed fee costs more than it saves
@@ -181,7 +186,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
             break
         usable_graph, best = reduced_graph, candidate
     certificate = certify(problem, solution, best.delivered)
-    if certificate.gap_ppb > _SINGLE_PATH_PPB:
+    if certificate.gap_ppb > _SINGLE_PATH_GAP_PPB:
         single = _single_path(usable(graph, request)[0], request)
         if single.delivered > best.delivered:
             best, certificate = single, certify(problem, solution, single.delivered)
@@ -193,7 +198,7 @@ def quote(graph: Graph, request: RouteRequest) -> Quote:
 
 
 def _within_deadline(graph: Graph, request: RouteRequest, solution: Solution) -> SizedRoute:
-    """Size a solution. While a path misses the deadline, drop its slowest edge and solve again."""
+    """Return integer amounts. While a path misses the deadline, solve without its slowest edge."""
     for _ in range(_MAX_ATTEMPTS):
         route = _size_flows(_acyclic(_edge_inputs(graph, request, solution), request), request)
         late = _slowest(route, request)
@@ -241,11 +246,11 @@ def _edge_inputs(graph: Graph, request: RouteRequest, solution: Solution) -> dic
     inputs: dict[Edge, float] = {}
     outputs: dict[Edge, float] = {}
     for index, _, flows in solution.by_pool():
-        slot = 0 if flows[0] < flows[1] else 1
-        if flows[slot] < 0:
-            edge = edges_of(ways[index])[slot]
-            inputs[edge] = inputs.get(edge, 0.0) - flows[slot]
-            outputs[edge] = outputs.get(edge, 0.0) + flows[1 - slot]
+        input_index = 0 if flows[0] < flows[1] else 1  # the input token has the negative flow
+        if flows[input_index] < 0:
+            edge = edges_of(ways[index])[input_index]
+            inputs[edge] = inputs.get(edge, 0.0) - flows[input_index]
+            outputs[edge] = outputs.get(edge, 0.0) + flows[1 - input_index]
     outflow: dict[Place, float] = {}
     inflow: dict[Place, float] = {}
     for edge, sent in inputs.items():
@@ -262,7 +267,7 @@ def _edge_inputs(graph: Graph, request: RouteRequest, solution: Solution) -> dic
 def _cheapest_first(
     graph: Graph, flows: dict[Edge, float], request: RouteRequest
 ) -> dict[Edge, float]:
-    """Redistribute the flows of parallel linear lanes so that the cheapest fills first.
+    """Redistribute the flows of parallel lanes without slippage, cheapest lane first.
 
     An interior point method leaves a small flow on a lane that is only slightly more expensive.
     """
@@ -304,11 +309,11 @@ def _acyclic(flows: dict[Edge, float], request: RouteRequest) -> dict[Edge, floa
     }
 
 
-def _reached(start: Place, arrows: list[tuple[Place, Place]]) -> set[Place]:
+def _reached(start: Place, arcs: list[tuple[Place, Place]]) -> set[Place]:
     reached, frontier = {start}, [start]
     while frontier:
         here = frontier.pop()
-        for origin, destination in arrows:
+        for origin, destination in arcs:
             if origin == here and destination not in reached:
                 reached.add(destination)
                 frontier.append(destination)
@@ -379,7 +384,7 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
     usable_graph, _ = usable(graph, request)
     ways = {*usable_graph.swaps, *usable_graph.lanes}
     balances: dict[Place, int] = {request.origin: request.amount}
-    ready: dict[Place, int] = {}
+    ready_ms: dict[Place, int] = {}
     verifier_limits = dict(request.exposure)
     used: set[PoolOrLane] = set()
     for hop in answer.hops:
@@ -397,13 +402,13 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
             return f"{name_of(edge.way)} is sent more than is there, or than it takes"
         if not 0 < hop.min_out <= output_for(edge, hop.amount):
             return f"{name_of(edge.way)} does not give {hop.min_out}"
-        if hop.done_ms < ready.get(edge.origin, 0) + edge.latency_ms:
+        if hop.done_ms < ready_ms.get(edge.origin, 0) + edge.latency_ms:
             return f"{name_of(edge.way)} is slower than claimed"
         if isinstance(edge.way, Lane) and edge.way.verifier in verifier_limits:
             verifier_limits[edge.way.verifier] -= hop.amount
         balances[edge.origin] -= hop.amount
         balances[edge.destination] = balances.get(edge.destination, 0) + hop.min_out
-        ready[edge.destination] = max(ready.get(edge.destination, 0), hop.done_ms)
+        ready_ms[edge.destination] = max(ready_ms.get(edge.destination, 0), hop.done_ms)
     if 0 < request.deadline_ms < answer.latency_ms:
         return "the plan is past its deadline"
     if answer.sent != sum(hop.amount for hop in answer.hops if hop.edge.origin == request.origin):

@@ -1,4 +1,4 @@
-"""Rebalancing one asset over chains: which lanes to pay for, and how much on each path.
+"""Plan the cheapest bridge transfers of one asset from chains with a surplus to chains with a need.
 
     surplus ──paths of at most two lanes, none later than the deadline──▶ need
 
@@ -8,13 +8,14 @@
               Σ x over a verifier's lanes ≤ its limit    lanes of one validator set count together
               t + Σ pₛzₛ/(1 − α) ≤ CVaR limit            zₛ ≥ loss(scenario s) − t ≥ 0
 
-A mixed-integer programme (`keeper.route.milp`: HiGHS, one thread, a bounded number of nodes
-and no clock), then integer amounts within every limit (`keeper.route.moves`). If fixed fees and
-rounding leave a need unmet, the programme is solved again with that need increased.
+milp.py solves this mixed-integer programme deterministically: with one thread, a node limit and no
+clock. moves.py then rounds to integer amounts within every limit. If fixed fees and rounding leave
+a need unmet, the programme is solved again with that need increased.
+
 A lane is one bridge for one asset in one direction, and its verifier is the party that could
-compromise it. A cursed lane is halted. x is the amount on a path, and u is 1 if a lane is used.
-CVaR is the mean loss in the worst 1 − α of the failure scenarios s, which have the probabilities
-pₛ.
+compromise it. A cursed lane is halted. x is the amount on a path, `gain` its output per unit, and u
+is 1 if a lane is used. CVaR is the mean loss in the worst 1 − α of the failure scenarios s, whose
+probabilities are pₛ. t is the value at risk. `task` here is the rebalancing problem.
 
 Source: Rockafellar and Uryasev, "Optimization of Conditional Value-at-Risk", 2000, for the CVaR.
 """
@@ -48,7 +49,7 @@ __all__ = [
 ]
 
 MAX_LANES = 2
-"""A third lane adds another fee, risk and delay, and the number of paths grows exponentially."""
+"""Lanes per path. A third adds a fee, risk and delay, and paths multiply with each lane."""
 MAX_DETOURS_PER_PAIR = 8
 """Two-lane paths kept per (surplus, need) pair, cheapest first. All direct lanes are kept."""
 MAX_NODES = 500
@@ -80,20 +81,20 @@ def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...
         (lane for lane in lanes if not lane.cursed and not fault_of(lane) and fee_ppm(lane) < PPM),
         key=lambda lane: edges_of(lane)[0].key(),
     )
-    out: dict[ChainId, list[Lane]] = {}
+    outgoing: dict[ChainId, list[Lane]] = {}
     for lane in usable:
-        out.setdefault(lane.origin, []).append(lane)
+        outgoing.setdefault(lane.origin, []).append(lane)
     need_chains = {chain for chain, amount in task.need if amount > 0}
     surplus_chains = sorted(chain for chain, amount in task.surplus if amount > 0)
     candidates: list[Path] = []
-    frontier: list[Path] = [(lane,) for chain in surplus_chains for lane in out.get(chain, ())]
+    frontier: list[Path] = [(lane,) for chain in surplus_chains for lane in outgoing.get(chain, ())]
     frontier = [path for path in frontier if _in_time(path, task)]
     for _ in range(MAX_LANES - 1):
         candidates += frontier
         frontier = [
             (*path, lane)
             for path in frontier
-            for lane in out.get(path[-1].destination, ())
+            for lane in outgoing.get(path[-1].destination, ())
             if lane.destination not in {path[0].origin, *(lane.destination for lane in path)}
             and _in_time((*path, lane), task)
         ]
@@ -130,7 +131,7 @@ def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = MAX_
         nodes: the branch-and-bound node limit.
     """
     if not any(amount > 0 for _, amount in task.need):
-        return Rebalance((), 0, 0, "optimal")
+        return Rebalance(moves=(), cost=0, bound=0, status="optimal")
     paths = paths_of(lanes, task)
     if not paths:
         return Rebalance((), 0, 0, "infeasible")
@@ -139,14 +140,14 @@ def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = MAX_
     for _ in range(_MAX_ATTEMPTS):
         if not solution.amounts:
             return Rebalance((), 0, 0, solution.status)
-        store = round_to_integers(offered, solution.amounts, task)
-        tightened = tightened_task(current_task, store, task)
+        allocation = round_to_integers(offered, solution.amounts, task)
+        tightened = tightened_task(current_task, allocation, task)
         if tightened is None:
-            moves = store.moves()
+            moves = allocation.moves()
             spent = cost_of(moves, task)
             # Report the bound of the original task, not of a tightened one.
             return Rebalance(moves, spent, min(bound, spent), status)
-        chosen = {lane for path in store.sent for lane in path}
+        chosen = {lane for path in allocation.sent for lane in path}
         current_task, offered = tightened, tuple(path for path in paths if chosen.issuperset(path))
         solution = search(offered, current_task, nodes)
         if not solution.amounts:  # infeasible on the lanes chosen first

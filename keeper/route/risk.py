@@ -1,4 +1,4 @@
-"""Bridge failure risk: hazard rates per verification class, correlated by shared verifier.
+"""Estimate the loss from bridge failures, with a daily failure probability per trust model.
 
     canonical < optimistic < bonded < multisig      failure probability in ppm per day (these are
                                                     estimates, so callers can override them)
@@ -31,7 +31,7 @@ HAZARD_PPM_PER_DAY: Mapping[BridgeClass, int] = {
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """Verifiers that fail together, and how likely it is, in 10**-12."""
+    """Verifiers that fail together, and the probability of that in parts per 10**12."""
 
     failed: frozenset[bytes]
     probability_ppt: int
@@ -77,16 +77,16 @@ def loss(exposure: Mapping[bytes, int], scenario: Scenario) -> int:
 
 def cvar(exposure: Mapping[bytes, int], cases: Sequence[Scenario], alpha_ppm: int) -> int:
     """Return the mean loss of the worst 1 − α of all outcomes, rounded up."""
-    tail = left = (PPM - alpha_ppm) * 10**6
-    if tail <= 0:
+    tail_ppt = remaining_ppt = (PPM - alpha_ppm) * 10**6
+    if tail_ppt <= 0:
         return max((loss(exposure, case) for case in cases), default=0)
     total = 0
     for lost, probability in sorted((loss(exposure, case), case.probability_ppt) for case in cases)[
         ::-1
     ]:
-        part = min(probability, left)
+        part = min(probability, remaining_ppt)
         total += lost * part
-        left -= part
-        if not left:
+        remaining_ppt -= part
+        if not remaining_ppt:
             break
-    return ceil_div(total, tail)
+    return ceil_div(total, tail_ppt)

@@ -1,13 +1,15 @@
-"""Choose the router for a problem: the dual router, or the conic one if the dual is not smooth.
+"""Solve a routing problem with the dual solver, or with the conic one if the dual is not smooth.
 
-    linear lanes, constant sums, or many lanes ──▶ conic
+    lanes without slippage, constant-sum pools, or many lanes ──▶ conic
     otherwise ──▶ dual ──▶ gap ≤ 1e-7 ? accept : conic trades, with the tighter of both bounds
                            still above 1e-7 ? the best combination of all trades found
 
 Every solution includes prices whose dual value bounds all other solutions (`keeper.route.bound`).
 
-The routers are two solvers for routing funds over pools and lanes (bridge directions): cfmm.py and
-conic.py. The gap is the relative distance between a solution and its upper bound.
+The problem routes funds over pools and lanes (bridge directions). The dual solver (cfmm.py)
+searches for token prices by L-BFGS-B, and the conic one (conic.py) is an interior point method. The
+gap is the relative distance between a solution and its upper bound. `loads` are the dual prices of
+the limits on lanes, and `respond` gives each pool's most profitable trade at given prices.
 """
 
 from keeper.route.best_response import Floats
@@ -15,14 +17,14 @@ from keeper.route.cfmm import OPTIMALITY_GAP, PoolMarket, Solution, evaluate, ma
 from keeper.route.pools import BridgePool, ConstantSum, Problem
 
 _BRIDGE_SHARE = 4
-"""If over one in this many pools is a lane, near-linear lanes make the dual router the slower one.
+"""If over one in this many pools is a lane, near-linear lanes make the dual solver the slower one.
 """
 _SMALL_PROBLEM_POOLS = 500
-"""Below this size the conic router is quick whatever the shape."""
+"""Below this size the conic solver is quick for any mix of pools."""
 
 
 def has_nonsmooth_dual(problem: Problem) -> bool:
-    """Return whether some best response jumps, so that the dual has no gradient there."""
+    """Return whether some pool's best trade jumps with the prices, so that the dual has a kink."""
     return any(
         isinstance(pool, ConstantSum) or (isinstance(pool, BridgePool) and pool.linear)
         for pool in problem.pools
@@ -33,8 +35,8 @@ def solve(problem: Problem) -> Solution:
     """Return the best trades found, with their bound.
 
     Raises:
-        ValueError: a pool of the problem cannot exist.
-        ArithmeticError: no router found an answer.
+        ValueError: a pool has invalid parameters.
+        ArithmeticError: no solver found a solution.
     """
     market = market_of(problem)
     lanes = sum(isinstance(pool, BridgePool) for pool in problem.pools)

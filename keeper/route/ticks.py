@@ -24,17 +24,18 @@ MAX_INITIALIZED_TICKS = 4_096
 """Ticks with liquidity kept per pool: the deepest pools have some two thousand."""
 _TICKS_PER_WORD = 256
 _Q96 = 1 << 96
-_WORD_LIMIT = 1 << 256
-_DIGITS = Context(prec=100)
-_STEPS = tuple(
+_UINT256_LIMIT = 1 << 256
+_HIGH_PRECISION = Context(prec=100)
+_BIT_RATIOS = tuple(
     int(
-        _DIGITS.divide(
-            Decimal(1 << 128), _DIGITS.power(_DIGITS.sqrt(Decimal("1.0001")), Decimal(1 << bit))
+        _HIGH_PRECISION.divide(
+            Decimal(1 << 128),
+            _HIGH_PRECISION.power(_HIGH_PRECISION.sqrt(Decimal("1.0001")), Decimal(1 << bit)),
         ).to_integral_value()
     )
     for bit in range(20)
 )
-"""2**128 / √1.0001**(2**bit), rounded to nearest: a tick's price is their product."""
+"""2**128 / √1.0001**(2**bit), rounded to nearest. `sqrt_ratio` multiplies one per set bit."""
 
 
 @lru_cache(maxsize=1 << 16)
@@ -47,11 +48,11 @@ def sqrt_ratio(tick: int) -> int:
     if not MIN_TICK <= tick <= MAX_TICK:
         raise ValueError(f"tick {tick} is outside ±{MAX_TICK}")
     ratio = 1 << 128
-    for bit, step in enumerate(_STEPS):
+    for bit, step in enumerate(_BIT_RATIOS):
         if abs(tick) >> bit & 1:
             ratio = ratio * step >> 128
     if tick > 0:
-        ratio = (_WORD_LIMIT - 1) // ratio
+        ratio = (_UINT256_LIMIT - 1) // ratio
     return ceil_div(ratio, 1 << 32)
 
 
@@ -126,7 +127,7 @@ class TickState:
         word_width = self.spacing * _TICKS_PER_WORD
         bottom = max(self.first_word * word_width, MIN_TICK)
         top = min((self.last_word + 1) * word_width, MAX_TICK)
-        here = bisect_right(self.initialized_ticks, (self.tick, _WORD_LIMIT))
+        here = bisect_right(self.initialized_ticks, (self.tick, _UINT256_LIMIT))
         spans, upper, amount = [], self._next(here, top), self.liquidity
         for tick, net in self.initialized_ticks[:here][::-1]:
             spans.append((tick, upper, amount))
@@ -164,12 +165,12 @@ class TickState:
         word = compressed_tick // _TICKS_PER_WORD
         if down:
             end = word * _TICKS_PER_WORD * self.spacing
-            at = bisect_right(self.initialized_ticks, (tick, _WORD_LIMIT)) - 1
+            at = bisect_right(self.initialized_ticks, (tick, _UINT256_LIMIT)) - 1
             if at >= 0 and self.initialized_ticks[at][0] >= end:
                 return self.initialized_ticks[at]
             return max(end, MIN_TICK), None
         end = (word * _TICKS_PER_WORD + _TICKS_PER_WORD - 1) * self.spacing
-        at = bisect_left(self.initialized_ticks, (compressed_tick * self.spacing, -_WORD_LIMIT))
+        at = bisect_left(self.initialized_ticks, (compressed_tick * self.spacing, -_UINT256_LIMIT))
         if at < len(self.initialized_ticks) and self.initialized_ticks[at][0] <= end:
             return self.initialized_ticks[at]
         return min(end, MAX_TICK), None
@@ -182,7 +183,10 @@ class TickState:
 
 @dataclass(frozen=True, slots=True)
 class Sale:
-    """The result of an exact-input swap. Some input stays unspent if the known ticks run out."""
+    """The result of an exact-input swap. Some input stays unspent if the known ticks run out.
+
+    `sqrt_price` is the price afterwards, and `crossed` counts the initialized ticks passed.
+    """
 
     amount_in: int
     amount_out: int
@@ -190,7 +194,7 @@ class Sale:
     crossed: int
 
 
-def sell(book: TickState, amount: int, down: bool) -> Sale:
+def sell(pool: TickState, amount: int, down: bool) -> Sale:
     """Simulate selling an amount of token 0 if `down`, otherwise of token 1.
 
     Raises:
@@ -199,14 +203,14 @@ def sell(book: TickState, amount: int, down: bool) -> Sale:
     if not 0 < amount < 1 << 255:
         raise ValueError(f"{amount} cannot be sold")
     limit = MIN_SQRT + 1 if down else MAX_SQRT - 1
-    price, tick, liquidity = book.sqrt_price, book.tick, book.liquidity
+    price, tick, liquidity = pool.sqrt_price, pool.tick, pool.liquidity
     remaining, amount_out, crossed = amount, 0, 0
-    while remaining and price != limit and book.is_word_loaded(tick, down):
-        end, net = book.next_tick(tick, down)
+    while remaining and price != limit and pool.is_word_loaded(tick, down):
+        end, net = pool.next_tick(tick, down)
         ratio = sqrt_ratio(end)
         target = max(ratio, limit) if down else min(ratio, limit)
         start = price
-        price, paid, out = _step(price, target, liquidity, remaining, book.fee_ppm)
+        price, paid, out = _step(price, target, liquidity, remaining, pool.fee_ppm)
         remaining -= paid
         amount_out += out
         if price == ratio:
@@ -219,17 +223,19 @@ def sell(book: TickState, amount: int, down: bool) -> Sale:
     return Sale(amount - remaining, amount_out, price, crossed)
 
 
-def _step(price: int, target: int, liquidity: int, left: int, fee_ppm: int) -> tuple[int, int, int]:
+def _step(
+    price: int, target: int, liquidity: int, remaining: int, fee_ppm: int
+) -> tuple[int, int, int]:
     """Swap within one range. Return the new price, the input including its fee, and the output."""
     down = price >= target
-    useful = left * (PPM - fee_ppm) // PPM
+    after_fee = remaining * (PPM - fee_ppm) // PPM
     needed = _amount0(target, price, liquidity) if down else _amount1(price, target, liquidity)
-    if useful >= needed:
+    if after_fee >= needed:
         after = target
         paid = needed + ceil_div(needed * fee_ppm, PPM - fee_ppm)
     else:
-        after = _next_sqrt_price(price, liquidity, useful, down)
-        paid = left  # the remainder is taken as the fee
+        after = _next_sqrt_price(price, liquidity, after_fee, down)
+        paid = remaining  # the remainder is taken as the fee
     if down:
         return after, paid, liquidity * (price - after) // _Q96
     return after, paid, (liquidity << 96) * (after - price) // after // price
@@ -250,6 +256,6 @@ def _next_sqrt_price(price: int, liquidity: int, amount: int, down: bool) -> int
     if not down:
         return price + (amount << 96) // liquidity
     numerator = liquidity << 96
-    if amount * price < _WORD_LIMIT and numerator + amount * price < _WORD_LIMIT:
+    if amount * price < _UINT256_LIMIT and numerator + amount * price < _UINT256_LIMIT:
         return ceil_div(numerator * price, numerator + amount * price)
     return ceil_div(numerator, numerator // price + amount)  # the pool's overflow fallback
