@@ -2,7 +2,8 @@
 
 The inputs are the archive of finalized views and the index of contract logs in the keeper's home
 directory. The RPC endpoints supply only the logs that the index lacks. A table holds one chain's
-contract state as key-value records, which are derived from its logs.
+contract state as key-value records, which are derived from its logs. The cut holds each table's
+hash (`account_root`).
 
     latest finalized view ─ cut ─▶ logs up to exactly these blocks ─▶ tables ─▶ compare the roots
 
@@ -54,7 +55,10 @@ its fixed time step.
 
 @dataclass(frozen=True, slots=True)
 class CertifiedState:
-    """The newest final view with its snapshot state and the tables it was derived from."""
+    """The newest final view with its snapshot state and the tables it was derived from.
+
+    `spec` is the content of `network.json`, and `agreed` the state that consensus carries forward.
+    """
 
     spec: NetworkSpec
     view: ArchivedView
@@ -90,13 +94,15 @@ class CertifiedState:
         )
 
     def engine(self) -> Engine:
-        """Return the margin model at the view's marks."""
+        """Return the margin model at the view's prices and funding indices."""
         now_ms = self.spec.genesis_time_ms + self.view.header.tick * self.spec.tick_ms
-        ages = {
+        state_ages_s = {
             ref.chain: max(0, ceil_div(now_ms - ref.timestamp * 1000, 1000))
             for ref in self.view.header.cut
         }
-        marks = Marks(self.prices, funding(self.spec, self.tables), self.parameters.margin, ages)
+        marks = Marks(
+            self.prices, funding(self.spec, self.tables), self.parameters.margin, state_ages_s
+        )
         return Engine(marks)
 
     def margin(self, legs: tuple[Leg, ...]) -> AccountMargin | None:
@@ -158,13 +164,15 @@ async def _rebuild_table(
         table = await _extend(rpc, chain, ref, *indexed)
         if table.root == ref.account_root:
             return table
-    return await _extend(rpc, chain, ref, initial_table(folds=chain.folds), chain.start_block)
+    empty = initial_table(folds=chain.folds)  # `folds`: finished records are compacted into a hash
+    return await _extend(rpc, chain, ref, empty, chain.start_block)
 
 
 async def _extend(
-    rpc: Endpoints, chain: ChainSpec, ref: CutBlock, table: Table, first: int
+    rpc: Endpoints, chain: ChainSpec, ref: CutBlock, table: Table, first_block: int
 ) -> Table:
     """Apply the logs from block `first` to the cut."""
+    # Successors are the vaults that replaced the first one in migrations.
     successors = [vault.vault for vault in vaults(chain, table)[1:]]
     contracts = (*(address for _, address in chain.contracts), *successors)
 
@@ -172,26 +180,26 @@ async def _extend(
         spans = range(chain.start_block, at.number + 1, LOG_SPAN)
         return [log for span in spans for log in await _read_logs(rpc, (successor,), span, at)]
 
-    while first <= ref.number:
+    while first_block <= ref.number:
         at = BlockRef(ref.chain, BlockNumber(ref.number), ref.hash)
-        last = min(ref.number, first + LOG_SPAN - 1)
+        last = min(ref.number, first_block + LOG_SPAN - 1)
         last, logs, contracts = await merge_successors(
-            last, await _read_logs(rpc, contracts, first, at), contracts, successor_logs
+            last, await _read_logs(rpc, contracts, first_block, at), contracts, successor_logs
         )
         table = table.apply(
             IndexedLog(log.address, log.topics, log.data, log.block.number) for log in logs
         )
-        first = last + 1
+        first_block = last + 1
     return table
 
 
 async def _read_logs(
-    rpc: Endpoints, contracts: Iterable[bytes], first: int, last: BlockRef
+    rpc: Endpoints, contracts: Iterable[bytes], first_block: int, last: BlockRef
 ) -> tuple[Log, ...]:
     """Return the logs of one span, which ends at `last` at the latest."""
     query = {"address": ["0x" + address.hex() for address in contracts]}
-    end = min(last.number, first + LOG_SPAN - 1)
-    return codec.logs(last.chain, await raw_logs(rpc, query, first, end))
+    end = min(last.number, first_block + LOG_SPAN - 1)
+    return codec.logs(last.chain, await raw_logs(rpc, query, first_block, end))
 
 
 async def _rebuild_tables(
@@ -199,7 +207,7 @@ async def _rebuild_tables(
 ) -> dict[ChainId, Table]:
     tables = {}
     for ref in cut:
-        if spec.chain(ref.chain).ledger:
+        if spec.chain(ref.chain).ledger:  # a chain of the Bitcoin family
             from keeper.chain.bitcoin.client import table_at  # loaded only for UTXO chains
 
             store = Store(settings.store_file, read_only=True)

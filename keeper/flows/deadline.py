@@ -1,6 +1,6 @@
-"""Margin deadlines: deliver ≥ X into a margin account before its health factor can fall below h.
+"""Build an order that tops up a margin account before its health factor can fall below a floor.
 
-    equity, requirement, losses by time ─▶ seconds in which health stays ≥ h ─▶ fill deadline
+    equity, requirement, losses by time ─▶ seconds above the floor ─▶ fill deadline
     RequiredDeposit + the user's input ─▶ Order: recipient = account, vault = its vault
 
 The user states an outcome, and fillers choose the source, bridge and swap. The worst loss within a
@@ -8,7 +8,8 @@ time comes from the margin model's governance parameters (the worst price move p
 the deadline is as reliable as the margin requirement. The requirement is treated as constant,
 because it moves by only a small fraction of the position's loss.
 
-A filler is a third party that delivers an ERC-7683 order from its own funds.
+A filler is a third party that delivers an ERC-7683 order from its own funds. The requirement is the
+account's maintenance margin, and its health factor is equity / requirement.
 """
 
 from collections.abc import Sequence
@@ -53,12 +54,12 @@ def seconds_left(
         losses: (seconds, largest loss within them in µUSD), both rising.
         health_ppm: the floor.
     """
-    left = 0
+    safe_s = 0
     for seconds, loss in losses:
         if (equity - loss) * PPM < health_ppm * requirement:
             break
-        left = seconds
-    return left
+        safe_s = seconds
+    return safe_s
 
 
 def make_order(

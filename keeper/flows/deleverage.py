@@ -36,7 +36,10 @@ class Reduction:
     after: AccountMargin
 
     def values(self, engine: Engine) -> dict[tuple[ChainId, bytes], int]:
-        """Return the closed value per market in µUSD, rounded up, for the governance limit."""
+        """Return the closed value per market in µUSD, rounded up.
+
+        Governance limits the value that flows may trade in a market per time window.
+        """
         values: dict[tuple[ChainId, bytes], int] = {}
         for leg, size in self.closes:
             rate, key = engine.marks.rate(leg), (leg.chain, leg.market)
@@ -73,14 +76,15 @@ def plan(
     Raises:
         Unpriced: a leg has no price or parameters.
     """
+    # A row is a leg in the margin engine's form, with its price and risk parameters.
     rows, indices = engine.rows(legs), [legs.index(leg) for leg in positions]
 
-    def closes(share: int) -> list[int]:
-        return [ceil_div(abs(leg.size) * share, PPM) for leg in positions]
+    def closes(share_ppm: int) -> list[int]:
+        return [ceil_div(abs(leg.size) * share_ppm, PPM) for leg in positions]
 
-    def after(share: int) -> AccountMargin:
+    def after(share_ppm: int) -> AccountMargin:
         changed = list(rows)
-        for at, leg, size in zip(indices, positions, closes(share), strict=True):
+        for at, leg, size in zip(indices, positions, closes(share_ppm), strict=True):
             changed[at], _ = closed_row(rows[at], size, fees[leg.chain, leg.market])
         return engine.margin(changed)
 
@@ -107,7 +111,7 @@ def reduction_legs(
     Args:
         network: the contents of `network.json`.
         reduction: the sizes to close.
-        owner: the 20-byte address that locks the legs.
+        owner: the account owner's address, which consents to each leg by locking it in the escrow.
         index: the index of the owner's margin account.
     """
     legs = []
@@ -117,7 +121,15 @@ def reduction_legs(
         receiver = index.to_bytes(32, "big")
         legs.append(
             FlowLeg(
-                leg.chain, escrow, owner, ZERO_ADDRESS, size, receiver, 0, leg.venue, leg.market
+                chain=leg.chain,
+                escrow=escrow,
+                payer=owner,
+                token=ZERO_ADDRESS,
+                amount=size,
+                receiver=receiver,
+                deposit=0,
+                vault=leg.venue,  # a trade has its venue in this field
+                market=leg.market,
             )
         )
     return tuple(legs)

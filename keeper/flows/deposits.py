@@ -37,6 +37,7 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
     Raises:
         ConfigError: the chain's state lacks the committee's key or the owner's exit key.
     """
+    # The table holds the chain's agreed records. On Bitcoin, "Vault" is only their identifier.
     table, vault = state.tables.get(spec.id, EMPTY_TABLE), spec.contract("Vault") or b""
     committee_key, exit_key = (
         table.get(vault, VAULT_KEY_TOPIC),
@@ -49,6 +50,6 @@ def deposit_address(state: CertifiedState, spec: ChainSpec, account: bytes) -> D
             remedy="run `keeper coins register` unless you have, then wait for a few blocks: "
             "an earlier deposit would not be credited",
         )
-    rules = NETWORKS[spec.ledger]
+    rules = NETWORKS[spec.ledger]  # `ledger` is the name of the Bitcoin-family network
     output = vault_address(rules, committee_key[:32], account, exit_key)
     return DepositAddress(address(rules, output.locking), output.descriptor, rules.min_deposit)

@@ -1,4 +1,4 @@
-"""Read the fee that a `Perps` venue pays for filling an order."""
+"""Read the fee that an order on the network's perpetuals contract, `Perps`, pays its executor."""
 
 from keeper.chain.port import Call, Chain
 from keeper.contracts import decode_result, encode_call

@@ -1,11 +1,12 @@
 """Compute how long an account stays above a health factor under the margin model's worst losses.
 
-    legs ─▶ net exposure per underlying ─▶ × λ(bucket) ─▶ loss by time ─▶ seconds above a floor
+    legs ─▶ net exposure per underlying ─▶ × worst move ─▶ loss by time ─▶ seconds above a floor
 
-This gives the fill deadline of a margin-deadline order (keeper/flows/deadline.py). Exposures to one
+This gives the deadline of an order that tops up the account (deadline.py). Exposures to one
 underlying are netted across venues. Losses of different underlyings are added, with no offset.
 
-A leg is one collateral balance, debt or position. λ is the worst assumed price move within a time.
+A leg is one collateral balance, debt or position. Governance sets the worst assumed price move
+(`latency_haircut`) for each of several durations (`bucket_s`). Prices are in 10**-8 USD.
 """
 
 from collections.abc import Iterable, Mapping
@@ -43,7 +44,7 @@ def exposures(
 def losses_by_time(
     parameters: MarginParameters, exposure: Mapping[bytes, int]
 ) -> list[tuple[int, int]]:
-    """Return (seconds, largest loss within them in µUSD) for every latency bucket."""
+    """Return (seconds, largest loss within them in µUSD) for each of these durations."""
     return [
         (
             seconds,

@@ -1,7 +1,8 @@
 """Read the recent deliveries of each maker's lane (see lanes.py) from an RPC endpoint.
 
 A maker is paid on one chain and pays on another, through a flow. A lane is its offer for one asset
-in one direction. Reading stops at the latest cut.
+in one direction. A delivery is one such flow, with its fee and latency; the route planner uses them
+in place of the maker's claims. Reading stops at the latest cut.
 
     cut ─▶ recent escrow logs ─▶ flows that used a lane ─▶ timestamps of their blocks
 
@@ -88,6 +89,7 @@ async def _read_deliveries(
 async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[_Log]:
     escrow = chain.contract("Escrow")
     assert escrow is not None, f"chain {chain.id} has no escrow"
+    # The escrow logs `Prepared` for a leg's security deposit or lock, and `Settled` for an outcome.
     topics = ["0x" + topic.hex() for topic in (PREPARED_TOPIC, SETTLED_TOPIC)]
     logs: list[_Log] = []
     for first in range(

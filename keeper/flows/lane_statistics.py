@@ -2,6 +2,7 @@
 
 A maker is paid on one chain and pays on another, through a flow. A lane is its offer for one asset
 in one direction. Each payer first places a security deposit, and then locks its amount in escrow.
+The escrow logs `Prepared` for both stages (`STAGE_PLEDGED`, `STAGE_LOCKED`).
 
     certified tables ─▶ complete, committed and paid flows ─▶ received on A, paid on B ─▶ fee
     logs, block times ─▶ the time of each step ─────────────────────────────────────────▶ time
@@ -22,7 +23,7 @@ maker received of an asset in the whole flow, less its payments and its fixed fe
 form one delivery, a maker that serves two lanes in a flow has the same rate on both, and a route
 through its own account on a third chain counts as one lane. Only payments to and from the maker's
 address, in tokens of `network.json`, count. Flows that also reduce positions are left out, because
-they may wait for a governance limit instead of the maker.
+they may wait for governance's limit on traded value instead of the maker.
 
 A third party cannot change a maker's statistics, because a maker pays only in flows that it locked.
 A maker can improve its own for the cost of gas, so a lane's fee is never set below its offer.
@@ -172,7 +173,8 @@ def _committed_flows(
             continue
         flow_outcomes = outcomes(spec, tables[spec.id])
         for lock in escrowed_legs(spec, tables[spec.id]):
-            if flow_outcomes.get(lock.flow, (0, 0))[0] == COMMIT:
+            outcome, _late_legs = flow_outcomes.get(lock.flow, (0, 0))
+            if outcome == COMMIT:
                 flows.setdefault(lock.flow, FlowRecords()).legs[lock.index] = lock
     for flow, locked in sorted(flows.items()):
         legs = locked.known_legs
@@ -207,12 +209,14 @@ def _observed_fee_ppm(
         return None
     received = sum(amount for amount in net_by_chain.values() if amount > 0)
     variable_fee = sum(net_by_chain.values()) - offer.fee_fixed
+    # The lowest rate with ceil(received · rate / PPM) ≥ variable_fee.
     return (variable_fee - 1) * PPM // received + 1 if variable_fee > 0 else 0
 
 
 def _is_paid(records: Records, flow: bytes, leg: FlowLeg) -> bool:
-    """Return whether a leg was paid to its receiver, and not escaped to its payer."""
+    """Return whether a leg was paid to its receiver, and not refunded to its payer."""
     data = records.get(leg.escrow, PAID_TOPIC, flow, leg.index.to_bytes(WORD_BYTES, "big"))
+    # Words 0 and 2 of the `Paid` event are the receiver and the amount.
     return data is not None and (data[:WORD_BYTES], unsigned(data, 2)) == (leg.receiver, leg.amount)
 
 

@@ -4,10 +4,10 @@ A maker is paid on one chain and pays the same asset on another, atomically, thr
 `Escrow` contracts. A lane is one maker's offer for one asset in one direction. A payer first places
 a security deposit, and then locks the amount that it pays.
 
-    offers.json ─▶ Offer ─┬─ the maker's balance there, less its obligations ─▶ capacity
+    offers.json ─▶ offer ─┬─ the maker's free balance on the destination     ─▶ capacity
                           ├─ the governance limit per lane                   ─▶ capacity
                           ├─ observed deliveries (lane_statistics.py)        ─▶ fee, time
-                          └─ a circuit breaker stops the maker at either end   ─▶ halted (`cursed`)
+                          └─ a circuit breaker stops the maker at either end ─▶ halted (`cursed`)
 
 An offer is not binding: the maker owes nothing until it places its deposit, so a false offer costs
 one attempt. The security of every such lane depends on the committee and not on the maker, so all
@@ -60,7 +60,7 @@ class MakerOffer:
 
     @property
     def scope(self) -> bytes:
-        """The breaker scope that stops this maker's lanes on a chain."""
+        """The 32-byte ID by which a circuit breaker names this maker, to stop its lanes."""
         return self.maker.ljust(32, b"\0")
 
 
@@ -101,12 +101,16 @@ def open_obligations(
         if records is None:
             continue
         assets = {token.address: token.asset for token in spec.tokens}
-        for lock in escrowed_legs(spec, records, ignored_flows):
-            asset = assets.get(lock.leg.token)
-            is_open = lock.stage == STAGE_PLEDGED and not lock.paid_out and not lock.leg.trades
-            if asset is not None and is_open and not outcome(spec, records, lock.flow)[0]:
-                key = (Place(spec.id, asset), lock.leg.payer)
-                totals[key] = totals.get(key, 0) + lock.leg.amount
+        for escrowed in escrowed_legs(spec, records, ignored_flows):
+            asset = assets.get(escrowed.leg.token)
+            is_open = (
+                escrowed.stage == STAGE_PLEDGED
+                and not escrowed.paid_out
+                and not escrowed.leg.trades
+            )
+            if asset is not None and is_open and not outcome(spec, records, escrowed.flow)[0]:
+                key = (Place(spec.id, asset), escrowed.leg.payer)
+                totals[key] = totals.get(key, 0) + escrowed.leg.amount
     return totals
 
 
@@ -124,7 +128,7 @@ def build_lane(network: NetworkSpec, offer: MakerOffer, state: LaneState) -> Lan
         p50_ms=offer.p50_ms,
         p95_ms=offer.p95_ms,
         capacity=min(max(0, free - rounding), state.limit),
-        security=BridgeClass.BONDED,
+        security=BridgeClass.BONDED,  # secured by the keepers' bonds
         verifier=network.id,
     )
     observed = with_observations(lane, LaneHistory(state.deliveries, cursed=state.stopped))

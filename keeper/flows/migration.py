@@ -1,14 +1,15 @@
 """Move collateral to a margin account in one flow: need → route → legs.
 
-    health, floor ─▶ need ─▶ quote over live lanes ─▶ legs: owner ─▶ maker        on the origin
+    target health ─▶ need ─▶ quote over live lanes ─▶ legs: owner ─▶ maker        on the origin
                                                             maker ─▶ next maker   on each hop
                                                             maker ─▶ account      at the venue
 
 A route of n hops is a flow of n + 1 payments on as many chains. The flow is atomic, so no party
-pays without being paid. Funds that leave a vault must first pass that vault's own limits.
+pays without being paid. Funds in a vault must first be withdrawn, within that vault's limits.
 
 A maker is paid on one chain and pays on another; lanes.py turns its offers into routable lanes,
 one for each asset and direction. The need is the collateral that restores the health factor.
+A place is an asset on a chain. A hop's `edge.way` is its lane, whose `bridge` is the maker.
 """
 
 from dataclasses import replace
@@ -20,7 +21,7 @@ from keeper.route.graph import Graph, Lane, Place
 from keeper.route.quote import Quote, RouteRequest, quote
 from keeper.settings.network import NetworkSpec
 
-_MAX_DUST = 16
+_MAX_DUST_UNITS = 16
 """Units that rounding may leave unsent: no more than a flow has legs."""
 _NOISE_PPM = 10
 """The share that solver noise may leave unsent: it drops flows below 10**-6 of the largest."""
@@ -29,7 +30,7 @@ _MAX_ATTEMPTS = 8
 
 
 def collateral_shortfall(equity: int, requirement: int, health_ppm: int) -> int:
-    """Return the µUSD that raise an account to a health factor, rounded up; 0 if it is there."""
+    """Return the µUSD that raise equity / maintenance requirement to a target; 0 if it is met."""
     return max(0, ceil_div(requirement * health_ppm, PPM) - equity)
 
 
@@ -49,7 +50,7 @@ def quote_exact_output(graph: Graph, request: RouteRequest) -> Quote | None:
         if route.delivered >= required:
             return route
         unsent = request.amount - route.sent
-        if not route.hops or unsent > _MAX_DUST + request.amount * _NOISE_PPM // PPM:
+        if not route.hops or unsent > _MAX_DUST_UNITS + request.amount * _NOISE_PPM // PPM:
             return None  # the capacity is exhausted
         # One more unit per attempt, because rounding may absorb one.
         shortfall = required - route.delivered + attempt
@@ -72,7 +73,7 @@ def _without_dust(graph: Graph, route: Quote) -> Quote:
         other = quote(graph, replace(route.request, exclude=excluded | {maker}))
         if other.delivered >= route.delivered:
             excluded |= {maker}
-            # The bound still covers all lanes, so that a peer can see what was excluded.
+            # The proven upper bound on the output still covers all lanes, also the excluded ones.
             certificate = replace(route.certificate, value=other.delivered)
             route = replace(
                 route,
@@ -99,7 +100,7 @@ def route_legs(
         route: a route over lanes of makers.
         owner: 20 bytes, who pays at the origin.
         account: margin account at the destination.
-        deposit_ppm: every leg's deposit, as a share of its amount.
+        deposit_ppm: the security deposit of every leg's payer, as a share of its amount.
 
     Raises:
         ValueError: the route swaps on its way, which a payment cannot.

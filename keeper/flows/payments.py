@@ -5,7 +5,8 @@ committed and paid, with a deposit   ─▶ pay again: refunds the deposit
 late leg                             ─▶ compensate: a share of its deposit to each leg that locked
 
 A flow is a set of payments (legs) that commit atomically across chains. A leg is late if its payer
-placed a security deposit but did not lock the amount in time, while another payer did.
+placed a security deposit but did not lock the amount in time, while another payer did. It forfeits
+the deposit, and has its bit set in `late_mask`. `tables` holds each chain's contract records.
 """
 
 from collections.abc import Iterator
@@ -37,7 +38,7 @@ def payments(spec: NetworkSpec, tables: Tables, flow: bytes) -> list[Call]:
     for _, escrowed in sorted(legs.items()):
         records = tables[escrowed.leg.chain]
         result, late_mask = outcome(spec.chain(escrowed.leg.chain), records, flow)
-        if result == 0:
+        if result == 0:  # neither committed nor aborted yet
             continue
         if late_mask >> escrowed.index & 1 and escrowed.stage != STAGE_LOCKED:
             calls += _compensation_calls(records, escrowed, legs, late_mask)

@@ -1,4 +1,4 @@
-"""A flow's plan as a file, and the checks that a payer runs before paying its part.
+"""Read and write a flow's route plan, and check it before a payer pays its part.
 
     quote ─▶ plan.json ─▶ read_planned ─▶ recompute on this node's lanes ─▶ check_quote ──┐
     flow.json ─▶ legs ────────────────────▶ contains every payment of the plan? ──────────┴▶ faults
@@ -46,7 +46,7 @@ class PlannedFlow:
         plan: the route.
         owner: the payer at the origin.
         account: the margin account at the destination.
-        deposit_ppm: the deposit of every payment.
+        deposit_ppm: each payer's security deposit, as a share of its payment.
     """
 
     plan: ClaimedPlan
@@ -151,17 +151,17 @@ def check_plan(
         f"the flow lacks a payment of the plan: {_leg_text(leg)}" for leg in missing.elements()
     ]
     unmatched = Counter(map(_comparable, expected))
-    beyond = []
+    extra_legs = []
     for leg in legs:
         if unmatched[_comparable(leg)]:
             unmatched[_comparable(leg)] -= 1
         else:
-            beyond.append(leg)
-    return PlanCheck(tuple(faults), tuple(beyond))
+            extra_legs.append(leg)
+    return PlanCheck(tuple(faults), tuple(extra_legs))
 
 
 def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
-    """Return a fault for each maker whose lanes to one place together exceed its funds.
+    """Return a fault for each maker whose lanes to one chain and asset together exceed its funds.
 
     Each lane's capacity is the maker's whole balance there, and a solver may fill all of them.
     """
@@ -171,13 +171,13 @@ def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
         capacity[key] = max(capacity.get(key, 0), lane.available)
     amounts_by_maker: dict[tuple[bytes, Place], list[int]] = {}
     for step in plan.steps:
-        bridge, _, place = step.ends
-        amounts_by_maker.setdefault((bridge, place), []).append(step.amount)
+        maker, _, place = step.ends
+        amounts_by_maker.setdefault((maker, place), []).append(step.amount)
     return [
-        f"the lanes of 0x{bridge.hex()} to {place_text(place)} must deliver {sum(amounts)}, "
-        f"but its capacity is {capacity.get((bridge, place), 0)}"
-        for (bridge, place), amounts in amounts_by_maker.items()
-        if len(amounts) > 1 and sum(amounts) > capacity.get((bridge, place), 0)
+        f"the lanes of 0x{maker.hex()} to {place_text(place)} must deliver {sum(amounts)}, "
+        f"but its capacity is {capacity.get((maker, place), 0)}"
+        for (maker, place), amounts in amounts_by_maker.items()
+        if len(amounts) > 1 and sum(amounts) > capacity.get((maker, place), 0)
     ]
 
 
@@ -199,7 +199,7 @@ def _deadline_faults(graph: Graph, plan: ClaimedPlan, deadline_ms: int) -> list[
         for lane in set(usable_here.lanes) - set(usable_in_plan.lanes)
     )
     return [
-        f"its deadline of {plan.request.deadline_ms} ms excludes the lane of 0x{bridge.hex()}"
+        f"its deadline of {plan.request.deadline_ms} ms excludes the lane of 0x{maker.hex()}"
         f" {origin}→{destination}, which is fast enough"
-        for bridge, origin, destination in excluded
+        for maker, origin, destination in excluded
     ]

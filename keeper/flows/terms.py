@@ -1,6 +1,6 @@
-"""A flow's definition before anything is locked: its legs, terms and id.
+"""Validate, read and write a flow's definition: its legs, terms and id.
 
-    legs.json ─▶ draft(times) ─▶ flow.json ─▶ read_flow ─▶ Flow ─▶ id
+    a list of legs ─▶ `keeper flow draft` ─▶ flow.json ─▶ read_flow ─▶ Flow ─▶ id
 
 A flow is a set of payments or trades (legs) on several chains, which all happen or none does.
 Payers share flow.json and check it. Each places a security deposit by `arm_by`, and locks its
@@ -26,7 +26,8 @@ MAX_WAIT_S = 86_400
 """Both limits match Escrow.vy."""
 MIN_LOCK_S = 60
 """Minimum time between the deposit deadline and the lock deadline. It covers several finality
-periods of a fast chain, so that the last depositor cannot make the others late.
+periods of a fast chain, so that the last depositor cannot make the others miss the lock deadline
+and forfeit their deposits.
 """
 
 
@@ -37,7 +38,7 @@ def make_flow(
 
     Args:
         network: 32-byte id.
-        terms: its times, epoch and number.
+        terms: its deadlines, its epoch, and a number that distinguishes flows with the same legs.
         legs: in order.
         min_lock_s: minimum seconds between the deposit deadline and the lock deadline.
 
@@ -119,11 +120,15 @@ def leg_to_json(leg: FlowLeg) -> dict[str, Any]:
 def read_legs(spec: NetworkSpec, rows: object, source: str) -> tuple[FlowLeg, ...]:
     """Return the legs of a JSON list.
 
-    Each has chain, payer, amount, and may have a deposit. A payment has a token and a receiver: an
-    address, or an account of 32 bytes, credited by the chain's vault or by `into`, a contract's
-    name or address. A trade has a market and which of the payer's margin accounts (`account`, 0 by
-    default), at the chain's venue or at `into`; its token is that of its deposit. It closes, or
-    `opens` a long or a short.
+    Each has `chain`, `payer`, `amount`, and optionally `deposit` and `into`, a contract's name or
+    address.
+
+    A payment has `token` and `receiver`. The receiver is an address, or a 32-byte margin account
+    that the chain's vault (or `into`) credits.
+
+    A trade has `market`, and `account`, the index of the payer's margin account (0 by default). It
+    runs at the chain's venue (or `into`), and its `token` is that of its deposit. It closes a
+    position, unless `opens` is "long" or "short".
 
     Raises:
         ConfigError: a field is missing or impossible, or a chain has no escrow.
@@ -157,6 +162,8 @@ def _parse_leg(spec: NetworkSpec, row: Mapping[str, Any]) -> FlowLeg:
     )
     if "market" in row:
         account = row.get("account", 0)
+        # Only the second generation of the contracts can open positions. It keeps the side in the
+        # top byte of the account index, above `SIDE_BITS`.
         supports_sides = spec.generation == GENERATION_2
         if type(account) is not int or not 0 <= account < 1 << (
             SIDE_BITS if supports_sides else 256

@@ -1,4 +1,4 @@
-"""The file that a reader verifies: a statement, the candidate accounts, and a ring signature.
+"""Create and verify an anonymous proof of solvency: a claim, candidates and a ring signature.
 
     seal ◀─ header ◀─ watch root ◀─ multiproof  ◀─ candidates' margins, each meeting the claim
                                                    └ keys ◀─ ring signature ─ statement
@@ -38,17 +38,17 @@ from keeper.settings.network import NetworkSpec
 
 FORMAT = "flowkeeper-standing"
 UNNAMED_VERSION, NAMED_VERSION = 1, 2
-"""Version 2 adds the holder and the challenge."""
+"""Version 2 also signs the name of the party that presents the file, and the reader's challenge."""
 MAX_CANDIDATES = 4_096
 """A limit that bounds the verifier's work. Candidate selection never reaches it."""
 MAX_ACCOUNTS = 1 << 20
-"""Leaves of a watch tree: contracts take proofs of 20 nodes."""
+"""The most leaves in the tree of margins, because contracts accept proofs of up to 20 nodes."""
 WORD_BYTES = 32
 
 
 @dataclass(frozen=True, slots=True)
 class RingCandidate:
-    """A candidate account, and the index of its margin in the watch tree."""
+    """A candidate account, and the index (`place`) of its margin in the tree of margins."""
 
     place: int
     row: MarginRow
@@ -62,7 +62,7 @@ class AccountStatement:
     Args:
         sealed: one leaf under the same header, with its Merkle proofs up to the seal.
         accounts: how many margins the view sealed.
-        candidates: sorted by their index in the watch tree.
+        candidates: sorted by their index in the tree of margins.
         nodes: the multiproof of their margins.
     """
 
@@ -93,14 +93,15 @@ def prove(
     Raises:
         ValueError: the signature is for another statement or owner, or too few owners qualify.
     """
+    # Wallets give v as 0 or 1, or as 27 or 28.
     signer = public_key_of(statement.digest(), signature[:64] + bytes([27 + signature[64] % 27]))
     if signer is None:
         raise ValueError("the signature is invalid")
-    places = candidates(table, statement, signer.format())
-    rows = [table.rows[place] for place in places]
+    indices = candidates(table, statement, signer.format())
+    rows = [table.rows[index] for index in indices]
     chosen = tuple(
-        RingCandidate(place, row, table.owners[row.account])
-        for place, row in zip(places, rows, strict=True)
+        RingCandidate(index, row, table.owners[row.account])
+        for index, row in zip(indices, rows, strict=True)
     )
     if any(
         candidate.owner.account(statement.network) != candidate.row.account for candidate in chosen
@@ -112,7 +113,7 @@ def prove(
         table.sealed,
         len(table.leaves),
         chosen,
-        multiproof(table.leaves, places),
+        multiproof(table.leaves, indices),
         ring.prove(statement.digest(), signature, keys, random_below),
     )
 
@@ -171,8 +172,8 @@ def identify_signer(file: AccountStatement, signature: bytes) -> RingCandidate |
     """Return the signer's candidate, for an auditor to whom the owner reveals the signature."""
     if ring.nonce_point(signature) != file.ring.point:
         return None
-    at = ring.signer_index(file.statement.digest(), signature, file.keys)
-    return None if at is None else file.candidates[at]
+    candidate_index = ring.signer_index(file.statement.digest(), signature, file.keys)
+    return None if candidate_index is None else file.candidates[candidate_index]
 
 
 def file_text(file: AccountStatement) -> str:
@@ -184,7 +185,7 @@ def file_text(file: AccountStatement) -> str:
         "statement": {k: v.hex() if isinstance(v, bytes) else v for k, v in claim.items()},
         "sealed": json.loads(dumps(file.sealed)),
         "accounts": file.accounts,
-        "candidates": [
+        "candidates": [  # imr and mmr are the initial and maintenance margin requirements
             [c.place, c.row.account.hex(), c.row.equity, c.row.imr, c.row.mmr, c.row.health_ppm,
              c.owner.index]
             for c in file.candidates
@@ -256,4 +257,7 @@ def _from_base64(text: str, size: int) -> list[bytes]:
     raw = base64.b64decode(text, validate=True)
     if len(raw) % size:
         raise ValueError("the data is truncated")
-    return [raw[at : at + size] for at in range(0, len(raw), size)]
+    return [
+        raw[candidate_index : candidate_index + size]
+        for candidate_index in range(0, len(raw), size)
+    ]

@@ -1,4 +1,4 @@
-"""All sealed margins of one view, with the public keys of the accounts' owners.
+"""Serialise and verify the table of all accounts' margins in one view, with the owners' keys.
 
 `keeper standing` picks from it the accounts (candidates) among which a proof hides its signer.
 A node serves the whole table at `/margins`, so that a request does not reveal an account. The table
@@ -66,7 +66,7 @@ class MarginTable:
     """The margin table of a view.
 
     Args:
-        sealed: the first row's fact with its proofs; all rows are under the same header.
+        sealed: the first row with its Merkle proofs up to the seal; all rows share its header.
         rows: sorted by account ID, in the order of the tree's leaves.
         owners: by account, as reported by the node; verify an entry before using it.
         leaves: the leaf of each row; a node that serves the table can omit them.
@@ -153,14 +153,14 @@ def parse_row(values: Sequence[Any]) -> MarginRow:
 
 
 def header_fault(sealed: SealedFact) -> str | None:
-    """Return why a fact does not show the sealed header of a view's margins, or None."""
+    """Return why a leaf and its proofs are not a sealed margin of a view, or None."""
     if sealed.tree != "watch" or sealed.fact.type != WATCH_TYPE:
         return "the sealed fact is not the header of the margin table"
     return fault(sealed, is_sealed)
 
 
 def watch_root(sealed: SealedFact) -> Value:
-    """Return the root of the margins under a fact's header."""
+    """Return the root of the margins in the view's header."""
     assert sealed.header is not None, "header_fault was asked before"
     return sealed.header.value("watch")
 

@@ -1,7 +1,8 @@
-"""A ring signature: a proof that one of many keys signed a statement, without revealing which.
+"""Create and verify a ring signature: proof that one of many keys signed, without revealing which.
 
-An ECDSA signature (r, s) of digest m by key P satisfies s·R = m·G + r·P. With B = R/r and T = P +
-(m/r)·G, that is s·B = T: one discrete logarithm. The proof shows knowledge of it for one of many T.
+An ECDSA signature (r, s) of digest m by key P satisfies s·R = m·G + r·P, where G is the generator
+and R the nonce point, whose x coordinate is r. With B = R/r and T = P + (m/r)·G, that is s·B = T:
+one discrete logarithm. The proof shows knowledge of it for one of many T.
 It is a ring of Schnorr equations in which every challenge is the hash of the previous point, so
 closing the ring requires one s (Abe, Ohkubo, Suzuki 2002).
 
@@ -23,7 +24,7 @@ from p2p.frost.group import Element
 
 @dataclass(frozen=True, slots=True)
 class RingProof:
-    """The proof: R of the signature, the first challenge, and an answer for each key."""
+    """The proof: R of the signature, the first challenge, and the response for each key."""
 
     point: bytes
     start: int
@@ -60,7 +61,7 @@ def nonce_point(signature: bytes) -> bytes:
     """
     if len(signature) != 65 or signature[64] not in (0, 1, 27, 28):
         raise ValueError("a signature has 65 bytes: r, s, and v of 0, 1, 27 or 28")
-    return bytes([2 + (signature[64] % 27)]) + signature[:32]
+    return bytes([2 + (signature[64] % 27)]) + signature[:32]  # prefix 2 for an even y, 3 for odd
 
 
 def signer_index(digest: bytes, signature: bytes, keys: Sequence[bytes]) -> int | None:
@@ -84,18 +85,21 @@ def prove(
     Raises:
         ValueError: the signature is by none of the keys.
     """
-    at = signer_index(digest, signature, keys)
-    if at is None:
+    signer = signer_index(digest, signature, keys)
+    if signer is None:
         raise ValueError("the signature is by none of the candidates")
     point, secret = nonce_point(signature), int.from_bytes(signature[32:64], "big")
     equations, size = _Equations(digest, point, keys), len(keys)
-    mask, *answers = [random_below(GROUP.order - 1) + 1 for _ in range(size + 1)]
+    schnorr_nonce, *answers = [random_below(GROUP.order - 1) + 1 for _ in range(size + 1)]
     challenges = [0] * size
-    challenge = equations.challenge(at + 1, GROUP.multiply(equations.base, mask))
-    for position in (*range(at + 1, size), *range(at)):
+    challenge = equations.challenge(signer + 1, GROUP.multiply(equations.base, schnorr_nonce))
+    for position in (*range(signer + 1, size), *range(signer)):
         challenges[position] = challenge
         challenge = equations.after(position, challenge, answers[position])
-    challenges[at], answers[at] = challenge, (mask - challenge * secret) % GROUP.order
+    challenges[signer], answers[signer] = (
+        challenge,
+        (schnorr_nonce - challenge * secret) % GROUP.order,
+    )
     return RingProof(point, challenges[0], tuple(answers))
 
 

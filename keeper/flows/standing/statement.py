@@ -1,4 +1,4 @@
-"""The claim of a statement of account, as EIP-712 typed data that a wallet shows and signs.
+"""Encode an owner's claim of solvency as EIP-712 typed data that a wallet shows and signs.
 
 With it, an owner claims a minimum equity and health factor for one account (`keeper standing`).
 Claimed figures are round, so that several statements of one owner reveal little more than one.
