@@ -164,14 +164,14 @@ def _parse_step(
 ) -> tuple[Step, Crossing, QuotedLane, int]:
     """Return the one step, and the lane it names."""
     if len(task) > MAX_TASK_BYTES:
-        raise ValueError(f"a task of {len(task)} bytes")
+        raise ValueError(f"the task ID has {len(task)} bytes, above the limit of {MAX_TASK_BYTES}")
     if len(steps) != 1:
-        raise ValueError(f"{len(steps)} steps are not one transfer")
+        raise ValueError(f"the action has {len(steps)} steps, but a transfer has exactly one")
     (step,) = steps
     args = dict(step.args)
     unknown = args.keys() - STEP_ARGS
     if unknown:
-        raise ValueError(f"a transfer has no {min(unknown)!r}")
+        raise ValueError(f"a transfer has no {min(unknown)!r} argument")
     amount, asset, to = (args.get(name) for name in ("amount", "asset", "destination"))
     if not (isinstance(amount, int) and isinstance(asset, bytes) and isinstance(to, int)):
         raise ValueError("the step needs amount, asset and destination")
@@ -186,7 +186,7 @@ def _parse_step(
     quoted = state.quotes.get((step.venue, crossing))
     if quoted is None or crossing.destination not in state.final_blocks:
         raise ValueError(
-            f"no configured bridge 0x{step.venue.hex()} goes there, or it is unreachable"
+            f"no configured bridge 0x{step.venue.hex()} serves this route, or it is unreachable"
         )
     return step, crossing, quoted, amount
 
@@ -199,14 +199,20 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     """
     limits, crossing = state.limits, quoted.crossing
     if not quoted.usable:
-        raise ValueError(quoted.terms.fault or quoted.known_problem or "the lane is cursed")
+        raise ValueError(
+            quoted.terms.fault or quoted.known_problem or "the lane is halted (cursed)"
+        )
     if state.is_stopped(quoted):
-        raise ValueError("a breaker stops the lane")
+        raise ValueError("a circuit breaker stops the lane")
     deadline_ms = limits.deadline_s * 1000
     if quoted.lane.p95_ms > deadline_ms:
-        raise ValueError(f"it takes {quoted.lane.p95_ms} ms, over the deadline of {deadline_ms}")
+        raise ValueError(
+            f"the lane takes {quoted.lane.p95_ms} ms, over the deadline of {deadline_ms} ms"
+        )
     if quoted.terms.value > limits.coin_wei:  # the bridge's native-token fee, and its limit
-        raise ValueError(f"it asks {quoted.terms.value} wei, over {limits.coin_wei}")
+        raise ValueError(
+            f"the bridge charges {quoted.terms.value} wei, over {limits.coin_wei} (coin_wei)"
+        )
     backoff_until = shipments.backoff_until(state.shipments, crossing)
     if state.now_ms < backoff_until:
         raise ValueError(
@@ -215,13 +221,13 @@ def _check_lane(state: RoutingState, quoted: QuotedLane) -> AssetPrice:
     if crossing.origin in state.busy_chains:
         raise ValueError(f"another transfer is being sent on chain {crossing.origin}")
     if sum(shipment.open for shipment in state.shipments) >= limits.transfers:
-        raise ValueError(f"{limits.transfers} transfers are under way")
+        raise ValueError(f"{limits.transfers} transfers are under way, which is the limit")
     count, _ = shipments.sent_since(state.shipments, state.now_ms - limits.window_s * 1000)
     if count >= MAX_SHIPMENTS_PER_WINDOW:
         raise ValueError(f"{count} transfers were tried within {limits.window_s} s")
     price = state.prices.get(crossing.asset)
     if price is None or price.price <= 0:
-        raise ValueError("the asset has no price, so no limit can be kept")
+        raise ValueError("the asset has no price, so the USD limits cannot be checked")
     if quoted.native_cost is None:
         raise ValueError(f"the native token's price on chain {crossing.origin} is unknown")
     return price
@@ -257,16 +263,16 @@ def _checked_calls(
     limits, lane = state.limits, quoted.lane
     spendable = state.available[step.chain, quoted.crossing.asset]
     if not 0 < amount <= spendable:
-        raise ValueError(f"{amount} of {spendable} that are free")
+        raise ValueError(f"cannot send {amount} of {spendable} available units")
     if amount > lane.available:
-        raise ValueError(f"{amount} over a lane with a capacity of {lane.available}")
+        raise ValueError(f"cannot send {amount} over a lane with a capacity of {lane.available}")
     if lane.p95_ms > ttl_ms:
-        raise ValueError(f"the lane takes {lane.p95_ms} ms, over the policy's {ttl_ms}")
+        raise ValueError(f"the lane takes {lane.p95_ms} ms, over the policy's limit of {ttl_ms} ms")
     cost = amount - amount_after_fees(quoted.terms, amount) + (quoted.native_cost or 0)
     if cost * PPM > amount * limits.cost_ppm:
-        raise ValueError(f"it costs {cost} of {amount}, over {limits.cost_ppm} ppm")
+        raise ValueError(f"sending {amount} costs {cost}, over {limits.cost_ppm} ppm (cost_ppm)")
     if not isinstance(min_out := dict(step.args).get("least_out"), int) or min_out < 1:
-        raise ValueError("the step needs least_out")
+        raise ValueError("the step needs least_out, a positive minimum output")
     return step_calls([quoted.bridge], step, state.account, quoted.terms, limits.coin_wei)
 
 
@@ -275,5 +281,7 @@ def _checked_value(state: RoutingState, quoted: QuotedLane, price: AssetPrice, a
     value = price.value(amount)
     remaining, limit = _remaining_limit(state, quoted.lane.verifier)
     if value > remaining:
-        raise ValueError(f"{value} µUSD, and {max(remaining, 0)} are left of {limit}")
+        raise ValueError(
+            f"the transfer is worth {value} µUSD, but only {max(remaining, 0)} are left of {limit}"
+        )
     return value

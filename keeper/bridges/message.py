@@ -106,7 +106,7 @@ def decode_hyperlane(raw: bytes) -> HyperlaneMessage:
     """
     reader = MessageReader(raw)
     if reader.read_int(1) != HYPERLANE_VERSION:
-        raise ValueError("another version of Hyperlane's message")
+        raise ValueError(f"the Hyperlane message is not of version {HYPERLANE_VERSION}")
     nonce, origin, sender = reader.read_int(4), reader.read_int(4), reader.read(32)
     destination, recipient = reader.read_int(4), reader.read(32)
     return HyperlaneMessage(nonce, origin, sender, destination, recipient, reader.read_remaining())
@@ -176,7 +176,7 @@ def decode_ccip_tokens(raw: bytes) -> CcipTokens:
     """
     reader = MessageReader(raw)
     if reader.read_int(1) != CCIP_VERSION:
-        raise ValueError("another version of CCIP's token transfer")
+        raise ValueError(f"the CCIP token transfer is not of version {CCIP_VERSION}")
     amount = reader.read_int(32)
     fields = {name: reader.read(reader.read_int(size)) for name, size in _TOKEN_FIELDS}
     if reader.read_remaining():
@@ -247,7 +247,7 @@ def decode_ccip(raw: bytes) -> CcipMessage:
     reader = MessageReader(raw)
     version, *head = [reader.read_int(size) for _, size in _HEAD]
     if version != CCIP_VERSION:
-        raise ValueError("another version of CCIP's message")
+        raise ValueError(f"the CCIP message has version {version}, not {CCIP_VERSION}")
     source, destination, number = head
     execution_gas, receive_gas = (reader.read_int(size) for _, size in _LIMITS)
     finality, verifiers = reader.read(4), reader.read(32)

@@ -312,11 +312,16 @@ def step_calls(
             if terms.fault:
                 raise ValueError(f"{bridge.name} must not be used: {terms.fault}")
             if terms.value > max_native_fee:
-                raise ValueError(f"{bridge.name} asks {terms.value} wei, above {max_native_fee}")
+                raise ValueError(
+                    f"{bridge.name} charges {terms.value} wei, above the limit of {max_native_fee}"
+                )
             if amount > terms.capacity:
-                raise ValueError(f"{bridge.name} takes at most {terms.capacity}")
+                raise ValueError(f"{bridge.name} takes at most {terms.capacity}, not {amount}")
             received = amount_after_fees(terms, amount)
-            if received < max(min_out, 1):
-                raise ValueError(f"{bridge.name} brings {received}, and {min_out} is asked for")
+            required = max(min_out, 1)
+            if received < required:
+                raise ValueError(
+                    f"{bridge.name} would deliver {received}, below the minimum of {required}"
+                )
             return bridge.sends(crossing, amount, sender, recipient, terms)
-    raise ValueError(f"no bridge 0x{step.venue.hex()} carries step {step.id!r}")
+    raise ValueError(f"no bridge at 0x{step.venue.hex()} serves the route of step {step.id!r}")

@@ -58,7 +58,7 @@ async def read_ticks(
             for (_, types), data in zip(_POOL_READS, pool_replies, strict=True)
         )
         if spacing <= 0:
-            raise ValueError(f"a spacing of {spacing}")
+            raise ValueError(f"its tick spacing is {spacing}")
         first_word = max(tick - window, MIN_TICK) // spacing // _TICKS_PER_WORD
         last_word = min(tick + window, MAX_TICK) // spacing // _TICKS_PER_WORD
         word_indices = range(first_word, last_word + 1)
@@ -73,7 +73,9 @@ async def read_ticks(
             if bits >> bit & 1
         ]
         if len(ticks) > max_ticks:
-            raise ValueError(f"{len(ticks)} ticks are more than {max_ticks}")
+            raise ValueError(
+                f"it has {len(ticks)} initialized ticks, above the limit of {max_ticks}"
+            )
         reads = [Call(pool, calldata("ticks(int24)", tick)) for tick in ticks]
         net_liquidity = [
             decode_output(_TICK_INFO_TYPES, data)[1] for data in await _calls(chain, reads, at)
@@ -164,7 +166,9 @@ async def read_lanes(
     ):
         if terms is None:
             source = f"chains {crossing.origin} and {crossing.destination}"
-            raise RemoteFault(source, Reason.ENDPOINT_DOWN, f"{bridge.name} cannot be asked")
+            raise RemoteFault(
+                source, Reason.ENDPOINT_DOWN, f"cannot read {bridge.name}'s contracts"
+            )
         lane = build_lane(bridge, crossing, terms)
         lane_history = (history or {}).get((lane.bridge, crossing), LaneHistory())
         lanes.append((with_observations(lane, lane_history), terms))

@@ -258,12 +258,14 @@ def _check_conflicts(earlier: Sequence[Bridge], bridge: Bridge) -> None:
             and isinstance(other, Hyperlane)
             and not _share_relayer(other, bridge)
         ):
-            raise ValueError("it has other validators or contracts than the routes before")
+            raise ValueError(
+                "it has other validators or contracts than an earlier Hyperlane section"
+            )
         existing_lanes = {(other.address(crossing), crossing) for crossing in other.crossings()}
         if existing_lanes & {
             (bridge.address(crossing), crossing) for crossing in bridge.crossings()
         }:
-            raise ValueError("a section before has the same lane")
+            raise ValueError("an earlier section has the same lane")
 
 
 def _share_relayer(route: Hyperlane, other: Hyperlane) -> bool:

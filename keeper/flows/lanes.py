@@ -153,7 +153,7 @@ def read_offers(rows: object, source: str) -> tuple[MakerOffer, ...]:
     """
     try:
         if not isinstance(rows, Sequence) or len(rows) > MAX_OFFERS:
-            raise ValueError(f"a list of at most {MAX_OFFERS} offers")
+            raise ValueError(f"expected a list of at most {MAX_OFFERS} offers")
         offers = tuple(_parse_offer(row) for row in rows)
         if len({offer.lane for offer in offers}) < len(offers):
             raise ValueError("two offers of one maker for one lane")

@@ -90,7 +90,9 @@ def quote_of(graph: Graph, plan: ClaimedPlan) -> Quote | str:
         edge = edges.get(step.ends)
         if edge is None:
             venue, start, end = step.ends
-            return f"no way through 0x{venue.hex()} from {place_text(start)} to {place_text(end)}"
+            return (
+                f"no pool or bridge 0x{venue.hex()} from {place_text(start)} to {place_text(end)}"
+            )
         done_ms = ready_ms.get(edge.origin, 0) + edge.latency_ms
         ready_ms[edge.destination] = max(ready_ms.get(edge.destination, 0), done_ms)
         hops.append(Hop(edge, step.amount, step.least_out, done_ms))
@@ -163,7 +165,9 @@ def read_plan(value: object, where: str) -> ClaimedPlan:
         certificate = exact_fields(row["certificate"], "prices loads bound")
         loads = _parse_mapping(certificate["loads"], _verifier, _fixed_point)
         if [name for name, _ in loads] != [name for name, _ in limits_of(request)]:
-            raise ValueError("loads of other verifiers than are limited")
+            raise ValueError(
+                "certificate.loads must list exactly the verifiers with a positive limit"
+            )
         return ClaimedPlan(
             request,
             tuple(map(_step, _rows(row["hops"]))),
@@ -188,7 +192,7 @@ def exact_fields(value: object, names: str) -> Mapping[str, Any]:
         ValueError: it is not.
     """
     if not isinstance(value, dict) or set(value) != set(names.split()):
-        raise ValueError(f"an object of exactly {names}")
+        raise ValueError(f"expected an object with exactly these fields: {names}")
     return value
 
 
@@ -207,7 +211,7 @@ def _request(value: object) -> RouteRequest:
     row = exact_fields(value, "from to amount deadline_ms limits exclude")
     origin, destination = parse_place(row["from"]), parse_place(row["to"])
     if origin == destination:
-        raise ValueError("it moves nothing")
+        raise ValueError(f"the origin and the destination are both {place_text(origin)}")
     return RouteRequest(
         origin,
         destination,
@@ -226,7 +230,7 @@ def _step(value: object) -> PlannedHop:
 
 def _rows(value: object) -> list[Any]:
     if not isinstance(value, list) or len(value) > MAX_ROWS:
-        raise ValueError(f"a list of at most {MAX_ROWS}")
+        raise ValueError(f"expected a list of at most {MAX_ROWS} entries")
     return value
 
 
@@ -234,10 +238,10 @@ def _parse_mapping(
     value: object, parse_key: Callable[[str], Name], parse_value: Callable[[Any], int]
 ) -> tuple[tuple[Name, int], ...]:
     if not isinstance(value, dict) or len(value) > MAX_ROWS:
-        raise ValueError(f"an object of at most {MAX_ROWS}")
+        raise ValueError(f"expected an object of at most {MAX_ROWS} entries")
     parsed = {parse_key(key): parse_value(entry) for key, entry in value.items()}
     if len(parsed) < len(value):
-        raise ValueError("something is named twice")
+        raise ValueError("two keys name the same place or verifier")
     return tuple(sorted(parsed.items()))
 
 

@@ -394,12 +394,12 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
         if edge.way in used:
             return f"{name_of(edge.way)} is used twice"
         used.add(edge.way)
-        if (
-            not 0
-            < hop.amount
-            <= min(max_input(edge, verifier_limits), balances.get(edge.origin, 0))
-        ):
-            return f"{name_of(edge.way)} is sent more than is there, or than it takes"
+        max_amount = min(max_input(edge, verifier_limits), balances.get(edge.origin, 0))
+        if not 0 < hop.amount <= max_amount:
+            return (
+                f"{name_of(edge.way)} is sent {hop.amount},"
+                f" but the funds and its capacity allow 1 to {max_amount}"
+            )
         if not 0 < hop.min_out <= output_for(edge, hop.amount):
             return f"{name_of(edge.way)} does not give {hop.min_out}"
         if hop.done_ms < ready_ms.get(edge.origin, 0) + edge.latency_ms:

@@ -61,7 +61,7 @@ def solve(problem: Problem) -> Solution:
         if abs(best.gap) <= OPTIMALITY_GAP:
             return best
     if not solutions:
-        raise ArithmeticError("no router found an answer")
+        raise ArithmeticError("no route solver found a solution")
     responses = [market.respond(solution.prices, solution.loads) for solution in solutions]
     mixed = blend(market, [*(solution.flows for solution in solutions), *responses])
     candidates = [solution.flows for solution in solutions] + ([mixed] if mixed is not None else [])

@@ -149,7 +149,7 @@ def test_funds_locked_for_the_flow_itself_still_count_for_the_maker(files: PlanF
     assert net.held(1, "bob") == FUNDS - WANTED - WANTED // 100
     # The control: for another flow with the same legs, the maker has no funds left.
     files.home.run("flow", "draft", str(files.file("route")), *files.out(), "--number", "1")
-    assert "is sent more than is there, or than it takes" in files.fault()
+    assert "but the funds and its capacity allow" in files.fault()
 
 
 Change = Callable[[PlanFiles], None]
@@ -212,15 +212,15 @@ CHANGES: list[tuple[Change, str]] = [
     (over_the_expensive_lane, "below"),
     (with_a_slow_rival, "its deadline of 3000 ms excludes the lane"),
     (stop, "cursed"),
-    (spend, "is sent more than is there, or than it takes"),
-    (plan(lambda row: row["hops"][0].update(amount=500_502)), "sent more than is there"),
+    (spend, "but the funds and its capacity allow"),
+    (plan(lambda row: row["hops"][0].update(amount=500_502)), "is sent 500502, but the funds"),
     (plan(lambda row: row["hops"][0].update(amount=500_500)), "does not give 500000"),
     (plan(lambda row: row["hops"][0].update(least_out=500_001)), "does not give 500001"),
     (plan(lambda row: row.update(delivered=500_001)), "does not deliver what it claims"),
     (plan(lambda row: row.update(delivered=400_000)), "ppb is above the"),
     (plan(lambda row: row.update(sent=500_500)), "sends another amount"),
     (planned(lambda row: row.update(deposit_ppm=999_999)), "deposits of 999999 ppm"),
-    (plan(lambda row: row["hops"][0].update(venue="0x" + "77" * 20)), "no way through 0x7777"),
+    (plan(lambda row: row["hops"][0].update(venue="0x" + "77" * 20)), "no pool or bridge 0x7777"),
     (plan(lambda row: row["certificate"].update(prices={})), f"no price for {FIRST}:USDC"),
     (
         planned(lambda row: row.update(account="0x" + "22" * 32)),

@@ -290,7 +290,7 @@ def _changes(env: Pooled) -> list[tuple[Callable[[], Awaitable[Any]], str, bool]
     on_ramp = encode(["address"], [home["on"].address])
     away_off, odd_ramp = away["off"].raw, "its on-ramp has another router, off-ramp or verifier"
     closed = "its off-ramp is closed, or has another on-ramp or verifier"
-    pools = "its pools do not name each other, and only each other"
+    pools = "each pool must list the other as its only remote pool"
     signed = "its verifier has other signers or another threshold"
     zero = "0x" + "00" * 20
     return [
@@ -319,11 +319,11 @@ def _changes(env: Pooled) -> list[tuple[Callable[[], Awaitable[Any]], str, bool]
         (does(home["pool"], "removeRemotePool", to_away,
               encode(["address"], [away["pool"].address])), pools, True),
         (does(home["pool"], "setDynamicConfig", outsider, zero, zero),
-         "its pool obeys another router", True),
+         "its pool uses another router", True),
         (does(away["pool"], "setDynamicConfig", outsider, zero, zero),
-         "its pool obeys another router", True),
+         "its pool uses another router", True),
         *((does(pool, "updateAdvancedPoolHooks", outsider),
-           "its pool asks a contract that is not known", True)
+           "its pool has unsupported hooks", True)
           for pool in (home["pool"], away["pool"])),
         (does(away["token"], "revokeRole", keccak(b"MINTER_ROLE"), away["pool"].address),
          "its pool would not pay out", False),
@@ -335,7 +335,7 @@ async def test_configuration_errors_are_reported(anvil_binary: Path) -> None:
         route, out = env.route, env.route.crossings()[0]
         here, there = route.deployments
         kind, mute = "its pool is of another kind", "its contracts do not answer as CCIP 2.0's do"
-        apart = "its pools do not name each other, and only each other"
+        apart = "each pool must list the other as its only remote pool"
 
         async def fault_of(ends: tuple[CcipDeployment, ...], decimals: int = DECIMALS) -> str:
             odd = Ccip(USDC, decimals, ends, COMMITTEE, verifier=VERIFIER, timing=route.timing)
@@ -344,8 +344,8 @@ async def test_configuration_errors_are_reported(anvil_binary: Path) -> None:
         for ends, fault in (
             ((replace(here, lock_box=b""), there), kind),
             ((here, replace(there, lock_box=here.lock_box)), kind),
-            ((replace(here, lock_box=here.pool), there), "its pool locks elsewhere"),
-            ((here, replace(there, token=here.pool)), "its tokens are not each other's"),
+            ((replace(here, lock_box=here.pool), there), "its pool uses another lock box"),
+            ((here, replace(there, token=here.pool)), "its pool has another remote token"),
             ((here, replace(there, pool=there.token)), apart),
             ((replace(here, rmn=env.ends[HOME].parts["rmn"].raw), there),
              "its on-ramp has another chain, registry or RMN"),

@@ -225,13 +225,16 @@ async def test_a_misconfigured_route_is_cursed(anvil_binary: Path) -> None:
         )  # fmt: skip
         for crossing in other.crossings():
             reads = await env.answers(other.quote_reads(crossing))
-            assert other.quoted(crossing, reads).fault == "a router of it holds another token"
+            assert (
+                other.quoted(crossing, reads).fault
+                == "one of its routers holds another token than the configured one"
+            )
         zero = "0x" + "00" * 20
         await router.tx("setInterchainSecurityModule(address)", zero)
         assert (await env.terms(0)).fault == ""
         await router.tx("enrollRemoteRouter", HOME, word(b"\x66" * 20))
         for place in (0, 1):
-            assert (await env.terms(place)).fault == "its routers do not name each other"
+            assert (await env.terms(place)).fault == "its routers are not enrolled with each other"
         fewer = Hyperlane(
             USDC, [env.route.deployment(chain) for chain in CHAINS], env.route.validators, 2,
             verifier=VERIFIER, timing=env.route.timing,

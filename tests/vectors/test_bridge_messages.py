@@ -128,7 +128,7 @@ def test_a_malformed_ccip_token_transfer_is_refused() -> None:
             decode_ccip_tokens(raw[:size])
     with pytest.raises(ValueError, match="bytes after"):
         decode_ccip_tokens(raw + b"\0")
-    with pytest.raises(ValueError, match="another version"):
+    with pytest.raises(ValueError, match="is not of version 1"):
         decode_ccip_tokens(b"\2" + raw[1:])
     with pytest.raises(OverflowError):
         replace(TOKENS, token=bytes(256)).encode()

@@ -257,12 +257,12 @@ def _pool_checks(
         ConfigCheck(
             _read(local, pool, "getRemoteToken(uint64)", remote.selector),
             ("bytes",), lambda result: result == (word(remote.token),),
-            "its tokens are not each other's",
+            "its pool has another remote token",
         ),
         ConfigCheck(
             _read(local, pool, "getRemotePools(uint64)", remote.selector),
             ("bytes[]",), lambda result: tuple(result[0]) == (word(remote.pool),),
-            "its pools do not name each other, and only each other",
+            "each pool must list the other as its only remote pool",
         ),
         ConfigCheck(
             _read(local, pool, "typeAndVersion()"),
@@ -275,18 +275,18 @@ def _pool_checks(
         ConfigCheck(
             _read(local, pool, "getDynamicConfig()"),
             ("address", "address", "address"), _is_address(local.router),
-            "its pool obeys another router",
+            "its pool uses another router",
         ),
         ConfigCheck(
             _read(local, pool, "getAdvancedPoolHooks()"),
-            ("address",), _is_address(bytes(20)), "its pool asks a contract that is not known",
+            ("address",), _is_address(bytes(20)), "its pool has unsupported hooks",
         ),
     ]  # fmt: skip
     if local.lock_box:
         checks.append(
             ConfigCheck(
                 _read(local, pool, "getLockBox()"),
-                ("address",), _is_address(local.lock_box), "its pool locks elsewhere",
+                ("address",), _is_address(local.lock_box), "its pool uses another lock box",
             )
         )  # fmt: skip
     return tuple(checks)

@@ -136,7 +136,7 @@ class Ccip(DeployedBridge[CcipDeployment]):
         checks = lane_checks(origin, destination, self.committee, self.decimals)
         term_replies = replies[len(checks) :]
         if len(term_replies) != 5 + bool(destination.lock_box):
-            return LaneTerms(capacity=0, fault="its contracts were not all asked")
+            return LaneTerms(capacity=0, fault="some reads of its contracts have no result")
         fee_reply, pool_fee_reply, outbound_reply, inbound_reply, payout_reply = term_replies[:5]
         faults = (check.evaluate(reply) for check, reply in zip(checks, replies, strict=False))
         fault = next(filter(None, faults), "")

@@ -167,9 +167,9 @@ class Hyperlane(DeployedBridge[HyperlaneDeployment]):
             return LaneTerms(fault="its contracts do not answer as a warp route does")
         fault = ""
         if origin_peer != word(destination.router) or destination_peer != word(origin.router):
-            fault = "its routers do not name each other"
+            fault = "its routers are not enrolled with each other"
         elif [address(token) for token in wrapped_tokens] != collateral:
-            fault = "a router of it holds another token"
+            fault = "one of its routers holds another token than the configured one"
         elif destination.ism and address(ism) != destination.ism:
             fault = "another module checks its messages"
         elif not validators_match:

@@ -135,7 +135,7 @@ class Validator:
             ValueError: a leaf is missing before this one.
         """
         if index != self.tree.count:
-            raise ValueError(f"leaf {index} comes when {self.tree.count} are known")
+            raise ValueError(f"received leaf {index}, but expected leaf {self.tree.count}")
         root = self.tree.insert(message_id)
         waiting = self._waiting.get(message_id)
         if waiting is None or waiting.root:  # anybody may insert the newest message once more

@@ -130,7 +130,7 @@ def parse_table(text: str) -> MarginTable:
             for account, (key, index) in body["owners"].items()
         }
     except (KeyError, TypeError, AttributeError, ValueError) as error:
-        raise ValueError(f"it has no margins of a view: {error}") from error
+        raise ValueError(f"not a margin table: {error}") from error
     problem, leaves = header_fault(sealed), tuple(row.leaf(sealed.epoch) for row in rows)
     if problem is None and merkle_root(leaves) != watch_root(sealed):
         problem = "the margins are not those that the committee sealed"

@@ -143,15 +143,15 @@ def test_a_shipment_within_all_limits_is_approved() -> None:
         (
             routing_state(quotes={(VENUE, OUT): quoted(LaneTerms(fee_ppm=1))}),
             (),
-            "brings 899999100",
+            "would deliver 899999100",
         ),
         (routing_state(), (step(least_out=0),), "needs least_out"),
         (routing_state(), (step(least_out=None),), "needs least_out"),
-        (routing_state(), (step(least_out=900 * USD + 1),), "is asked for"),
+        (routing_state(), (step(least_out=900 * USD + 1),), "below the minimum of 900000001"),
         (
             routing_state(quotes={(VENUE, OUT): quoted(LaneTerms(value=8))}),
             (),
-            "asks 8 wei, over 7",
+            "charges 8 wei, over 7",
         ),
         (routing_state(prices={}), (), "no price"),
         (

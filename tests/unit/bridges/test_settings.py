@@ -230,7 +230,9 @@ def test_a_relayer_follows_only_the_bridges_that_its_key_signs_for() -> None:
 
 def test_two_sections_cannot_define_the_same_lane() -> None:
     for row in (token(), section()):
-        with pytest.raises(ConfigError, match=r"\[bridges.b\]: a section before has the same lane"):
+        with pytest.raises(
+            ConfigError, match=r"\[bridges.b\]: an earlier section has the same lane"
+        ):
             bridges_of({"a": row, "b": row}, VERIFIER, "keeper.toml")
         other = copy.deepcopy(row)
         other["asset"] = "WETH"

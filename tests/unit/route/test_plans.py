@@ -108,12 +108,12 @@ def changed(plan: Plan, change: Callable[[Plan], Any]) -> Plan:
         (lambda plan: bound(plan, 9, 10), "is below"),
         (lambda plan: bound(plan, 2, 1), "gap of"),
         (lambda plan: plan.update(sent=1), "sends another amount"),
-        (lambda plan: plan["hops"].pop(0), "more than is there"),
-        (lambda plan: plan["hops"][0].update(amount=AMOUNT + 1), "more than is there"),
+        (lambda plan: plan["hops"].pop(0), "its capacity allow"),
+        (lambda plan: plan["hops"][0].update(amount=AMOUNT + 1), "its capacity allow"),
         (lambda plan: plan["hops"][0].update(least_out=AMOUNT), "does not give"),
         (lambda plan: plan["certificate"]["prices"].update({HERE: "0"}), "below its worth"),
         (lambda plan: plan["request"].update(deadline_ms=1), "not usable here"),
-        (lambda plan: plan["request"].update(amount=AMOUNT // 2), "more than is there"),
+        (lambda plan: plan["request"].update(amount=AMOUNT // 2), "its capacity allow"),
     ],
     ids=range(10),
 )
@@ -132,7 +132,7 @@ def test_a_plan_is_checked_against_the_readers_graph(tmp_path: Path) -> None:
     assert (done.exit_code, done.exception and type(done.exception)) == (1, SystemExit)
     bare = check(tmp_path, plan, replace(graph, lanes=()))
     assert isinstance(bare.exception, ConfigError)
-    assert "no way through" in str(bare.exception)
+    assert "no pool or bridge" in str(bare.exception)
     slow = replace(
         graph, lanes=tuple(replace(lane, p95_ms=max(lane.p95_ms, 600_000)) for lane in graph.lanes)
     )

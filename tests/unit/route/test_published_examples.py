@@ -90,7 +90,7 @@ def test_the_conic_router_retries_with_another_regularisation(
     assert f"{solve(route_markets.five_markets()).value:.4f}" == "21.4998"
     assert len(tried) == 3
     monkeypatch.setattr("keeper.route.conic.REGULARISATIONS", (1e-10, 1e-12))
-    with pytest.raises(ArithmeticError, match="no router"):
+    with pytest.raises(ArithmeticError, match="no route solver"):
         solve(route_markets.five_markets())
 
 

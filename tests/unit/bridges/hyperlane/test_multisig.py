@@ -163,7 +163,7 @@ def test_only_served_messages_are_signed_each_once_and_every_leaf_counts() -> No
         member.on_dispatch(raw)
     assert member.on_insert(foreign.id, 0) is None
     assert member.on_insert(odd.id, 1) is None
-    with pytest.raises(ValueError, match="leaf 3 comes when 2"):
+    with pytest.raises(ValueError, match="received leaf 3, but expected leaf 2"):
         member.on_insert(message(1).id, 3)
     member.on_dispatch(message(1).encode())
     assert member.on_insert(message(1).id, 2) is not None
@@ -217,9 +217,9 @@ def test_a_plan_step_becomes_an_approval_and_a_transfer() -> None:
         (replace(step(), kind=StepKind.SWAP), LaneTerms(), "does not specify"),
         (step(), LaneTerms(fault="stopped"), "must not be used: stopped"),
         (step(), LaneTerms(capacity=99), "at most 99"),
-        (step(), LaneTerms(value=10), "asks 10 wei, above 9"),
-        (step(), LaneTerms(fee_ppm=1), "brings 99, and 100"),
-        (step(least_out=0), LaneTerms(fee_fixed=100), "brings 0"),
+        (step(), LaneTerms(value=10), "charges 10 wei, above the limit of 9"),
+        (step(), LaneTerms(fee_ppm=1), "would deliver 99, below the minimum of 100"),
+        (step(least_out=0), LaneTerms(fee_fixed=100), "would deliver 0, below the minimum of 1"),
     ],
 )
 def test_invalid_bridge_steps_are_rejected(given: Step, terms: LaneTerms, why: str) -> None:
