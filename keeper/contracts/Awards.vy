@@ -6,6 +6,8 @@
 @license Apache-2.0
 @notice Lets the winner of a liquidation auction, or a fallback keeper, liquidate once.
 @dev
+    An award ranks the bidders, and its fields give the time from which each may execute:
+
     rank 0 (pays the price)   from start
     rank i                    from start + exclusive + (i - 1) * step
     any bonded keeper         from open_at, only where Bonds is on this chain
@@ -16,9 +18,10 @@
     The winner stays eligible until `last`, so a short chain halt does not cost it its turn. If
     another keeper executes first, `NoShow` is logged and the keepers decide the winner's penalty.
     The venue's permission is in transient storage and is valid only during the call. The rank
-    follows from msg.sender, so copying the calldata gains nothing. The price is in µUSD and is
-    deducted from the bonus, so it cannot stay unpaid. A sealed attestation that the account is
-    healthy again voids the task without a penalty. The contract has no owner.
+    follows from msg.sender, so copying the calldata gains nothing. The auction price is in µUSD
+    and is deducted from the liquidation bonus, so it cannot stay unpaid. A sealed statement
+    (attestation) that the account is healthy again voids the task without a penalty. The contract
+    has no owner.
 """
 from keeper.contracts import IAwards
 from keeper.contracts import IBonds
@@ -44,7 +47,7 @@ event Executed:
 event NoShow:
     task: indexed(bytes32)
     keeper: indexed(address)
-    amount: uint256
+    amount: uint256  # wei of the winner's bond at stake
 
 event Voided:
     task: indexed(bytes32)
@@ -52,7 +55,7 @@ event Voided:
 event LeafUsed:
     leaf: indexed(bytes32)
 
-OUTSIDE_GAS: constant(uint256) = 36_000  # estimate of the gas that `msg.gas` cannot see; it only affects `spent`
+UNMETERED_GAS: constant(uint256) = 36_000  # estimate of the gas that `msg.gas` cannot see; it only affects `spent`
 OPEN: constant(uint8) = 0
 EXECUTED: constant(uint8) = 1
 VOIDED: constant(uint8) = 2
@@ -91,14 +94,14 @@ def execute(
     proof: DynArray[bytes32, proofs.MAX_PROOF],
     award: awarding.Award,
     size: uint256,
-    purse: bytes32,
+    payee: bytes32,
 ):
     """
     @notice Execute an award. The caller must be a ranked or bonded keeper whose window has opened.
     @param size Size to close: at least half of what can be closed, at most the award's size.
-    @param purse The account that is credited with the bonus minus the price.
+    @param payee The account that is credited with the bonus minus the price.
     """
-    before: uint256 = msg.gas
+    gas_before: uint256 = msg.gas
     assert self.state[award.task] == OPEN, "awards: task is done"
     assert convert(block.timestamp, uint64) <= award.last, "awards: award is over"
     assert size <= award.max_size, "awards: above the awarded size"
@@ -117,14 +120,14 @@ def execute(
     left: uint256 = 0
     bonus: uint256 = 0
     closed, left, bonus = extcall IVenue(award.venue).liquidate(
-        award.task, award.account, award.market, size, purse, price, award.bonus_ppm
+        award.task, award.account, award.market, size, payee, price, award.bonus_ppm
     )
     self.active_task = empty(bytes32)
     assert closed != 0 and 2 * closed >= min(award.max_size, closed + left), "awards: too small"
     log LeafUsed(leaf=leaf)
     log proofs.Given(
         leaf=leaf,
-        account=purse,
+        account=payee,
         epoch=seal.epoch,
         source=award.account,
         token=empty(address),
@@ -138,7 +141,7 @@ def execute(
         market=award.market,
         size=closed,
         bonus=bonus,
-        spent=(before - msg.gas + OUTSIDE_GAS) * tx.gasprice,
+        spent=(gas_before - msg.gas + UNMETERED_GAS) * tx.gasprice,
     )
     if rank != 0 and len(award.ranks) != 0:
         log NoShow(task=award.task, keeper=award.ranks[0], amount=award.lock)

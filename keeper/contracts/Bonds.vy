@@ -10,9 +10,11 @@
                │ 3 penalties ─▶ jailed ─ jail time ─▶ unjail ─▶ active
                └ equivocation ─▶ tombstoned, permanently
 
-    A bond is slashed only for two conflicting signed votes, or by a Penalty under a root that the
-    members voted for. A seal alone takes nothing, so a stolen group key cannot touch a bond.
-    The worker key joins and signs; only the admin key can leave and withdraw. There is no owner.
+    A bond is slashed only for two conflicting signed votes, or by a Penalty under a root that a
+    quorum of members signed individually (their votes). A seal alone takes nothing, so a stolen
+    threshold key cannot touch a bond. A lock reserves part of a bond for the penalty of one award.
+    The keeper's hot key joins and signs; only its admin key can leave and withdraw. The contract
+    has no owner.
     Invariants: a keeper's locks <= its bond; contract balance = bonds + claimable + insurance.
 """
 from keeper.contracts import IAwards
@@ -78,7 +80,7 @@ struct Stake:
     amount: uint256  # wei
     locked: uint256  # wei
     until: uint64  # unix seconds: end of unbonding or of jail
-    no_shows: uint8
+    no_shows: uint8  # number of penalties
     status: uint8
 
 struct Lock:
@@ -97,6 +99,7 @@ ACTIVE: constant(uint8) = 1
 LEAVING: constant(uint8) = 2
 JAILED: constant(uint8) = 3
 TOMBSTONED: constant(uint8) = 4
+# The votes of Simplex consensus: for a view's block, for skipping the view, and to commit the block.
 NOTARIZE: constant(uint8) = 1
 NULLIFY: constant(uint8) = 2
 FINALIZE: constant(uint8) = 3
@@ -109,11 +112,11 @@ DOMAIN: immutable(bytes32)
 INSURANCE: immutable(address)
 MIN_BOND: immutable(uint256)  # wei
 UNBONDING: immutable(uint64)  # seconds
-JAIL: immutable(uint64)  # seconds
-LOCK_LIFE: immutable(uint64)  # seconds
+JAIL_TIME: immutable(uint64)  # seconds
+LOCK_LIFETIME: immutable(uint64)  # seconds
 REWARD_PPM: immutable(uint256)  # the reporter's share of a slash for equivocation
 
-stakes: HashMap[address, uint256]  # amount 96 | locked 96 | until 48 | no_shows 8 | status 8
+stakes: HashMap[address, uint256]  # bits: amount 96 | locked 96 | until 48 | no_shows 8 | status 8
 admin: public(HashMap[address, address])
 peer: public(HashMap[address, Bytes[MAX_PEER]])
 locks: public(HashMap[bytes32, Lock])
@@ -152,8 +155,8 @@ def __init__(
     INSURANCE = insurance
     MIN_BOND = min_bond
     UNBONDING = unbonding
-    JAIL = jail
-    LOCK_LIFE = lock_life
+    JAIL_TIME = jail
+    LOCK_LIFETIME = lock_life
     REWARD_PPM = reward_ppm
     self.deployer = msg.sender
 
@@ -177,8 +180,8 @@ def bind(awards: address):
 @payable
 def join(admin: address, peer: Bytes[MAX_PEER]):
     """
-    @notice Register as a keeper and post the first bond. The worker key calls this.
-    @param admin The only key that can leave and withdraw. It must differ from the worker key.
+    @notice Register as a keeper and post the first bond. The keeper's hot key calls this.
+    @param admin The only key that can leave and withdraw. It must differ from the hot key.
     @param peer The keeper's libp2p peer id.
     """
     assert admin != empty(address) and admin != msg.sender, "bonds: admin must be another key"
@@ -302,8 +305,8 @@ def is_active(keeper: address) -> bool:
     @notice Whether a keeper has the minimum bond, is not leaving, and is not serving jail time.
     """
     stake: Stake = self._stake(keeper)
-    free: bool = stake.status == JAILED and convert(block.timestamp, uint64) >= stake.until
-    return (stake.status == ACTIVE or free) and stake.amount >= MIN_BOND
+    jail_over: bool = stake.status == JAILED and convert(block.timestamp, uint64) >= stake.until
+    return (stake.status == ACTIVE or jail_over) and stake.amount >= MIN_BOND
 
 
 @external
@@ -321,7 +324,7 @@ def parameters() -> (uint256, uint64, uint64, uint64, uint256):
     """
     @notice Minimum bond, unbonding time, jail time, lock lifetime and the reporter's share.
     """
-    return MIN_BOND, UNBONDING, JAIL, LOCK_LIFE, REWARD_PPM
+    return MIN_BOND, UNBONDING, JAIL_TIME, LOCK_LIFETIME, REWARD_PPM
 
 
 # ------------------------------------------------------------------ locks
@@ -331,33 +334,33 @@ def parameters() -> (uint256, uint64, uint64, uint64, uint256):
 def lock(
     seal: proofs.Seal,
     proof: DynArray[bytes32, proofs.MAX_PROOF],
-    place: uint64,
+    chain_id: uint64,
     awards: address,
     award: awarding.Award,
 ):
     """
     @notice Lock part of a winner's bond for an award on any chain. Anyone may submit it.
     @dev A lock moves no funds and expires before unbonding can end.
-    @param place The award's chain.
+    @param chain_id The award's chain.
     @param awards The Awards contract on that chain.
     """
     assert len(award.ranks) != 0, "bonds: nobody awarded"
     assert not self.lock_taken[award.task], "bonds: task was locked"
     sealing._require(seal)
-    leaf: bytes32 = awarding._leaf(sealing.NETWORK, seal.epoch, place, awards, award)
+    leaf: bytes32 = awarding._leaf(sealing.NETWORK, seal.epoch, chain_id, awards, award)
     assert proofs._included(leaf, seal.root, proof), "bonds: not in the root"
     keeper: address = award.ranks[0]
     stake: Stake = self._stake(keeper)
     assert stake.status != 0, "bonds: unknown keeper"
     assert stake.status != LEAVING, "bonds: leaving"  # so that locks expire before unbonding ends
     assert stake.locked + award.lock <= stake.amount, "bonds: locks exceed the bond"
-    here: bool = place == convert(chain.id, uint64)
+    on_this_chain: bool = chain_id == convert(chain.id, uint64)
     self.lock_taken[award.task] = True
     self.locks[award.task] = Lock(
         keeper=keeper,
         amount=award.lock,
-        awards=awards if here else empty(address),
-        until=convert(block.timestamp, uint64) + LOCK_LIFE,
+        awards=awards if on_this_chain else empty(address),
+        until=convert(block.timestamp, uint64) + LOCK_LIFETIME,
     )
     stake.locked += award.lock
     log LeafUsed(leaf=leaf)
@@ -386,7 +389,7 @@ def unlock(task: bytes32):
 @external
 def no_show(task: bytes32, keeper: address, amount: uint256, reporter: address):
     """
-    @notice Log that a fallback executed an awarded task. Only the bound Awards contract.
+    @notice Log that another keeper executed a winner's task. Only the contract set by `bind`.
     @dev The report takes no bond, because a seal alone can create an award. The members decide
         the penalty, which `penalise` applies.
     """
@@ -451,11 +454,12 @@ def slash_conflict(epoch: uint32, config: bytes32, view: uint64, a: Vote, b: Vot
     @notice Slash the whole bond of a keeper that signed two conflicting votes.
     @dev Votes of one view conflict if they notarize or finalize different digests, or if one
         nullifies and the other finalizes.
+    @param config The hash of the epoch's committee and parameters, which every vote signs.
     """
     if a.kind == NULLIFY or b.kind == NULLIFY:
         assert a.kind + b.kind == NULLIFY + FINALIZE, "bonds: no conflict"
     else:
-        assert self._decides(a.kind) and self._decides(b.kind), "bonds: no such vote"
+        assert self._names_block(a.kind) and self._names_block(b.kind), "bonds: no such vote"
         assert a.digest != b.digest, "bonds: no conflict"
     keeper: address = self._signer(epoch, config, view, a)
     assert keeper == self._signer(epoch, config, view, b), "bonds: two signers"
@@ -471,7 +475,8 @@ def slash_head(
     proof: DynArray[bytes32, proofs.MAX_PROOF],
 ):
     """
-    @notice Forward evidence of a false head to `Committee.accuse_head`.
+    @notice Forward to `Committee.accuse_head` the evidence of a false head: a wrong hash for a block
+        of this chain in a member's signed report (its observation).
     @dev The contract cannot distinguish a false head from a finality failure of this chain. Keepers
         can, by the number of signers, so they decide the penalty.
     @param number Block number of the false head.
@@ -514,7 +519,7 @@ def _store(keeper: address, stake: Stake):
 
 @internal
 @pure
-def _decides(kind: uint8) -> bool:
+def _names_block(kind: uint8) -> bool:
     return kind == NOTARIZE or kind == FINALIZE
 
 
@@ -545,7 +550,7 @@ def _penalise(task: bytes32, keeper: address, amount: uint256, reporter: address
         stake.no_shows += 1
     if (stake.status == ACTIVE or stake.status == JAILED) and stake.no_shows >= JAIL_AT:
         stake.status = JAILED
-        stake.until = convert(block.timestamp, uint64) + JAIL
+        stake.until = convert(block.timestamp, uint64) + JAIL_TIME
     half: uint256 = 0
     if reporter != keeper and reporter != empty(address):
         half = taken // 2

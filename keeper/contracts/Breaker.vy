@@ -4,7 +4,7 @@
 """
 @title Breaker
 @license Apache-2.0
-@notice Circuit breaker: restrictions that keepers sealed, and rate limits that hold without them.
+@notice Circuit breaker: restrictions that keepers sealed, and rate limits that need no keepers.
 @dev
     BreakerChange leaf ─▶ grade[scope][action] = level, until       0 closed 1 slow 2 stop 3 cursed
     governor ─▶ pause, unpause (liquidations resume after a grace period), lift a curse
@@ -14,6 +14,11 @@
                      └▶ outflow(asset) trips when less than the retained share is left
     guard (a vault)  ─▶ let_out(asset) checks grade, bucket and net outflow, or reverts
                      └▶ count(asset)   records a deposit or an exit and never reverts
+
+    A grade is the stored level of one action in one scope (a market, asset or lane). As in an
+    electric circuit, closed means allowed; slow means throttled by the keepers; a curse halts a
+    chain whose finality failed. The governor is the admin. A guard is a contract that reports its
+    token flows and is subject to the limits. A lane is a bridge route, or a vault's asset.
 
     Scope zero is global; the stricter of the global and the specific level applies. A slow or stop
     expires after MAX_HOLD at the latest, and a nonce can only advance by MAX_NONCE_STEP, so a forged
@@ -83,7 +88,7 @@ struct Grade:
     nonce: uint64
     until: uint64  # last second in which it applies; 0: no expiry
 
-struct Words:
+struct Packed:
     rule: uint256  # 0: no limit
     state: uint256
 
@@ -96,10 +101,10 @@ struct Lane:
 struct Outflow:
     window: uint64  # seconds
     retained_ppm: uint256
-    begin: uint256  # smaller holdings never trip
-    began: uint64
-    before: uint256
-    left: uint256
+    begin: uint256  # threshold: smaller holdings never trip
+    began: uint64  # start of the window
+    before: uint256  # the holding at the start of the window
+    left: uint256  # the holding now
     until: uint64  # tripped until this time; 0: not tripped
 
 PPM: constant(uint256) = 10**6
@@ -112,7 +117,7 @@ MAX_WINDOW: constant(uint64) = 2**24 - 1
 MAX_PARAMETERS: constant(uint256) = 16_384  # ten times the size of a parameter set with a few markets
 MASK_40: constant(uint256) = 2**40 - 1
 MASK_24: constant(uint256) = 2**24 - 1
-SIGN: constant(uint8) = 5
+SIGN: constant(uint8) = 5  # the keepers' signing of decisions
 STOP: constant(uint8) = 2
 CURSED: constant(uint8) = 3
 MAX_GRACE: constant(uint64) = 4 * 3600
@@ -133,8 +138,8 @@ limited: public(bool)  # whether any limit was ever set
 grades: public(HashMap[bytes32, HashMap[uint8, Grade]])
 paused: public(HashMap[bytes32, bool])
 liquidate_at: public(HashMap[bytes32, uint64])
-lane_words: HashMap[bytes32, HashMap[bool, Words]]  # capacity ‖ rate, tokens ‖ at
-outflow_words: HashMap[bytes32, Words]  # until ‖ began ‖ window ‖ retained ‖ begin, before ‖ left
+lane_words: HashMap[bytes32, HashMap[bool, Packed]]  # capacity ‖ rate, tokens ‖ at
+outflow_words: HashMap[bytes32, Packed]  # until ‖ began ‖ window ‖ retained ‖ begin, before ‖ left
 
 
 @deploy
@@ -241,26 +246,26 @@ def require_open(scope: bytes32, action: uint8):
 @internal
 @view
 def _level(scope: bytes32, action: uint8) -> uint8:
-    worst: uint8 = self._own_level(empty(bytes32), action)
+    worst: uint8 = self._scope_level(empty(bytes32), action)
     if scope != empty(bytes32):
-        worst = max(worst, self._own_level(scope, action))
+        worst = max(worst, self._scope_level(scope, action))
     return worst
 
 
 @internal
 @view
-def _own_level(scope: bytes32, action: uint8) -> uint8:
-    found: uint8 = self.grades[scope][action].level
-    if found != 0:
+def _scope_level(scope: bytes32, action: uint8) -> uint8:
+    level_now: uint8 = self.grades[scope][action].level
+    if level_now != 0:
         until: uint64 = self.grades[scope][action].until
         if until != 0 and block.timestamp > convert(until, uint256):
-            found = 0
-    if found < STOP and action != REDUCE and action != SIGN:
+            level_now = 0
+    if level_now < STOP and action != REDUCE and action != SIGN:
         if self.paused[scope]:
-            found = STOP
+            level_now = STOP
         elif action == LIQUIDATE and block.timestamp < convert(self.liquidate_at[scope], uint256):
-            found = STOP
-    return found
+            level_now = STOP
+    return level_now
 
 
 # --------------------------------------------------------------------- governance
@@ -387,7 +392,7 @@ def set_guard(guard: address, allowed: bool):
     """
     self._only_governor()
     if self.guards[guard] != allowed and (self.limited or not allowed):
-        steps._take(self._guard_change(guard, allowed))
+        steps._consume(self._guard_change(guard, allowed))
     self.guards[guard] = allowed
     log GuardSet(guard=guard, allowed=allowed)
 
@@ -402,17 +407,17 @@ def set_lane(lane: bytes32, inbound: bool, capacity: uint256, rate: uint256):
     self._only_governor()
     assert 0 < rate and rate < capacity, "breaker: bad rate"
     assert capacity <= MAX_AMOUNT, "breaker: bad rate"
-    known: Lane = self._lane(lane, inbound)
+    stored: Lane = self._lane(lane, inbound)
     tokens: uint256 = capacity
-    if known.capacity != 0:
-        tokens = min(capacity, self._filled(known))
-        if capacity > known.capacity or rate > known.rate:
-            assert steps._small(known.capacity, max(capacity, known.capacity)), "breaker: large step"
-            assert steps._small(known.rate, max(rate, known.rate)), "breaker: large step"
-            steps._take(self._lane_change(lane, inbound, capacity, rate))
+    if stored.capacity != 0:
+        tokens = min(capacity, self._tokens_now(stored))
+        if capacity > stored.capacity or rate > stored.rate:
+            assert steps._within_step(stored.capacity, max(capacity, stored.capacity)), "breaker: large step"
+            assert steps._within_step(stored.rate, max(rate, stored.rate)), "breaker: large step"
+            steps._consume(self._lane_change(lane, inbound, capacity, rate))
     self.limited = True
     self.lane_words[lane][inbound].rule = (capacity << 128) | rate
-    self._fill(lane, inbound, tokens)
+    self._store_tokens(lane, inbound, tokens)
     log LaneSet(lane=lane, inbound=inbound, capacity=capacity, rate=rate)
 
 
@@ -440,15 +445,15 @@ def set_outflow(
         state.left = holding
     elif window < state.window or retained_ppm < state.retained_ppm or begin > state.begin:
         old: uint256 = convert(state.window, uint256)
-        assert steps._small(old, min(convert(window, uint256), old)), "breaker: large step"
-        assert steps._small(state.retained_ppm, min(retained_ppm, state.retained_ppm)), "breaker: large step"
-        assert steps._small(state.begin, max(begin, state.begin)), "breaker: large step"
-        steps._take(self._outflow_change(asset, window, retained_ppm, begin))
+        assert steps._within_step(old, min(convert(window, uint256), old)), "breaker: large step"
+        assert steps._within_step(state.retained_ppm, min(retained_ppm, state.retained_ppm)), "breaker: large step"
+        assert steps._within_step(state.begin, max(begin, state.begin)), "breaker: large step"
+        steps._consume(self._outflow_change(asset, window, retained_ppm, begin))
     self.limited = True
     state.window = window
     state.retained_ppm = retained_ppm
     state.begin = begin
-    self._keep(asset, state)
+    self._store_outflow(asset, state)
     log OutflowSet(asset=asset, window=window, retained_ppm=retained_ppm, begin=begin)
 
 
@@ -510,7 +515,7 @@ def _lane(lane: bytes32, inbound: bool) -> Lane:
 
 
 @internal
-def _fill(lane: bytes32, inbound: bool, tokens: uint256):
+def _store_tokens(lane: bytes32, inbound: bool, tokens: uint256):
     self.lane_words[lane][inbound].state = (tokens << 128) | block.timestamp
 
 
@@ -533,16 +538,16 @@ def _outflow(asset: bytes32) -> Outflow:
 
 
 @internal
-def _keep(asset: bytes32, known: Outflow):
-    times: uint256 = (convert(known.until, uint256) << 216) | (convert(known.began, uint256) << 176)
-    limits: uint256 = (convert(known.window, uint256) << 152) | (known.retained_ppm << 128)
-    self.outflow_words[asset].rule = times | limits | known.begin
-    self.outflow_words[asset].state = (known.before << 128) | known.left
+def _store_outflow(asset: bytes32, stored: Outflow):
+    times: uint256 = (convert(stored.until, uint256) << 216) | (convert(stored.began, uint256) << 176)
+    limits: uint256 = (convert(stored.window, uint256) << 152) | (stored.retained_ppm << 128)
+    self.outflow_words[asset].rule = times | limits | stored.begin
+    self.outflow_words[asset].state = (stored.before << 128) | stored.left
 
 
 @internal
 @view
-def _filled(lane: Lane) -> uint256:
+def _tokens_now(lane: Lane) -> uint256:
     gained: uint256 = (block.timestamp - convert(lane.at, uint256)) * lane.rate
     return min(lane.capacity, lane.tokens + gained)
 
@@ -553,7 +558,7 @@ def available(lane: bytes32, inbound: bool) -> uint256:
     """
     @notice The amount that the lane would let through now.
     """
-    return self._filled(self._lane(lane, inbound))
+    return self._tokens_now(self._lane(lane, inbound))
 
 
 @external
@@ -562,21 +567,21 @@ def wait(lane: bytes32, inbound: bool, amount: uint256) -> uint256:
     """
     @notice Seconds until an amount can pass: 0 for now, max_value(uint256) for never.
     """
-    known: Lane = self._lane(lane, inbound)
-    if amount > known.capacity:
+    stored: Lane = self._lane(lane, inbound)
+    if amount > stored.capacity:
         return max_value(uint256)
-    tokens: uint256 = self._filled(known)
+    tokens: uint256 = self._tokens_now(stored)
     if amount <= tokens:
         return 0
-    return (amount - tokens + known.rate - 1) // known.rate
+    return (amount - tokens + stored.rate - 1) // stored.rate
 
 
 @internal
-def _consume(lane: bytes32, inbound: bool, amount: uint256, known: Lane):
-    assert amount <= known.capacity, "breaker: above the lane's capacity"
-    tokens: uint256 = self._filled(known)
+def _consume(lane: bytes32, inbound: bool, amount: uint256, stored: Lane):
+    assert amount <= stored.capacity, "breaker: above the lane's capacity"
+    tokens: uint256 = self._tokens_now(stored)
     assert amount <= tokens, "breaker: lane is empty"
-    self._fill(lane, inbound, tokens - amount)
+    self._store_tokens(lane, inbound, tokens - amount)
 
 
 @external
@@ -592,8 +597,8 @@ def consume(lane: bytes32, inbound: bool, amount: uint256):
 
 @internal
 @view
-def _window(known: Outflow) -> Outflow:
-    state: Outflow = known
+def _current_window(stored: Outflow) -> Outflow:
+    state: Outflow = stored
     if block.timestamp >= convert(state.began + state.window, uint256):
         state.began = convert(block.timestamp, uint64)
         state.before = state.left
@@ -603,20 +608,20 @@ def _window(known: Outflow) -> Outflow:
 
 @internal
 @pure
-def _over(state: Outflow, amount: uint256) -> bool:
+def _breaches(state: Outflow, amount: uint256) -> bool:
     # Whether the outflow would leave less than the retained share. Requires amount <= state.left.
     left: uint256 = state.left - amount
     return state.before >= state.begin and left * PPM < state.before * state.retained_ppm
 
 
 @internal
-def _count(asset: bytes32, known: Outflow, inbound: bool, amount: uint256):
-    state: Outflow = self._window(known)
+def _count(asset: bytes32, stored: Outflow, inbound: bool, amount: uint256):
+    state: Outflow = self._current_window(stored)
     if inbound:
         state.left += min(amount, MAX_AMOUNT - state.left)
     else:
         state.left -= min(amount, state.left)
-    self._keep(asset, state)
+    self._store_outflow(asset, state)
 
 
 @external
@@ -625,9 +630,9 @@ def inflow(asset: bytes32, amount: uint256):
     @notice Record an inflow.
     """
     assert self.guards[msg.sender], "breaker: not a guard"
-    known: Outflow = self._outflow(asset)
-    assert known.window != 0, "breaker: no such asset"
-    self._count(asset, known, True, amount)
+    stored: Outflow = self._outflow(asset)
+    assert stored.window != 0, "breaker: no such asset"
+    self._count(asset, stored, True, amount)
 
 
 @external
@@ -639,18 +644,18 @@ def outflow(asset: bytes32, amount: uint256) -> bool:
     assert self.guards[msg.sender], "breaker: not a guard"
     state: Outflow = self._outflow(asset)
     assert state.window != 0, "breaker: no such asset"
-    state = self._window(state)
+    state = self._current_window(state)
     if state.until != 0 or amount > state.left:
         return False
-    if self._over(state, amount):
+    if self._breaches(state, amount):
         state.until = state.began + state.window
-        self._keep(asset, state)
+        self._store_outflow(asset, state)
         log OutflowTripped(
             asset=asset, before=state.before, left=state.left - amount, until=state.until
         )
         return False
     state.left -= amount
-    self._keep(asset, state)
+    self._store_outflow(asset, state)
     return True
 
 
@@ -685,11 +690,11 @@ def let_out(asset: bytes32, amount: uint256):
     if lane.capacity != 0:
         self._consume(asset, False, amount, lane)
     if state.window != 0:
-        state = self._window(state)
+        state = self._current_window(state)
         assert state.until == 0, "breaker: outflow tripped"
-        assert amount <= state.left and not self._over(state, amount), "breaker: too much outflow"
+        assert amount <= state.left and not self._breaches(state, amount), "breaker: too much outflow"
         state.left -= amount
-        self._keep(asset, state)
+        self._store_outflow(asset, state)
 
 
 @external
@@ -698,6 +703,6 @@ def count(asset: bytes32, inbound: bool, amount: uint256):
     @notice Record a deposit or an exit. This never reverts, and it ignores callers that are not
         guards.
     """
-    known: Outflow = self._outflow(asset)
-    if known.window != 0 and self.guards[msg.sender]:
-        self._count(asset, known, inbound, amount)
+    stored: Outflow = self._outflow(asset)
+    if stored.window != 0 and self.guards[msg.sender]:
+        self._count(asset, stored, inbound, amount)

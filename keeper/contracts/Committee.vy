@@ -3,12 +3,13 @@
 """
 @title Committee
 @license Apache-2.0
-@notice Registry of committees: the members, x-only group key and expiry of each epoch.
+@notice Registry of committees: the members, x-only threshold key (group key) and expiry of each epoch.
 @dev
     genesis (deployer, once) ─▶ epoch 1 ─ propose_change_by_votes ─▶ timelock ─▶ activate ─▶ epoch 2
                                        └─ revoke ─▶ its seals are invalid; its votes stay valid
 
-    A seal is one BIP340 signature, produced with FROST, for any committee size:
+    A seal is one BIP340 signature, produced with FROST, for any committee size. With the group key
+    P (x coordinate px), the nonce point R = (rx, ry), the message m and the curve order n:
 
         e = sha256(T || T || rx || px || m) mod n,  T = sha256("BIP0340/challenge")
         s*G - e*P = R   checked as   ecrecover(n - s*px, 27, px, n - e*px) = address(rx, ry)
@@ -23,8 +24,8 @@
     most MAX_GRACES periods after the activation. One halted chain does not stop the others' seals.
     All durations and expiries are in seconds of this chain's clock.
 
-    `accuse_head` records that a member signed a wrong block hash for this chain. Keepers turn the
-    `FalseHead` event into a penalty on the hub.
+    `accuse_head` records that a member's signed report of chain heads (its observation) has a wrong
+    block hash for this chain. Keepers turn the `FalseHead` event into a penalty on the hub.
 """
 from keeper.contracts import heads
 from keeper.contracts import proofs
@@ -41,7 +42,7 @@ struct CompactSignature:
     r: bytes32
     vs: bytes32
 
-struct Finality:
+struct Finality:  # the fields of a finalized consensus block, and a bit for each member that voted
     epoch: uint32
     view: uint64
     root: bytes32
@@ -56,7 +57,7 @@ struct Change:
     group_key: uint256
     config: bytes32
     members_hash: bytes32
-    old_expiry: uint64
+    old_expiry: uint64  # latest expiry of the outgoing epoch's key
 
 event EpochInstalled:
     epoch: indexed(uint32)
@@ -89,7 +90,7 @@ event FalseHead:
 MAX_MEMBERS: constant(uint256) = 64  # keeps vote verification far below the block gas limit
 MAX_MESSAGE: constant(uint256) = 256
 FINALIZE: constant(uint256) = 3  # kind of a vote
-MAX_GRACES: constant(uint64) = 4  # an old key outlives the activation by at most this many graces
+MAX_GRACES: constant(uint64) = 4  # an old key outlives the activation by at most this many grace periods
 NEVER: constant(uint64) = max_value(uint64)
 
 # secp256k1: order of the group, prime of the field
@@ -314,12 +315,12 @@ def take(seal: Seal):
     @notice Verify a seal with replay protection, for a contract that has none of its own.
     @dev Reverts if the seal is invalid, or if this caller has already used a seal of that view.
     """
-    at: uint256 = (convert(seal.epoch, uint256) << 64) | convert(seal.view, uint256)
-    assert not self.taken[msg.sender][at], "committee: taken before"
+    key: uint256 = (convert(seal.epoch, uint256) << 64) | convert(seal.view, uint256)
+    assert not self.taken[msg.sender][key], "committee: taken before"
     assert self._verify_seal(
         seal.epoch, seal.view, seal.root, seal.rx, seal.ry, seal.s
     ), "committee: bad seal"
-    self.taken[msg.sender][at] = True
+    self.taken[msg.sender][key] = True
 
 
 @external
@@ -345,7 +346,7 @@ def propose_change_by_votes(
         assert keccak256(abi_encode(change)) != keccak256(
             abi_encode(self.pending)
         ), "committee: proposed already"
-    self._use(
+    self._require_leaf(
         finality.root,
         proof,
         keccak256(
@@ -389,7 +390,7 @@ def revoke(
     assert epoch <= finality.epoch, "committee: a later epoch"
     assert self.group_key[epoch] != 0, "committee: no such key"
     assert self._verify_votes(finality, sigs), "committee: bad certificate"
-    self._use(
+    self._require_leaf(
         finality.root,
         proof,
         keccak256(
@@ -488,9 +489,9 @@ def _install(
 
 
 @internal
-def _use(root: bytes32, proof: DynArray[bytes32, proofs.MAX_PROOF], hashed: bytes32):
+def _require_leaf(root: bytes32, proof: DynArray[bytes32, proofs.MAX_PROOF], struct_hash: bytes32):
     # Requires that the decision with this struct hash is under the root.
-    leaf: bytes32 = keccak256(hashed)
+    leaf: bytes32 = keccak256(struct_hash)
     assert proofs._included(leaf, root, proof), "committee: not in the root"
     log LeafUsed(leaf=leaf)
 
@@ -541,14 +542,14 @@ def _is_signature(px: uint256, challenge: bytes32, rx: uint256, ry: uint256, s: 
     if s == 0 or s >= N or rx >= P or ry >= P or ry & 1 == 1:
         return False
     e: uint256 = convert(challenge, uint256) % N
-    found: address = ecrecover(
+    recovered: address = ecrecover(
         convert(unsafe_sub(N, uint256_mulmod(s, px, N)), bytes32),
         27,
         px,
         unsafe_sub(N, uint256_mulmod(e, px, N)),
     )
     nonce_point: bytes32 = keccak256(concat(convert(rx, bytes32), convert(ry, bytes32)))
-    return found != empty(address) and convert(found, uint256) == (
+    return recovered != empty(address) and convert(recovered, uint256) == (
         convert(nonce_point, uint256) & ADDRESS_MASK
     )
 
@@ -582,15 +583,15 @@ def _verify_votes(finality: Finality, sigs: DynArray[CompactSignature, MAX_MEMBE
         )
     )
     digest: bytes32 = keccak256(concat(x"1901", DOMAIN, vote))
-    taken: uint256 = 0
+    verified: uint256 = 0
     for index: uint256 in range(MAX_MEMBERS):
         if index >= size:
             break
         if (finality.bitmap >> index) & 1 == 0:
             continue
-        if taken >= len(sigs):
+        if verified >= len(sigs):
             return False
-        sig: CompactSignature = sigs[taken]
+        sig: CompactSignature = sigs[verified]
         vs: uint256 = convert(sig.vs, uint256)
         s: uint256 = vs & ~PARITY_BIT
         if s > HALF_N:
@@ -600,5 +601,5 @@ def _verify_votes(finality: Finality, sigs: DynArray[CompactSignature, MAX_MEMBE
         )
         if signer == empty(address) or signer != self.roster[finality.epoch][index]:
             return False
-        taken += 1
-    return taken == len(sigs)
+        verified += 1
+    return verified == len(sigs)

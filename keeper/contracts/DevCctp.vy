@@ -3,10 +3,11 @@
 """
 @title DevCctp
 @license Apache-2.0
-@notice CCTP v2 for local networks, with its published message format. One contract acts as
-    messenger, transmitter and minter.
+@notice Circle's CCTP v2 bridge for local networks, with its published message format. One contract
+    acts as messenger, transmitter and minter.
 @dev For tests only: anyone can mint the DevTokens, burned tokens stay here, and one key attests.
 
+    Byte offsets in a message:
     version 0 · source 4 · destination 8 · nonce 12 · sender 44 · recipient 76 · caller 108
     minimum finality 140 · finality 144 · body 148
     body: version 0 · token 4 · recipient 36 · amount 68 · sender 100 · maximum fee 132 · fee 164 · expiry 196
@@ -69,18 +70,18 @@ def addRemoteTokenMessenger(domain: uint32, messenger: bytes32):
 
 @external
 def depositForBurn(
-    amount: uint256, destination: uint32, recipient: bytes32, token: address, caller: bytes32, most_fee: uint256, finality: uint32
+    amount: uint256, destination: uint32, recipient: bytes32, token: address, caller: bytes32, max_fee: uint256, finality: uint32
 ):
     """
     @notice Burn tokens here, to be minted on the destination once they are attested.
     """
-    assert token == TOKEN and amount > 0 and most_fee < amount, "cctp: bad burn"
+    assert token == TOKEN and amount > 0 and max_fee < amount, "cctp: bad burn"
     remote: bytes32 = self.remoteTokenMessengers[destination]
     assert remote != empty(bytes32), "cctp: nobody there"
     assert extcall IERC20(token).transferFrom(msg.sender, self, amount)
     body: Bytes[228] = concat(
         VERSION, convert(token, bytes32), recipient, convert(amount, bytes32), convert(msg.sender, bytes32),
-        convert(most_fee, bytes32), empty(bytes32), empty(bytes32),
+        convert(max_fee, bytes32), empty(bytes32), empty(bytes32),
     )
     head: Bytes[148] = concat(
         VERSION, convert(DOMAIN, bytes4), convert(destination, bytes4), empty(bytes32), convert(self, bytes32), remote, caller,

@@ -93,8 +93,8 @@ def getRoundData(round: uint80) -> (uint80, int256, uint256, uint256, uint80):
 @internal
 @view
 def _round(id: uint80) -> (uint80, int256, uint256, uint256, uint80):
-    one: Round = self.rounds[id]
-    return id, one.answer, one.observed, one.updated, id
+    stored: Round = self.rounds[id]
+    return id, stored.answer, stored.observed, stored.updated, id
 
 
 @internal

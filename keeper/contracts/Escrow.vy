@@ -11,19 +11,20 @@
                                                                   └─ late ─▶ deposit to the others
     no outcome for ESCAPE seconds ─▶ escape: payer is refunded
 
-    flow = keccak(network, epoch, number, armBy, lockBy, Merkle root of the leg hashes). A leg's hash
-    covers all its fields, so no leg, deadline or deposit can be added or changed. There is no short
-    local timeout, because a timeout on one chain could race a commit on another. A leg cannot be
-    locked after `lockBy`, so the set of locked legs is final once a chain's clock has passed it.
+    flow = keccak(abi.encode(FLOW_TYPE, network, epoch, number, armBy, lockBy, root)), where root is
+    the Merkle root of the leg hashes. A leg's hash covers all its fields, so no leg, deadline or
+    deposit can be added or changed. There is no short local timeout, because a timeout on one chain
+    could race a commit on another. A leg cannot be locked after `lockBy`, so the set of locked legs
+    is final once a chain's clock has passed it.
 
     A leg is a payment or a position change at a venue on this chain. The payer consents by locking
     the leg, and after a commit anyone can have the venue execute it. An opening reserves the
     payer's credit from the lock on, so the venue cannot reject it later. Once every leg has its
-    deposit, a payer that does not lock loses its deposit to those that did.
+    deposit, a payer that does not lock is late, and loses its deposit to those that did.
 
     The escape takes days and is meant for a permanently lost quorum. It gives up atomicity: a later
-    outcome no longer affects that leg. The value that a seal alone can settle is rate-limited
-    (seal_limit.vy). The contract has no owner.
+    outcome no longer affects that leg. The value that a seal can settle without the members'
+    individual votes is rate-limited (seal_limit.vy). The contract has no owner.
 """
 from ethereum.ercs import IERC20
 from keeper.contracts import proofs
@@ -38,7 +39,7 @@ interface IVault:
 interface IVenue:
     def reducible(owner: address, index: uint256, id: bytes32) -> uint256: view
     def reduce_for(owner: address, index: uint256, id: bytes32, size: uint256) -> uint256: nonpayable
-    def promise(owner: address, index: uint256, id: bytes32, size: int256, until: uint64): nonpayable
+    def promise(owner: address, index: uint256, id: bytes32, size: int256, until: uint64): nonpayable  # reserves credit
     def open_for(owner: address, index: uint256, id: bytes32, size: int256, opens: bool): nonpayable
 
 event Prepared:  # a leg's latest event holds its current stage
@@ -77,7 +78,7 @@ event Refunded:  # the deposit of a committed leg
 event Compensated:
     flow: indexed(bytes32)
     index: indexed(uint256)
-    heir: indexed(uint256)
+    heir: indexed(uint256)  # the leg whose payer is compensated
     to: address
     token: address
     amount: uint256
@@ -105,11 +106,11 @@ struct Leg:
 
 MAX_LEGS: constant(uint256) = 16
 MAX_PATH: constant(uint256) = 4  # siblings from a leg up to the root
-MAX_WAIT: constant(uint256) = 86_400
+MAX_LOCK_AHEAD: constant(uint256) = 86_400  # seconds from now to `lockBy`
 PLEDGED: constant(uint256) = 1
 LOCKED: constant(uint256) = 2
 PAID_OUT: constant(uint256) = 3
-SIDE: constant(uint256) = 248  # bits of `receiver` below the side: 0 closes, 1 opens a long, 2 a short
+SIDE_SHIFT: constant(uint256) = 248  # the top byte of `receiver`: 0 closes, 1 opens a long, 2 a short
 COMMIT: constant(uint256) = 1
 ABORT: constant(uint256) = 2
 OUTCOME_TYPE: constant(bytes32) = keccak256("FlowOutcome(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 flow,uint8 outcome,uint16 late)")
@@ -118,10 +119,10 @@ FLOW_TYPE: constant(bytes32) = keccak256("Flow(bytes32 network,uint32 epoch,uint
 
 ESCAPE: immutable(uint256)  # seconds
 
-legs: HashMap[bytes32, HashMap[bytes32, uint256]]  # flow -> leg hash -> stage | second
-outcomes: HashMap[bytes32, uint256]  # outcome | late legs
+legs: HashMap[bytes32, HashMap[bytes32, uint256]]  # flow -> leg hash -> time << 8 | stage
+outcomes: HashMap[bytes32, uint256]  # bitmap of late legs << 8 | outcome
 compensated: HashMap[bytes32, HashMap[uint256, uint256]]  # flow -> late leg -> bitmap of the legs that were compensated
-fractions: HashMap[bytes32, uint256]  # flow -> its tokens here, as a fraction of an hourly limit
+fractions: HashMap[bytes32, uint256]  # flow -> its tokens here, as a fraction of the vault's hourly limit
 
 initializes: seal_limit
 exports: (seal_limit.bind, seal_limit.vault)
@@ -196,7 +197,7 @@ def pledge(terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg: 
     @return The flow's id.
     """
     assert terms.armBy != 0, "escrow: a flow without deposits"
-    return self._enter(terms, root, path, leg, PLEDGED)
+    return self._advance_leg(terms, root, path, leg, PLEDGED)
 
 
 @external
@@ -206,7 +207,7 @@ def prepare(terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg:
     @notice Lock the caller's leg, and its deposit if that is not placed yet.
     @return The flow's id.
     """
-    return self._enter(terms, root, path, leg, LOCKED)
+    return self._advance_leg(terms, root, path, leg, LOCKED)
 
 
 @external
@@ -260,14 +261,14 @@ def pay(flow: bytes32, leg: Leg):
     """
     hash: bytes32 = self._hash(leg)
     word: uint256 = self.legs[flow][hash]
-    settled: uint256 = self.outcomes[flow]
-    assert self._held(word), "escrow: nothing locked"
-    assert settled != 0, "escrow: not settled"
-    if settled & 255 == ABORT:
-        assert word & 255 == LOCKED or not self._late(settled, leg.index), "escrow: deposit is lost"
+    outcome_word: uint256 = self.outcomes[flow]
+    assert self._holds_funds(word), "escrow: nothing locked"
+    assert outcome_word != 0, "escrow: not settled"
+    if outcome_word & 255 == ABORT:
+        assert word & 255 == LOCKED or not self._late(outcome_word, leg.index), "escrow: deposit is lost"
         self._refund(flow, hash, word, leg)
     elif word & 255 == LOCKED:
-        self._mark(flow, hash, word, PLEDGED if leg.deposit != 0 else PAID_OUT)
+        self._set_stage(flow, hash, word, PLEDGED if leg.deposit != 0 else PAID_OUT)
         paid: uint256 = leg.amount
         if self._opens(leg):
             self._open(leg, True)
@@ -283,44 +284,44 @@ def pay(flow: bytes32, leg: Leg):
         else:
             self._into_vault(leg)
     else:
-        self._mark(flow, hash, word, PAID_OUT)
+        self._set_stage(flow, hash, word, PAID_OUT)
         log Refunded(flow=flow, index=leg.index, amount=leg.deposit)
         self._send(leg.token, leg.payer, leg.deposit)
 
 
 @external
 @nonreentrant
-def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, heir: uint256):
+def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, payee_leg: uint256):
     """
     @notice Pay a share of a forfeited deposit to a payer that locked in time. Anyone may call.
     @param legs All legs of the flow, in order.
     @param index The leg whose deposit is forfeited.
-    @param heir A leg of another payer that was not late. Its payer is paid on this chain.
+    @param payee_leg A leg of another payer that was not late. Its payer is paid on this chain.
     """
     hashes: DynArray[bytes32, MAX_LEGS] = self._hashes(legs)
     flow: bytes32 = self._flow(terms, self._root(hashes))
-    settled: uint256 = self.outcomes[flow]
-    assert index < len(legs) and heir < len(legs), "escrow: no such leg"
-    assert settled & 255 == ABORT and self._late(settled, index), "escrow: not late"
+    outcome_word: uint256 = self.outcomes[flow]
+    assert index < len(legs) and payee_leg < len(legs), "escrow: no such leg"
+    assert outcome_word & 255 == ABORT and self._late(outcome_word, index), "escrow: not late"
     word: uint256 = self.legs[flow][hashes[index]]
     assert word & 255 == PLEDGED, "escrow: nothing locked"
-    lost: Leg = legs[index]
+    late_leg: Leg = legs[index]
     count: uint256 = 0
     rank: uint256 = MAX_LEGS
-    for at: uint256 in range(len(legs), bound=MAX_LEGS):
-        if not self._late(settled, at) and legs[at].payer != lost.payer:
-            if at == heir:
+    for i: uint256 in range(len(legs), bound=MAX_LEGS):
+        if not self._late(outcome_word, i) and legs[i].payer != late_leg.payer:
+            if i == payee_leg:
                 rank = count
             count += 1
     assert rank < count, "escrow: no heir"
     paid: uint256 = self.compensated[flow][index]
-    assert paid & (1 << heir) == 0, "escrow: paid already"
-    self.compensated[flow][index] = paid | (1 << heir)
-    share: uint256 = lost.deposit * (rank + 1) // count - lost.deposit * rank // count
+    assert paid & (1 << payee_leg) == 0, "escrow: paid already"
+    self.compensated[flow][index] = paid | (1 << payee_leg)
+    share: uint256 = late_leg.deposit * (rank + 1) // count - late_leg.deposit * rank // count
     log Compensated(
-        flow=flow, index=index, heir=heir, to=legs[heir].payer, token=lost.token, amount=share
+        flow=flow, index=index, heir=payee_leg, to=legs[payee_leg].payer, token=late_leg.token, amount=share
     )
-    self._send(lost.token, legs[heir].payer, share)
+    self._send(late_leg.token, legs[payee_leg].payer, share)
 
 
 @external
@@ -331,14 +332,14 @@ def escape(flow: bytes32, leg: Leg):
     """
     hash: bytes32 = self._hash(leg)
     word: uint256 = self.legs[flow][hash]
-    assert self._held(word), "escrow: nothing locked"
+    assert self._holds_funds(word), "escrow: nothing locked"
     assert self.outcomes[flow] == 0, "escrow: flow is settled"
     assert block.timestamp >= (word >> 8) + ESCAPE, "escrow: still waiting"
     self._refund(flow, hash, word, leg)
 
 
 @internal
-def _enter(
+def _advance_leg(
     terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg: Leg, stage: uint256
 ) -> bytes32:
     hash: bytes32 = self._hash(leg)
@@ -347,12 +348,12 @@ def _enter(
     ), "escrow: another leg"
     assert leg.index < MAX_LEGS, "escrow: no such leg"
     assert leg.amount != 0, "escrow: nothing to lock"
-    reduces: bool = leg.market != empty(bytes32)
-    assert reduces or leg.receiver != empty(bytes32), "escrow: bad receiver"
+    trades: bool = leg.market != empty(bytes32)
+    assert trades or leg.receiver != empty(bytes32), "escrow: bad receiver"
     assert (
-        leg.vault != empty(address) or (not reduces and convert(leg.receiver, uint256) >> 160 == 0)
+        leg.vault != empty(address) or (not trades and convert(leg.receiver, uint256) >> 160 == 0)
     ), "escrow: bad receiver"
-    self._in_time(terms, leg)
+    self._check_deadlines(terms, leg)
     assert proofs._included(hash, root, path), "escrow: not a leg of the flow"
     flow: bytes32 = self._flow(terms, root)
     assert self.outcomes[flow] == 0, "escrow: flow is settled"
@@ -361,9 +362,9 @@ def _enter(
     due: uint256 = 0
     if stage == LOCKED and self._opens(leg):
         extcall IVenue(leg.vault).promise(
-            leg.payer, self._number(leg), leg.market, self._size(leg), terms.lockBy
+            leg.payer, self._account_index(leg), leg.market, self._size(leg), terms.lockBy
         )
-    elif stage == LOCKED and reduces:
+    elif stage == LOCKED and trades:
         open: uint256 = staticcall IVenue(leg.vault).reducible(
             leg.payer, convert(leg.receiver, uint256), leg.market
         )
@@ -399,10 +400,10 @@ def _enter(
 
 @internal
 @view
-def _in_time(terms: Terms, leg: Leg):
+def _check_deadlines(terms: Terms, leg: Leg):
     lock_by: uint256 = convert(terms.lockBy, uint256)
     assert block.timestamp <= lock_by, "escrow: too late to lock"
-    assert lock_by <= block.timestamp + MAX_WAIT, "escrow: too far away"
+    assert lock_by <= block.timestamp + MAX_LOCK_AHEAD, "escrow: too far away"
     assert terms.armBy < terms.lockBy, "escrow: no time to lock"
     assert terms.armBy != 0 or leg.deposit == 0, "escrow: a flow without deposits"
 
@@ -410,20 +411,20 @@ def _in_time(terms: Terms, leg: Leg):
 @internal
 @pure
 def _opens(leg: Leg) -> bool:
-    return leg.market != empty(bytes32) and convert(leg.receiver, uint256) >> SIDE != 0
+    return leg.market != empty(bytes32) and convert(leg.receiver, uint256) >> SIDE_SHIFT != 0
 
 
 @internal
 @pure
-def _number(leg: Leg) -> uint256:
+def _account_index(leg: Leg) -> uint256:
     # The index of the payer's account.
-    return convert(leg.receiver, uint256) & ((1 << SIDE) - 1)
+    return convert(leg.receiver, uint256) & ((1 << SIDE_SHIFT) - 1)
 
 
 @internal
 @pure
 def _size(leg: Leg) -> int256:
-    side: uint256 = convert(leg.receiver, uint256) >> SIDE
+    side: uint256 = convert(leg.receiver, uint256) >> SIDE_SHIFT
     assert side <= 2, "escrow: no such side"
     return convert(leg.amount, int256) if side == 1 else -convert(leg.amount, int256)
 
@@ -432,7 +433,7 @@ def _size(leg: Leg) -> int256:
 def _open(leg: Leg, opens: bool):
     # Has the venue place the reserved order, or release the reserved credit.
     extcall IVenue(leg.vault).open_for(
-        leg.payer, self._number(leg), leg.market, self._size(leg), opens
+        leg.payer, self._account_index(leg), leg.market, self._size(leg), opens
     )
 
 
@@ -441,7 +442,7 @@ def _refund(flow: bytes32, hash: bytes32, word: uint256, leg: Leg):
     amount: uint256 = leg.deposit
     if word & 255 == LOCKED and leg.market == empty(bytes32):
         amount += leg.amount
-    self._mark(flow, hash, word, PAID_OUT)
+    self._set_stage(flow, hash, word, PAID_OUT)
     if word & 255 == LOCKED and self._opens(leg):
         self._open(leg, False)
     payer: bytes32 = convert(convert(leg.payer, uint256), bytes32)
@@ -450,7 +451,7 @@ def _refund(flow: bytes32, hash: bytes32, word: uint256, leg: Leg):
 
 
 @internal
-def _mark(flow: bytes32, hash: bytes32, word: uint256, stage: uint256):
+def _set_stage(flow: bytes32, hash: bytes32, word: uint256, stage: uint256):
     self.legs[flow][hash] = ((word >> 8) << 8) | stage
 
 
@@ -481,21 +482,21 @@ def _pull(token: address, amount: uint256):
     assert extcall IERC20(token).transferFrom(
         msg.sender, self, amount, default_return_value=True
     ), "escrow: token refused"
-    came: uint256 = staticcall IERC20(token).balanceOf(self) - before
-    assert came == amount, "escrow: token takes a fee"
+    received: uint256 = staticcall IERC20(token).balanceOf(self) - before
+    assert received == amount, "escrow: token takes a fee"
 
 
 @internal
 @pure
-def _held(word: uint256) -> bool:
+def _holds_funds(word: uint256) -> bool:
     stage: uint256 = word & 255
     return stage == PLEDGED or stage == LOCKED
 
 
 @internal
 @pure
-def _late(settled: uint256, index: uint256) -> bool:
-    return (settled >> (8 + index)) & 1 == 1
+def _late(outcome_word: uint256, index: uint256) -> bool:
+    return (outcome_word >> (8 + index)) & 1 == 1
 
 
 @internal

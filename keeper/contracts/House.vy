@@ -4,7 +4,7 @@
 """
 @title House
 @license Apache-2.0
-@notice Records the deposit and withdrawal requests of the venue's liquidity providers.
+@notice Records the deposit and withdrawal requests for the venue's liquidity pool (the house).
 @dev
     lend(amount) ─┐                                                    ┌▶ shares of the pool
                   ├▶ Wished(…, at) ─▶ keepers wait until every chain ──┤
@@ -17,21 +17,21 @@
 """
 from keeper.contracts import ISnapshots
 
-event Wished:
+event Wished:  # a request
     account: indexed(bytes32)
-    place: indexed(uint256)
+    place: indexed(uint256)  # its slot in the account's ring buffer of five requests
     at: uint64  # unix time
     lend: uint256  # µUSD
     part: uint256  # fraction of the shares to redeem, in ppm
 
 MAX_REQUESTS: constant(uint256) = 5  # requests per account and day
-TIME: constant(uint256) = 40  # bits per timestamp
+TIME_BITS: constant(uint256) = 40
 DAY: constant(uint256) = 86_400
 PPM: constant(uint256) = 1_000_000
 
 NETWORK: immutable(bytes32)
 
-requests: HashMap[bytes32, uint256]  # request count 56 | times of the last five requests, 40 each
+requests: HashMap[bytes32, uint256]  # bits: request count 56 | times of the last five requests, 40 each
 
 
 @deploy
@@ -67,11 +67,11 @@ def leave(index: uint256, part: uint256):
 def _request(index: uint256, amount: uint256, part: uint256):
     account: bytes32 = keccak256(abi_encode(NETWORK, msg.sender, index))
     word: uint256 = self.requests[account]
-    oldest: uint256 = (word >> (TIME * (MAX_REQUESTS - 1))) & (2**TIME - 1)
+    oldest: uint256 = (word >> (TIME_BITS * (MAX_REQUESTS - 1))) & (2**TIME_BITS - 1)
     assert block.timestamp > oldest + DAY, "house: too many wishes in a day"
-    number: uint256 = word >> (TIME * MAX_REQUESTS)
-    times: uint256 = (word << TIME) & (2 ** (TIME * MAX_REQUESTS) - 1)
-    self.requests[account] = ((number + 1) << (TIME * MAX_REQUESTS)) | times | block.timestamp
+    number: uint256 = word >> (TIME_BITS * MAX_REQUESTS)
+    times: uint256 = (word << TIME_BITS) & (2 ** (TIME_BITS * MAX_REQUESTS) - 1)
+    self.requests[account] = ((number + 1) << (TIME_BITS * MAX_REQUESTS)) | times | block.timestamp
     log Wished(
         account=account,
         place=number % MAX_REQUESTS,

@@ -4,18 +4,20 @@
 """
 @title Intents
 @license Apache-2.0
-@notice ERC-7683 origin and destination settler. A sealed attestation of the fill settles an order.
+@notice ERC-7683 origin and destination settler. An attestation, the committee's sealed statement
+    that an order was or was not filled, settles the order.
 @dev
     origin       open / openFor ─▶ input locked ─┬─ Attestation of Filled   ─▶ claim: pays the filler
                                                  ├─ Attestation of Unfilled ─▶ refund: pays the user
-                                                 └─ days after the deadline ─▶ escape
+                                                 └─ days after the deadline ─▶ escape: pays the user
     destination  fill ─▶ output to the recipient, or into a margin account of a Vault
 
-    The only order type states what must arrive where. A fill is identified by the order id and the
-    hash of its origin data, so a fill with other data can neither block nor impersonate it. Order
-    ids are always computed here. A refund needs an attestation too, because a local timeout could
-    race a fill. If the token rejects a payout, the amount is recorded as owed and can be collected
-    later. The value that a seal alone can settle is rate-limited (seal_limit.vy). There is no owner.
+    The only order type is `Order`. A fill is identified by the order id and the hash of its origin
+    data, so a fill with other data can neither block nor impersonate it. Order ids are always
+    computed here. A refund needs an attestation too, because a local timeout could race a fill. If
+    the token rejects a payout, the amount is recorded as owed and can be collected later. The value
+    that a seal can settle without the members' individual votes is rate-limited (seal_limit.vy).
+    The contract has no owner.
 """
 from ethereum.ercs import IERC20
 from keeper.contracts import erc7683
@@ -202,7 +204,7 @@ def claim(
     locked: Locked = self.orders[orderId]
     assert locked.amount != 0, "intents: order is not open"
     word: bytes32 = convert(convert(payee, uint256), bytes32)
-    self._attested(
+    self._require_attestation(
         seal,
         proof,
         locked,
@@ -220,7 +222,7 @@ def refund(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], orderI
     """
     locked: Locked = self.orders[orderId]
     assert locked.amount != 0, "intents: order is not open"
-    self._attested(
+    self._require_attestation(
         seal, proof, locked, keccak256(abi_encode(UNFILLED_TYPE, orderId, locked.dataHash))
     )
     self._close(orderId, locked, locked.user)
@@ -250,7 +252,7 @@ def collect(who: address, token: address):
     assert amount != 0, "intents: nothing owed"
     self.owed[who][token] = 0
     log Owed(who=who, token=token, amount=0)
-    assert self._sent(token, who, amount), "intents: token refused"
+    assert self._try_transfer(token, who, amount), "intents: token refused"
 
 
 # ------------------------------------------------------------------ destination
@@ -342,7 +344,7 @@ def _resolve(
     originData: Bytes[erc7683.MAX_DATA] = abi_encode(
         data.outputToken, data.outputAmount, data.recipient, data.vault, order.fillDeadline
     )
-    here: bytes32 = convert(convert(data.inputToken, uint256), bytes32)
+    input_token: bytes32 = convert(convert(data.inputToken, uint256), bytes32)
     return erc7683.ResolvedCrossChainOrder(
         user=user,
         originChainId=chain.id,
@@ -359,7 +361,7 @@ def _resolve(
         ],
         minReceived=[
             erc7683.Output(
-                token=here, amount=data.inputAmount, recipient=empty(bytes32), chainId=chain.id
+                token=input_token, amount=data.inputAmount, recipient=empty(bytes32), chainId=chain.id
             )
         ],
         fillInstructions=[
@@ -414,7 +416,7 @@ def _signer(order: erc7683.GaslessCrossChainOrder, signature: Bytes[65]) -> addr
 
 
 @internal
-def _attested(
+def _require_attestation(
     seal: proofs.Seal,
     proof: DynArray[bytes32, proofs.MAX_PROOF],
     locked: Locked,
@@ -445,14 +447,14 @@ def _close(orderId: bytes32, locked: Locked, to: address):
     assert to != empty(address), "intents: bad receiver"
     self.orders[orderId].amount = 0
     log Closed(orderId=orderId, to=to, amount=locked.amount)
-    if not self._sent(locked.token, to, locked.amount):
+    if not self._try_transfer(locked.token, to, locked.amount):
         owed: uint256 = self.owed[to][locked.token] + locked.amount
         self.owed[to][locked.token] = owed
         log Owed(who=to, token=locked.token, amount=owed)
 
 
 @internal
-def _sent(token: address, to: address, amount: uint256) -> bool:
+def _try_transfer(token: address, to: address, amount: uint256) -> bool:
     # The token gets all remaining gas. If the transfer fails for any reason, including too little
     # gas, `_close` records the amount as owed, and anyone can retry with `collect`.
     success: bool = False
@@ -472,8 +474,8 @@ def _pull(token: address, source: address, to: address, amount: uint256):
     assert extcall IERC20(token).transferFrom(
         source, to, amount, default_return_value=True
     ), "intents: token refused"
-    came: uint256 = staticcall IERC20(token).balanceOf(to) - before
-    assert source == to or came == amount, "intents: token takes a fee"
+    received: uint256 = staticcall IERC20(token).balanceOf(to) - before
+    assert source == to or received == amount, "intents: token takes a fee"
 
 
 @internal

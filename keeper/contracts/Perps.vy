@@ -10,7 +10,7 @@
     request_credit ─▶ Credit leaf ─▶ apply_credit ─▶ order to open     needs unexpired credit
                                                      order to close    always possible
     Escrow, for a flow's leg ─┬▶ reduce_for ─▶ order to close
-                              └▶ promise ─▶ open_for ─▶ an order that cannot fail, or a release
+                              └▶ promise ─▶ open_for ─▶ an order that cannot fail, or the credit is freed
     order at t ─▶ fill, by anyone, oldest first ─┬▶ traded at the one price that follows from t
                                                  └▶ cancelled: above the credit, market stopped, …
     liquidate                    by Awards, during an award's execution
@@ -18,12 +18,14 @@
 
     The venue holds no tokens. `Realised` is each account's cumulative profit in µUSD. The liquidity
     pool (the house) takes the other side of every trade, and the sum over all accounts is always 0.
-    Keepers settle the totals with Transfers in the vaults.
+    Keepers settle the totals with sealed transfers between the accounts' vault balances.
 
-    units   price 1e-8 USD · size 10^-decimals · quote µUSD (negative for a long) · rates ppm
+    units   price 1e-8 USD · size 10^-decimals · rates ppm
+            quote: a position's dollar balance in µUSD, negative for a long
             equity of a position = floor(size·price / 10^(dec+2)) + quote + floor(-size·ΔF / 10^12)
     funding ΔF = price in µUSD per size unit · rate · Δt / day · 10^12, where
-            rate = max_funding · clamp(skew / skew_scale, -1, 1). The larger side pays.
+            rate = max_funding · clamp(skew / skew_scale, -1, 1) and skew = longs - shorts.
+            The larger side pays.
 
     The price of an order placed at time t is
         1   that of the first round observed after t, if it arrives by t + WAIT;
@@ -35,20 +37,20 @@
     cannot change the credit while one is pending, the credit check ignores later prices, and an
     order that cannot be executed is cancelled at once.
 
-    The pool needs credit too. Its risk in a market is larger side · price · gap, which assumes that
-    no losing trader pays. Positions can grow only while the sum over all markets is within the
-    pool's credit. Keepers renew that credit continually, so its expiry shows that they are gone:
-    then positions can only shrink, and public liquidation opens. A seal alone can raise it to at
-    most twice the last credit that the members voted for.
+    The pool needs credit too. Its risk in a market is max(longs, shorts) · price · gap_ppm, which
+    assumes that no losing trader pays. Positions can grow only while the sum over all markets is
+    within the pool's credit. Keepers renew that credit continually, so its expiry shows that they
+    are gone: then positions can only shrink, and public liquidation opens. A seal alone can raise
+    it to at most twice the last credit that a quorum of members signed individually (their votes).
 
-    A flow's opening reserves credit when its leg is locked. Its order is filled regardless of later
+    A leg that opens a position reserves credit when it is locked. Its order is filled despite later
     changes to credit, breakers or pool, because the flow's other legs are executed too. Keepers
     rate-limit flows. Until the fill, the account can open nothing else here.
 
     An account's loss since its credit request, measured from its best realised total, counts
     against the credit until a newer request is granted, so lost collateral cannot be used twice.
-    Parameters are fixed at deployment. A bound Breaker can stop openings and liquidations but not
-    reductions. The contract has no owner.
+    Parameters are fixed at deployment. The Breaker set by `bind` can stop openings and liquidations
+    but not reductions. The contract has no owner.
 """
 from keeper.contracts import AggregatorV3
 from keeper.contracts import IAwards
@@ -121,10 +123,10 @@ event LeafUsed:
 struct Market:
     market: bytes32
     feed: address
-    max_age: uint32  # seconds
+    max_age: uint32  # seconds after which the feed's price is stale
     decimals: uint8
-    im_ppm: uint32
-    mm_ppm: uint32
+    im_ppm: uint32  # initial margin ratio
+    mm_ppm: uint32  # maintenance margin ratio
     fee_ppm: uint32
     bonus_ppm: uint32
     max_funding_ppm: uint32  # per day, at full skew
@@ -154,12 +156,12 @@ struct Order:
 struct Round:
     id: uint256
     price: uint256
-    seen: uint256  # when its price was observed
-    came: uint256  # when it arrived on chain
+    observed_at: uint256
+    arrived_at: uint256  # on chain
 
 struct Exposure:
-    imr: uint256
-    mmr: uint256
+    imr: uint256  # initial margin requirement
+    mmr: uint256  # maintenance margin requirement
     unrealised: int256
 
 CREDIT_TYPE: constant(bytes32) = keccak256("Credit(bytes32 network,uint32 epoch,uint64 chain,address contract,bytes32 account,uint256 limit,uint64 nonce,uint64 expiry)")
@@ -171,7 +173,7 @@ DAY: constant(int256) = 86_400
 FUNDING_ONE: constant(int256) = 10**12
 FLAG_LIFE: constant(uint64) = 1_000  # seconds for which a flag stays usable after `public_after`
 FEED_RETIRED: constant(uint256) = 3 * 86_400  # seconds without an update after which a feed counts as retired
-HALF: constant(uint256) = 2**128 - 1
+MASK_128: constant(uint256) = 2**128 - 1
 WAIT: constant(uint256) = 40  # seconds; feeds deliver a price within 30 s of observing it
 GRACE: constant(uint256) = 1_800  # seconds that a sequencer must be up before a missing update is meaningful
 MAX_ROUNDS: constant(uint256) = 32  # bound on the rounds that are searched for an order's price
@@ -180,7 +182,7 @@ MAX_NONCE_STEP: constant(uint64) = 2**24  # exhausting the nonces would take 2^4
 MAX_CREDIT_LIFE: constant(uint64) = 86_400  # seconds; keepers grant about an hour
 MEMBER_FEE_PERCENT: constant(uint256) = 20  # of each trading fee, paid to the committee's pool
 FLOW_PRICE: constant(uint256) = 2**59 - 1  # special price limit of a flow's leg: fill at any price
-SHARES: constant(uint256[4]) = [60, 15, 15, 10]  # percent: insurance, committee, consistency, protocol
+SPLIT_PERCENT: constant(uint256[4]) = [60, 15, 15, 10]  # percent: insurance, committee, consistency, protocol
 
 AWARDS: immutable(address)
 ESCROW: immutable(address)
@@ -192,18 +194,19 @@ SEQUENCER: immutable(address)  # Chainlink's uptime feed of a rollup
 FILL_FEE: immutable(uint256)  # µUSD, paid to the caller of `fill`
 
 ids: DynArray[bytes32, MAX_MARKETS]
-place: HashMap[bytes32, uint256]  # index + 1
+market_number: HashMap[bytes32, uint256]  # index + 1
+# Packed words list their fields from the top, with widths in bits.
 rules_a: HashMap[uint256, uint256]  # feed 160 | max_age 32 | fee 32 | bonus 32
 rules_b: HashMap[uint256, uint256]  # gap 24 | threshold 32 | skew_scale 96 | max_funding 32 | mm 32 | im 32 | decimals 8
 funding_states: HashMap[uint256, uint256]  # skew 88 | funding 80 | time 64
 holdings: HashMap[bytes32, HashMap[uint256, uint256]]  # size 88 | quote 88 | funding 80
 credits: HashMap[bytes32, uint256]  # limit 112 | nonce 64 | expiry 64 | markets 16
 request_nonce: public(HashMap[bytes32, uint64])
-request_mark: HashMap[bytes32, int256]  # realised total when the credit was requested
-mark: HashMap[bytes32, int256]  # best realised total since the granted request
+realised_at_request: HashMap[bytes32, int256]
+best_realised: HashMap[bytes32, int256]  # best realised total since the granted request
 realised: public(HashMap[bytes32, int256])
 flagged_at: public(HashMap[bytes32, uint64])
-# New variables go below, because keepers prove totals and positions by slot.
+# New variables go below, because keepers verify totals and positions by storage slot.
 queues: HashMap[bytes32, uint256]  # orders placed 128 | orders finished 128
 orders: HashMap[bytes32, HashMap[uint256, uint256]]
 # size 88 | at 40 | phase 16, round 48 | limit_price 59 | market 4 | closes 1
@@ -236,6 +239,7 @@ def __init__(
     @param escrow The Escrow of this chain, which places orders for the legs that owners locked.
     @param house The liquidity pool's account, which takes the other side of every trade.
     @param receivers Accounts of the insurance fund, committee, consistency pool and protocol.
+        The consistency pool rewards keepers that execute the awards they win.
     @param public_after Seconds from `flag`, and from the expiry of the pool's credit, until
         `liquidate_public`.
     @param sequencer A rollup's sequencer uptime feed, or the zero address.
@@ -253,7 +257,7 @@ def __init__(
     SEQUENCER = sequencer
     FILL_FEE = fill_fee
     for market: Market in markets:
-        self._require(self.place[market.market] == 0, "perps: market twice")
+        self._require(self.market_number[market.market] == 0, "perps: market twice")
         self._require(MIN_DECIMALS <= market.decimals, "perps: too few decimals")
         self._require(market.decimals <= MAX_DECIMALS, "perps: too many decimals")
         self._require(0 < market.mm_ppm and market.mm_ppm < market.im_ppm, "perps: margin order")
@@ -264,7 +268,7 @@ def __init__(
         self._require(decimals == 8, "perps: feed has other decimals")
         i: uint256 = len(self.ids)
         self.ids.append(market.market)
-        self.place[market.market] = i + 1
+        self.market_number[market.market] = i + 1
         self.rules_a[i] = (
             (convert(market.feed, uint256) << 96)
             | (convert(market.max_age, uint256) << 64)
@@ -346,7 +350,7 @@ def waiting(account: bytes32) -> uint256:
     @notice Number of an account's pending orders.
     """
     queue: uint256 = self.queues[account]
-    return (queue >> 128) - (queue & HALF)
+    return (queue >> 128) - (queue & MASK_128)
 
 
 @external
@@ -421,7 +425,7 @@ def engaged(account: bytes32) -> bool:
     @notice Whether the account holds a position, an order or an unexpired credit.
     """
     credit: Credit = self._credit(account)
-    return credit.markets != 0 or self._waits(account) or (
+    return credit.markets != 0 or self._has_pending(account) or (
         credit.limit != 0 and self._now() <= credit.expiry
     )
 
@@ -438,7 +442,7 @@ def request_credit(index: uint256, limit: uint256):
     account: bytes32 = self._account(msg.sender, index)
     nonce: uint64 = max(self.request_nonce[account], self._credit(account).nonce) + 1
     self.request_nonce[account] = nonce
-    self.request_mark[account] = self.realised[account]
+    self.realised_at_request[account] = self.realised[account]
     log CreditRequested(account=account, limit=limit, nonce=nonce)
 
 
@@ -463,7 +467,7 @@ def apply_credit(
     self._require(nonce > credit.nonce, "perps: decision used")
     self._require(nonce <= max(credit.nonce, requested) + MAX_NONCE_STEP, "perps: nonce too far ahead")
     if limit != 0:  # the owner must not be able to block the cancellation of a forged credit
-        self._require(not self._waits(account), "perps: an order waits")
+        self._require(not self._has_pending(account), "perps: an order waits")
         self._require(nonce >= requested, "perps: a newer request is open")
     sealing._require(seal)
     leaf: bytes32 = keccak256(
@@ -483,11 +487,12 @@ def apply_credit(
     )
     self._require(proofs._included(leaf, seal.root, proof), "perps: not in the root")
     if account == HOUSE:  # its credit bounds the open interest that forged credits can reach
+        # s = 0 marks a root that the members voted for.
         if seal.s == 0 or self.approved_pool_credit == 0:
             self.approved_pool_credit = max(limit, 1)
         self._require(limit <= 2 * self.approved_pool_credit, "seal: needs votes")
     if nonce == requested:
-        self.mark[account] = max(self.request_mark[account], self.realised[account])
+        self.best_realised[account] = max(self.realised_at_request[account], self.realised[account])
     credit.limit = limit
     credit.nonce = nonce
     credit.expiry = min(expiry, self._now() + MAX_CREDIT_LIFE)
@@ -512,8 +517,8 @@ def lower_credit(index: uint256, limit: uint256):
     account: bytes32 = self._account(msg.sender, index)
     credit: Credit = self._credit(account)
     self._require(limit < credit.limit, "perps: not lower")
-    self._require(not self._waits(account), "perps: an order waits")
-    self._require(self._used(account, credit.markets) <= limit, "perps: credit is in use")
+    self._require(not self._has_pending(account), "perps: an order waits")
+    self._require(self._used_credit(account, credit.markets) <= limit, "perps: credit is in use")
     credit.limit = limit
     self._store_credit(account, credit)
     log CreditSet(account=account, limit=limit, nonce=credit.nonce, expiry=credit.expiry)
@@ -534,8 +539,8 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
     self._require(limit_price < FLOW_PRICE, "perps: number too large")
     account: bytes32 = self._account(msg.sender, index)
     queue: uint256 = self.queues[account]
-    before: uint256 = (queue >> 128) - (queue & HALF)
-    self._require(before < MAX_WAITING, "perps: too many orders wait")
+    queued: uint256 = (queue >> 128) - (queue & MASK_128)
+    self._require(queued < MAX_WAITING, "perps: too many orders wait")
     i: uint256 = self._index(id)
     market: Market = self._market(i)
     held: int256 = self._holding(account, i).size
@@ -544,29 +549,29 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
         self._require(0 < size and self._abs(size) <= self._abs(held), "perps: not that much open")
         change = -size if held > 0 else size
     else:
-        self._credit_to_increase(account, i, size, before + 1, self._now())
+        self._credit_to_increase(account, i, size, queued + 1, self._now())
     self._place(account, i, market, change, closes, limit_price)
 
 
 @external
-def fill(account: bytes32, purse: bytes32) -> uint256:
+def fill(account: bytes32, payee: bytes32) -> uint256:
     """
     @notice Execute an account's oldest order at its price, or cancel it. Anyone may call.
-    @param purse The account that receives the fill fee.
+    @param payee The account that receives the fill fee.
     @return The fee in µUSD. A closing order pays at most the liquidation bonus on the closed size.
     """
-    self._require(self._waits(account), "perps: no order waits")
-    one: Order = self._oldest(account)
-    market: Market = self._market(one.market)
-    price: uint256 = self._price_of(one, market)
-    if price == 0 and one.limit_price == FLOW_PRICE:
-        price = self._newest(market).price
+    self._require(self._has_pending(account), "perps: no order waits")
+    pending: Order = self._oldest_order(account)
+    market: Market = self._market(pending.market)
+    price: uint256 = self._order_price(pending, market)
+    if price == 0 and pending.limit_price == FLOW_PRICE:
+        price = self._latest_round(market).price
     done: bool = False
     answer: Bytes[100] = b""
     done, answer = raw_call(
         self,
         abi_encode(
-            account, purse, price, method_id=method_id("carry_out(bytes32,bytes32,uint256)")
+            account, payee, price, method_id=method_id("carry_out(bytes32,bytes32,uint256)")
         ),
         max_outsize=100,
         revert_on_failure=False,
@@ -580,18 +585,18 @@ def fill(account: bytes32, purse: bytes32) -> uint256:
     else:
         # Running out of gas returns no data. Such a failure must not end the order, or the caller
         # could cancel it by sending too little gas. After FEED_RETIRED it is treated as permanent.
-        self._require(len(answer) != 0 or block.timestamp > one.at + FEED_RETIRED, "perps: too little gas")
-        if len(answer) == 100:
+        self._require(len(answer) != 0 or block.timestamp > pending.at + FEED_RETIRED, "perps: too little gas")
+        if len(answer) == 100:  # Error(string) with a reason of up to 32 bytes
             why = extract32(answer, 68)
-        if not one.closes:
+        if not pending.closes:
             # Cancel even if the fee is unpaid, or the order could be filled later at a stale price.
-            fee = self._pay(account, purse, min(FILL_FEE, self._unspent(account)))
+            fee = self._pay(account, payee, min(FILL_FEE, self._unspent_credit(account)))
     queue: uint256 = self.queues[account] + 1
     self.queues[account] = queue
-    self.orders[account][queue & HALF] = 0
+    self.orders[account][queue & MASK_128] = 0
     log Filled(
         account=account,
-        number=convert(queue & HALF, uint64),
+        number=convert(queue & MASK_128, uint64),
         market=market.market,
         size=traded,
         price=price,
@@ -601,7 +606,7 @@ def fill(account: bytes32, purse: bytes32) -> uint256:
 
 
 @external
-def carry_out(account: bytes32, purse: bytes32, price: uint256) -> (int256, uint256):
+def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint256):
     """
     @notice Execute an account's oldest order. Only `fill` calls this, as an external call, so that
         a revert undoes the trade and cancels the order.
@@ -609,29 +614,29 @@ def carry_out(account: bytes32, purse: bytes32, price: uint256) -> (int256, uint
     """
     self._require(msg.sender == self, "perps: only itself")
     self._require(price != 0, "perps: the feed is gone")
-    one: Order = self._oldest(account)
-    agreed: bool = one.limit_price == FLOW_PRICE
-    if one.limit_price != 0 and not agreed:
-        good: bool = price <= one.limit_price if one.size > 0 else price >= one.limit_price
-        self._require(good, "perps: beyond the price limit")
-    market: Market = self._market(one.market)
-    held: Holding = self._holding(account, one.market)
-    against: bool = held.size != 0 and (held.size > 0) != (one.size > 0)
-    self._require(against == one.closes, "perps: the position changed")
-    size: int256 = one.size
+    pending: Order = self._oldest_order(account)
+    for_flow: bool = pending.limit_price == FLOW_PRICE
+    if pending.limit_price != 0 and not for_flow:
+        within_limit: bool = price <= pending.limit_price if pending.size > 0 else price >= pending.limit_price
+        self._require(within_limit, "perps: beyond the price limit")
+    market: Market = self._market(pending.market)
+    held: Holding = self._holding(account, pending.market)
+    opposes: bool = held.size != 0 and (held.size > 0) != (pending.size > 0)
+    self._require(opposes == pending.closes, "perps: the position changed")
+    size: int256 = pending.size
     fee: uint256 = FILL_FEE
-    if one.closes:
+    if pending.closes:
         size = min(size, -held.size) if size > 0 else max(size, -held.size)
         # Only the margin of the closed size backs this fee.
-        fee = min(fee, self._rate(self._notional(size, price, market), market.bonus_ppm))
-    self._pay(account, purse, fee)
-    if one.closes:
-        self._reduce(account, one.market, market, price, held, self._abs(size))
+        fee = min(fee, self._mul_ppm(self._notional(size, price, market), market.bonus_ppm))
+    self._pay(account, payee, fee)
+    if pending.closes:
+        self._reduce(account, pending.market, market, price, held, self._abs(size))
     else:
-        self.fill_at = one.at
-        self.fill_market = one.market
+        self.fill_at = pending.at
+        self.fill_market = pending.market
         self.fill_price = price
-        self._increase(account, one.market, market, price, held, size, agreed)
+        self._increase(account, pending.market, market, price, held, size, for_flow)
         self.fill_at = 0
     return size, fee
 
@@ -645,10 +650,10 @@ def wind_down(account: bytes32, id: bytes32):
     """
     i: uint256 = self._index(id)
     market: Market = self._market(i)
-    last: Round = self._newest(market)
+    last: Round = self._latest_round(market)
     self._require(last.price != 0, "perps: no price")
-    self._require(block.timestamp > last.came + FEED_RETIRED, "perps: the feed speaks")
-    self._require_up()
+    self._require(block.timestamp > last.arrived_at + FEED_RETIRED, "perps: the feed speaks")
+    self._require_sequencer_up()
     held: Holding = self._holding(account, i)
     self._require(held.size != 0, "perps: nothing open")
     size: uint256 = self._abs(held.size)
@@ -662,7 +667,7 @@ def reduce_for(owner: address, index: uint256, id: bytes32, size: uint256) -> ui
         escrow, for the owner that locked the leg.
     @return The size that will be closed.
     """
-    account: bytes32 = self._agreed_by(owner, index)
+    account: bytes32 = self._leg_account(owner, index)
     i: uint256 = self._index(id)
     held: int256 = self._holding(account, i).size
     closed: uint256 = min(size, self._abs(held))
@@ -680,9 +685,9 @@ def promise(owner: address, index: uint256, id: bytes32, size: int256, until: ui
     @param size Size to open, negative for a short.
     @param until Time until which the credit must be valid.
     """
-    account: bytes32 = self._agreed_by(owner, index)
-    self._require(not self._waits(account), "perps: an order waits")
-    self._promise(account, self._credit_to_increase(account, self._index(id), size, 1, until))
+    account: bytes32 = self._leg_account(owner, index)
+    self._require(not self._has_pending(account), "perps: an order waits")
+    self._reserve_credit(account, self._credit_to_increase(account, self._index(id), size, 1, until))
 
 
 @external
@@ -691,12 +696,12 @@ def open_for(owner: address, index: uint256, id: bytes32, size: int256, opens: b
     @notice Place the reserved order of a committed flow, or release the reserved credit. Only the
         escrow.
     """
-    account: bytes32 = self._agreed_by(owner, index)
+    account: bytes32 = self._leg_account(owner, index)
     if opens:
         i: uint256 = self._index(id)
         self._place(account, i, self._market(i), size, False, FLOW_PRICE)
     else:
-        self._promise(account, 0)
+        self._reserve_credit(account, 0)
 
 
 @external
@@ -718,7 +723,7 @@ def settle(account: bytes32, id: bytes32):
     state: int256[2] = self._update_market(i, market, self._price(market), 0, 0)
     held: Holding = self._holding(account, i)
     if held.size != 0:
-        self._store(account, i, id, self._settle(held, state[1]))
+        self._store(account, i, id, self._with_funding(held, state[1]))
 
 
 # ------------------------------------------------------------------ liquidation
@@ -730,20 +735,20 @@ def liquidate(
     account: bytes32,
     market: bytes32,
     size: uint256,
-    purse: bytes32,
+    payee: bytes32,
     price: uint256,
     bonus_ppm: uint256,
 ) -> (uint256, uint256, uint256):
     """
     @notice Liquidate as an award allows. Only Awards, while it executes that award.
-    @param purse The account that is credited with the bonus minus `price`.
+    @param payee The account that is credited with the bonus minus `price`.
     @param price µUSD that the winner pays, capped at the bonus.
     @param bonus_ppm Share of the closed notional that the account pays, capped at the market's.
     @return Size closed, size left, bonus in µUSD.
     """
     self._require(msg.sender == AWARDS, "perps: only awards")
     self._require(staticcall IAwards(AWARDS).permitted(task), "perps: not permitted")
-    return self._liquidate(account, market, size, purse, price, bonus_ppm)
+    return self._liquidate(account, market, size, payee, price, bonus_ppm)
 
 
 @external
@@ -751,7 +756,7 @@ def flag(account: bytes32):
     """
     @notice Start the public liquidation timer for an account that exceeds its credit.
     """
-    self._require(self._breached(account), "perps: within its credit")
+    self._require(self._exceeds_credit(account), "perps: within its credit")
     now: uint64 = self._now()
     at: uint64 = self.flagged_at[account]
     self._require(at == 0 or now > at + PUBLIC_AFTER + FLAG_LIFE, "perps: flagged already")
@@ -765,13 +770,13 @@ def unflag(account: bytes32):
     @notice Stop the timer for an account that is within its credit again.
     """
     self._require(self.flagged_at[account] != 0, "perps: not flagged")
-    self._require(not self._breached(account), "perps: beyond its credit")
+    self._require(not self._exceeds_credit(account), "perps: beyond its credit")
     self.flagged_at[account] = 0
     log Flagged(account=account, at=0)
 
 
 @external
-def liquidate_public(account: bytes32, market: bytes32, size: uint256, purse: bytes32) -> uint256:
+def liquidate_public(account: bytes32, market: bytes32, size: uint256, payee: bytes32) -> uint256:
     """
     @notice Liquidate a flagged account without an award, once the keepers are gone.
     @dev The venue sees credit but not collateral, so this is allowed only `public_after` seconds
@@ -784,9 +789,9 @@ def liquidate_public(account: bytes32, market: bytes32, size: uint256, purse: by
     self._require(now >= at + PUBLIC_AFTER, "perps: not public yet")
     self._require(now <= at + PUBLIC_AFTER + FLAG_LIFE, "perps: flag is stale")
     self._require(now > self._credit(HOUSE).expiry + PUBLIC_AFTER, "perps: keepers are alive")
-    self._require_up()
-    self._require(self._breached(account), "perps: within its credit")
-    return self._liquidate(account, market, size, purse, 0, PPM)[2]
+    self._require_sequencer_up()
+    self._require(self._exceeds_credit(account), "perps: within its credit")
+    return self._liquidate(account, market, size, payee, 0, PPM)[2]
 
 
 @external
@@ -798,13 +803,13 @@ def distribute() -> uint256:
     """
     total: int256 = self.realised[POT]
     self._require(total > 0, "perps: nothing to split")
-    self._add(POT, -total)
+    self._realise(POT, -total)
     left: int256 = total
     for k: uint256 in range(3):
-        share: int256 = total * convert(SHARES[3 - k], int256) // 100
-        self._add(RECEIVERS[3 - k], share)
+        share: int256 = total * convert(SPLIT_PERCENT[3 - k], int256) // 100
+        self._realise(RECEIVERS[3 - k], share)
         left -= share
-    self._add(RECEIVERS[0], left)
+    self._realise(RECEIVERS[0], left)
     return convert(total, uint256)
 
 
@@ -836,7 +841,7 @@ def _account(owner: address, index: uint256) -> bytes32:
 
 @internal
 @view
-def _agreed_by(owner: address, index: uint256) -> bytes32:
+def _leg_account(owner: address, index: uint256) -> bytes32:
     # The account of the owner that locked a leg.
     self._require(msg.sender == ESCROW, "perps: only the escrow")
     return self._account(owner, index)
@@ -845,7 +850,7 @@ def _agreed_by(owner: address, index: uint256) -> bytes32:
 @internal
 @view
 def _index(id: bytes32) -> uint256:
-    at: uint256 = self.place[id]
+    at: uint256 = self.market_number[id]
     self._require(at != 0, "perps: unknown market")
     return at - 1
 
@@ -880,15 +885,15 @@ def _latest(feed: address) -> (uint80, int256, uint256, uint256, uint80):
 
 @internal
 @view
-def _newest(market: Market) -> Round:
+def _latest_round(market: Market) -> Round:
     # The feed's latest round, regardless of its age.
     id: uint80 = 0
     answer: int256 = 0
-    seen: uint256 = 0
-    came: uint256 = 0
+    observed_at: uint256 = 0
+    arrived_at: uint256 = 0
     answered: uint80 = 0
-    id, answer, seen, came, answered = self._latest(market.feed)
-    return self._as_round(id, answer, seen, came)
+    id, answer, observed_at, arrived_at, answered = self._latest(market.feed)
+    return self._as_round(id, answer, observed_at, arrived_at)
 
 
 @internal
@@ -897,20 +902,20 @@ def _round(market: Market, round: uint256) -> Round:
     # The round must exist.
     id: uint80 = 0
     answer: int256 = 0
-    seen: uint256 = 0
-    came: uint256 = 0
+    observed_at: uint256 = 0
+    arrived_at: uint256 = 0
     answered: uint80 = 0
-    id, answer, seen, came, answered = staticcall AggregatorV3(market.feed).getRoundData(
+    id, answer, observed_at, arrived_at, answered = staticcall AggregatorV3(market.feed).getRoundData(
         convert(round, uint80)
     )
-    return self._as_round(id, answer, seen, came)
+    return self._as_round(id, answer, observed_at, arrived_at)
 
 
 @internal
 @pure
-def _as_round(id: uint80, answer: int256, seen: uint256, came: uint256) -> Round:
+def _as_round(id: uint80, answer: int256, observed_at: uint256, arrived_at: uint256) -> Round:
     return Round(
-        id=convert(id, uint256), price=convert(max(answer, 0), uint256), seen=seen, came=came
+        id=convert(id, uint256), price=convert(max(answer, 0), uint256), observed_at=observed_at, arrived_at=arrived_at
     )
 
 
@@ -931,53 +936,53 @@ def _sequencer_up(at: uint256) -> bool:
 
 @internal
 @view
-def _require_up():
+def _require_sequencer_up():
     self._require(self._sequencer_up(block.timestamp), "perps: just after an outage")
 
 
 @internal
 @view
-def _unchanged_price(one: Order, market: Market, round: uint256) -> uint256:
+def _unchanged_price(pending: Order, market: Market, round: uint256) -> uint256:
     # Case 2 of the order price, or 0 if the feed was stale or the sequencer down.
-    if not self._sequencer_up(one.at):
+    if not self._sequencer_up(pending.at):
         return 0
     last: Round = self._round(market, round)
-    if last.came + convert(market.max_age, uint256) < one.at + WAIT:
+    if last.arrived_at + convert(market.max_age, uint256) < pending.at + WAIT:
         return 0
-    worse: uint256 = self._rate(last.price, market.threshold_ppm)
-    return last.price + worse if one.size > 0 else last.price - min(worse, last.price)
+    worse: uint256 = self._mul_ppm(last.price, market.threshold_ppm)
+    return last.price + worse if pending.size > 0 else last.price - min(worse, last.price)
 
 
 @internal
 @view
-def _price_of(one: Order, market: Market) -> uint256:
+def _order_price(pending: Order, market: Market) -> uint256:
     # The order's price. Returns 0 if there will never be one, and reverts if there is none yet.
-    newest: Round = self._newest(market)
-    if newest.id >> 64 != one.round >> 64:
+    newest: Round = self._latest_round(market)
+    if newest.id >> 64 != pending.round >> 64:
         return 0  # the feed switched to another aggregator, whose round ids are unrelated
-    until: uint256 = one.at + WAIT
-    last: uint256 = one.round
+    until: uint256 = pending.at + WAIT
+    last: uint256 = pending.round
     late: bool = False
     for k: uint256 in range(MAX_ROUNDS):
         if last == newest.id:
             break
         after: Round = newest if last + 1 == newest.id else self._round(market, last + 1)
-        if after.came > until and not late:
+        if after.arrived_at > until and not late:
             late = True
-            price: uint256 = self._unchanged_price(one, market, last)
+            price: uint256 = self._unchanged_price(pending, market, last)
             if price != 0:
                 return price
-        if after.seen > one.at:
+        if after.observed_at > pending.at:
             return after.price
         last = after.id
     if last != newest.id:
         return 0
     self._require(block.timestamp > until, "perps: the price is yet to come")
     if not late:
-        price: uint256 = self._unchanged_price(one, market, last)
+        price: uint256 = self._unchanged_price(pending, market, last)
         if price != 0:
             return price
-    self._require(block.timestamp > newest.came + FEED_RETIRED, "perps: the price is yet to come")
+    self._require(block.timestamp > newest.arrived_at + FEED_RETIRED, "perps: the price is yet to come")
     return 0
 
 
@@ -1006,9 +1011,9 @@ def _mark_price(i: uint256, market: Market) -> uint256:
         return self._price(market)
     if i == self.fill_market:
         return self.fill_price
-    found: Round = self._newest(market)
+    found: Round = self._latest_round(market)
     for k: uint256 in range(MAX_ROUNDS):
-        if found.came <= self.fill_at or found.id & (2**64 - 1) <= 1:
+        if found.arrived_at <= self.fill_at or found.id & (2**64 - 1) <= 1:
             break
         found = self._round(market, found.id - 1)
     return found.price
@@ -1051,7 +1056,7 @@ def _notional(size: int256, price: uint256, market: Market) -> uint256:
 
 @internal
 @pure
-def _rate(amount: uint256, ppm: uint32) -> uint256:
+def _mul_ppm(amount: uint256, ppm: uint32) -> uint256:
     # Rounds up, against the account.
     return (amount * convert(ppm, uint256) + PPM - 1) // PPM
 
@@ -1065,7 +1070,7 @@ def _signed(word: uint256, above: uint256, bits: uint256) -> int256:
 
 @internal
 @pure
-def _field(number: int256, bits: uint256) -> uint256:
+def _pack_signed(number: int256, bits: uint256) -> uint256:
     # Encodes a number as two's complement in `bits` bits.
     half: int256 = convert(1 << (bits - 1), int256)
     self._require(-half <= number and number < half, "perps: number too large")
@@ -1086,9 +1091,9 @@ def _holding(account: bytes32, i: uint256) -> Holding:
 @internal
 def _store(account: bytes32, i: uint256, id: bytes32, held: Holding):
     self.holdings[account][i] = (
-        (self._field(held.size, 88) << 168)
-        | (self._field(held.quote, 88) << 80)
-        | self._field(held.funding, 80)
+        (self._pack_signed(held.size, 88) << 168)
+        | (self._pack_signed(held.quote, 88) << 80)
+        | self._pack_signed(held.funding, 80)
     )
     log Position(
         account=account, market=id, size=held.size, quote=held.quote, funding=held.funding
@@ -1121,15 +1126,15 @@ def _store_credit(account: bytes32, credit: Credit):
 
 @internal
 @view
-def _waits(account: bytes32) -> bool:
+def _has_pending(account: bytes32) -> bool:
     queue: uint256 = self.queues[account]
-    return queue >> 128 != queue & HALF
+    return queue >> 128 != queue & MASK_128
 
 
 @internal
 @view
-def _oldest(account: bytes32) -> Order:
-    word: uint256 = self.orders[account][(self.queues[account] & HALF) + 1]
+def _oldest_order(account: bytes32) -> Order:
+    word: uint256 = self.orders[account][(self.queues[account] & MASK_128) + 1]
     return Order(
         market=(word >> 1) & (MAX_MARKETS - 1),
         size=self._signed(word, 0, 88),
@@ -1141,7 +1146,7 @@ def _oldest(account: bytes32) -> Order:
 
 
 @internal
-def _promise(account: bytes32, amount: uint256):
+def _reserve_credit(account: bytes32, amount: uint256):
     self.promised[account] = amount
     log Promised(account=account, amount=amount)
 
@@ -1156,32 +1161,32 @@ def _credit_to_increase(
     held: int256 = self._holding(account, i).size
     self._require(held == 0 or (held > 0) == (size > 0), "perps: reduce first")
     self._require(self.promised[account] == 0, "perps: a flow is to open")
-    more: uint256 = orders * FILL_FEE + self._rate(
+    extra: uint256 = orders * FILL_FEE + self._mul_ppm(
         self._notional(size, self._price(market), market), market.im_ppm + market.fee_ppm
     )
-    self._require_credit(account, market.market, self._credit(account), until, more)
-    return more
+    self._require_credit(account, market.market, self._credit(account), until, extra)
+    return extra
 
 
 @internal
 @view
-def _require_credit(account: bytes32, id: bytes32, credit: Credit, until: uint64, more: uint256):
+def _require_credit(account: bytes32, id: bytes32, credit: Credit, until: uint64, extra: uint256):
     # Reverts unless a position may be increased.
     gated._require_open(id, gated.INCREASE)
-    self._require_house()
+    self._require_pool_credit()
     self._require(until <= credit.expiry, "perps: credit expired")  # keepers may have released the collateral
-    self._require(self._used(account, credit.markets) + more <= credit.limit, "perps: above the credit")
+    self._require(self._used_credit(account, credit.markets) + extra <= credit.limit, "perps: above the credit")
 
 
 @internal
 def _place(
     account: bytes32, i: uint256, market: Market, size: int256, closes: bool, limit_price: uint256
 ):
-    round: uint256 = self._newest(market).id
+    round: uint256 = self._latest_round(market).id
     queue: uint256 = self.queues[account] + 2**128
     self.queues[account] = queue
     self.orders[account][queue >> 128] = (
-        (self._field(size, 88) << 168)
+        (self._pack_signed(size, 88) << 168)
         | (block.timestamp << 128)
         | (round >> 64 << 112)
         | ((round & (2**48 - 1)) << 64)
@@ -1200,34 +1205,34 @@ def _place(
 
 
 @internal
-def _add(account: bytes32, amount: int256):
+def _realise(account: bytes32, amount: int256):
     total: int256 = self.realised[account] + amount
     self.realised[account] = total
     log Realised(account=account, total=total)
 
 
 @internal
-def _pay(account: bytes32, purse: bytes32, fee: uint256) -> uint256:
+def _pay(account: bytes32, payee: bytes32, fee: uint256) -> uint256:
     # Moves a fee from one account to another.
     if fee != 0:
-        self._add(account, -convert(fee, int256))
-        self._add(purse, convert(fee, int256))
+        self._realise(account, -convert(fee, int256))
+        self._realise(payee, convert(fee, int256))
     return fee
 
 
 @internal
 @view
-def _unspent(account: bytes32) -> uint256:
+def _unspent_credit(account: bytes32) -> uint256:
     # The amount that an account may still lose; 0 once its credit has expired.
     credit: Credit = self._credit(account)
-    lost: uint256 = convert(max(0, self.mark[account] - self.realised[account]), uint256)
+    lost: uint256 = convert(max(0, self.best_realised[account] - self.realised[account]), uint256)
     return credit.limit - min(lost, credit.limit) if self._now() <= credit.expiry else 0
 
 
 @internal
 def _trading_fee(size: int256, price: uint256, market: Market) -> int256:
     # Returns the fee that the trader pays the house, and passes the members' share on to their pool.
-    fee: uint256 = self._rate(self._notional(size, price, market), market.fee_ppm)
+    fee: uint256 = self._mul_ppm(self._notional(size, price, market), market.fee_ppm)
     self._pay(HOUSE, RECEIVERS[1], fee * MEMBER_FEE_PERCENT // 100)
     return convert(fee, int256)
 
@@ -1235,11 +1240,11 @@ def _trading_fee(size: int256, price: uint256, market: Market) -> int256:
 @internal
 def _trade(account: bytes32, amount: int256):
     # Books the trader's side of a trade and the pool's.
-    self._add(account, amount)
-    self._add(HOUSE, -amount)
+    self._realise(account, amount)
+    self._realise(HOUSE, -amount)
     total: int256 = self.realised[account]
-    if total > self.mark[account]:
-        self.mark[account] = total
+    if total > self.best_realised[account]:
+        self.best_realised[account] = total
 
 
 @internal
@@ -1264,27 +1269,27 @@ def _funding_state(i: uint256, market: Market, price: uint256) -> int256[2]:
 
 @internal
 def _update_market(
-    i: uint256, market: Market, price: uint256, size_delta: int256, opened: int256
+    i: uint256, market: Market, price: uint256, size_delta: int256, gross_delta: int256
 ) -> int256[2]:
     before: int256 = self._signed(self.funding_states[i], 112, 80)
     state: int256[2] = self._funding_state(i, market, price)
     state[0] += size_delta
     self.funding_states[i] = (
-        (self._field(state[0], 88) << 144)
-        | (self._field(state[1], 80) << 64)
+        (self._pack_signed(state[0], 88) << 144)
+        | (self._pack_signed(state[1], 80) << 64)
         | block.timestamp
     )
     if state[1] != before:
         log Funding(market=market.market, index=state[1])
     # The pool's risk in this market. The larger side is (long + short + |skew|) / 2.
-    was: uint256 = self.open_interest[i]
-    both: uint256 = convert(convert(was >> 128, int256) + opened, uint256)
-    risk: uint256 = self._rate(
-        self._notional(convert((both + self._abs(state[0])) // 2, int256), price, market),
+    previous: uint256 = self.open_interest[i]
+    gross_size: uint256 = convert(convert(previous >> 128, int256) + gross_delta, uint256)
+    risk: uint256 = self._mul_ppm(
+        self._notional(convert((gross_size + self._abs(state[0])) // 2, int256), price, market),
         market.gap_ppm,
     )
-    self.open_interest[i] = (both << 128) | risk
-    risk += self.at_risk - (was & HALF)
+    self.open_interest[i] = (gross_size << 128) | risk
+    risk += self.at_risk - (previous & MASK_128)
     self.at_risk = risk
     log AtRisk(amount=risk)
     return state
@@ -1292,15 +1297,15 @@ def _update_market(
 
 @internal
 @view
-def _require_house():
+def _require_pool_credit():
     house: uint256 = self.credits[HOUSE]
-    lives: bool = block.timestamp <= (house >> 16) & (2**64 - 1)
-    self._require(lives and self.at_risk <= house >> 144, "perps: the house is full")
+    unexpired: bool = block.timestamp <= (house >> 16) & (2**64 - 1)
+    self._require(unexpired and self.at_risk <= house >> 144, "perps: the house is full")
 
 
 @internal
 @pure
-def _settle(held: Holding, index: int256) -> Holding:
+def _with_funding(held: Holding, index: int256) -> Holding:
     # Folds the funding accrued since `held.funding` into the quote.
     return Holding(
         size=held.size,
@@ -1318,7 +1323,7 @@ def _close(
     whole: int256 = convert(self._abs(was.size), int256)
     signed_part: int256 = part if was.size > 0 else -part
     state: int256[2] = self._update_market(i, market, price, -signed_part, -part)
-    held: Holding = self._settle(was, state[1])
+    held: Holding = self._with_funding(was, state[1])
     quote: int256 = self._floor(held.quote * part, whole)
     held.size -= signed_part
     held.quote -= quote
@@ -1339,10 +1344,10 @@ def _increase(
     price: uint256,
     was: Holding,
     size: int256,
-    agreed: bool,
+    for_flow: bool,
 ):
     state: int256[2] = self._update_market(i, market, price, size, convert(self._abs(size), int256))
-    held: Holding = self._settle(was, state[1])
+    held: Holding = self._with_funding(was, state[1])
     held.size += size
     # Rounds against the account: a long pays more, a short receives less.
     held.quote -= self._ceil(size * convert(price, int256), self._unit(market))
@@ -1351,8 +1356,8 @@ def _increase(
     credit.markets |= 1 << i
     self._store_credit(account, credit)
     self._trade(account, -self._trading_fee(size, price, market))
-    if agreed:
-        self._promise(account, 0)
+    if for_flow:
+        self._reserve_credit(account, 0)
         return
     self._require_credit(account, market.market, credit, self._now(), 0)
 
@@ -1368,9 +1373,9 @@ def _reduce(
 
 @internal
 def _liquidate(
-    account: bytes32, id: bytes32, size: uint256, purse: bytes32, due: uint256, bonus_ppm: uint256
+    account: bytes32, id: bytes32, size: uint256, payee: bytes32, auction_price: uint256, bonus_ppm: uint256
 ) -> (uint256, uint256, uint256):
-    self._require(purse != account and purse != empty(bytes32), "perps: bad purse")
+    self._require(payee != account and payee != empty(bytes32), "perps: bad purse")
     gated._require_open(id, gated.LIQUIDATE)
     i: uint256 = self._index(id)
     market: Market = self._market(i)
@@ -1384,13 +1389,13 @@ def _liquidate(
         * min(convert(market.bonus_ppm, uint256), bonus_ppm)
         // PPM
     )
-    paid: uint256 = min(due, bonus)  # the bonus may have shrunk since the auction
+    paid: uint256 = min(auction_price, bonus)  # the bonus may have shrunk since the auction
     profit: int256 = self._close(account, i, market, price, held, closed)
-    self._add(account, profit - convert(bonus, int256))
-    self._add(HOUSE, -profit)
-    self._add(purse, convert(bonus - paid, int256))
+    self._realise(account, profit - convert(bonus, int256))
+    self._realise(HOUSE, -profit)
+    self._realise(payee, convert(bonus - paid, int256))
     if paid != 0:
-        self._add(POT, convert(paid, int256))
+        self._realise(POT, convert(paid, int256))
     return closed, open - closed, bonus
 
 
@@ -1405,12 +1410,12 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
             continue
         market: Market = self._market(i)
         price: uint256 = self._mark_price(i, market)
-        held: Holding = self._settle(
+        held: Holding = self._with_funding(
             self._holding(account, i), self._funding_state(i, market, price)[1]
         )
         notional: uint256 = self._notional(held.size, price, market)
-        sum.imr += self._rate(notional, market.im_ppm)
-        sum.mmr += self._rate(notional, market.mm_ppm)
+        sum.imr += self._mul_ppm(notional, market.im_ppm)
+        sum.mmr += self._mul_ppm(notional, market.mm_ppm)
         sum.unrealised += held.quote + self._floor(
             held.size * convert(price, int256), self._unit(market)
         )
@@ -1419,19 +1424,19 @@ def _exposure(account: bytes32, held_markets: uint256) -> Exposure:
 
 @internal
 @view
-def _used(account: bytes32, held_markets: uint256) -> uint256:
+def _used_credit(account: bytes32, held_markets: uint256) -> uint256:
     # Credit in use: initial margin, unrealised loss, and the realised loss since the request.
     sum: Exposure = self._exposure(account, held_markets)
-    lost: int256 = max(0, self.mark[account] - self.realised[account])
+    lost: int256 = max(0, self.best_realised[account] - self.realised[account])
     return sum.imr + convert(max(0, -sum.unrealised) + lost, uint256)
 
 
 @internal
 @view
-def _breached(account: bytes32) -> bool:
+def _exceeds_credit(account: bytes32) -> bool:
     credit: Credit = self._credit(account)
     if credit.markets == 0:
         return False
     sum: Exposure = self._exposure(account, credit.markets)
-    lost: int256 = max(0, self.mark[account] - self.realised[account])
+    lost: int256 = max(0, self.best_realised[account] - self.realised[account])
     return convert(max(0, -sum.unrealised) + lost, uint256) + sum.mmr > credit.limit

@@ -4,8 +4,10 @@
 """
 @title Repay
 @license Apache-2.0
-@notice Repays an address's variable debt at one Aave v3 pool. A flow's leg can name it as its vault.
+@notice Repays an address's variable debt at one Aave v3 pool.
 @dev
+    It has the `deposit_for` of a vault, so a flow's leg can name it as the target of its payment.
+
     Escrow.pay ─▶ deposit_for ─▶ POOL.repay ─▶ the excess ─────▶ the debtor
                                 └─ rejected ─▶ everything ──┘   └─ rejected ─▶ owed ─▶ collect
 
@@ -31,7 +33,7 @@ event Owed:  # the token rejected a payout; `amount` is the total that is owed
     token: indexed(address)
     amount: uint256
 
-VARIABLE: constant(uint256) = 2  # Aave's rate mode
+VARIABLE_RATE: constant(uint256) = 2  # Aave's rate mode
 
 POOL: immutable(address)
 
@@ -65,20 +67,20 @@ def deposit_for(account: bytes32, token: address, amount: uint256):
     @param account The debtor's address as a 32-byte word.
     """
     debtor: address = self._address(account)
-    before: uint256 = self._held(token)
+    before: uint256 = self._balance(token)
     assert extcall IERC20(token).transferFrom(
         msg.sender, self, amount, default_return_value=True
     ), "repay: token refused"
-    came: uint256 = self._gain(token, before)
-    assert came != 0, "repay: nothing came"
-    self._repay(token, came, debtor)
-    rest: uint256 = min(self._gain(token, before), came)
+    received: uint256 = self._gain(token, before)
+    assert received != 0, "repay: nothing came"
+    self._repay(token, received, debtor)
+    rest: uint256 = min(self._gain(token, before), received)
     if rest != 0:
         self._approve(token, 0)
-    log Repaid(account=account, token=token, repaid=came - rest, rest=rest)
-    stayed: uint256 = self._send(token, debtor, rest)
-    if stayed != 0:
-        self._owe(debtor, token, self.owed[debtor][token] + stayed)
+    log Repaid(account=account, token=token, repaid=received - rest, rest=rest)
+    unsent: uint256 = self._send(token, debtor, rest)
+    if unsent != 0:
+        self._owe(debtor, token, self.owed[debtor][token] + unsent)
 
 
 @external
@@ -97,7 +99,7 @@ def collect(who: address, token: address):
 def _repay(token: address, amount: uint256, debtor: address):
     # The pool may reject the call or take less; the caller compares balances.
     self._approve(token, amount)
-    offered: uint256 = msg.gas
+    gas_before: uint256 = msg.gas
     done: bool = False
     reason: Bytes[4] = b""
     done, reason = raw_call(
@@ -105,14 +107,14 @@ def _repay(token: address, amount: uint256, debtor: address):
         abi_encode(
             token,
             amount,
-            VARIABLE,
+            VARIABLE_RATE,
             debtor,
             method_id=method_id("repay(address,uint256,uint256,address)"),
         ),
         max_outsize=4,
         revert_on_failure=False,
     )
-    assert done or len(reason) != 0 or offered - msg.gas < offered // 16, "repay: too little gas"
+    assert done or len(reason) != 0 or gas_before - msg.gas < gas_before // 16, "repay: too little gas"
 
 
 @internal
@@ -132,15 +134,15 @@ def _send(token: address, to: address, amount: uint256) -> uint256:
     """
     if amount == 0:
         return 0
-    before: uint256 = self._held(token)
+    before: uint256 = self._balance(token)
     _done: bool = raw_call(
         token,
         abi_encode(to, amount, method_id=method_id("transfer(address,uint256)")),
         revert_on_failure=False,
     )
-    after: uint256 = self._held(token)
-    went: uint256 = before - after if after < before else 0
-    return amount - min(went, amount)
+    after: uint256 = self._balance(token)
+    sent: uint256 = before - after if after < before else 0
+    return amount - min(sent, amount)
 
 
 @internal
@@ -151,14 +153,14 @@ def _owe(who: address, token: address, amount: uint256):
 
 @internal
 @view
-def _held(token: address) -> uint256:
+def _balance(token: address) -> uint256:
     return staticcall IERC20(token).balanceOf(self)
 
 
 @internal
 @view
 def _gain(token: address, before: uint256) -> uint256:
-    held: uint256 = self._held(token)
+    held: uint256 = self._balance(token)
     return held - before if held > before else 0
 
 
@@ -168,6 +170,6 @@ def _address(word: bytes32) -> address:
     # This contract cannot be the debtor, because it could not pass the excess on.
     number: uint256 = convert(word, uint256)
     assert number != 0 and number >> 160 == 0, "repay: not an address"
-    found: address = convert(number, address)
-    assert found != self, "repay: not an address"
-    return found
+    debtor: address = convert(number, address)
+    assert debtor != self, "repay: not an address"
+    return debtor

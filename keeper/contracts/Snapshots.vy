@@ -10,9 +10,11 @@
     certificate ─▶ ensure_votes ─▶ Committee.verify_votes ─▶ root   stored; a later seal with s = 0
                                                                     refers to it
 
-    Stored roots serve when no seal can be produced, when the key is revoked, and for decisions that
-    need votes. Only votes can store a root, so a forged root is useless once its key is revoked. A
-    root expires with its epoch. The contract has no owner and holds no funds.
+    A decision root is the Merkle root of a view's decisions. A certificate is a quorum of the
+    members' individual commit votes. Stored roots serve when no seal can be produced, when the
+    threshold key is revoked, and for decisions that need votes. Only votes can store a root, so a
+    forged root is useless once its key is revoked. A root expires with its epoch. The contract has
+    no owner and holds no funds.
 """
 from keeper.contracts import ICommittee
 from keeper.contracts import ISnapshots
@@ -25,7 +27,7 @@ event Accepted:
     epoch: uint32
     root: bytes32
 
-event Headed:
+event Headed:  # a snapshot header was recorded
     view: indexed(uint64)
     epoch: uint32
     header_hash: bytes32
@@ -96,15 +98,17 @@ def ensure_votes(
 ):
     """
     @notice Store a root on the strength of its finality certificate, once.
+    @param tick The consensus block's time step. With `parent_view`, `parent` and `body_hash`, it
+        rebuilds the block digest that the members signed.
     @param bitmap Bit i set: member i voted to finalize.
     @param sigs One EIP-2098 signature per set bit, in member order.
     """
     assert staticcall COMMITTEE.verify_votes(
         epoch, view, root, parent_view, parent, tick, body_hash, bitmap, sigs
     ), "snapshots: bad certificate"
-    at: uint256 = self._slot(epoch, view)
-    assert self.roots[at] == empty(bytes32), "snapshots: kept already"
-    self.roots[at] = root
+    key: uint256 = self._key(epoch, view)
+    assert self.roots[key] == empty(bytes32), "snapshots: kept already"
+    self.roots[key] = root
     log Accepted(view=view, epoch=epoch, root=root)
 
 
@@ -122,7 +126,7 @@ def record_header(
         keccak256(abi_encode(HEADER_TYPE, NETWORK, seal.epoch, seal.view, header_hash))
     )
     assert proofs._included(leaf, seal.root, proof), "snapshots: not in the root"
-    assert self._slot(seal.epoch, seal.view) > self._slot(
+    assert self._key(seal.epoch, seal.view) > self._key(
         self.latest.epoch, self.latest.view
     ), "snapshots: not later"
     self.latest = Header(epoch=seal.epoch, view=seal.view, hash=header_hash)
@@ -138,7 +142,7 @@ def root_of(epoch: uint32, view: uint64) -> bytes32:
     @notice The stored root of a view, or zero. Unlike `proven`, this does not check the epoch's
         expiry.
     """
-    return self.roots[self._slot(epoch, view)]
+    return self.roots[self._key(epoch, view)]
 
 
 @external
@@ -149,7 +153,7 @@ def proven(
     """
     @notice Whether a leaf is under the stored root of a view whose epoch has not expired.
     """
-    root: bytes32 = self.roots[self._slot(epoch, view)]
+    root: bytes32 = self.roots[self._key(epoch, view)]
     if root == empty(bytes32) or not staticcall COMMITTEE.is_active(epoch):
         return False
     return proofs._included(leaf, root, proof)
@@ -160,7 +164,7 @@ def proven(
 def _check(seal: proofs.Seal):
     assert seal.root != empty(bytes32), "snapshots: empty root"
     if seal.s == 0:
-        assert self.roots[self._slot(seal.epoch, seal.view)] == seal.root, "snapshots: unknown root"
+        assert self.roots[self._key(seal.epoch, seal.view)] == seal.root, "snapshots: unknown root"
         assert staticcall COMMITTEE.is_active(seal.epoch), "snapshots: expired epoch"
     else:
         assert staticcall COMMITTEE.verify_seal(
@@ -170,5 +174,5 @@ def _check(seal: proofs.Seal):
 
 @internal
 @pure
-def _slot(epoch: uint32, view: uint64) -> uint256:
+def _key(epoch: uint32, view: uint64) -> uint256:
     return (convert(epoch, uint256) << 64) | convert(view, uint256)

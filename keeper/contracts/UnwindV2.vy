@@ -8,9 +8,10 @@
     flash swap:  swap pool pays the debt token ─▶ repay ─▶ take aTokens ─▶ withdraw ─▶ pay the swap pool
     flash loan:  Aave lends the debt token     ─▶ repay ─▶ take aTokens ─▶ withdraw ─▶ router ─▶ return the loan
 
-    Inside `with_swaps`, the caller's sandbox replaces the router. This contract holds the owners' allowances, so it
-    makes no arbitrary call itself. The sandbox receives the collateral that `slip` allows and must return the flash
-    loan. Further proceeds and unsold tokens go to the owner.
+    Inside `with_swaps`, the caller's sandbox (a clone of this contract without allowances) replaces the router. This
+    contract holds the owners' allowances, so it makes no arbitrary call itself. The sandbox receives the collateral
+    that the order's slippage limit `slip` allows and must return the flash loan. Further proceeds and unsold tokens
+    go to the owner, who is the borrower.
 
     For any pool, router, path or swaps, the owner pays at most `slip` above Aave's oracle price, the health factor
     rises, and all uses of the order together repay at most `maxAmount`. The order is kept in transient storage so
@@ -111,15 +112,15 @@ event Cancelled:
     owner: indexed(address)
     nonce: uint256
 
-ORDER: constant(bytes32) = keccak256(
+ORDER_TYPE: constant(bytes32) = keccak256(
     "Order(address owner,address collateral,address debt,uint256 below,uint256 above,uint256 slip,uint256 maxAmount,uint256 maxSold,bool allowFull,address executor,uint256 nonce,uint256 until)"
 )
-DOMAIN: constant(bytes32) = keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)")
-VALID: constant(bytes4) = 0x1626ba7e  # ERC-1271
+DOMAIN_TYPE: constant(bytes32) = keccak256("EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)")
+ERC1271_VALID: constant(bytes4) = 0x1626ba7e  # ERC-1271
 MIN_SQRT_PRICE: constant(uint160) = 4295128740
 MAX_SQRT_PRICE: constant(uint160) = 1461446703485210103287273052203988822378723970341
 BPS: constant(uint256) = 10_000
-VARIABLE: constant(uint256) = 2  # Aave's interest rate mode
+VARIABLE_RATE: constant(uint256) = 2  # Aave's interest rate mode
 NONCE_WINDOW: constant(uint256) = 2**32  # `cancel` skips this many nonces, and no order may be further ahead
 
 POOL: immutable(address)
@@ -198,7 +199,7 @@ def cancel():
 def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, permit: Bytes[224]) -> (uint256, uint256):
     """
     @notice Repay `amount` of the owner's debt, or all of it if it is less, with the owner's collateral.
-    @param amount With a hedge order, the part that exceeds the debt is paid to the owner. The maximum means the debt.
+    @param amount With a hedge order, the part that exceeds the debt is paid to the owner. max_value(uint256) repays exactly the debt.
     @param signature The owner's (EIP-712, or ERC-1271 for a contract). It is not read if the owner calls.
     @param route It is not used inside `with_swaps`.
     @param permit Empty, or the encoded arguments of the aToken's `permit`.
@@ -231,9 +232,9 @@ def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, 
     self.max_sold = self._at_oracle_price(order, self.amount) * (BPS + order.slip) // BPS
     if len(route.path) == 0 and sandbox.active == empty(address):
         self.lender = route.venue
-        down: bool = convert(order.collateral, uint160) < convert(order.debt, uint160)
+        zero_for_one: bool = convert(order.collateral, uint160) < convert(order.debt, uint160)
         extcall SwapPool(route.venue).swap(
-            self, down, -convert(self.amount, int256), MIN_SQRT_PRICE if down else MAX_SQRT_PRICE, b""
+            self, zero_for_one, -convert(self.amount, int256), MIN_SQRT_PRICE if zero_for_one else MAX_SQRT_PRICE, b""
         )
     else:
         self.lender = POOL
@@ -267,11 +268,11 @@ def uniswapV3SwapCallback(amount0: int256, amount1: int256, data: Bytes[1]):
     """
     assert msg.sender != POOL, "unwind: unexpected callback"
     self._repay()
-    price: uint256 = convert(max(amount0, amount1), uint256)
+    due: uint256 = convert(max(amount0, amount1), uint256)
     # Aave can credit one unit less than is transferred, so take two more and return what is left.
-    assert price + 2 <= self.max_sold, "unwind: slippage exceeded"
-    self._withdraw(price + 2)
-    assert extcall IERC20(self.order.collateral).transfer(msg.sender, price, default_return_value=True)
+    assert due + 2 <= self.max_sold, "unwind: slippage exceeded"
+    self._withdraw(due + 2)
+    assert extcall IERC20(self.order.collateral).transfer(msg.sender, due, default_return_value=True)
     self._refund()
 
 
@@ -319,7 +320,7 @@ def _repay():
     owed: uint256 = self.amount - self.surplus
     if owed != 0:
         sandbox._allow(self.order.debt, POOL, owed)
-        assert extcall Aave(POOL).repay(self.order.debt, owed, VARIABLE, self.order.owner) == owed
+        assert extcall Aave(POOL).repay(self.order.debt, owed, VARIABLE_RATE, self.order.owner) == owed
     if self.surplus != 0:
         assert extcall IERC20(self.order.debt).transfer(self.order.owner, self.surplus, default_return_value=True)
 
@@ -378,8 +379,8 @@ def _unit(token: address) -> uint256:
 @internal
 @view
 def _digest(order: Order) -> bytes32:
-    domain: bytes32 = keccak256(abi_encode(DOMAIN, keccak256("Unwind"), keccak256("2"), chain.id, self))
-    return keccak256(concat(b"\x19\x01", domain, keccak256(abi_encode(ORDER, order))))
+    domain: bytes32 = keccak256(abi_encode(DOMAIN_TYPE, keccak256("Unwind"), keccak256("2"), chain.id, self))
+    return keccak256(concat(b"\x19\x01", domain, keccak256(abi_encode(ORDER_TYPE, order))))
 
 
 @internal
@@ -391,4 +392,4 @@ def _signed(owner: address, digest: bytes32, signature: Bytes[2048]) -> bool:
         v: uint256 = convert(slice(signature, 64, 1), uint256)
         if ecrecover(digest, v + 27 if v < 2 else v, r, s) == owner:
             return True
-    return owner.is_contract and staticcall Wallet(owner).isValidSignature(digest, signature) == VALID
+    return owner.is_contract and staticcall Wallet(owner).isValidSignature(digest, signature) == ERC1271_VALID

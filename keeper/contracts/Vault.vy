@@ -11,22 +11,23 @@
                         └─ start_exit … delay … exit ─▶ paid without any keeper
                                         └─ challenge_exit stops an account that owes something
 
-    Rate limit. Each token has two leaky buckets of `big` per hour, one for releases and one for
-    transfers. A decision that fits is executed at once. Otherwise the amount is debited and
-    queued. The second half of the delay starts with the first call of `finish`, so members also
-    have time to react after a chain halt. A queued amount returns to its account if a sealed
-    attestation stops it, if anyone proves that its snapshot names a block that this chain does not
-    contain, or if the owner cancels a release. A stolen group key can therefore take one bucket
-    plus what drains until the members revoke the key.
+    Rate limit. Each token has an hourly limit (`big`) and two leaky buckets of that size, one for
+    releases (withdrawals) and one for transfers. A decision that fits is executed at once.
+    Otherwise the amount is debited and queued for a delay. The second half of the delay starts with
+    the first call of `finish`, so members also have time to react after a chain halt. A queued
+    amount returns to its account if a sealed decision stops it, if anyone proves that its snapshot
+    names a block that this chain does not contain, or if the owner cancels a release. A stolen
+    threshold key can therefore take one bucket plus what drains until the members revoke the key.
 
     Exit. An exit expires, so an owner cannot keep one ready indefinitely. A challenge applies to
     one exit only, so an old leaf cannot block a later one. An exit pays only what the account has
     held since the exit started, so it cannot carry stolen tokens past the rate limit.
 
-    A Release pays only the amount and address that the owner requested on this chain. A bound
-    Breaker can delay releases but cannot move tokens. Deposits and exits are reported to it and
-    need no approval. The members can elect a successor vault; after a delay, anyone can move any
-    balance to the same account there. Queued decisions finish in this vault. There is no owner.
+    A Release pays only the amount and address that the owner requested on this chain. The circuit
+    breaker set by `bind` can delay releases but cannot move tokens. Deposits and exits are reported
+    to it and need no approval. The members can elect a successor vault; after a delay, anyone can
+    move any balance to the same account there. Queued decisions finish in this vault.
+    The contract has no owner.
 
     Invariant, per token: sum of balances + sum queued = tokens received - tokens paid.
 """
@@ -104,33 +105,33 @@ ATTESTATION_TYPE: constant(bytes32) = keccak256("Attestation(bytes32 network,uin
 STOP_TYPE: constant(bytes32) = keccak256("Stop(bytes32 leaf)")
 MAX_RULES: constant(uint256) = 16
 WINDOW: constant(uint256) = 3_600  # seconds in which a full bucket drains
-SUM: constant(uint256) = 2**104 - 1
-OUT: constant(uint256) = 152  # bit offset of a bucket in its storage word
-MOVED: constant(uint256) = 48
+MAX_LEVEL: constant(uint256) = 2**104 - 1
+RELEASE_BUCKET: constant(uint256) = 152  # bit offsets in a word of `buckets`
+TRANSFER_BUCKET: constant(uint256) = 48
 MAX_VENUES: constant(uint256) = 4
 
-BIG_DELAY: immutable(uint64)  # seconds
+QUEUE_DELAY: immutable(uint64)  # seconds
 EXIT_DELAY: immutable(uint64)  # seconds
 VENUES: immutable(DynArray[address, MAX_VENUES])
 
 balances: HashMap[bytes32, HashMap[address, uint256]]
 requests: HashMap[bytes32, HashMap[address, bytes32]]  # hash of (amount, to, nonce)
 request_nonce: public(HashMap[bytes32, uint64])
-spent: HashMap[bytes32, bool]  # executed transfers, keyed by content so that resealing cannot repeat one
+used_transfers: HashMap[bytes32, bool]  # executed transfers, keyed by content so that resealing cannot repeat one
 queued: public(HashMap[bytes32, Pending])
 big: public(HashMap[address, uint256])
-flows: HashMap[address, uint256]  # released 104 | transferred 104 | time 48
+buckets: HashMap[address, uint256]  # bits: released 104 | transferred 104 | time 48
 exit_at: public(HashMap[bytes32, uint64])
-late: HashMap[bytes32, HashMap[address, uint256]]  # credited since the exit started 192 | the exit's ready time 64
+credited_in_exit: HashMap[bytes32, HashMap[address, uint256]]  # credited since the exit started 192 | the exit's ready time 64
 
-initializes: succession[sealing := sealing]  # last, because keepers prove balances by slot
+initializes: succession[sealing := sealing]  # last, because keepers verify balances by storage slot
 exports: succession.successor
 
 
 @deploy
 def __init__(
     snapshots: address,
-    big_delay: uint64,
+    queue_delay: uint64,
     exit_delay: uint64,
     hand_over_delay: uint64,
     rules: DynArray[Rule, MAX_RULES],
@@ -138,7 +139,7 @@ def __init__(
 ):
     """
     @param snapshots The Snapshots contract of this chain.
-    @param big_delay Seconds that a decision above the rate limit is queued.
+    @param queue_delay Seconds that a decision above the rate limit is queued.
     @param exit_delay Seconds between `start_exit` and `exit`.
     @param hand_over_delay Seconds until a successor is final. Longer than an exit, so that owners
         who disagree can leave first.
@@ -148,11 +149,11 @@ def __init__(
     gated.__init__()
     sealing.__init__(snapshots)
     succession.__init__(hand_over_delay)
-    BIG_DELAY = big_delay
+    QUEUE_DELAY = queue_delay
     EXIT_DELAY = exit_delay
     VENUES = venues
     for rule: Rule in rules:
-        assert rule.big <= SUM, "vault: rule too large"
+        assert rule.big <= MAX_LEVEL, "vault: rule too large"
         self.big[rule.token] = rule.big
 
 
@@ -197,7 +198,7 @@ def delays() -> (uint64, uint64):
     """
     @notice The queue delay and the exit delay, in seconds.
     """
-    return BIG_DELAY, EXIT_DELAY
+    return QUEUE_DELAY, EXIT_DELAY
 
 
 @external
@@ -280,7 +281,7 @@ def release(
         self.requests[account][token] == keccak256(abi_encode(amount, to, nonce))
     ), "vault: no such request"
     sealing._require(seal)
-    leaf: bytes32 = self._place_leaf(
+    leaf: bytes32 = self._decision_leaf(
         RELEASE_TYPE, seal.epoch, abi_encode(account, token, amount, to, nonce, expiry)
     )
     assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
@@ -297,7 +298,7 @@ def release(
     )
     log WithdrawRequested(account=account, token=token, amount=0, to=to, nonce=nonce)
     self._debit(account, token, amount)
-    if not self._passes(token, amount, OUT):
+    if not self._fill_bucket(token, amount, RELEASE_BUCKET):
         gated._require_room(self._scope(token), amount)
         self._queue(
             leaf,
@@ -331,27 +332,27 @@ def transfer(
     """
     @notice Move tokens between accounts by a sealed decision, to settle profits and losses.
     @param source The account that pays.
-    @param to The account that is paid. It cannot be zero: `Given` logs a payment from that account
-        like a release, so keepers could not trace forged transfers through it.
+    @param to The account that is paid. It cannot be zero: the event `Given` marks a release by a
+        zero source, so keepers could not trace forged transfers out of that account.
     """
     assert convert(block.timestamp, uint64) <= expiry, "vault: decision expired"
     assert source != to, "vault: same account"
     assert to != empty(bytes32), "vault: no receiver"
     id: bytes32 = keccak256(abi_encode(source, to, token, amount, nonce))
-    assert not self.spent[id], "vault: decision used"
+    assert not self.used_transfers[id], "vault: decision used"
     sealing._require(seal)
-    leaf: bytes32 = self._place_leaf(
+    leaf: bytes32 = self._decision_leaf(
         TRANSFER_TYPE, seal.epoch, abi_encode(source, to, token, amount, nonce, expiry)
     )
     assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
-    self.spent[id] = True
+    self.used_transfers[id] = True
     self._interrupt_exit(source)
     log LeafUsed(leaf=leaf)
     log proofs.Given(
         leaf=leaf, account=to, epoch=seal.epoch, source=source, token=token, amount=amount
     )
     self._debit(source, token, amount)
-    if not self._passes(token, amount, MOVED):
+    if not self._fill_bucket(token, amount, TRANSFER_BUCKET):
         self._queue(
             leaf,
             Pending(
@@ -402,13 +403,13 @@ def stop(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], leaf: by
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
     sealing._require(seal)
-    attested: bytes32 = self._place_leaf(
+    attested: bytes32 = self._decision_leaf(
         ATTESTATION_TYPE, seal.epoch, abi_encode(keccak256(abi_encode(STOP_TYPE, leaf)))
     )
     assert proofs._included(attested, seal.root, proof), "vault: not in the root"
     log LeafUsed(leaf=attested)
     proofs._log_use(attested, seal.epoch)
-    self._put_back(leaf, pending)
+    self._cancel_queued(leaf, pending)
 
 
 @external
@@ -419,7 +420,7 @@ def challenge(
     header_proof: DynArray[bytes32, proofs.MAX_PROOF],
     header: headers.Header,
     cut: Bytes[headers.MAX_CUT],
-    at: uint256,
+    index: uint256,
 ):
     """
     @notice Cancel a queued decision whose snapshot contradicts this chain's history. Anyone may
@@ -427,18 +428,18 @@ def challenge(
     @param leaf The queued decision, proven under the seal's root.
     @param header The snapshot header under the same root.
     @param cut The blocks that the snapshot was derived from, 88 bytes each.
-    @param at Index in the cut of the entry with the wrong hash for this chain.
+    @param index Index in the cut of the entry with the wrong hash for this chain.
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
     sealing._require(seal)
     assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
-    shown: bytes32 = headers._leaf(sealing.NETWORK, seal, header)
-    assert proofs._included(shown, seal.root, header_proof), "vault: header not in the root"
-    assert headers._contradicted(header, cut, at), "vault: the header is right"
-    if seal.s != 0:  # the key signed a false header, so the members should replace it
-        proofs._log_use(shown, seal.epoch)
-    self._put_back(leaf, pending)
+    header_leaf: bytes32 = headers._leaf(sealing.NETWORK, seal, header)
+    assert proofs._included(header_leaf, seal.root, header_proof), "vault: header not in the root"
+    assert headers._contradicted(header, cut, index), "vault: the header is right"
+    if seal.s != 0:  # the threshold key signed a false header, so the members should replace it
+        proofs._log_use(header_leaf, seal.epoch)
+    self._cancel_queued(leaf, pending)
 
 
 @external
@@ -451,7 +452,7 @@ def take_back(index: uint256, leaf: bytes32):
     assert pending.ready != 0, "vault: nothing queued"
     assert pending.receiver != empty(address), "vault: a transfer stays"
     assert pending.source == self._account(msg.sender, index), "vault: not the owner"
-    self._put_back(leaf, pending)
+    self._cancel_queued(leaf, pending)
 
 
 @external
@@ -481,7 +482,7 @@ def cancel_exit(index: uint256):
 def challenge_exit(
     seal: proofs.Seal,
     proof: DynArray[bytes32, proofs.MAX_PROOF],
-    place: uint64,
+    chain_id: uint64,
     venue: address,
     account: bytes32,
     limit: uint256,
@@ -491,20 +492,19 @@ def challenge_exit(
     """
     @notice Stop the exit of an account that owes something on any chain. For this, keepers seal a
         Credit leaf that names this vault and has the exit's ready time as its nonce.
-    @param place This chain's id.
     @param venue This vault. It grants no credit, so the leaf has no other use.
     @param nonce The value of `exit_at`.
     """
     assert self.exit_at[account] != 0, "vault: no exit under way"
     assert limit != 0, "vault: empty credit"
     assert (
-        place == convert(chain.id, uint64) and venue == self and nonce == self.exit_at[account]
+        chain_id == convert(chain.id, uint64) and venue == self and nonce == self.exit_at[account]
     ), "vault: not about this exit"
     sealing._require(seal)
     leaf: bytes32 = keccak256(
         keccak256(
             abi_encode(
-                CREDIT_TYPE, sealing.NETWORK, seal.epoch, place, venue, account, limit, nonce, expiry
+                CREDIT_TYPE, sealing.NETWORK, seal.epoch, chain_id, venue, account, limit, nonce, expiry
             )
         )
     )
@@ -556,7 +556,7 @@ def move(account: bytes32, token: address):
     @notice Move an account's whole balance to the same account in the successor. Anyone may call,
         because the liquidity pool, the insurance fund and the reward pools have no owner.
     """
-    successor: address = succession._open()
+    successor: address = succession._begin_move()
     amount: uint256 = self.balances[account][token]
     assert amount != 0, "vault: nothing to move"
     self._debit(account, token, amount)
@@ -583,7 +583,7 @@ def _account(owner: address, index: uint256) -> bytes32:
 
 @internal
 @view
-def _place_leaf(type_hash: bytes32, epoch: uint32, fields: Bytes[192]) -> bytes32:
+def _decision_leaf(type_hash: bytes32, epoch: uint32, fields: Bytes[192]) -> bytes32:
     return keccak256(
         keccak256(
             concat(
@@ -607,44 +607,44 @@ def _scope(token: address) -> bytes32:
 
 @internal
 @view
-def _drained(token: address, most: uint256) -> uint256:
+def _drained(token: address, limit: uint256) -> uint256:
     # Both buckets, drained up to now.
-    word: uint256 = self.flows[token]
-    leak: uint256 = most * min(block.timestamp - (word & (2**48 - 1)), WINDOW) // WINDOW
-    gone: uint256 = word >> OUT
-    moved: uint256 = (word >> MOVED) & SUM
+    word: uint256 = self.buckets[token]
+    leak: uint256 = limit * min(block.timestamp - (word & (2**48 - 1)), WINDOW) // WINDOW
+    released: uint256 = word >> RELEASE_BUCKET
+    transferred: uint256 = (word >> TRANSFER_BUCKET) & MAX_LEVEL
     return (
-        ((gone - min(gone, leak)) << OUT) | ((moved - min(moved, leak)) << MOVED) | block.timestamp
+        ((released - min(released, leak)) << RELEASE_BUCKET) | ((transferred - min(transferred, leak)) << TRANSFER_BUCKET) | block.timestamp
     )
 
 
 @internal
-def _passes(token: address, amount: uint256, sum: uint256) -> bool:
+def _fill_bucket(token: address, amount: uint256, bucket: uint256) -> bool:
     # Whether the amount fits into a bucket. If so, it is added.
-    most: uint256 = self.big[token]
-    if most == 0:
+    limit: uint256 = self.big[token]
+    if limit == 0:
         return True
-    word: uint256 = self._drained(token, most)
-    if amount > most or ((word >> sum) & SUM) + amount > most:
+    word: uint256 = self._drained(token, limit)
+    if amount > limit or ((word >> bucket) & MAX_LEVEL) + amount > limit:
         return False
-    self.flows[token] = word + (amount << sum)
+    self.buckets[token] = word + (amount << bucket)
     return True
 
 
 @internal
 def _offset_releases(token: address, amount: uint256):
     # A deposit drains the release bucket, so depositing and withdrawing cannot fill it for others.
-    most: uint256 = self.big[token]
-    if most != 0 and self.flows[token] >> OUT != 0:
-        word: uint256 = self._drained(token, most)
-        self.flows[token] = word - (min(word >> OUT, amount) << OUT)
+    limit: uint256 = self.big[token]
+    if limit != 0 and self.buckets[token] >> RELEASE_BUCKET != 0:
+        word: uint256 = self._drained(token, limit)
+        self.buckets[token] = word - (min(word >> RELEASE_BUCKET, amount) << RELEASE_BUCKET)
 
 
 @internal
 @view
 def _credited_since(account: bytes32, token: address, ready: uint64) -> uint256:
     # The amount credited since the start of the exit that is ready at `ready`.
-    word: uint256 = self.late[account][token]
+    word: uint256 = self.credited_in_exit[account][token]
     return word >> 64 if word & (2**64 - 1) == convert(ready, uint256) else 0
 
 
@@ -657,7 +657,7 @@ def _interrupt_exit(account: bytes32):
 
 @internal
 def _queue(leaf: bytes32, pending: Pending):
-    ready: uint64 = convert(block.timestamp, uint64) + BIG_DELAY // 2
+    ready: uint64 = convert(block.timestamp, uint64) + QUEUE_DELAY // 2
     self.queued[leaf] = pending
     self.queued[leaf].ready = ready
     log Queued(
@@ -670,7 +670,7 @@ def _queue(leaf: bytes32, pending: Pending):
 
 
 @internal
-def _put_back(leaf: bytes32, pending: Pending):
+def _cancel_queued(leaf: bytes32, pending: Pending):
     self.queued[leaf] = empty(Pending)
     log Stopped(leaf=leaf)
     self._credit(pending.source, pending.token, pending.amount)
@@ -682,9 +682,9 @@ def _credit(account: bytes32, token: address, amount: uint256):
     self.balances[account][token] = balance
     ready: uint64 = self.exit_at[account]
     if ready != 0:
-        came: uint256 = self._credited_since(account, token, ready) + amount
-        assert came < 2**192, "vault: number too large"
-        self.late[account][token] = (came << 64) | convert(ready, uint256)
+        received: uint256 = self._credited_since(account, token, ready) + amount
+        assert received < 2**192, "vault: number too large"
+        self.credited_in_exit[account][token] = (received << 64) | convert(ready, uint256)
     log Balance(account=account, token=token, amount=balance)
 
 
@@ -703,8 +703,8 @@ def _deposit(account: bytes32, token: address, amount: uint256):
     assert extcall IERC20(token).transferFrom(
         msg.sender, self, amount, default_return_value=True
     ), "vault: token refused"
-    came: uint256 = staticcall IERC20(token).balanceOf(self) - before
-    assert came == amount, "vault: token takes a fee"
+    received: uint256 = staticcall IERC20(token).balanceOf(self) - before
+    assert received == amount, "vault: token takes a fee"
     gated._count(self._scope(token), True, amount)
     self._offset_releases(token, amount)
     self._credit(account, token, amount)

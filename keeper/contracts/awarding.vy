@@ -14,11 +14,11 @@ struct Award:
     market: bytes32
     max_size: uint256
     price: uint256  # µUSD that the winner (rank 0) pays
-    ranks: DynArray[address, MAX_RANKS]
-    start: uint64  # unix time on the target chain; the next two fields are durations
-    exclusive: uint64
-    step: uint64
-    open_at: uint64
+    ranks: DynArray[address, MAX_RANKS]  # the winner, then the fallback keepers
+    start: uint64  # unix time on the target chain
+    exclusive: uint64  # seconds in which only the winner may execute
+    step: uint64  # seconds between the starts of the fallback keepers' windows
+    open_at: uint64  # time from which any bonded keeper may execute
     last: uint64  # last second in which the award can be executed
     lock: uint256  # wei of rank 0's bond at stake
     bonus_ppm: uint256  # share of the closed notional that the account pays; it determined the size
@@ -29,7 +29,7 @@ AWARD_TYPE: constant(bytes32) = keccak256("Award(bytes32 network,uint32 epoch,ui
 
 @internal
 @pure
-def _leaf(network: bytes32, epoch: uint32, place: uint64, awards: address, award: Award) -> bytes32:
+def _leaf(network: bytes32, epoch: uint32, chain_id: uint64, awards: address, award: Award) -> bytes32:
     # The ranks are hashed as 32-byte words: the ABI encoding without offset and length.
     words: Bytes[192] = abi_encode(award.ranks)
     return keccak256(
@@ -38,7 +38,7 @@ def _leaf(network: bytes32, epoch: uint32, place: uint64, awards: address, award
                 AWARD_TYPE,
                 network,
                 epoch,
-                place,
+                chain_id,
                 awards,
                 award.task,
                 award.account,

@@ -4,7 +4,7 @@
 @title gated
 @license Apache-2.0
 @notice Checks actions with the chain's circuit breaker and reports token flows to it.
-@dev A module. The deployer can bind a breaker once; without one, nothing is restricted.
+@dev A module. The deployer can set (bind) a breaker once; without one, nothing is restricted.
     `_let_out` checks, rate-limits and counts a payment. `_require_room` checks a payment that is
     made later. `_count` only reports an amount, which the Breaker contract never rejects.
 """
@@ -12,6 +12,7 @@
 event Bound:
     breaker: indexed(address)
 
+# Actions, numbered as in Breaker.vy.
 INCREASE: constant(uint8) = 1
 WITHDRAW: constant(uint8) = 2
 LIQUIDATE: constant(uint8) = 4
@@ -37,11 +38,11 @@ def _bind(breaker: address):
 @internal
 @view
 def _require_open(scope: bytes32, action: uint8):
-    # Reverts if the action is stopped for this scope or globally.
-    at: address = self.breaker
-    if at != empty(address):
+    # Reverts if the action is stopped for this scope (a market or an asset) or globally.
+    breaker: address = self.breaker
+    if breaker != empty(address):
         raw_call(
-            at,
+            breaker,
             abi_encode(scope, action, method_id=method_id("require_open(bytes32,uint8)")),
             is_static_call=True,
         )
@@ -50,10 +51,10 @@ def _require_open(scope: bytes32, action: uint8):
 @internal
 @view
 def _require_room(asset: bytes32, amount: uint256):
-    at: address = self.breaker
-    if at != empty(address):
+    breaker: address = self.breaker
+    if breaker != empty(address):
         raw_call(
-            at,
+            breaker,
             abi_encode(asset, amount, method_id=method_id("require_room(bytes32,uint256)")),
             is_static_call=True,
         )
@@ -61,17 +62,17 @@ def _require_room(asset: bytes32, amount: uint256):
 
 @internal
 def _let_out(asset: bytes32, amount: uint256):
-    at: address = self.breaker
-    if at != empty(address):
-        raw_call(at, abi_encode(asset, amount, method_id=method_id("let_out(bytes32,uint256)")))
+    breaker: address = self.breaker
+    if breaker != empty(address):
+        raw_call(breaker, abi_encode(asset, amount, method_id=method_id("let_out(bytes32,uint256)")))
 
 
 @internal
 def _count(asset: bytes32, inbound: bool, amount: uint256):
     # A failure reverts the caller: an uncounted deposit would make later releases revert.
-    at: address = self.breaker
-    if at != empty(address):
+    breaker: address = self.breaker
+    if breaker != empty(address):
         raw_call(
-            at,
+            breaker,
             abi_encode(asset, inbound, amount, method_id=method_id("count(bytes32,bool,uint256)")),
         )

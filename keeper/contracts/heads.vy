@@ -4,8 +4,9 @@
 @title heads
 @license Apache-2.0
 @notice Recovers the signer of a chain head that this chain's own history contradicts.
-@dev A module. An observation is signed with EIP-712, without chain id and verifying contract. Its
-    heads are leaves Head(chain, number, hash) under `heads_root`, so one head can be proven alone.
+@dev A module. An observation is a member's report of the final blocks (heads) and prices that it
+    sees. It is signed with EIP-712, without chain id and verifying contract. Its heads are leaves
+    Head(chain, number, hash) under `heads_root`, so one head can be proven alone.
     Block hashes come from the EIP-2935 history contract, which is also correct on rollups where
     BLOCKHASH refers to the parent chain. BLOCKHASH is used only if that contract does not exist.
 """
@@ -17,11 +18,11 @@ struct CompactSignature:  # EIP-2098
 
 struct Observation:
     epoch: uint32
-    config: bytes32
-    tick: uint64
+    config: bytes32  # hash of the epoch's committee and parameters
+    tick: uint64  # time step of consensus
     heads_root: bytes32
     prices_root: bytes32
-    rest_root: bytes32
+    rest_root: bytes32  # hash of the whole observation
 
 HEAD_TYPE: constant(bytes32) = keccak256("Head(uint64 chain,uint64 number,bytes32 hash)")
 OBSERVATION_TYPE: constant(bytes32) = keccak256("Observation(uint32 epoch,bytes32 config,uint64 tick,bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)")

@@ -7,8 +7,9 @@
 @dev A module.
 """
 
-# Logged when a decision takes effect. Keepers detect a stolen group key by a leaf that they never
-# agreed on. The fields other than `leaf` and `epoch` are zero unless a margin account gains.
+# Logged when a decision takes effect. Keepers detect a stolen threshold key by a leaf that they
+# never agreed on. The fields other than `leaf` and `epoch` are zero unless a margin account gains:
+# then `account` is that account, and `source` is the account that pays, if any.
 event Given:
     leaf: indexed(bytes32)
     account: indexed(bytes32)
@@ -17,7 +18,7 @@ event Given:
     token: address
     amount: uint256
 
-struct Seal:
+struct Seal:  # (rx, s) is the committee's Schnorr signature of the root
     epoch: uint32
     view: uint64
     root: bytes32

@@ -18,7 +18,7 @@ struct Swap:
     token: address  # what this step spends
     spender: address  # may take the token during the call
     target: address
-    amount_at: uint256  # offset in `data` that is overwritten with the token balance; 0 for none
+    amount_offset: uint256  # offset in `data` that is overwritten with the token balance; 0 for none
     data: Bytes[MAX_DATA]
 
 MAX_SWAPS: constant(uint256) = 3
@@ -47,11 +47,11 @@ def with_swaps(swaps: DynArray[Swap, MAX_SWAPS], action: Bytes[MAX_ACTION]) -> u
     @return The first value that the function returns.
     """
     assert self.active == empty(address), "sandbox: swaps are already running"
-    box: address = self._address_of(self, msg.sender)
-    if not box.is_contract:
-        box = create_minimal_proxy_to(self, salt=convert(msg.sender, bytes32))
-    extcall Sandbox(box).load_swaps(msg.sender, swaps)
-    self.active = box
+    clone: address = self._address_of(self, msg.sender)
+    if not clone.is_contract:
+        clone = create_minimal_proxy_to(self, salt=convert(msg.sender, bytes32))
+    extcall Sandbox(clone).load_swaps(msg.sender, swaps)
+    self.active = clone
     self.caller = msg.sender
     result: Bytes[32] = raw_call(self, action, max_outsize=32, is_delegate_call=True)
     self.active = empty(address)
@@ -81,14 +81,14 @@ def run_swaps(sold: address, bought: address, beneficiary: address):
     for swap: Swap in self.swaps:
         amount: uint256 = staticcall IERC20(swap.token).balanceOf(self)
         self._allow(swap.token, swap.spender, amount)
-        if swap.amount_at == 0:
+        if swap.amount_offset == 0:
             raw_call(swap.target, swap.data)
         else:
-            end: uint256 = swap.amount_at + 32
+            end: uint256 = swap.amount_offset + 32
             raw_call(
                 swap.target,
                 concat(
-                    slice(swap.data, 0, swap.amount_at),
+                    slice(swap.data, 0, swap.amount_offset),
                     convert(amount, bytes32),
                     slice(swap.data, end, len(swap.data) - end),
                 ),

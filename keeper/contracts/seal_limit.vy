@@ -3,7 +3,8 @@
 """
 @title seal_limit
 @license Apache-2.0
-@notice Rate limit on the value that a seal alone can settle. Members' votes are not limited.
+@notice Rate limit on the value that a seal alone can settle, in case the threshold key is stolen.
+    A root that a quorum of members signed individually (their votes, s = 0) is not limited.
 @dev A module. Each amount is measured as a fraction of the vault's hourly limit for its token.
     The fractions of all tokens fill one leaky bucket, which holds 100% and drains in one hour.
     A decision that does not fit reverts with "seal: needs votes". The caller then stores the root
@@ -14,7 +15,7 @@
 from keeper.contracts import proofs
 
 interface IHourlyLimits:
-    def big(token: address) -> uint256: view
+    def big(token: address) -> uint256: view  # the vault's hourly limit
 
 event Bound:
     vault: indexed(address)
@@ -24,7 +25,7 @@ WINDOW: constant(uint256) = 3_600  # seconds in which a full bucket drains
 
 deployer: address  # may bind the vault once; empty afterwards
 vault: public(address)
-bucket: uint256  # level 192 | time of the last use 64
+bucket: uint256  # bits: level 192 | time of the last use 64
 
 
 @deploy

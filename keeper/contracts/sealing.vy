@@ -5,7 +5,7 @@
 @license Apache-2.0
 @notice Verifies the seal of a decision root, for every contract that executes decisions.
 @dev A module. A signature is checked by Committee directly, which saves one call. A seal with
-    s = 0 refers to a root that Snapshots has stored on the members' votes.
+    s = 0 refers to a root that Snapshots has stored after verifying a quorum of the members' votes.
 """
 from keeper.contracts import ICommittee
 from keeper.contracts import ISnapshots

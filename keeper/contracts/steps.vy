@@ -5,6 +5,7 @@
 @license Apache-2.0
 @notice Timelock for loosening a limit: announce it, wait, and apply it before it expires.
 @dev A module. Tightening needs no timelock. The calling contract decides which changes loosen.
+    One change may move a limit by one step: at most STEP_PPM of its old value.
 
     announce(change) ---- DELAY ----> can be applied once ---- EXPIRY ----> expired
 """
@@ -42,18 +43,18 @@ def _announce(change: bytes32):
 
 
 @internal
-def _take(change: bytes32):
-    at: uint64 = self.announced[change]
-    assert at != 0, "steps: not announced"
+def _consume(change: bytes32):
+    announced_at: uint64 = self.announced[change]
+    assert announced_at != 0, "steps: not announced"
     now: uint64 = convert(block.timestamp, uint64)
-    assert now >= at + DELAY, "steps: too early"
-    assert now <= at + DELAY + EXPIRY, "steps: expired"
+    assert now >= announced_at + DELAY, "steps: too early"
+    assert now <= announced_at + DELAY + EXPIRY, "steps: expired"
     self.announced[change] = 0
 
 
 @internal
 @view
-def _small(old: uint256, new: uint256) -> bool:
+def _within_step(old: uint256, new: uint256) -> bool:
     # Whether the new value is at most one step away from the old one.
-    apart: uint256 = max(old, new) - min(old, new)
-    return apart * PPM <= old * STEP_PPM
+    difference: uint256 = max(old, new) - min(old, new)
+    return difference * PPM <= old * STEP_PPM

@@ -5,12 +5,12 @@
 @license Apache-2.0
 @notice Lets the committee's members elect a successor contract, which becomes final after a delay.
 @dev
-    hand_over by a quorum ─▶ Successor(address, ready) ─┬─ another is elected ─▶ the delay restarts
+    votes of a quorum     ─▶ Successor(address, ready) ─┬─ another is elected ─▶ the delay restarts
                                                         └─ `ready` has passed ─▶ final
                                      the first balance is moved ─▶ Succeeded(address)
 
-    A module. Members vote from their operator accounts, so a stolen group key cannot elect a
-    successor. Votes count within one epoch and until a successor is elected. Keepers index the
+    A module. Members vote from their operator accounts, so a stolen threshold key cannot elect
+    a successor. Votes count within one epoch and until a successor is elected. Keepers index the
     successor's events from the block of `Succeeded` on.
 """
 from keeper.contracts import sealing
@@ -33,10 +33,10 @@ DELAY: immutable(uint64)  # seconds
 
 elected: address
 ready: uint64
-named: uint256  # number of elections so far; votes of an earlier election no longer count
+elections: uint256  # votes of an earlier election no longer count
 votes: HashMap[bytes32, uint256]
 voted: HashMap[bytes32, HashMap[address, bool]]
-begun: bool
+migration_begun: bool
 
 
 @deploy
@@ -60,7 +60,7 @@ def _vote(successor: address):
     committee: IElectorate = IElectorate(sealing.COMMITTEE.address)
     epoch: uint32 = staticcall committee.current()
     assert staticcall committee.is_member(epoch, msg.sender), "succession: not a member"
-    ballot: bytes32 = keccak256(abi_encode(epoch, self.named, successor))
+    ballot: bytes32 = keccak256(abi_encode(epoch, self.elections, successor))
     assert not self.voted[ballot][msg.sender], "succession: voted already"
     self.voted[ballot][msg.sender] = True
     votes: uint256 = self.votes[ballot] + 1
@@ -69,7 +69,7 @@ def _vote(successor: address):
         return
     if self.elected != empty(address):
         log Successor(successor=self.elected, ready=0)
-    self.named += 1
+    self.elections += 1
     self.elected = successor
     self.ready = 0
     if successor != empty(address):
@@ -78,10 +78,10 @@ def _vote(successor: address):
 
 
 @internal
-def _open() -> address:
+def _begin_move() -> address:
     assert self.ready != 0, "succession: nobody is named"
     assert block.timestamp >= convert(self.ready, uint256), "succession: still waiting"
-    if not self.begun:
-        self.begun = True
+    if not self.migration_begun:
+        self.migration_begun = True
         log Succeeded(successor=self.elected)
     return self.elected

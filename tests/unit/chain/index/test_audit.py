@@ -108,7 +108,7 @@ def test_storage_slots_match_the_compiler_layout() -> None:
         return int(out["layout"]["storage_layout"][name]["slot"])
 
     assert slot("Vault", "balances") == audit.VAULT_BALANCES
-    assert slot("Perps", "place") == audit.PERPS_MARKET_INDEX
+    assert slot("Perps", "market_number") == audit.PERPS_MARKET_INDEX
     assert slot("Perps", "holdings") == audit.PERPS_HOLDINGS
     assert slot("Perps", "realised") == audit.PERPS_REALISED
 
