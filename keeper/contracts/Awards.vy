@@ -103,7 +103,7 @@ def execute(
     """
     gas_before: uint256 = msg.gas
     assert self.state[award.task] == OPEN, "awards: task is done"
-    assert convert(block.timestamp, uint64) <= award.last, "awards: award is over"
+    assert convert(block.timestamp, uint64) <= award.last, "awards: award expired"
     assert size <= award.max_size, "awards: above the awarded size"
     rank: uint256 = self._rank(
         award.ranks, award.start, award.exclusive, award.step, award.open_at
@@ -112,7 +112,7 @@ def execute(
     leaf: bytes32 = awarding._leaf(
         sealing.NETWORK, seal.epoch, convert(chain.id, uint64), self, award
     )
-    assert proofs._included(leaf, seal.root, proof), "awards: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "awards: invalid Merkle proof"
     self.state[award.task] = EXECUTED
     self.active_task = award.task
     price: uint256 = award.price if rank == 0 else 0
@@ -123,7 +123,7 @@ def execute(
         award.task, award.account, award.market, size, payee, price, award.bonus_ppm
     )
     self.active_task = empty(bytes32)
-    assert closed != 0 and 2 * closed >= min(award.max_size, closed + left), "awards: too small"
+    assert closed != 0 and 2 * closed >= min(award.max_size, closed + left), "awards: closed size too small"
     log LeafUsed(leaf=leaf)
     log proofs.Given(
         leaf=leaf,
@@ -168,7 +168,7 @@ def void(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], task: by
             )
         )
     )
-    assert proofs._included(leaf, seal.root, proof), "awards: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "awards: invalid Merkle proof"
     self.state[task] = VOIDED
     log LeafUsed(leaf=leaf)
     proofs._log_use(leaf, seal.epoch)
@@ -196,6 +196,6 @@ def _rank(
                 return rank
         rank += 1
     assert now >= max(start + exclusive, open_at), "awards: not your turn"
-    assert BONDS.address != empty(address), "awards: only ranks on this chain"
+    assert BONDS.address != empty(address), "awards: caller is not ranked"
     assert staticcall BONDS.is_active(msg.sender), "awards: not bonded"
     return max(rank, 1)

@@ -147,7 +147,7 @@ def __init__(
     @param lock_life Seconds after which a lock expires.
     @param reward_ppm The reporter's share of a slash for equivocation, at most half.
     """
-    assert insurance != empty(address), "bonds: no insurance"
+    assert insurance != empty(address), "bonds: zero insurance address"
     assert lock_life < unbonding, "bonds: locks outlive unbonding"
     assert reward_ppm <= PPM // 2, "bonds: reward too large"
     sealing.__init__(snapshots)
@@ -167,7 +167,7 @@ def bind(awards: address):
     @notice Name the contract that may call `no_show`. Optional; only the deployer, and only once.
     """
     assert msg.sender == self.deployer, "bonds: not the deployer"
-    assert awards != empty(address), "bonds: no awards"
+    assert awards != empty(address), "bonds: zero awards address"
     self.deployer = empty(address)
     self.awards = awards
     log Bound(awards=awards)
@@ -228,7 +228,7 @@ def leave(keeper: address):
     """
     assert msg.sender == self.admin[keeper], "bonds: not the admin"
     stake: Stake = self._stake(keeper)
-    assert stake.status == ACTIVE or stake.status == JAILED, "bonds: not staying"
+    assert stake.status == ACTIVE or stake.status == JAILED, "bonds: not active or jailed"
     stake.status = LEAVING
     stake.until = convert(block.timestamp, uint64) + UNBONDING
     self._store(keeper, stake)
@@ -344,11 +344,11 @@ def lock(
     @param chain_id The award's chain.
     @param awards The Awards contract on that chain.
     """
-    assert len(award.ranks) != 0, "bonds: nobody awarded"
-    assert not self.lock_taken[award.task], "bonds: task was locked"
+    assert len(award.ranks) != 0, "bonds: award has no winner"
+    assert not self.lock_taken[award.task], "bonds: task already locked"
     sealing._require(seal)
     leaf: bytes32 = awarding._leaf(sealing.NETWORK, seal.epoch, chain_id, awards, award)
-    assert proofs._included(leaf, seal.root, proof), "bonds: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "bonds: invalid Merkle proof"
     keeper: address = award.ranks[0]
     stake: Stake = self._stake(keeper)
     assert stake.status != 0, "bonds: unknown keeper"
@@ -434,7 +434,7 @@ def penalise(
             )
         )
     )
-    assert proofs._included(leaf, seal.root, proof), "bonds: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "bonds: invalid Merkle proof"
     log LeafUsed(leaf=leaf)
     log proofs.Given(
         leaf=leaf,
@@ -459,10 +459,10 @@ def slash_conflict(epoch: uint32, config: bytes32, view: uint64, a: Vote, b: Vot
     if a.kind == NULLIFY or b.kind == NULLIFY:
         assert a.kind + b.kind == NULLIFY + FINALIZE, "bonds: no conflict"
     else:
-        assert self._names_block(a.kind) and self._names_block(b.kind), "bonds: no such vote"
+        assert self._names_block(a.kind) and self._names_block(b.kind), "bonds: invalid vote kind"
         assert a.digest != b.digest, "bonds: no conflict"
     keeper: address = self._signer(epoch, config, view, a)
-    assert keeper == self._signer(epoch, config, view, b), "bonds: two signers"
+    assert keeper == self._signer(epoch, config, view, b), "bonds: signers differ"
     self._tombstone(keeper, config)
 
 
@@ -527,7 +527,7 @@ def _names_block(kind: uint8) -> bool:
 @view
 def _signer(epoch: uint32, config: bytes32, view: uint64, vote: Vote) -> address:
     if vote.kind == NULLIFY:
-        assert vote.digest == empty(bytes32), "bonds: nullify has no digest"
+        assert vote.digest == empty(bytes32), "bonds: nullify digest must be 0"
     return heads._recover(
         DOMAIN, keccak256(abi_encode(VOTE_TYPE, epoch, config, vote.kind, view, vote.digest)), vote.sig
     )

@@ -214,7 +214,7 @@ def change(
             )
         )
     )
-    assert proofs._included(leaf, seal.root, proof), "breaker: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "breaker: invalid Merkle proof"
     ends: uint64 = 0  # a curse does not expire, and level 0 restricts nothing
     if level != 0 and level != CURSED:
         latest: uint64 = convert(block.timestamp, uint64) + MAX_HOLD
@@ -412,8 +412,8 @@ def set_lane(lane: bytes32, inbound: bool, capacity: uint256, rate: uint256):
     if stored.capacity != 0:
         tokens = min(capacity, self._tokens_now(stored))
         if capacity > stored.capacity or rate > stored.rate:
-            assert steps._within_step(stored.capacity, max(capacity, stored.capacity)), "breaker: large step"
-            assert steps._within_step(stored.rate, max(rate, stored.rate)), "breaker: large step"
+            assert steps._within_step(stored.capacity, max(capacity, stored.capacity)), "breaker: step too large"
+            assert steps._within_step(stored.rate, max(rate, stored.rate)), "breaker: step too large"
             steps._consume(self._lane_change(lane, inbound, capacity, rate))
     self.limited = True
     self.lane_words[lane][inbound].rule = (capacity << 128) | rate
@@ -436,8 +436,8 @@ def set_outflow(
         counted.
     """
     self._only_governor()
-    assert 0 < window and window <= MAX_WINDOW and retained_ppm <= PPM, "breaker: bad outflow"
-    assert begin <= MAX_AMOUNT and holding <= MAX_AMOUNT, "breaker: bad outflow"
+    assert 0 < window and window <= MAX_WINDOW and retained_ppm <= PPM, "breaker: invalid outflow limit"
+    assert begin <= MAX_AMOUNT and holding <= MAX_AMOUNT, "breaker: invalid outflow limit"
     state: Outflow = self._outflow(asset)
     if state.window == 0:
         state.began = convert(block.timestamp, uint64)
@@ -445,9 +445,9 @@ def set_outflow(
         state.left = holding
     elif window < state.window or retained_ppm < state.retained_ppm or begin > state.begin:
         old: uint256 = convert(state.window, uint256)
-        assert steps._within_step(old, min(convert(window, uint256), old)), "breaker: large step"
-        assert steps._within_step(state.retained_ppm, min(retained_ppm, state.retained_ppm)), "breaker: large step"
-        assert steps._within_step(state.begin, max(begin, state.begin)), "breaker: large step"
+        assert steps._within_step(old, min(convert(window, uint256), old)), "breaker: step too large"
+        assert steps._within_step(state.retained_ppm, min(retained_ppm, state.retained_ppm)), "breaker: step too large"
+        assert steps._within_step(state.begin, max(begin, state.begin)), "breaker: step too large"
         steps._consume(self._outflow_change(asset, window, retained_ppm, begin))
     self.limited = True
     state.window = window
@@ -580,7 +580,7 @@ def wait(lane: bytes32, inbound: bool, amount: uint256) -> uint256:
 def _consume(lane: bytes32, inbound: bool, amount: uint256, stored: Lane):
     assert amount <= stored.capacity, "breaker: above the lane's capacity"
     tokens: uint256 = self._tokens_now(stored)
-    assert amount <= tokens, "breaker: lane is empty"
+    assert amount <= tokens, "breaker: rate limit exceeded"
     self._store_tokens(lane, inbound, tokens - amount)
 
 

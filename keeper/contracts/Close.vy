@@ -114,7 +114,7 @@ def close(job: Job, route: Route, lender: address, funding: uint256, min_profit:
         if funding == AAVE_LOAN:
             extcall Pool(lender).flashLoanSimple(self, job.debt, job.cover, b"", 0)
         else:
-            assert funding == MORPHO_LOAN, "close: no such lender"
+            assert funding == MORPHO_LOAN, "close: invalid funding source"
             extcall Morpho(lender).flashLoan(job.debt, job.cover, b"")
         self._finish_loan(job.debt, lender)
     return self._pay(job.debt, own_funds, min_profit)
@@ -225,13 +225,13 @@ def onPreLiquidate(repaid: uint256, data: Bytes[1]):
 @internal
 def _accept_callback():
     # Accept one callback, from the contract that is being called.
-    assert msg.sender == self.lender, "close: not called for"
+    assert msg.sender == self.lender, "close: unexpected callback"
     self.lender = empty(address)
 
 
 @internal
 def _finish_loan(debt: address, lender: address):
-    assert self.lender == empty(address), "close: the lender never called"
+    assert self.lender == empty(address), "close: no callback"
     sandbox._allow(debt, lender, 0)
 
 

@@ -316,7 +316,7 @@ def take(seal: Seal):
     @dev Reverts if the seal is invalid, or if this caller has already used a seal of that view.
     """
     key: uint256 = (convert(seal.epoch, uint256) << 64) | convert(seal.view, uint256)
-    assert not self.taken[msg.sender][key], "committee: taken before"
+    assert not self.taken[msg.sender][key], "committee: seal already used"
     assert self._verify_seal(
         seal.epoch, seal.view, seal.root, seal.rx, seal.ry, seal.s
     ), "committee: bad seal"
@@ -387,7 +387,7 @@ def revoke(
     @notice Invalidate a compromised group key at once, by the votes of its epoch or a later one.
         Roots that Snapshots stores on the members' votes stay valid.
     """
-    assert epoch <= finality.epoch, "committee: a later epoch"
+    assert epoch <= finality.epoch, "committee: votes of older epoch"
     assert self.group_key[epoch] != 0, "committee: no such key"
     assert self._verify_votes(finality, sigs), "committee: bad certificate"
     self._require_leaf(
@@ -418,7 +418,7 @@ def activate(members: DynArray[address, MAX_MEMBERS]):
     now: uint64 = convert(block.timestamp, uint64)
     assert change.next_epoch != 0, "committee: nothing pending"
     assert now >= self.ready_at, "committee: timelocked"
-    assert keccak256(abi_encode(members)) == change.members_hash, "committee: other members"
+    assert keccak256(abi_encode(members)) == change.members_hash, "committee: members hash mismatch"
     old: uint32 = self.current
     until: uint64 = min(change.old_expiry, now + MAX_GRACES * GRACE)
     self.pending = empty(Change)
@@ -492,7 +492,7 @@ def _install(
 def _require_leaf(root: bytes32, proof: DynArray[bytes32, proofs.MAX_PROOF], struct_hash: bytes32):
     # Requires that the decision with this struct hash is under the root.
     leaf: bytes32 = keccak256(struct_hash)
-    assert proofs._included(leaf, root, proof), "committee: not in the root"
+    assert proofs._included(leaf, root, proof), "committee: invalid Merkle proof"
     log LeafUsed(leaf=leaf)
 
 

@@ -64,7 +64,7 @@ def addRemoteTokenMessenger(domain: uint32, messenger: bytes32):
     """
     @notice Set the messenger of another domain, once.
     """
-    assert self.remoteTokenMessengers[domain] == empty(bytes32), "cctp: known already"
+    assert self.remoteTokenMessengers[domain] == empty(bytes32), "cctp: messenger already set"
     self.remoteTokenMessengers[domain] = messenger
 
 
@@ -77,7 +77,7 @@ def depositForBurn(
     """
     assert token == TOKEN and amount > 0 and max_fee < amount, "cctp: bad burn"
     remote: bytes32 = self.remoteTokenMessengers[destination]
-    assert remote != empty(bytes32), "cctp: nobody there"
+    assert remote != empty(bytes32), "cctp: unknown destination"
     assert extcall IERC20(token).transferFrom(msg.sender, self, amount)
     body: Bytes[228] = concat(
         VERSION, convert(token, bytes32), recipient, convert(amount, bytes32), convert(msg.sender, bytes32),
@@ -101,16 +101,16 @@ def receiveMessage(message: Bytes[376], attestation: Bytes[65]) -> bool:
     v: uint256 = convert(slice(attestation, 64, 1), uint256)
     assert ecrecover(keccak256(message), v, r, s) == ATTESTER, "cctp: not attested"
     source: uint32 = convert(slice(message, 4, 4), uint32)
-    assert convert(slice(message, 8, 4), uint32) == DOMAIN, "cctp: another chain's"
+    assert convert(slice(message, 8, 4), uint32) == DOMAIN, "cctp: wrong destination"
     nonce: bytes32 = extract32(message, 12)
-    assert self.usedNonces[nonce] == 0, "cctp: used already"
+    assert self.usedNonces[nonce] == 0, "cctp: nonce already used"
     self.usedNonces[nonce] = 1
     sender: bytes32 = extract32(message, 44)
-    assert sender == self.remoteTokenMessengers[source], "cctp: another sender's"
-    assert extract32(message, 76) == convert(self, bytes32), "cctp: another recipient's"
+    assert sender == self.remoteTokenMessengers[source], "cctp: wrong sender"
+    assert extract32(message, 76) == convert(self, bytes32), "cctp: wrong recipient"
     amount: uint256 = extract32(message, 216, output_type=uint256)
     fee: uint256 = extract32(message, 312, output_type=uint256)
-    assert fee <= extract32(message, 280, output_type=uint256), "cctp: too dear"
+    assert fee <= extract32(message, 280, output_type=uint256), "cctp: fee exceeds maximum"
     to: address = convert(extract32(message, 184, output_type=uint256), address)
     extcall DevToken(TOKEN).mint(to, amount - fee)
     log MessageReceived(

@@ -196,7 +196,7 @@ def pledge(terms: Terms, root: bytes32, path: DynArray[bytes32, MAX_PATH], leg: 
     @param path Merkle proof of the caller's leg.
     @return The flow's id.
     """
-    assert terms.armBy != 0, "escrow: a flow without deposits"
+    assert terms.armBy != 0, "escrow: no deposit deadline"
     return self._advance_leg(terms, root, path, leg, PLEDGED)
 
 
@@ -242,7 +242,7 @@ def settle(
             )
         )
     )
-    assert proofs._included(leaf, seal.root, proof), "escrow: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "escrow: invalid Merkle proof"
     seal_limit._spend(seal, self.fractions[flow])
     self.outcomes[flow] = word | (convert(late, uint256) << 8)
     log LeafUsed(leaf=leaf)
@@ -265,7 +265,7 @@ def pay(flow: bytes32, leg: Leg):
     assert self._holds_funds(word), "escrow: nothing locked"
     assert outcome_word != 0, "escrow: not settled"
     if outcome_word & 255 == ABORT:
-        assert word & 255 == LOCKED or not self._late(outcome_word, leg.index), "escrow: deposit is lost"
+        assert word & 255 == LOCKED or not self._late(outcome_word, leg.index), "escrow: deposit forfeited"
         self._refund(flow, hash, word, leg)
     elif word & 255 == LOCKED:
         self._set_stage(flow, hash, word, PLEDGED if leg.deposit != 0 else PAID_OUT)
@@ -302,7 +302,7 @@ def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, paye
     flow: bytes32 = self._flow(terms, self._root(hashes))
     outcome_word: uint256 = self.outcomes[flow]
     assert index < len(legs) and payee_leg < len(legs), "escrow: no such leg"
-    assert outcome_word & 255 == ABORT and self._late(outcome_word, index), "escrow: not late"
+    assert outcome_word & 255 == ABORT and self._late(outcome_word, index), "escrow: deposit not forfeited"
     word: uint256 = self.legs[flow][hashes[index]]
     assert word & 255 == PLEDGED, "escrow: nothing locked"
     late_leg: Leg = legs[index]
@@ -313,7 +313,7 @@ def compensate(terms: Terms, legs: DynArray[Leg, MAX_LEGS], index: uint256, paye
             if i == payee_leg:
                 rank = count
             count += 1
-    assert rank < count, "escrow: no heir"
+    assert rank < count, "escrow: payee leg not eligible"
     paid: uint256 = self.compensated[flow][index]
     assert paid & (1 << payee_leg) == 0, "escrow: paid already"
     self.compensated[flow][index] = paid | (1 << payee_leg)
@@ -334,7 +334,7 @@ def escape(flow: bytes32, leg: Leg):
     word: uint256 = self.legs[flow][hash]
     assert self._holds_funds(word), "escrow: nothing locked"
     assert self.outcomes[flow] == 0, "escrow: flow is settled"
-    assert block.timestamp >= (word >> 8) + ESCAPE, "escrow: still waiting"
+    assert block.timestamp >= (word >> 8) + ESCAPE, "escrow: delay not over"
     self._refund(flow, hash, word, leg)
 
 
@@ -345,7 +345,7 @@ def _advance_leg(
     hash: bytes32 = self._hash(leg)
     assert (
         leg.chain == convert(chain.id, uint64) and leg.escrow == self and leg.payer == msg.sender
-    ), "escrow: another leg"
+    ), "escrow: wrong chain or payer"
     assert leg.index < MAX_LEGS, "escrow: no such leg"
     assert leg.amount != 0, "escrow: nothing to lock"
     trades: bool = leg.market != empty(bytes32)
@@ -358,7 +358,7 @@ def _advance_leg(
     flow: bytes32 = self._flow(terms, root)
     assert self.outcomes[flow] == 0, "escrow: flow is settled"
     before: uint256 = self.legs[flow][hash] & 255
-    assert before < stage, "escrow: leg was prepared"
+    assert before < stage, "escrow: stage already reached"
     due: uint256 = 0
     if stage == LOCKED and self._opens(leg):
         extcall IVenue(leg.vault).promise(
@@ -368,7 +368,7 @@ def _advance_leg(
         open: uint256 = staticcall IVenue(leg.vault).reducible(
             leg.payer, convert(leg.receiver, uint256), leg.market
         )
-        assert leg.amount <= open, "escrow: not that much open"
+        assert leg.amount <= open, "escrow: size exceeds position"
     elif stage == LOCKED:
         due = leg.amount
     if before == 0:
@@ -403,9 +403,9 @@ def _advance_leg(
 def _check_deadlines(terms: Terms, leg: Leg):
     lock_by: uint256 = convert(terms.lockBy, uint256)
     assert block.timestamp <= lock_by, "escrow: too late to lock"
-    assert lock_by <= block.timestamp + MAX_LOCK_AHEAD, "escrow: too far away"
-    assert terms.armBy < terms.lockBy, "escrow: no time to lock"
-    assert terms.armBy != 0 or leg.deposit == 0, "escrow: a flow without deposits"
+    assert lock_by <= block.timestamp + MAX_LOCK_AHEAD, "escrow: deadline too far ahead"
+    assert terms.armBy < terms.lockBy, "escrow: armBy not before lockBy"
+    assert terms.armBy != 0 or leg.deposit == 0, "escrow: no deposit deadline"
 
 
 @internal

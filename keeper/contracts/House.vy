@@ -59,7 +59,7 @@ def leave(index: uint256, part: uint256):
     @notice Request to redeem shares into the same account.
     @param part Fraction of the shares that are not yet being redeemed, in ppm: 1,000,000 for all.
     """
-    assert part != 0 and part <= PPM, "house: no part"
+    assert part != 0 and part <= PPM, "house: invalid share fraction"
     self._request(index, 0, part)
 
 
@@ -68,7 +68,7 @@ def _request(index: uint256, amount: uint256, part: uint256):
     account: bytes32 = keccak256(abi_encode(NETWORK, msg.sender, index))
     word: uint256 = self.requests[account]
     oldest: uint256 = (word >> (TIME_BITS * (MAX_REQUESTS - 1))) & (2**TIME_BITS - 1)
-    assert block.timestamp > oldest + DAY, "house: too many wishes in a day"
+    assert block.timestamp > oldest + DAY, "house: daily request limit hit"
     number: uint256 = word >> (TIME_BITS * MAX_REQUESTS)
     times: uint256 = (word << TIME_BITS) & (2 ** (TIME_BITS * MAX_REQUESTS) - 1)
     self.requests[account] = ((number + 1) << (TIME_BITS * MAX_REQUESTS)) | times | block.timestamp

@@ -238,7 +238,7 @@ def escape(orderId: bytes32):
     assert locked.amount != 0, "intents: order is not open"
     assert (
         block.timestamp >= convert(locked.fillDeadline, uint256) + ESCAPE
-    ), "intents: still waiting"
+    ), "intents: delay not over"
     self._close(orderId, locked, locked.user)
 
 
@@ -327,7 +327,7 @@ def _resolve(
     openDeadline: uint32,
     order: erc7683.OnchainCrossChainOrder,
 ) -> erc7683.ResolvedCrossChainOrder:
-    assert order.orderDataType == ORDER_TYPE, "intents: another order type"
+    assert order.orderDataType == ORDER_TYPE, "intents: wrong order type"
     data: Order = abi_decode(order.orderData, Order)
     orderId: bytes32 = keccak256(
         abi_encode(
@@ -377,8 +377,8 @@ def _resolve(
 @internal
 @view
 def _check_gasless(order: erc7683.GaslessCrossChainOrder):
-    assert order.originSettler == self, "intents: another settler"
-    assert order.originChainId == chain.id, "intents: another chain"
+    assert order.originSettler == self, "intents: wrong settler"
+    assert order.originChainId == chain.id, "intents: wrong origin chain"
 
 
 @internal
@@ -436,7 +436,7 @@ def _require_attestation(
             )
         )
     )
-    assert proofs._included(leaf, seal.root, proof), "intents: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "intents: invalid Merkle proof"
     seal_limit._spend(seal, seal_limit._fraction(locked.token, locked.amount))
     log LeafUsed(leaf=leaf)
     proofs._log_use(leaf, seal.epoch)

@@ -257,15 +257,15 @@ def __init__(
     SEQUENCER = sequencer
     FILL_FEE = fill_fee
     for market: Market in markets:
-        self._require(self.market_number[market.market] == 0, "perps: market twice")
+        self._require(self.market_number[market.market] == 0, "perps: duplicate market")
         self._require(MIN_DECIMALS <= market.decimals, "perps: too few decimals")
         self._require(market.decimals <= MAX_DECIMALS, "perps: too many decimals")
-        self._require(0 < market.mm_ppm and market.mm_ppm < market.im_ppm, "perps: margin order")
+        self._require(0 < market.mm_ppm and market.mm_ppm < market.im_ppm, "perps: invalid margin ratios")
         self._require(market.bonus_ppm < market.mm_ppm, "perps: bonus above margin")
         self._require(market.skew_scale != 0, "perps: no skew scale")
         self._require(0 < market.gap_ppm and market.gap_ppm < 2**24, "perps: bad gap")
         decimals: uint8 = staticcall AggregatorV3(market.feed).decimals()
-        self._require(decimals == 8, "perps: feed has other decimals")
+        self._require(decimals == 8, "perps: feed decimals must be 8")
         i: uint256 = len(self.ids)
         self.ids.append(market.market)
         self.market_number[market.market] = i + 1
@@ -467,7 +467,7 @@ def apply_credit(
     self._require(nonce > credit.nonce, "perps: decision used")
     self._require(nonce <= max(credit.nonce, requested) + MAX_NONCE_STEP, "perps: nonce too far ahead")
     if limit != 0:  # the owner must not be able to block the cancellation of a forged credit
-        self._require(not self._has_pending(account), "perps: an order waits")
+        self._require(not self._has_pending(account), "perps: order pending")
         self._require(nonce >= requested, "perps: a newer request is open")
     sealing._require(seal)
     leaf: bytes32 = keccak256(
@@ -485,7 +485,7 @@ def apply_credit(
             )
         )
     )
-    self._require(proofs._included(leaf, seal.root, proof), "perps: not in the root")
+    self._require(proofs._included(leaf, seal.root, proof), "perps: invalid Merkle proof")
     if account == HOUSE:  # its credit bounds the open interest that forged credits can reach
         # s = 0 marks a root that the members voted for.
         if seal.s == 0 or self.approved_pool_credit == 0:
@@ -516,8 +516,8 @@ def lower_credit(index: uint256, limit: uint256):
     """
     account: bytes32 = self._account(msg.sender, index)
     credit: Credit = self._credit(account)
-    self._require(limit < credit.limit, "perps: not lower")
-    self._require(not self._has_pending(account), "perps: an order waits")
+    self._require(limit < credit.limit, "perps: limit is not lower")
+    self._require(not self._has_pending(account), "perps: order pending")
     self._require(self._used_credit(account, credit.markets) <= limit, "perps: credit is in use")
     credit.limit = limit
     self._store_credit(account, credit)
@@ -535,18 +535,18 @@ def order(index: uint256, id: bytes32, size: int256, closes: bool, limit_price: 
     @param closes Whether the order reduces a position, which needs no credit.
     @param limit_price Worst accepted price in 1e-8 USD; 0 for any.
     """
-    self._require(size != 0, "perps: nothing to do")
+    self._require(size != 0, "perps: zero size")
     self._require(limit_price < FLOW_PRICE, "perps: number too large")
     account: bytes32 = self._account(msg.sender, index)
     queue: uint256 = self.queues[account]
     queued: uint256 = (queue >> 128) - (queue & MASK_128)
-    self._require(queued < MAX_WAITING, "perps: too many orders wait")
+    self._require(queued < MAX_WAITING, "perps: too many pending orders")
     i: uint256 = self._index(id)
     market: Market = self._market(i)
     held: int256 = self._holding(account, i).size
     change: int256 = size
     if closes:
-        self._require(0 < size and self._abs(size) <= self._abs(held), "perps: not that much open")
+        self._require(0 < size and self._abs(size) <= self._abs(held), "perps: size exceeds position")
         change = -size if held > 0 else size
     else:
         self._credit_to_increase(account, i, size, queued + 1, self._now())
@@ -560,7 +560,7 @@ def fill(account: bytes32, payee: bytes32) -> uint256:
     @param payee The account that receives the fill fee.
     @return The fee in µUSD. A closing order pays at most the liquidation bonus on the closed size.
     """
-    self._require(self._has_pending(account), "perps: no order waits")
+    self._require(self._has_pending(account), "perps: no pending order")
     pending: Order = self._oldest_order(account)
     market: Market = self._market(pending.market)
     price: uint256 = self._order_price(pending, market)
@@ -612,8 +612,8 @@ def carry_out(account: bytes32, payee: bytes32, price: uint256) -> (int256, uint
         a revert undoes the trade and cancels the order.
     @return The traded size and the fee.
     """
-    self._require(msg.sender == self, "perps: only itself")
-    self._require(price != 0, "perps: the feed is gone")
+    self._require(msg.sender == self, "perps: only self-call")
+    self._require(price != 0, "perps: feed unavailable")
     pending: Order = self._oldest_order(account)
     for_flow: bool = pending.limit_price == FLOW_PRICE
     if pending.limit_price != 0 and not for_flow:
@@ -652,10 +652,10 @@ def wind_down(account: bytes32, id: bytes32):
     market: Market = self._market(i)
     last: Round = self._latest_round(market)
     self._require(last.price != 0, "perps: no price")
-    self._require(block.timestamp > last.arrived_at + FEED_RETIRED, "perps: the feed speaks")
+    self._require(block.timestamp > last.arrived_at + FEED_RETIRED, "perps: feed is still active")
     self._require_sequencer_up()
     held: Holding = self._holding(account, i)
-    self._require(held.size != 0, "perps: nothing open")
+    self._require(held.size != 0, "perps: no position")
     size: uint256 = self._abs(held.size)
     self._trade(account, self._close(account, i, market, last.price, held, size))
 
@@ -686,7 +686,7 @@ def promise(owner: address, index: uint256, id: bytes32, size: int256, until: ui
     @param until Time until which the credit must be valid.
     """
     account: bytes32 = self._leg_account(owner, index)
-    self._require(not self._has_pending(account), "perps: an order waits")
+    self._require(not self._has_pending(account), "perps: order pending")
     self._reserve_credit(account, self._credit_to_increase(account, self._index(id), size, 1, until))
 
 
@@ -786,9 +786,9 @@ def liquidate_public(account: bytes32, market: bytes32, size: uint256, payee: by
     at: uint64 = self.flagged_at[account]
     now: uint64 = self._now()
     self._require(at != 0, "perps: not flagged")
-    self._require(now >= at + PUBLIC_AFTER, "perps: not public yet")
+    self._require(now >= at + PUBLIC_AFTER, "perps: flag delay not over")
     self._require(now <= at + PUBLIC_AFTER + FLAG_LIFE, "perps: flag is stale")
-    self._require(now > self._credit(HOUSE).expiry + PUBLIC_AFTER, "perps: keepers are alive")
+    self._require(now > self._credit(HOUSE).expiry + PUBLIC_AFTER, "perps: keepers still active")
     self._require_sequencer_up()
     self._require(self._exceeds_credit(account), "perps: within its credit")
     return self._liquidate(account, market, size, payee, 0, PPM)[2]
@@ -937,7 +937,7 @@ def _sequencer_up(at: uint256) -> bool:
 @internal
 @view
 def _require_sequencer_up():
-    self._require(self._sequencer_up(block.timestamp), "perps: just after an outage")
+    self._require(self._sequencer_up(block.timestamp), "perps: sequencer grace period")
 
 
 @internal
@@ -977,12 +977,12 @@ def _order_price(pending: Order, market: Market) -> uint256:
         last = after.id
     if last != newest.id:
         return 0
-    self._require(block.timestamp > until, "perps: the price is yet to come")
+    self._require(block.timestamp > until, "perps: price not yet available")
     if not late:
         price: uint256 = self._unchanged_price(pending, market, last)
         if price != 0:
             return price
-    self._require(block.timestamp > newest.arrived_at + FEED_RETIRED, "perps: the price is yet to come")
+    self._require(block.timestamp > newest.arrived_at + FEED_RETIRED, "perps: price not yet available")
     return 0
 
 
@@ -1160,7 +1160,7 @@ def _credit_to_increase(
     market: Market = self._market(i)
     held: int256 = self._holding(account, i).size
     self._require(held == 0 or (held > 0) == (size > 0), "perps: reduce first")
-    self._require(self.promised[account] == 0, "perps: a flow is to open")
+    self._require(self.promised[account] == 0, "perps: credit reserved by a flow")
     extra: uint256 = orders * FILL_FEE + self._mul_ppm(
         self._notional(size, self._price(market), market), market.im_ppm + market.fee_ppm
     )
@@ -1300,7 +1300,7 @@ def _update_market(
 def _require_pool_credit():
     house: uint256 = self.credits[HOUSE]
     unexpired: bool = block.timestamp <= (house >> 16) & (2**64 - 1)
-    self._require(unexpired and self.at_risk <= house >> 144, "perps: the house is full")
+    self._require(unexpired and self.at_risk <= house >> 144, "perps: insufficient pool credit")
 
 
 @internal
@@ -1375,7 +1375,7 @@ def _reduce(
 def _liquidate(
     account: bytes32, id: bytes32, size: uint256, payee: bytes32, auction_price: uint256, bonus_ppm: uint256
 ) -> (uint256, uint256, uint256):
-    self._require(payee != account and payee != empty(bytes32), "perps: bad purse")
+    self._require(payee != account and payee != empty(bytes32), "perps: invalid payee")
     gated._require_open(id, gated.LIQUIDATE)
     i: uint256 = self._index(id)
     market: Market = self._market(i)

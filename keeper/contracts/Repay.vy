@@ -72,7 +72,7 @@ def deposit_for(account: bytes32, token: address, amount: uint256):
         msg.sender, self, amount, default_return_value=True
     ), "repay: token refused"
     received: uint256 = self._gain(token, before)
-    assert received != 0, "repay: nothing came"
+    assert received != 0, "repay: no tokens received"
     self._repay(token, received, debtor)
     rest: uint256 = min(self._gain(token, before), received)
     if rest != 0:

@@ -107,7 +107,7 @@ def ensure_votes(
         epoch, view, root, parent_view, parent, tick, body_hash, bitmap, sigs
     ), "snapshots: bad certificate"
     key: uint256 = self._key(epoch, view)
-    assert self.roots[key] == empty(bytes32), "snapshots: kept already"
+    assert self.roots[key] == empty(bytes32), "snapshots: root already stored"
     self.roots[key] = root
     log Accepted(view=view, epoch=epoch, root=root)
 
@@ -125,10 +125,10 @@ def record_header(
     leaf: bytes32 = keccak256(
         keccak256(abi_encode(HEADER_TYPE, NETWORK, seal.epoch, seal.view, header_hash))
     )
-    assert proofs._included(leaf, seal.root, proof), "snapshots: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "snapshots: invalid Merkle proof"
     assert self._key(seal.epoch, seal.view) > self._key(
         self.latest.epoch, self.latest.view
-    ), "snapshots: not later"
+    ), "snapshots: stale header"
     self.latest = Header(epoch=seal.epoch, view=seal.view, hash=header_hash)
     if seal.s != 0:
         extcall COMMITTEE.retire(seal)

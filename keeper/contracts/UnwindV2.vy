@@ -245,7 +245,7 @@ def unwind(order: Order, signature: Bytes[2048], amount: uint256, route: Route, 
         assert after > before, "unwind: health factor did not rise"
     else:
         assert after == max_value(uint256), "unwind: other debt remains"
-    assert after <= order.above or (order.allowFull and after == max_value(uint256)), "unwind: too much"
+    assert after <= order.above or (order.allowFull and after == max_value(uint256)), "unwind: health factor too high"
     if order.maxSold != 0:
         self.total_sold[digest] += self.sold
         assert self.total_sold[digest] <= order.maxSold, "unwind: maximum sale exceeded"

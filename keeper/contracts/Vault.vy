@@ -153,7 +153,7 @@ def __init__(
     EXIT_DELAY = exit_delay
     VENUES = venues
     for rule: Rule in rules:
-        assert rule.big <= MAX_LEVEL, "vault: rule too large"
+        assert rule.big <= MAX_LEVEL, "vault: hourly limit too large"
         self.big[rule.token] = rule.big
 
 
@@ -284,7 +284,7 @@ def release(
     leaf: bytes32 = self._decision_leaf(
         RELEASE_TYPE, seal.epoch, abi_encode(account, token, amount, to, nonce, expiry)
     )
-    assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "vault: invalid Merkle proof"
     self.requests[account][token] = empty(bytes32)
     self._interrupt_exit(account)
     log LeafUsed(leaf=leaf)
@@ -344,7 +344,7 @@ def transfer(
     leaf: bytes32 = self._decision_leaf(
         TRANSFER_TYPE, seal.epoch, abi_encode(source, to, token, amount, nonce, expiry)
     )
-    assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "vault: invalid Merkle proof"
     self.used_transfers[id] = True
     self._interrupt_exit(source)
     log LeafUsed(leaf=leaf)
@@ -380,7 +380,7 @@ def finish(leaf: bytes32):
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
-    assert convert(block.timestamp, uint64) >= pending.ready, "vault: still waiting"
+    assert convert(block.timestamp, uint64) >= pending.ready, "vault: delay not over"
     if not pending.called:
         pending.called = True
         self._queue(leaf, pending)
@@ -406,7 +406,7 @@ def stop(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], leaf: by
     attested: bytes32 = self._decision_leaf(
         ATTESTATION_TYPE, seal.epoch, abi_encode(keccak256(abi_encode(STOP_TYPE, leaf)))
     )
-    assert proofs._included(attested, seal.root, proof), "vault: not in the root"
+    assert proofs._included(attested, seal.root, proof), "vault: invalid Merkle proof"
     log LeafUsed(leaf=attested)
     proofs._log_use(attested, seal.epoch)
     self._cancel_queued(leaf, pending)
@@ -433,10 +433,10 @@ def challenge(
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
     sealing._require(seal)
-    assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "vault: invalid Merkle proof"
     header_leaf: bytes32 = headers._leaf(sealing.NETWORK, seal, header)
-    assert proofs._included(header_leaf, seal.root, header_proof), "vault: header not in the root"
-    assert headers._contradicted(header, cut, index), "vault: the header is right"
+    assert proofs._included(header_leaf, seal.root, header_proof), "vault: invalid header proof"
+    assert headers._contradicted(header, cut, index), "vault: header matches the chain"
     if seal.s != 0:  # the threshold key signed a false header, so the members should replace it
         proofs._log_use(header_leaf, seal.epoch)
     self._cancel_queued(leaf, pending)
@@ -450,7 +450,7 @@ def take_back(index: uint256, leaf: bytes32):
     """
     pending: Pending = self.queued[leaf]
     assert pending.ready != 0, "vault: nothing queued"
-    assert pending.receiver != empty(address), "vault: a transfer stays"
+    assert pending.receiver != empty(address), "vault: cannot cancel a transfer"
     assert pending.source == self._account(msg.sender, index), "vault: not the owner"
     self._cancel_queued(leaf, pending)
 
@@ -499,7 +499,7 @@ def challenge_exit(
     assert limit != 0, "vault: empty credit"
     assert (
         chain_id == convert(chain.id, uint64) and venue == self and nonce == self.exit_at[account]
-    ), "vault: not about this exit"
+    ), "vault: wrong exit"
     sealing._require(seal)
     leaf: bytes32 = keccak256(
         keccak256(
@@ -508,7 +508,7 @@ def challenge_exit(
             )
         )
     )
-    assert proofs._included(leaf, seal.root, proof), "vault: not in the root"
+    assert proofs._included(leaf, seal.root, proof), "vault: invalid Merkle proof"
     proofs._log_use(leaf, seal.epoch)
     self._interrupt_exit(account)
 
@@ -524,13 +524,13 @@ def exit(index: uint256, token: address, to: address):
     account: bytes32 = self._account(msg.sender, index)
     ready: uint64 = self.exit_at[account]
     assert ready != 0, "vault: no exit under way"
-    assert convert(block.timestamp, uint64) >= ready, "vault: still waiting"
-    assert convert(block.timestamp, uint64) <= ready + EXIT_DELAY, "vault: begin anew"
+    assert convert(block.timestamp, uint64) >= ready, "vault: delay not over"
+    assert convert(block.timestamp, uint64) <= ready + EXIT_DELAY, "vault: exit expired"
     for venue: address in VENUES:
-        assert not staticcall IVenue(venue).engaged(account), "vault: account is engaged"
+        assert not staticcall IVenue(venue).engaged(account), "vault: account active at a venue"
     held: uint256 = self.balances[account][token]
     amount: uint256 = held - min(held, self._credited_since(account, token, ready))
-    assert amount != 0, "vault: nothing to take"
+    assert amount != 0, "vault: nothing to withdraw"
     self._debit(account, token, amount)
     gated._count(self._scope(token), False, amount)
     self._pay(token, to, amount)
@@ -545,7 +545,7 @@ def hand_over(successor: address):
         # In a vault of the same network, every account has the same id.
         assert successor != self and (
             staticcall IVault(successor).account_of(self, 0) == self._account(self, 0)
-        ), "vault: no vault of this network"
+        ), "vault: invalid successor"
     succession._vote(successor)
 
 

@@ -29,7 +29,7 @@ def __init__():
 @internal
 def _bind(breaker: address):
     assert msg.sender == self.deployer, "breaker: not the deployer"
-    assert breaker != empty(address), "breaker: no breaker"
+    assert breaker != empty(address), "breaker: zero address"
     self.deployer = empty(address)
     self.breaker = breaker
     log Bound(breaker=breaker)

@@ -48,12 +48,12 @@ def _leaf(network: bytes32, seal: proofs.Seal, header: Header) -> bytes32:
 @view
 def _contradicted(header: Header, cut: Bytes[MAX_CUT], index: uint256) -> bool:
     # Whether entry `index` of the cut names this chain and a hash that differs from the real block's.
-    assert keccak256(cut) == header.cut, "headers: another cut"
+    assert keccak256(cut) == header.cut, "headers: cut hash mismatch"
     assert ENTRY_BYTES * (index + 1) <= len(cut), "headers: no such block"
     chain_id: uint256 = convert(slice(cut, ENTRY_BYTES * index, 8), uint256)
     number: uint256 = convert(slice(cut, ENTRY_BYTES * index + 8, 8), uint256)
     claimed: bytes32 = convert(slice(cut, ENTRY_BYTES * index + 16, 32), bytes32)
-    assert chain_id == chain.id, "headers: of another chain"
+    assert chain_id == chain.id, "headers: wrong chain"
     real: bytes32 = heads._block_hash(convert(number, uint64))
-    assert real != empty(bytes32), "headers: history too short"
+    assert real != empty(bytes32), "headers: block hash unavailable"
     return real != claimed

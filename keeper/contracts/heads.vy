@@ -64,7 +64,7 @@ def _block_hash(number: uint64) -> bytes32:
     known, answer = raw_call(
         HISTORY, abi_encode(n), max_outsize=32, is_static_call=True, revert_on_failure=False
     )
-    assert known, "heads: not in the history"  # the block is in the future or too old
+    assert known, "heads: block outside the history"  # the block is in the future or too old
     return convert(answer, bytes32)
 
 
@@ -84,8 +84,8 @@ def _contradicted(
     )
     assert proofs._included(leaf, observation.heads_root, proof), "heads: not in the observation"
     real: bytes32 = self._block_hash(number)
-    assert real != empty(bytes32), "heads: history too short"
-    assert real != hash, "heads: the head is right"
+    assert real != empty(bytes32), "heads: block hash unavailable"
+    assert real != hash, "heads: head matches the chain"
     return self._recover(
         domain, keccak256(abi_encode(OBSERVATION_TYPE, observation)), sig
     )

@@ -27,7 +27,7 @@ def __init__(snapshots: address):
 @view
 def _require(seal: proofs.Seal):
     if seal.s == 0:
-        assert staticcall SNAPSHOTS.check(seal), "seal: not kept"
+        assert staticcall SNAPSHOTS.check(seal), "seal: root not stored"
     else:
         assert staticcall COMMITTEE.verify_seal(
             seal.epoch, seal.view, seal.root, seal.rx, seal.ry, seal.s

@@ -28,8 +28,8 @@ announced: HashMap[bytes32, uint64]  # time of the announcement, seconds
 
 @deploy
 def __init__(step_ppm: uint256, delay: uint64, expiry: uint64):
-    assert step_ppm <= PPM, "steps: step above one"
-    assert delay <= MAX_DELAY and 0 < expiry and expiry <= MAX_EXPIRY, "steps: bad times"
+    assert step_ppm <= PPM, "steps: step above 100%"
+    assert delay <= MAX_DELAY and 0 < expiry and expiry <= MAX_EXPIRY, "steps: invalid delay or expiry"
     STEP_PPM = step_ppm
     DELAY = delay
     EXPIRY = expiry

@@ -55,8 +55,8 @@ def successor() -> (address, uint64, uint64):
 
 @internal
 def _vote(successor: address):
-    assert self.ready == 0 or block.timestamp < convert(self.ready, uint256), "succession: it is final"
-    assert successor != self.elected, "succession: named already"
+    assert self.ready == 0 or block.timestamp < convert(self.ready, uint256), "succession: already final"
+    assert successor != self.elected, "succession: already elected"
     committee: IElectorate = IElectorate(sealing.COMMITTEE.address)
     epoch: uint32 = staticcall committee.current()
     assert staticcall committee.is_member(epoch, msg.sender), "succession: not a member"
@@ -79,8 +79,8 @@ def _vote(successor: address):
 
 @internal
 def _begin_move() -> address:
-    assert self.ready != 0, "succession: nobody is named"
-    assert block.timestamp >= convert(self.ready, uint256), "succession: still waiting"
+    assert self.ready != 0, "succession: no successor"
+    assert block.timestamp >= convert(self.ready, uint256), "succession: delay not over"
     if not self.migration_begun:
         self.migration_begun = True
         log Succeeded(successor=self.elected)

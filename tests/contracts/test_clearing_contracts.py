@@ -407,7 +407,7 @@ def test_a_decision_with_one_changed_field_is_refused(opened: Net) -> None:
         net.view()
         credit = net.only("Credit")
         forged = replace(credit, fields=(credit.fields[0], 900 * USD, *credit.fields[2:]))
-        with pytest.raises(Reverted, match="not in the root"):
+        with pytest.raises(Reverted, match="invalid Merkle proof"):
             net.bring(forged)
         net.bring(credit)
 

@@ -200,9 +200,9 @@ def test_an_altered_seal_is_rejected(committee: CommitteeFixture) -> None:
 def test_a_seal_is_taken_once_by_each_caller(committee: CommitteeFixture) -> None:
     seal = committee.seal()
     committee.env.call("Committee", "take", seal, sender="first")
-    with committee.env.reverts("committee: taken before"):
+    with committee.env.reverts("committee: seal already used"):
         committee.env.call("Committee", "take", seal, sender="first")
-    with committee.env.reverts("committee: taken before"):
+    with committee.env.reverts("committee: seal already used"):
         committee.env.call("Committee", "take", committee.seal(root=keccak(b"x")), sender="first")
     committee.env.call("Committee", "take", seal, sender="second")
     committee.env.call("Committee", "take", committee.seal(view=6), sender="first")
@@ -274,7 +274,7 @@ def test_the_old_committee_names_the_next_after_a_timelock(committee: CommitteeF
     with committee.env.reverts("committee: timelocked"):
         committee.env.call("Committee", "activate", members(7))
     committee.env.mine(1)
-    with committee.env.reverts("committee: other members"):
+    with committee.env.reverts("committee: members hash mismatch"):
         committee.env.call("Committee", "activate", members(4))
     committee.env.call("Committee", "activate", members(7))
     assert committee.env.call("Committee", "current").value == 2
@@ -336,11 +336,11 @@ def test_bad_changes_are_refused(committee: CommitteeFixture) -> None:
         {"chain": 5},
         {"contract": b"\x01" * 20},
     ):
-        with env.reverts("committee: not in the root"):
+        with env.reverts("committee: invalid Merkle proof"):
             committee.propose(change, **place)
     *arguments, proof = committee.under_votes(committee.change_leaf(change))
     call = ("Committee", "propose_change_by_votes")
-    with env.reverts("committee: not in the root"):
+    with env.reverts("committee: invalid Merkle proof"):
         env.call(*call, *arguments, proof, committee.change(old_expiry=7))
 
 
@@ -410,7 +410,7 @@ def test_revocation_needs_a_quorum_of_finalize_votes(committee: CommitteeFixture
             committee.revoke(signers=few)
     with committee.env.reverts("committee: bad certificate"):
         committee.revoke(kind=1)
-    with committee.env.reverts("committee: not in the root"):
+    with committee.env.reverts("committee: invalid Merkle proof"):
         committee.env.call("Committee", "revoke", *voted(ROOT), (), 1)
     assert committee.accepts(seal)
 
@@ -420,7 +420,7 @@ def test_an_epoch_can_revoke_the_previous_key_but_not_the_next(committee: Commit
     committee.env.mine(TIMELOCK)
     committee.env.call("Committee", "activate", members(7))
     seal = committee.seal()
-    with committee.env.reverts("committee: a later epoch"):
+    with committee.env.reverts("committee: votes of older epoch"):
         committee.revoke(2)
     later = {"epoch": 2, "config": keccak(b"next config"), "signers": range(5)}
     committee.revoke(1, **later)

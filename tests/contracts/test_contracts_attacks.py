@@ -92,7 +92,7 @@ def test_an_award_for_another_chain_epoch_or_contract_is_refused(
     }
     leaf = leaves.AWARD_LEAF.leaf(*{**place, where: other[where]}.values(), **fields)
     sealed = auction.seal(leaf)
-    with auction.reverts("awards: not in the root"):
+    with auction.reverts("awards: invalid Merkle proof"):
         execute(auction, sealed, leaf, fields, sender="keeper 0")
     sealed, leaf = seal_award(auction, fields)
     execute(auction, sealed, leaf, fields, sender="keeper 0")
@@ -103,7 +103,7 @@ def test_replay_of_an_award_for_another_task(auction: ContractEnv) -> None:
     execute(auction, sealed, leaf, fields, sender="keeper 0")
     with auction.reverts("awards: task is done"):
         execute(auction, sealed, leaf, fields, sender="keeper 0")
-    with auction.reverts("awards: not in the root"):
+    with auction.reverts("awards: invalid Merkle proof"):
         execute(auction, sealed, leaf, {**fields, "task": keccak(b"new")}, sender="keeper 0")
     fresh, sealed, leaf = award(auction, max_size=2 * E8, task=keccak(b"new"))
     execute(auction, sealed, leaf, fresh, sender="keeper 0")
@@ -186,7 +186,7 @@ def test_the_winner_cannot_avoid_paying_the_price(auction: ContractEnv) -> None:
     with auction.boa_env.anchor():  # half the position earns a bonus of 225, all taken as the price
         execute(auction, sealed, leaf, fields, sender="keeper 0", size=5 * E8)
         assert auction.call("Perps", "realised", pot).value == 225 * USD
-    with auction.reverts("awards: not in the root"):
+    with auction.reverts("awards: invalid Merkle proof"):
         execute(auction, sealed, leaf, {**fields, "price": 0}, sender="keeper 0")
     execute(auction, sealed, leaf, fields, sender="keeper 0")
     assert auction.call("Perps", "realised", pot).value == 300 * USD
@@ -301,7 +301,7 @@ def test_selective_non_reveal_costs_its_penalty(auction: ContractEnv) -> None:
     leaf = leaves.PENALTY_LEAF.leaf(*auction.place("Bonds"), **fields)
     sealed = keep_root(auction, auction.seal(leaf))
     call = ("Bonds", "penalise", sealed.seal, sealed.proof(leaf))
-    with auction.reverts("bonds: not in the root"):
+    with auction.reverts("bonds: invalid Merkle proof"):
         auction.call(*call, *{**fields, "keeper": auction.actor("keeper 1")}.values())
     auction.call(*call, *fields.values())
     assert stake(auction, "keeper 0")[0] == 2 * ETHER - ETHER // 4
@@ -374,7 +374,7 @@ def test_the_whole_network_is_down(auction: ContractEnv) -> None:
     account, receiver = account_id(auction.actor("trader")), account_id(auction.actor("passer-by"))
     auction.call("Perps", "flag", account, sender="passer-by")
     call = ("Perps", "liquidate_public", account, ETH_USD, 10 * E8, receiver)
-    with auction.reverts("perps: not public yet"):
+    with auction.reverts("perps: flag delay not over"):
         auction.call(*call, sender="passer-by")
     auction.mine(20)
     auction.call(*call, sender="passer-by")

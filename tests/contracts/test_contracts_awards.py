@@ -169,7 +169,7 @@ def test_one_execution_per_task(unhealthy: ContractEnv) -> None:
 
 def test_a_trivially_small_execution_does_not_complete_the_task(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy, price=0)
-    with unhealthy.reverts("awards: too small"):
+    with unhealthy.reverts("awards: closed size too small"):
         execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=5 * E8 - 1)
     with unhealthy.reverts("awards: above the awarded size"):
         execute(unhealthy, sealed, leaf, fields, sender="keeper 0", size=10 * E8 + 1)
@@ -231,9 +231,9 @@ def test_void_needs_an_attestation_of_the_same_task(unhealthy: ContractEnv) -> N
     fields, sealed, leaf = award(unhealthy)
     other = unhealthy.attest("Awards", "Healed(bytes32 task)", keccak(b"other task"))
     attested = unhealthy.seal(other)
-    with unhealthy.reverts("awards: not in the root"):
+    with unhealthy.reverts("awards: invalid Merkle proof"):
         unhealthy.call("Awards", "void", attested.seal, attested.proof(other), fields["task"])
-    with unhealthy.reverts("awards: not in the root"):
+    with unhealthy.reverts("awards: invalid Merkle proof"):
         unhealthy.call("Awards", "void", sealed.seal, sealed.proof(leaf), fields["task"])
     execute(unhealthy, sealed, leaf, fields, sender="keeper 0")
 
@@ -259,7 +259,7 @@ def test_an_award_with_any_field_changed_is_refused(
     unhealthy: ContractEnv, change: dict[str, Any]
 ) -> None:
     fields, sealed, leaf = award(unhealthy)
-    with unhealthy.reverts("awards: not in the root"):
+    with unhealthy.reverts("awards: invalid Merkle proof"):
         execute(unhealthy, sealed, leaf, {**fields, **change}, sender="keeper 0")
 
 
@@ -272,7 +272,7 @@ def test_the_ranks_cannot_be_changed(unhealthy: ContractEnv) -> None:
         ((*fields["ranks"], unhealthy.actor("thief")), 8),
     ):
         unhealthy.mine(blocks)
-        with unhealthy.reverts("awards: not in the root"):
+        with unhealthy.reverts("awards: invalid Merkle proof"):
             execute(unhealthy, sealed, leaf, {**fields, "ranks": ranks}, sender="thief")
 
 
@@ -283,7 +283,7 @@ def test_an_award_expires_after_its_last_second(unhealthy: ContractEnv) -> None:
         execute(unhealthy, sealed, leaf, fields, sender="keeper 1")
     unhealthy.mine()
     for actor in ("keeper 0", "keeper 1"):
-        with unhealthy.reverts("awards: award is over"):
+        with unhealthy.reverts("awards: award expired"):
             execute(unhealthy, sealed, leaf, fields, sender=actor)
 
 
@@ -293,7 +293,7 @@ def test_only_ranked_keepers_execute_on_a_chain_without_bonds(unhealthy: Contrac
     try:
         fields, sealed, leaf = award(unhealthy)
         unhealthy.mine(9)
-        with unhealthy.reverts("awards: only ranks on this chain"):
+        with unhealthy.reverts("awards: caller is not ranked"):
             execute(unhealthy, sealed, leaf, fields, sender="keeper 4")
         # this venue trusts another Awards contract
         with unhealthy.reverts("perps: only awards"):
@@ -313,7 +313,7 @@ def test_the_permission_to_liquidate_ends_with_the_call(unhealthy: ContractEnv) 
 def test_the_bonus_receiver_cannot_be_the_liquidated_account(unhealthy: ContractEnv) -> None:
     fields, sealed, leaf = award(unhealthy)
     for receiver in (fields["account"], bytes(32)):
-        with unhealthy.reverts("perps: bad purse"):
+        with unhealthy.reverts("perps: invalid payee"):
             unhealthy.call(
                 *("Awards", "execute", sealed.seal, sealed.proof(leaf), award_tuple(fields)),
                 *(10 * E8, receiver),

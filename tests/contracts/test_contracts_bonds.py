@@ -109,7 +109,7 @@ def test_leaving_takes_the_admin_and_fourteen_days(bonds: ContractEnv) -> None:
         bonds.call("Bonds", "withdraw", keeper, to, sender="admin 0")
     bonds.call("Bonds", "leave", keeper, sender="admin 0")
     assert bonds.call("Bonds", "is_active", keeper).value is False
-    with bonds.reverts("bonds: not staying"):
+    with bonds.reverts("bonds: not active or jailed"):
         bonds.call("Bonds", "leave", keeper, sender="admin 0")
     bonds.mine(1, 14 * DAY - 1)
     with bonds.reverts("bonds: still unbonding"):
@@ -162,9 +162,9 @@ def test_conflicting_votes_slash_the_bond(
         ((N, ONE), (F, ONE), "bonds: no conflict"),
         ((N, ONE), (Z, NONE), "bonds: no conflict"),
         ((Z, NONE), (Z, NONE), "bonds: no conflict"),
-        ((4, ONE), (N, TWO), "bonds: no such vote"),
-        ((0, ONE), (F, TWO), "bonds: no such vote"),
-        ((Z, ONE), (F, TWO), "bonds: nullify has no digest"),
+        ((4, ONE), (N, TWO), "bonds: invalid vote kind"),
+        ((0, ONE), (F, TWO), "bonds: invalid vote kind"),
+        ((Z, ONE), (F, TWO), "bonds: nullify digest must be 0"),
     ],
 )
 def test_votes_an_honest_keeper_can_sign_are_no_evidence(
@@ -180,12 +180,12 @@ def test_votes_of_two_views_epochs_or_configs_are_no_evidence(
     bonds: ContractEnv, changes: dict[str, Any]
 ) -> None:
     a, b = vote(N, ONE), vote(N, TWO, **changes)
-    with pytest.raises(Exception, match="two signers"):
+    with pytest.raises(Exception, match="signers differ"):
         conflict(bonds, a, b)
 
 
 def test_votes_of_two_keepers_or_of_an_unbonded_key_are_no_evidence(bonds: ContractEnv) -> None:
-    with bonds.reverts("bonds: two signers"):
+    with bonds.reverts("bonds: signers differ"):
         conflict(bonds, vote(N, ONE, 0), vote(N, TWO, 1))
     with bonds.reverts("bonds: unknown keeper"):
         conflict(bonds, vote(N, ONE, 9), vote(N, TWO, 9))
@@ -241,7 +241,7 @@ def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: Cont
     number = bonds.block - 3
     set_block_hashes(bonds, {number: keccak(b"true")})
     right = observe(bonds, number, keccak(b"true"))
-    with bonds.reverts("heads: the head is right"):
+    with bonds.reverts("heads: head matches the chain"):
         bonds.call("Bonds", "slash_head", *right, sender="reporter")
     false = observe(bonds, number, keccak(b"false"))
     with bonds.reverts("heads: not in the observation"):
@@ -270,11 +270,11 @@ def test_older_heads_are_judged_by_the_history_contract(bonds: ContractEnv) -> N
     code = b"\x7f" + answer + bytes.fromhex("5f5260205ff3")
     bonds.boa_env.set_code(HISTORY, code)
     bonds.actor("reporter")
-    with bonds.reverts("heads: the head is right"):
+    with bonds.reverts("heads: head matches the chain"):
         bonds.call("Bonds", "slash_head", *observe(bonds, number, answer), sender="reporter")
     bonds.boa_env.set_code(HISTORY, b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3"))
     false = observe(bonds, number, keccak(b"false"))
-    with bonds.reverts("heads: history too short"):
+    with bonds.reverts("heads: block hash unavailable"):
         bonds.call("Bonds", "slash_head", *false, sender="reporter")
     bonds.boa_env.set_code(HISTORY, code)
     receipt = bonds.call("Bonds", "slash_head", *false, sender="reporter")
@@ -344,7 +344,7 @@ def test_locks_never_exceed_the_bond_and_block_its_withdrawal(bonds: ContractEnv
     with bonds.reverts("bonds: locks exceed the bond"):
         lock(bonds, task=keccak(b"2"), lock=ETHER)
     lock(bonds, task=keccak(b"3"), lock=ETHER - 1)
-    with bonds.reverts("bonds: task was locked"):
+    with bonds.reverts("bonds: task already locked"):
         lock(bonds, task=keccak(b"3"), lock=0)
     keeper, to = bonds.actor("keeper 0"), bonds.actor("payee")
     bonds.call("Bonds", "leave", keeper, sender="admin 0")

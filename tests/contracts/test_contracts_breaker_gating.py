@@ -116,7 +116,7 @@ def test_the_deployer_can_bind_the_breaker_only_once(gated: ContractEnv) -> None
 
 def test_without_a_breaker_nothing_is_blocked(env: ContractEnv) -> None:
     assert int(env.call("Vault", "breaker").value, 16) == 0
-    with env.reverts("breaker: no breaker"):
+    with env.reverts("breaker: zero address"):
         env.call("Vault", "bind", bytes(20), sender="deployer")
     give_credit(env, "trader", 2_500 * USD)
     trade(env, "trader", E8)

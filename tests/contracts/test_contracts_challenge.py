@@ -106,7 +106,7 @@ def test_a_false_block_restores_the_balance(past: ContractEnv) -> None:
 
 def test_a_true_block_cannot_be_challenged(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 3, block_hash=TRUE)
-    with pytest.raises(Reverted, match="the header is right"):
+    with pytest.raises(Reverted, match="header matches the chain"):
         queued.challenge()
     past.ripen(queued.leaf)
     past.call("Vault", "finish", queued.leaf)
@@ -115,7 +115,7 @@ def test_a_true_block_cannot_be_challenged(past: ContractEnv) -> None:
 def test_a_block_that_the_chain_does_not_know_proves_nothing(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block + 1_000, block_hash=TRUE)
     past.boa_env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", bytes.fromhex("5f5ffd"))
-    with pytest.raises(Reverted, match="not in the history"):
+    with pytest.raises(Reverted, match="block outside the history"):
         queued.challenge()
 
 
@@ -123,7 +123,7 @@ def test_a_block_older_than_the_history_proves_nothing(past: ContractEnv) -> Non
     queued = Queued(past, block=past.block - 900, block_hash=FALSE)
     code = b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3")
     past.boa_env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", code)
-    with pytest.raises(Reverted, match="history too short"):
+    with pytest.raises(Reverted, match="block hash unavailable"):
         queued.challenge()
 
 
@@ -131,7 +131,7 @@ def test_a_snapshot_without_this_chain_cannot_be_challenged_here(past: ContractE
     queued = Queued(past, block=past.block - 3, block_hash=FALSE, chain=past.chain + 1)
     with pytest.raises(ValueError, match="is not in"):
         queued.challenge()
-    with pytest.raises(Reverted, match="of another chain"):
+    with pytest.raises(Reverted, match="wrong chain"):
         queued.challenge(chain=ChainId(past.chain + 1))
 
 
@@ -139,7 +139,7 @@ def test_the_header_must_be_under_the_same_seal_as_the_decision(past: ContractEn
     queued = Queued(past, block=past.block - 3, block_hash=TRUE)
     (elsewhere, here) = queued.header.cut
     forged = replace(queued.header, cut=(elsewhere, replace(here, hash=FALSE)))
-    with pytest.raises(Reverted, match="header not in the root"):
+    with pytest.raises(Reverted, match="invalid header proof"):
         queued.challenge(header=forged)
     rows = [Queued._top(forged), queued.leaf]
     own = make_seal(past.group, EPOCH, past.view, merkle_root(rows))
@@ -148,6 +148,6 @@ def test_the_header_must_be_under_the_same_seal_as_the_decision(past: ContractEn
         queued.challenge(header=forged, leaves=rows, seal=unsealed)
     other = [queued.leaves[0], keccak(b"another")]
     sealed = make_seal(past.group, EPOCH, past.view, merkle_root(other))
-    with pytest.raises(Reverted, match="not in the root"):
+    with pytest.raises(Reverted, match="invalid Merkle proof"):
         queued.challenge(seal=sealed)
     assert queued.balance() == BIG - 1

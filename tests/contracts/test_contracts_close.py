@@ -210,18 +210,18 @@ def test_a_malicious_lender_is_left_with_no_allowance(scene: Scene) -> None:
 
 def test_a_lender_that_never_calls_back_is_rejected(scene: Scene) -> None:
     scene.lender.lie(0, True, b"")
-    with boa.reverts("close: the lender never called"):
+    with boa.reverts("close: no callback"):
         scene.call()
 
 
 def test_unsolicited_callbacks_are_rejected(scene: Scene) -> None:
     close, token = scene.close, scene.debt.address
     with boa.env.prank(scene.me):
-        with boa.reverts("close: not called for"):
+        with boa.reverts("close: unexpected callback"):
             close.executeOperation(token, 1, 0, scene.me, b"")
-        with boa.reverts("close: not called for"):
+        with boa.reverts("close: unexpected callback"):
             close.onMorphoFlashLoan(1, b"")
-        with boa.reverts("close: not called for"):
+        with boa.reverts("close: unexpected callback"):
             close.onMorphoLiquidate(1, b"")
 
 

@@ -163,7 +163,7 @@ def test_a_side_that_is_offline_for_a_day_loses_nothing(
     swap.settle(0, COMMIT)
     swap.pay(0)
     chains[1].mine(ESCAPE - 1)
-    with chains[1].reverts("escrow: still waiting"):
+    with chains[1].reverts("escrow: delay not over"):
         swap.escape(1)
     swap.settle(1, COMMIT)
     chains[1].mine(ESCAPE)
@@ -193,12 +193,12 @@ def test_an_outcome_of_another_chain_flow_or_kind_is_refused(
     fields = {"flow": swap.id, "outcome": ABORT, "late": 2}
     leaf = leaves.FLOW_OUTCOME.leaf(*there.place("Escrow"), **fields)
     sealed = here.seal(leaf)
-    with here.reverts("escrow: not in the root"):
+    with here.reverts("escrow: invalid Merkle proof"):
         here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *fields.values())
     leaf = leaves.FLOW_OUTCOME.leaf(*here.place("Escrow"), **fields)
     sealed = here.seal(leaf)
     for wrong in ({"outcome": COMMIT}, {"flow": keccak(b"other flow")}, {"late": 0}):
-        with here.reverts("escrow: not in the root"):
+        with here.reverts("escrow: invalid Merkle proof"):
             values = (fields | wrong).values()
             here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *values)
     here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), *fields.values())
@@ -225,7 +225,9 @@ def test_an_altered_leg_is_rejected(
 ) -> None:
     swap, here = make_swap(chains, deposit=2), chains[0]
     elsewhere = next(iter(change)) in ("payer", "chain", "escrow")
-    with here.reverts("escrow: another leg" if elsewhere else "escrow: not a leg of the flow"):
+    with here.reverts(
+        "escrow: wrong chain or payer" if elsewhere else "escrow: not a leg of the flow"
+    ):
         swap.enter("prepare", 0, replace(swap.legs[0], **change))
 
 
@@ -233,9 +235,9 @@ def test_a_leg_outside_the_flow_is_rejected(chains: tuple[ContractEnv, ContractE
     swap, here = make_swap(chains), chains[0]
     own_leg, other_leg = swap.legs
     terms, root, path, _ = swap.flow.entry(0)
-    with here.reverts("escrow: another leg"):
+    with here.reverts("escrow: wrong chain or payer"):
         here.call("Escrow", "prepare", terms, root, path, own_leg.struct, sender="bob")
-    with here.reverts("escrow: another leg"):  # a leg of the other chain
+    with here.reverts("escrow: wrong chain or payer"):  # a leg of the other chain
         here.call("Escrow", "prepare", *swap.flow.entry(1), sender="bob")
     more = Flow.of(NETWORK, swap.terms, [own_leg, other_leg, replace(own_leg, amount=1)])
     with here.reverts("escrow: not a leg of the flow"):
@@ -247,20 +249,20 @@ def test_a_leg_outside_the_flow_is_rejected(chains: tuple[ContractEnv, ContractE
         here.call("Escrow", "prepare", terms, root, path, far.struct, sender="alice")
     here.call("Escrow", "prepare", *more.entry(0), sender="alice")  # of another flow
     swap.prepare(0)
-    with here.reverts("escrow: leg was prepared"):
+    with here.reverts("escrow: stage already reached"):
         swap.prepare(0)
 
 
 def test_deadlines_are_enforced(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap, here = make_swap(chains, deposit=5), chains[0]
-    with here.reverts("escrow: too far away"):
+    with here.reverts("escrow: deadline too far ahead"):
         make_swap(chains, lock_s=86_401).prepare(0)
-    with here.reverts("escrow: no time to lock"):
+    with here.reverts("escrow: armBy not before lockBy"):
         make_swap(chains, deposit=5, arm_s=LOCK_S).prepare(0)
-    with here.reverts("escrow: a flow without deposits"):
+    with here.reverts("escrow: no deposit deadline"):
         make_swap(chains).pledge(0)
     swap.pledge(0)
-    with here.reverts("escrow: leg was prepared"):
+    with here.reverts("escrow: stage already reached"):
         swap.pledge(0)
     for chain in chains:
         chain.mine(ARM_S + 1)
@@ -277,7 +279,7 @@ def test_a_deposit_needs_a_deposit_deadline(chains: tuple[ContractEnv, ContractE
     here = chains[0]
     leg = replace(make_swap(chains).legs[0], deposit=1)
     flow = Flow.of(NETWORK, FlowTerms(EPOCH, 0, 0, here.now + 60), [leg])
-    with here.reverts("escrow: a flow without deposits"):
+    with here.reverts("escrow: no deposit deadline"):
         here.call("Escrow", "prepare", *flow.entry(0), sender="alice")
 
 
@@ -306,18 +308,18 @@ def test_the_deposit_of_a_payer_that_did_not_lock_compensates_the_other(
     for index in range(2):
         swap.pledge(index)
     swap.prepare(0)
-    with chains[1].reverts("escrow: not late"):
+    with chains[1].reverts("escrow: deposit not forfeited"):
         swap.compensate(1, 0)
     swap.settle(0, ABORT, 2)
     swap.settle(1, ABORT, 2)
     swap.pay(0)
-    with chains[1].reverts("escrow: deposit is lost"):
+    with chains[1].reverts("escrow: deposit forfeited"):
         swap.pay(1)
     with chains[1].reverts("escrow: flow is settled"):
         swap.escape(1)
-    with chains[1].reverts("escrow: no heir"):
+    with chains[1].reverts("escrow: payee leg not eligible"):
         swap.compensate(1, 1)
-    with chains[0].reverts("escrow: not late"):
+    with chains[0].reverts("escrow: deposit not forfeited"):
         swap.compensate(0, 1)
     with chains[1].reverts("escrow: no such leg"):
         swap.compensate(1, 2)
@@ -351,7 +353,7 @@ def test_a_lost_deposit_is_shared_to_the_wei(chains: tuple[ContractEnv, Contract
         (event,) = here.events(receipt, "Escrow", "Compensated")
         shares.append(event["amount"])
     assert sorted(shares) == [1, 2, 2, 2]
-    with here.reverts("escrow: not late"):  # different terms are a different flow
+    with here.reverts("escrow: deposit not forfeited"):  # different terms are a different flow
         other = (EPOCH, 1, *terms.struct[2:])
         here.call("Escrow", "compensate", other, structs, 1, 0)
     with here.reverts("escrow: no such leg"):  # nor with the legs in another order
@@ -394,7 +396,7 @@ def test_the_escape_refunds_a_leg_if_no_outcome_arrives(
 def test_the_escape_gives_a_deposit_back_too(chains: tuple[ContractEnv, ContractEnv]) -> None:
     swap = make_swap(chains, deposit=5)
     swap.pledge(0)
-    with chains[0].reverts("escrow: still waiting"):
+    with chains[0].reverts("escrow: delay not over"):
         swap.escape(0)
     chains[0].mine(ESCAPE)
     swap.escape(0)

@@ -61,12 +61,12 @@ def test_an_outcome_for_the_other_chain_is_rejected(twins: tuple[ContractEnv, Co
     flow = prepared_flow(twins)
     leaf = leaf_of(there, flow)
     sealed = here.seal(leaf)
-    with here.reverts("escrow: not in the root"):
+    with here.reverts("escrow: invalid Merkle proof"):
         here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
     there.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, COMMIT, 0)
     assert here.call("Escrow", "outcome", flow.id).value == 0
     # The other chain's leg is rejected too.
-    with here.reverts("escrow: another leg"):
+    with here.reverts("escrow: wrong chain or payer"):
         here.call("Escrow", "prepare", *flow.entry(1), sender="alice")
 
 
@@ -86,7 +86,7 @@ def test_a_leaf_is_valid_only_in_its_own_epoch(twins: tuple[ContractEnv, Contrac
         (new, here.seal(new)),
     ):
         for outcome in (COMMIT, ABORT):
-            with here.reverts("escrow: not in the root"):
+            with here.reverts("escrow: invalid Merkle proof"):
                 here.call("Escrow", "settle", sealed.seal, sealed.proof(leaf), flow.id, outcome, 0)
     leaf = leaf_of(here, flow, epoch=EPOCH + 1)
     sealed = here.seal(leaf, epoch=EPOCH + 1)

@@ -65,7 +65,7 @@ def test_a_correct_head_cannot_be_accused(past: ContractEnv) -> None:
     right = signed_observation(past, TRUE)
     assert list(find_false_heads([right], lambda chain, number: None)) == []
     assert list(find_false_heads([right], lambda c, n: TRUE if c == past.chain else None)) == []
-    with past.reverts("heads: the head is right"):  # the accuser's own endpoint was wrong
+    with past.reverts("heads: head matches the chain"):  # the accuser's own endpoint was wrong
         accuse(past, false_head_evidence(past, right))
 
 

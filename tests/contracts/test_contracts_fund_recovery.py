@@ -83,7 +83,7 @@ def test_a_payer_cannot_cancel_a_queued_transfer(env: ContractEnv) -> None:
     leaf = leaves.TRANSFER_LEAF.leaf(*env.place("Vault"), **debt)
     sealed = env.seal(leaf)
     env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *debt.values())
-    with env.reverts("vault: a transfer stays"):
+    with env.reverts("vault: cannot cancel a transfer"):
         env.call("Vault", "take_back", 0, leaf, sender="alice")
 
 
@@ -96,16 +96,16 @@ def test_positions_of_a_retired_feed_are_wound_down_by_anyone(env: ContractEnv) 
     env.call("Perps", "order", 0, ETH_USD, E8, True, 0, sender="alice")
     for silent in (DAY, DAY):
         env.mine(10, silent)
-        with env.reverts("perps: the price is yet to come"):
+        with env.reverts("perps: price not yet available"):
             fill(env, "alice")
-        with env.reverts("perps: the feed speaks"):
+        with env.reverts("perps: feed is still active"):
             env.call("Perps", "wind_down", account, ETH_USD)
     env.mine(10, DAY + 3_600)
     env.call("Perps", "wind_down", account, ETH_USD, sender="passer-by")
-    with env.reverts("perps: nothing open"):
+    with env.reverts("perps: no position"):
         env.call("Perps", "wind_down", account, ETH_USD)
     assert env.call("Perps", "engaged", account).value is True
-    with env.reverts("perps: the feed is gone"):
+    with env.reverts("perps: feed unavailable"):
         fill(env, "alice")
     assert env.call("Perps", "engaged", account).value is False
 
@@ -122,5 +122,5 @@ def test_realised_losses_count_when_an_account_is_flagged(env: ContractEnv, clos
 
 def test_a_feed_with_other_decimals_is_rejected(env: ContractEnv) -> None:
     market = (ETH_USD, env.at["DevToken"], *perps_markets(env)[0][2:])
-    with pytest.raises(Exception, match="feed has other decimals"):
+    with pytest.raises(Exception, match="feed decimals must be 8"):
         env.deploy("Perps", *perps_args(env, markets=[market]))

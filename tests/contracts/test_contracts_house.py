@@ -40,10 +40,10 @@ def test_positions_grow_only_while_the_pool_can_cover_the_gap(env: ContractEnv) 
     give_credit(env, "short", 10_000 * USD)
     trade(env, "long", 10 * E8)
     assert at_risk(env) == 10_000 * USD
-    with env.reverts("perps: the house is full"):
+    with env.reverts("perps: insufficient pool credit"):
         trade(env, "long", 1)
     trade(env, "short", -10 * E8)  # the larger side is what counts
-    with env.reverts("perps: the house is full"):
+    with env.reverts("perps: insufficient pool credit"):
         trade(env, "short", -1)
     close(env, "long", E8)
     close(env, "short", E8)
@@ -56,7 +56,7 @@ def test_without_keepers_positions_only_shrink(env: ContractEnv) -> None:
     give_credit(env, "trader", 10_000 * USD)
     trade(env, "trader", 4 * E8)
     env.mine(1, 601)
-    with env.reverts("perps: the house is full"):
+    with env.reverts("perps: insufficient pool credit"):
         env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="trader")
     close(env, "trader", 4 * E8)
     assert at_risk(env) == 0
@@ -127,7 +127,7 @@ def test_a_request_cannot_be_overwritten_for_a_day(env: ContractEnv) -> None:
         places.add(event["place"])
     assert len(places) == 5
     env.mine(1, 86_400)
-    with env.reverts("house: too many wishes in a day"):
+    with env.reverts("house: daily request limit hit"):
         env.call("House", "lend", 3, 1, sender="lender")
     env.call("House", "lend", 4, 1, sender="lender")
     env.mine()
@@ -139,8 +139,8 @@ def test_a_request_cannot_be_overwritten_for_a_day(env: ContractEnv) -> None:
     ("function", "value", "why"),
     [
         ("lend", 0, "house: nothing to lend"),
-        ("leave", 0, "house: no part"),
-        ("leave", 10**6 + 1, "house: no part"),
+        ("leave", 0, "house: invalid share fraction"),
+        ("leave", 10**6 + 1, "house: invalid share fraction"),
     ],
 )
 def test_an_empty_or_excessive_request_is_rejected(

@@ -155,7 +155,7 @@ def test_a_fill_with_other_data_neither_blocks_nor_earns(chains: Chains) -> None
         (word(destination.at["DevToken"]), 1, thief, bytes(32), destination.now + 60),
     )
     fill(chains, order_id, cheap, origin.actor("thief"))
-    with origin.reverts("intents: not in the root"):
+    with origin.reverts("intents: invalid Merkle proof"):
         claim(chains, order_id, cheap, origin.actor("thief"))
     fill(chains, order_id, data)
     claim(chains, order_id, data, origin.actor("filler"))
@@ -166,10 +166,10 @@ def test_a_claim_pays_only_the_payee_that_the_filler_named(chains: Chains) -> No
     order_id, data = open_order(chains)
     filler, thief = origin.actor("filler"), origin.actor("thief")
     proof = attest(chains, "Filled", order_id, keccak(data), word(filler))
-    with origin.reverts("intents: not in the root"):
+    with origin.reverts("intents: invalid Merkle proof"):
         origin.call("Intents", "claim", *proof, order_id, thief)
     for place in ({"chain": origin.chain}, {"contract": origin.at["Vault"]}):
-        with origin.reverts("intents: not in the root"):
+        with origin.reverts("intents: invalid Merkle proof"):
             claim(chains, order_id, data, filler, **place)
     origin.call("Intents", "claim", *proof, order_id, filler)
 
@@ -181,7 +181,7 @@ def test_late_fills_are_refused_and_the_user_refunded(chains: Chains) -> None:
     with destination.reverts("intents: too late to fill"):
         fill(chains, order_id, data)
     proof = attest(chains, "Unfilled", order_id, keccak(b"other data"))
-    with origin.reverts("intents: not in the root"):
+    with origin.reverts("intents: invalid Merkle proof"):
         origin.call("Intents", "refund", *proof, order_id)
     proof = attest(chains, "Unfilled", order_id, keccak(data))
     origin.call("Intents", "refund", *proof, order_id)
@@ -194,7 +194,7 @@ def test_the_escape_is_days_after_the_deadline(chains: Chains) -> None:
     origin = chains[0]
     order_id, _ = open_order(chains)
     origin.mine(1, 60 + ESCAPE - 1)
-    with origin.reverts("intents: still waiting"):
+    with origin.reverts("intents: delay not over"):
         origin.call("Intents", "escape", order_id)
     origin.mine(1, 1)
     origin.call("Intents", "escape", order_id)
@@ -226,7 +226,7 @@ def test_bad_orders_are_refused(chains: Chains, change: dict[str, Any], reason: 
 def test_orders_of_another_type_or_past_their_deadline_are_refused(chains: Chains) -> None:
     origin = chains[0]
     deadline, kind, data = order(chains)
-    with origin.reverts("intents: another order type"):
+    with origin.reverts("intents: wrong order type"):
         origin.call("Intents", "open", (deadline, keccak(b"?"), data), sender="user")
     with origin.reverts("intents: too late to fill"):
         origin.call("Intents", "open", (origin.now, kind, data), sender="user")
@@ -275,8 +275,8 @@ def test_anyone_can_open_an_order_that_the_user_signed(chains: Chains) -> None:
     ("signer", "change", "reason"),
     [
         ("thief", {}, "intents: not the user's signature"),
-        ("user", {"originChainId": 5}, "intents: another chain"),
-        ("user", {"originSettler": "0x" + "11" * 20}, "intents: another settler"),
+        ("user", {"originChainId": 5}, "intents: wrong origin chain"),
+        ("user", {"originSettler": "0x" + "11" * 20}, "intents: wrong settler"),
         ("user", {"openDeadline": 1}, "intents: too late to open"),
     ],
 )

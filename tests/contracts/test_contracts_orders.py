@@ -71,7 +71,7 @@ def test_a_round_observed_before_the_order_is_not_its_price(env: ContractEnv) ->
     env.call(
         "ETH feed", "report", 2_100 * E8, observed_at, sender="deployer"
     )  # the trader could have foreseen it
-    with env.reverts("perps: the price is yet to come"):
+    with env.reverts("perps: price not yet available"):
         fill(env, "trader")
     env.mine()
     set_price(env, "ETH", 2_050)
@@ -86,7 +86,7 @@ def test_without_a_new_round_a_trade_pays_the_deviation_threshold(
     give_credit(env, "trader", 10_500 * USD)
     order(env, "trader", size)
     env.mine(1, WAIT)
-    with env.reverts("perps: the price is yet to come"):
+    with env.reverts("perps: price not yet available"):
         fill(env, "trader")
     env.mine()
     assert price_of(env, "trader") == price * E8
@@ -103,7 +103,7 @@ def test_an_unfillable_order_ends_and_pays_its_filler() -> None:
         fill(env, "trader")
     assert realised(env, "trader") == -FEE == -realised(env, "filler")
     set_price(env, "ETH", 2_500)
-    with env.reverts("perps: no order waits"):
+    with env.reverts("perps: no pending order"):
         fill(env, "trader")
 
 
@@ -124,11 +124,11 @@ def test_pending_orders_are_limited_and_cannot_be_bypassed(env: ContractEnv) -> 
     give_credit(env, "trader", 10_500 * USD)
     for _ in range(8):
         order(env, "trader", E8)
-    with env.reverts("perps: too many orders wait"):
+    with env.reverts("perps: too many pending orders"):
         order(env, "trader", E8)
-    with env.reverts("perps: an order waits"):
+    with env.reverts("perps: order pending"):
         env.call("Perps", "lower_credit", 0, 9_000 * USD, sender="trader")
-    with env.reverts("perps: only itself"):
+    with env.reverts("perps: only self-call"):
         env.call("Perps", "carry_out", account_id(env.actor("trader")), bytes(32), 1)
     assert env.call("Perps", "waiting", account_id(env.actor("trader"))).value == 8
 
@@ -237,7 +237,7 @@ def test_every_order_has_the_price_that_follows_from_the_rounds(seed: int) -> No
             continue
         expected = market.price(*pending)
         if expected is None:
-            with env.reverts("perps: the price is yet to come"):
+            with env.reverts("perps: price not yet available"):
                 fill(env, "trader")
             continue
         assert price_of(env, "trader") == expected

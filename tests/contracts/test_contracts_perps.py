@@ -70,8 +70,8 @@ def apply_credit(env: ContractEnv, **fields: Any) -> Receipt:
         ({}, ""),
         ({3: 3}, "perps: too few decimals"),
         ({3: 11}, "perps: too many decimals"),
-        ({4: 50_000}, "perps: margin order"),
-        ({5: 0}, "perps: margin order"),
+        ({4: 50_000}, "perps: invalid margin ratios"),
+        ({5: 0}, "perps: invalid margin ratios"),
         ({7: 50_000}, "perps: bonus above margin"),
         ({9: 0}, "perps: no skew scale"),
     ],
@@ -182,7 +182,7 @@ def test_credit_is_lowered_by_the_owner_alone(env: ContractEnv) -> None:
     increase(env, "trader", E8)
     with env.reverts("perps: credit is in use"):
         env.call("Perps", "lower_credit", 0, 200 * USD, sender="trader")
-    with env.reverts("perps: not lower"):
+    with env.reverts("perps: limit is not lower"):
         env.call("Perps", "lower_credit", 0, 2_000 * USD, sender="trader")
     lowered = env.call("Perps", "lower_credit", 0, 201 * USD, sender="trader")
     (event,) = env.events(lowered, "Perps", "CreditSet")
@@ -209,10 +209,10 @@ def test_a_position_cannot_be_flipped_or_reduced_below_zero(env: ContractEnv) ->
     increase(env, "trader", E8)
     with env.reverts("perps: reduce first"):
         increase(env, "trader", -1)
-    with env.reverts("perps: not that much open"):
+    with env.reverts("perps: size exceeds position"):
         reduce(env, "trader", E8 + 1)
     for change in (increase, reduce):
-        with env.reverts("perps: nothing to do"):
+        with env.reverts("perps: zero size"):
             change(env, "trader", 0)
     with env.reverts("perps: unknown market"):
         increase(env, "trader", 1, market=keccak(b"no market"))
@@ -292,7 +292,7 @@ def test_anyone_liquidates_after_public_after_with_no_certificate(env: ContractE
         liquidate_public(env, account)
     env.call("Perps", "flag", account)
     env.mine(19)
-    with env.reverts("perps: not public yet"):
+    with env.reverts("perps: flag delay not over"):
         liquidate_public(env, account)
     env.mine(1)
     assert liquidate_public(env, account).value == 450 * USD
@@ -326,7 +326,7 @@ def test_a_healthy_account_cannot_be_flagged_or_publicly_liquidated(env: Contrac
     with env.reverts("perps: not flagged"):
         liquidate_public(env, account)
     env.call("Perps", "flag", account)
-    with env.reverts("perps: not public yet"):
+    with env.reverts("perps: flag delay not over"):
         liquidate_public(env, account)
 
 

@@ -239,9 +239,9 @@ def test_only_the_amount_actually_received_is_used(bank: ContractEnv) -> None:
     lend(bank, "DevToken", 100)
     assert repaid_and_surplus(bank, repay(bank, "DevToken", 70)) == (70, 0)
     bank.call("OddToken", "behave", 4, ZERO)
-    with bank.reverts("repay: nothing came"):
+    with bank.reverts("repay: no tokens received"):
         repay(bank, "OddToken", 70)
-    with bank.reverts("repay: nothing came"):
+    with bank.reverts("repay: no tokens received"):
         repay(bank, "DevToken", 0)
     bank.call("PickyToken", "mint", bank.actor("payer"), 5)
     with pytest.raises(Reverted):  # nothing is approved

@@ -32,7 +32,7 @@ def test_a_seal_is_accepted_and_votes_store_a_root_once(env: ContractEnv) -> Non
     first = env.call("Snapshots", "ensure_votes", *fields, sigs)
     (event,) = env.events(first, "Snapshots", "Accepted")
     assert event == {"view": env.view, "epoch": EPOCH, "root": sealed.seal[2]}
-    with env.reverts("snapshots: kept already"):
+    with env.reverts("snapshots: root already stored"):
         env.call("Snapshots", "ensure_votes", *fields, sigs)
     assert env.call("Snapshots", "root_of", EPOCH, env.view).value == sealed.seal[2]
 
@@ -108,7 +108,7 @@ def test_a_finality_certificate_can_replace_a_seal(env: ContractEnv) -> None:
     quorum = 3
     env.call("Snapshots", "ensure_votes", *certificate(env, 7, quorum))
     assert check(env, (EPOCH, 7, keccak(b"root"), 0, 0, 0))
-    with env.reverts("snapshots: kept already"):
+    with env.reverts("snapshots: root already stored"):
         env.call("Snapshots", "ensure_votes", *certificate(env, 7, MEMBERS))
 
 
@@ -133,9 +133,9 @@ def test_headers_only_go_forward(env: ContractEnv) -> None:
         env.call("Snapshots", "latest").value == (EPOCH, env.view, keccak(b"second"))
     )
     hashed, sealed, leaf = first
-    with env.reverts("snapshots: not later"):
+    with env.reverts("snapshots: stale header"):
         env.call("Snapshots", "record_header", sealed.seal, sealed.proof(leaf), hashed)
-    with env.reverts("snapshots: not in the root"):
+    with env.reverts("snapshots: invalid Merkle proof"):
         env.call("Snapshots", "record_header", sealed.seal, sealed.proof(leaf), keccak(b"lie"))
 
 
@@ -143,7 +143,7 @@ def test_a_header_of_another_view_does_not_fit_the_seal(env: ContractEnv) -> Non
     hashed = keccak(b"header")
     leaf = leaves.header_leaf(NETWORK, EPOCH, env.view + 2, hashed)
     sealed = env.seal(leaf)
-    with env.reverts("snapshots: not in the root"):
+    with env.reverts("snapshots: invalid Merkle proof"):
         env.call("Snapshots", "record_header", sealed.seal, sealed.proof(leaf), hashed)
     moved = replace(sealed, seal=(sealed.seal[0], env.view + 1, *sealed.seal[2:]))
     with env.reverts("snapshots: bad seal"):

@@ -48,7 +48,7 @@ def test_only_a_quorum_of_members_can_name_the_successor(env: ContractEnv) -> No
     vote(env, successor, QUORUM - 1)
     with env.reverts("succession: voted already"):
         env.call("Vault", "hand_over", successor, sender="operator 0")
-    with env.reverts("succession: nobody is named"):
+    with env.reverts("succession: no successor"):
         env.call(*move)
     env.call("Vault", "hand_over", successor, sender="operator 3")
     assert env.call("Vault", "successor").values == (
@@ -57,7 +57,7 @@ def test_only_a_quorum_of_members_can_name_the_successor(env: ContractEnv) -> No
         HAND_OVER,
     )
     env.mine(1, HAND_OVER - 1)
-    with env.reverts("succession: still waiting"):
+    with env.reverts("succession: delay not over"):
         env.call(*move)
     env.mine()
     env.call(*move)
@@ -67,7 +67,7 @@ def test_only_a_quorum_of_members_can_name_the_successor(env: ContractEnv) -> No
     )
     with env.reverts("vault: nothing to move"):
         env.call(*move)
-    with env.reverts("succession: it is final"):
+    with env.reverts("succession: already final"):
         env.call("Vault", "hand_over", bytes(20), sender="operator 0")
 
 
@@ -78,11 +78,11 @@ def test_votes_for_another_successor_restart_the_delay(env: ContractEnv) -> None
     env.mine(1, HAND_OVER - 1)
     vote(env, second)
     env.mine()
-    with env.reverts("succession: still waiting"):
+    with env.reverts("succession: delay not over"):
         env.call("Vault", "move", account_id(env.actor("alice")), env.at["DevToken"])
     vote(env, bytes(20))  # members can also vote for no successor
     env.mine(1, HAND_OVER)
-    with env.reverts("succession: nobody is named"):
+    with env.reverts("succession: no successor"):
         env.call("Vault", "move", account_id(env.actor("alice")), env.at["DevToken"])
     vote(env, first)  # earlier votes are discarded and can be cast again
 
@@ -96,7 +96,7 @@ def test_only_a_vault_of_the_same_network_can_be_named(env: ContractEnv) -> None
     foreign = env.deploy(
         "Vault", env.at["Other snapshots"], 50, 200, HAND_OVER, [], [], alias="Foreign"
     )
-    with env.reverts("vault: no vault of this network"):
+    with env.reverts("vault: invalid successor"):
         env.call("Vault", "hand_over", foreign, sender="operator 0")
 
 

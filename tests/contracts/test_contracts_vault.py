@@ -175,11 +175,11 @@ def test_a_leaf_of_another_domain_or_type_is_refused(env: ContractEnv) -> None:
     ):
         leaf = leaves.TRANSFER_LEAF.leaf(*place, **fields)
         sealed = env.seal(leaf)
-        with env.reverts("vault: not in the root"):
+        with env.reverts("vault: invalid Merkle proof"):
             env.call("Vault", "transfer", sealed.seal, sealed.proof(leaf), *fields.values())
     wrong = leaves.ATTESTATION_LEAF.leaf(*env.place("Vault"), event_hash=keccak(b"x"))
     sealed = env.seal(wrong)
-    with env.reverts("vault: not in the root"):
+    with env.reverts("vault: invalid Merkle proof"):
         env.call("Vault", "transfer", sealed.seal, sealed.proof(wrong), *fields.values())
 
 
@@ -191,11 +191,11 @@ def test_a_big_release_waits_and_can_be_stopped(env: ContractEnv) -> None:
     leaf = event["leaf"]
     assert balance(env, "alice") == BIG - 1
     assert token_balance(env, env.actor("payee")) == 0
-    with env.reverts("vault: still waiting"):
+    with env.reverts("vault: delay not over"):
         env.call("Vault", "finish", leaf)
     wrong = env.attest("Vault", "Stop(bytes32 leaf)", keccak(b"another leaf"))
     sealed = env.seal(wrong)
-    with env.reverts("vault: not in the root"):
+    with env.reverts("vault: invalid Merkle proof"):
         env.call("Vault", "stop", sealed.seal, sealed.proof(wrong), leaf)
     attested = env.attest("Vault", "Stop(bytes32 leaf)", leaf)
     sealed = env.seal(attested)
@@ -225,7 +225,7 @@ def test_a_chain_halt_still_leaves_time_to_stop_a_queued_release(env: ContractEn
     (again,) = env.events(env.call("Vault", "finish", first["leaf"]), "Vault", "Queued")
     assert again == {**first, "ready": env.now + 25}
     env.mine(24)
-    with env.reverts("vault: still waiting"):
+    with env.reverts("vault: delay not over"):
         env.call("Vault", "finish", first["leaf"])
     attested = env.attest("Vault", "Stop(bytes32 leaf)", first["leaf"])
     sealed = env.seal(attested)
@@ -256,12 +256,12 @@ def test_an_idle_account_leaves_without_any_keeper(env: ContractEnv) -> None:
         exit_(env, "alice")
     env.call("Vault", "start_exit", 0, sender="alice")
     env.mine(199)
-    with env.reverts("vault: still waiting"):
+    with env.reverts("vault: delay not over"):
         exit_(env, "alice")
     env.mine(1)
     exit_(env, "alice")
     assert token_balance(env, env.actor("payee")) == 500
-    with env.reverts("vault: nothing to take"):
+    with env.reverts("vault: nothing to withdraw"):
         exit_(env, "alice")
 
 
@@ -314,7 +314,7 @@ def test_exit_evidence_applies_only_to_the_exit_that_it_names(env: ContractEnv) 
             (chain + 1, vault, ready),
             (chain, vault, ready - 1),  # evidence for an earlier exit
         ):
-            with env.reverts("vault: not about this exit"):
+            with env.reverts("vault: wrong exit"):
                 challenge(place, venue, nonce=nonce)
         with env.reverts("vault: empty credit"):
             challenge(chain, vault, nonce=ready, limit=0)
@@ -328,7 +328,7 @@ def test_an_unused_exit_expires_and_must_be_restarted(env: ContractEnv) -> None:
     fund(env, "alice", 500)
     env.call("Vault", "start_exit", 0, sender="alice")
     env.mine(401)
-    with env.reverts("vault: begin anew"):
+    with env.reverts("vault: exit expired"):
         exit_(env, "alice")
     env.call("Vault", "start_exit", 0, sender="alice")
     env.mine(400)
@@ -341,7 +341,7 @@ def test_an_account_that_is_active_at_a_local_venue_cannot_exit(env: ContractEnv
     trade(env, "alice", E8)
     env.call("Vault", "start_exit", 0, sender="alice")
     env.mine(200)
-    with env.reverts("vault: account is engaged"):
+    with env.reverts("vault: account active at a venue"):
         exit_(env, "alice")
     close(env, "alice", E8)
     exit_(env, "alice")
@@ -352,7 +352,7 @@ def test_an_unexpired_credit_alone_blocks_an_exit(env: ContractEnv) -> None:
     give_credit(env, "alice", 1_000 * USD, expiry=NEVER)
     env.call("Vault", "start_exit", 0, sender="alice")
     env.mine(200)
-    with env.reverts("vault: account is engaged"):
+    with env.reverts("vault: account active at a venue"):
         exit_(env, "alice")
 
 

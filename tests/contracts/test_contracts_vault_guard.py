@@ -127,10 +127,10 @@ def test_an_empty_bucket_refuses_a_release_until_it_has_filled(guarded: Contract
     before = available(guarded)
     fields = request(guarded, "trader", 1_000 * USD)
     assert before == 0
-    with guarded.reverts("breaker: lane is empty"):
+    with guarded.reverts("breaker: rate limit exceeded"):
         release(guarded, fields)
     guarded.mine(1, 99)
-    with guarded.reverts("breaker: lane is empty"):
+    with guarded.reverts("breaker: rate limit exceeded"):
         release(guarded, fields)
     assert balance(guarded, "trader") == 50_000 * USD
     guarded.mine(1, 1)
@@ -241,7 +241,7 @@ def test_a_big_release_is_limited_when_it_is_finished(guarded: ContractEnv) -> N
     assert (available(guarded), recorded_balance(guarded)) == (2 * BIG, 500_000 * USD)
     guarded.ripen(leaf)
     withdraw(guarded, BIG)
-    with guarded.reverts("breaker: lane is empty"):
+    with guarded.reverts("breaker: rate limit exceeded"):
         guarded.call("Vault", "finish", leaf)
     guarded.mine(1, 1)
     with guarded.reverts("breaker: too much outflow"):
@@ -312,7 +312,7 @@ def test_random_releases_follow_the_models(guarded: ContractEnv) -> None:
         outcome = _try(guarded, amount)
         outcome_counts[outcome] = outcome_counts.get(outcome, 0) + 1
         if isinstance(taken, NotTaken):
-            assert outcome == "breaker: lane is empty"
+            assert outcome == "breaker: rate limit exceeded"
         elif _trips(after, limits):
             assert outcome == "breaker: too much outflow"
         else:

@@ -63,11 +63,11 @@ def test_an_exit_takes_only_funds_that_were_there_when_it_started(env: ContractE
     fund(env, "thief", 7)
     exit_(env, "thief")
     assert token_balance(env, env.actor("payee")) == 5
-    with env.reverts("vault: nothing to take"):
+    with env.reverts("vault: nothing to withdraw"):
         exit_(env, "thief")
     assert balance(env, "thief") == BIG + 7
     env.call("Vault", "start_exit", 0, sender="thief")  # a new exit covers the remainder
-    with env.reverts("vault: still waiting"):
+    with env.reverts("vault: delay not over"):
         exit_(env, "thief")
     env.mine(200)
     exit_(env, "thief")

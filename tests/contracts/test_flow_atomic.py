@@ -347,7 +347,7 @@ def test_a_certificate_is_for_one_flow_one_outcome_and_one_chain(net: Net) -> No
         replace(here, chain=there.chain, contract=there.contract),
     ):
         net.sealed[wrong.leaf] = net.sealed[here.leaf]
-        with pytest.raises(Reverted, match="not in the root"):
+        with pytest.raises(Reverted, match="invalid Merkle proof"):
             net.bring(wrong)
     net.bring(here)
     assert (flow.outcome(0), flow.outcome(1), rival.outcome(0)) == (COMMIT, 0, 0)

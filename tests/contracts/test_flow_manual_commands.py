@@ -134,7 +134,7 @@ def test_a_payer_escapes_when_no_outcome_comes(home: Home) -> None:
     prepare(home)
     home.run("flow", "escape", flow, "--key", key)
     del home.sent[1:]
-    with pytest.raises(Reverted, match="still waiting"):
+    with pytest.raises(Reverted, match="delay not over"):
         home.play("alice")
     home.net.envs[0].mine(ESCAPE)
     home.play("alice")
@@ -236,7 +236,7 @@ def test_an_input_is_refunded_by_escape_and_owed_tokens_are_collected(
     (shown,) = home.run("intent", "status")
     home.run("intent", "escape", shown["order"][:10], "--key", key)
     del home.sent[1:]
-    with pytest.raises(Reverted, match="still waiting"):
+    with pytest.raises(Reverted, match="delay not over"):
         home.play("alice")
     env.mine(1, 9 * 86_400)
     home.play("alice")

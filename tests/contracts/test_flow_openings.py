@@ -161,9 +161,9 @@ def test_a_lock_needs_credit_that_lasts_and_is_free(net: Net) -> None:
         Deal(net, [opening(net, 0, E8, "bob")]).enter(0)
     deal = basis(net)
     deal.enter(0)
-    with pytest.raises(Reverted, match="a flow is to open"):
+    with pytest.raises(Reverted, match="credit reserved by a flow"):
         net.send(0, "Perps", "order", 0, ETH_USD, E8, False, 0, sender="alice")
-    with pytest.raises(Reverted, match="a flow is to open"):
+    with pytest.raises(Reverted, match="credit reserved by a flow"):
         basis(net, 1).enter(0)
 
 

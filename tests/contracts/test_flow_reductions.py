@@ -238,14 +238,14 @@ def test_a_reorg_of_one_lock_reduces_nothing(net: Net) -> None:
 
 def test_only_the_owner_can_reduce_a_position(net: Net) -> None:
     env = net.envs[0]
-    with pytest.raises(Reverted, match="not that much open"):
+    with pytest.raises(Reverted, match="size exceeds position"):
         Deal(net, [reduction(net, 0, CLOSES[0], who="bob")]).enter(0)
-    with pytest.raises(Reverted, match="not that much open"):
+    with pytest.raises(Reverted, match="size exceeds position"):
         Deal(net, [reduction(net, 0, CLOSES[0], receiver=word(b"\x01" * 20))]).enter(0)
-    with pytest.raises(Reverted, match="not that much open"):
+    with pytest.raises(Reverted, match="size exceeds position"):
         Deal(net, [reduction(net, 0, SIZES[0] + 1)]).enter(0)
     deal = Deal(net, [reduction(net, 0, CLOSES[0])])
-    with pytest.raises(Reverted, match="another leg"):  # alice's leg, submitted by bob
+    with pytest.raises(Reverted, match="wrong chain or payer"):  # alice's leg, submitted by bob
         net.send(0, "Escrow", "prepare", *deal.flow.entry(0), sender="bob")
     for who in ("alice", "bob", "deployer"):
         with env.reverts("perps: only the escrow"):
@@ -275,7 +275,7 @@ def test_a_committed_reduction_waits_for_its_price_and_cannot_fail(net: Net) -> 
         env.mine(1, 4_000)
     for index in range(3):
         deal.pay(index)
-    with pytest.raises(Reverted, match="the price is yet to come"):
+    with pytest.raises(Reverted, match="price not yet available"):
         fill(net.envs[0], "alice")
     refresh_prices(net)
     deal.finish()

@@ -263,7 +263,7 @@ def test_an_attestation_is_for_one_order_one_payee_and_one_side(net: Net) -> Non
         replace(decision, fields=(first.order_id, thief)),
         replace(decision, kind="Unfilled", fields=(first.order_id,)),
     ):
-        with pytest.raises(Reverted, match="not in the root"):
+        with pytest.raises(Reverted, match="invalid Merkle proof"):
             net.bring(wrong)
     net.bring(decision)
     with pytest.raises(Reverted, match="order is not open"):

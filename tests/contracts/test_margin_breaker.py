@@ -93,11 +93,11 @@ def test_the_stricter_of_the_scoped_and_the_global_level_applies(breaker: Contra
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
-        ({"level": BreakerLevel.CLOSED}, "breaker: not in the root"),
-        ({"scope": GLOBAL_SCOPE}, "breaker: not in the root"),
-        ({"action": RestrictedAction.OPEN}, "breaker: not in the root"),
-        ({"until": 7}, "breaker: not in the root"),
-        ({"nonce": 2}, "breaker: not in the root"),
+        ({"level": BreakerLevel.CLOSED}, "breaker: invalid Merkle proof"),
+        ({"scope": GLOBAL_SCOPE}, "breaker: invalid Merkle proof"),
+        ({"action": RestrictedAction.OPEN}, "breaker: invalid Merkle proof"),
+        ({"until": 7}, "breaker: invalid Merkle proof"),
+        ({"nonce": 2}, "breaker: invalid Merkle proof"),
         ({"nonce": 0}, "breaker: old nonce"),
         ({"action": 6}, "breaker: no such action"),
         ({"level": 4}, "breaker: no such level"),
@@ -133,7 +133,7 @@ def test_a_change_for_another_chain_contract_or_epoch_is_refused(breaker: Contra
     ):
         leaf = leaves.BREAKER_CHANGE.leaf(*place, **fields)  # type: ignore[arg-type]  # the values are those of the parameters
         sealed = breaker.seal(leaf)
-        with breaker.reverts("breaker: not in the root"):
+        with breaker.reverts("breaker: invalid Merkle proof"):
             breaker.call("Breaker", "change", sealed.seal, sealed.proof(leaf), *fields.values())
 
 
@@ -189,7 +189,7 @@ def test_a_lanes_rate_limit_matches_the_token_bucket_model(breaker: ContractEnv)
         if isinstance(expected, NotTaken):
             refusals += 1
             assert wait == (FOREVER if expected.wait_s is None else expected.wait_s)
-            why = "lane is empty" if amount <= capacity else "above the lane's capacity"
+            why = "rate limit exceeded" if amount <= capacity else "above the lane's capacity"
             with breaker.reverts(f"breaker: {why}"):
                 breaker.call("Breaker", "consume", LANE, False, amount, sender="guard")
         else:
@@ -299,7 +299,7 @@ def test_a_large_step_of_a_lane_is_refused(
     govern(breaker, "set_lane", LANE, False, 900, 10)
     announce(breaker, "lane_change", LANE, False, *limits_wanted)
     breaker.mine(1, DELAY)
-    with breaker.reverts("breaker: large step"):
+    with breaker.reverts("breaker: step too large"):
         govern(breaker, "set_lane", LANE, False, *limits_wanted)
 
 
@@ -350,7 +350,7 @@ def test_an_outflow_limit_is_loosened_by_an_announced_step(
     if small:
         govern(breaker, "set_outflow", USDC, *limits_wanted, 0)
         return
-    with breaker.reverts("breaker: large step"):
+    with breaker.reverts("breaker: step too large"):
         govern(breaker, "set_outflow", USDC, *limits_wanted, 0)
 
 

@@ -30,11 +30,11 @@ def test_public_liquidation_waits_until_the_keepers_are_gone(env, caller):
     env.call("Perps", "flag", trader)
     env.mine(20)
     liquidate = ("Perps", "liquidate_public", trader, ETH_USD, 100 * E8, purse)
-    with env.reverts("perps: keepers are alive"):
+    with env.reverts("perps: keepers still active"):
         env.call(*liquidate, sender=caller)
     lose_keepers(env)
     env.mine(20)
-    with env.reverts("perps: keepers are alive"):
+    with env.reverts("perps: keepers still active"):
         env.call(*liquidate, sender=caller)
     env.mine()
     assert env.call(*liquidate, sender=caller).value == 5_000 * USD
@@ -80,7 +80,7 @@ def test_a_long_sequencer_outage_does_not_retire_a_feed(env):
     env.mine(1, 4 * 86_400)
     env.call("Sequencer", "set_answer", 0, sender="deployer")  # up again since now
     wind_down = ("Perps", "wind_down", account_id(env.actor("trader")), ETH_USD)
-    with env.reverts("perps: just after an outage"):
+    with env.reverts("perps: sequencer grace period"):
         env.call(*wind_down)
     env.mine(1, 1_800)
     env.call(*wind_down)

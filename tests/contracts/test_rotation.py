@@ -193,7 +193,7 @@ def test_a_change_needs_its_timelock_and_the_members_it_was_sealed_for(
         network.activate(0)
     network.wait()
     others = [hexed(member) for member in network.members]
-    with pytest.raises(Reverted, match="other members"):
+    with pytest.raises(Reverted, match="members hash mismatch"):
         network.send(0, "Committee", "activate", others, sender="anyone")
     network.activate(0)
     network.mine(LAG + 1)

@@ -121,7 +121,7 @@ def test_the_owner_cannot_block_the_cancellation_of_its_credit(env):
     env.call("Perps", "order", 0, ETH_USD, E8, False, 0, sender="thief")
     for _ in range(3):
         env.call("Perps", "request_credit", 0, USD, sender="thief")
-    with env.reverts("perps: an order waits"):
+    with env.reverts("perps: order pending"):
         credit(env, 1, 4, env.now)
     assert credit(env, 0, 2, env.now)["limit"] == 0
 

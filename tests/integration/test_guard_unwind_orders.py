@@ -57,7 +57,9 @@ async def test_an_order_limits_amount_price_executor_and_reuse(anvil_binary: Pat
         assert "wrong executor" in await why(basic, 1_000, outsider)
         assert "invalid signature" in await why(await order(OUTSIDER), 1_000)
         assert "expired" in await why(await order(until=1), 1_000)
-        assert "too much" in await why(basic, 99_000), "a full unwind needs the signed flag"
+        assert "health factor too high" in await why(basic, 99_000), (
+            "a full unwind needs the signed flag"
+        )
         assert await why(await order(allow_full=True), 99_000) == ""
 
         code = compile_code(

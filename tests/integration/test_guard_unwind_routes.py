@@ -90,7 +90,7 @@ async def test_a_hostile_route_stays_within_the_signed_order(anvil_binary):
         assert "invalid signature" in await why(await order(OUTSIDER), trade())
         assert "expired" in await why(await order(until=1), trade())
         assert "maximum amount" in await why(await order(max_amount=999 * USD), trade())
-        assert "too much" in await why(signed, trade(13_000 * USD), dollars=12_000)
+        assert "health factor too high" in await why(signed, trade(13_000 * USD), dollars=12_000)
         assert "did not rise" in await why(await order(slip_bps=2_500), trade())
 
         keeps = Swap(token.raw, token.raw, calldata("transfer(address,uint256)", raw(thief), 0), 36)

@@ -67,10 +67,11 @@ SAVERS = ("gil", "hal")
 ATTACKS = ("bond", "coins", "dust", "flood", "halt", "liquidate", "orders", "steal")
 LATE = (
     *("decision used", "decision expired", "no such request", "a newer request is open"),
-    *("balance too low", "older change", "nothing queued", "not about this exit"),
+    *("balance too low", "older change", "nothing queued", "wrong exit"),
     *("no exit under way", "seal: not valid", "no such key", "proposed already"),
     *("committee: older view", "not the current epoch", "breaker:", "halted"),
-    *("an order waits", "order is not open"),
+    *("order pending", "order is not open"),
+    *("not about this exit", "an order waits"),  # the wording of released contracts
 )
 """Reasons for which a contract may refuse an honest decision that comes late."""
 NEEDS_VOTES = "seal: needs votes"
@@ -458,7 +459,8 @@ class Campaign:
         """Begin or finish an exit without keepers, also with a position or a debt."""
         refused = self._exit(at, actor)
         self.counts["exits"] += not refused
-        if refused in ("vault: no exit under way", "vault: begin anew"):
+        expired = ("vault: exit expired", "vault: begin anew")  # current and released wording
+        if refused in ("vault: no exit under way", *expired):
             self.send(at, "Vault", "start_exit", 0, sender=actor)
 
     def _exit(self, at: int, actor: str) -> str:

@@ -502,7 +502,7 @@ class GuardEnv:
         after["sold", owner] = state.get(("sold", owner), 0) + sold
         after["unwound"] = state.get("unwound", 0) + units
         if not self.health(owner, state) < self.health(owner, after) <= above:
-            return "unwind: too much"
+            return "unwind: health factor too high"
         state.update(after)
         if not dry:
             self.on_unwound(self.health(owner, state))

@@ -32,7 +32,7 @@ _CAUSES = {
         "the order needs more credit than the account has at this venue",
         "request more credit with `keeper account credit`, or order less",
     ),
-    "perps: the house is full": (
+    "perps: insufficient pool credit": (
         "the venue's liquidity pool is empty, fully used, or has no credit from the keepers",
         "use another venue, order less, or add liquidity with `keeper house lend`",
     ),
@@ -40,7 +40,7 @@ _CAUSES = {
         "the account holds a position on the other side of this market",
         "close it first with --close, or use `keeper intent hold`",
     ),
-    "perps: not that much open": (
+    "perps: size exceeds position": (
         "the position is smaller than the size to close",
         "`keeper account show` lists the positions",
     ),
@@ -52,20 +52,23 @@ _CAUSES = {
         "another trade or a liquidation changed the position before the fill",
         "check `keeper account show`, and order again",
     ),
-    "perps: too many orders wait": ("the account has too many pending orders", _WAIT_FOR_FILL),
-    "perps: an order waits": ("the account has a pending order", _WAIT_FOR_FILL),
-    "perps: no order waits": ("the account has no pending order here", "nothing needs to be done"),
-    "perps: the price is yet to come": (
+    "perps: too many pending orders": ("the account has too many pending orders", _WAIT_FOR_FILL),
+    "perps: order pending": ("the account has a pending order", _WAIT_FOR_FILL),
+    "perps: no pending order": (
+        "the account has no pending order here",
+        "nothing needs to be done",
+    ),
+    "perps: price not yet available": (
         "the feed has not published the order's price yet",
         "try again in a minute",
     ),
-    "perps: a flow is to open": (
+    "perps: credit reserved by a flow": (
         "an atomic flow has reserved the account's credit",
         "wait for the flow's outcome, or use another account (--index)",
     ),
     "perps: stale price": ("the market's price feed is out of date", "try again after its update"),
     "perps: no price": ("the market's feed has no valid price", "try again after its update"),
-    "perps: the feed is gone": ("the market's feed gave no price for the order", "order again"),
+    "perps: feed unavailable": ("the market's feed gave no price for the order", "order again"),
     "perps: number too large": ("the size or price is out of range", "check the units"),
     "vault: bad receiver": ("the vault cannot pay to this address", "choose another address"),
     "vault: no such request": (
@@ -81,6 +84,18 @@ _CAUSES = {
     "breaker: stopped": ("a circuit breaker has stopped this action", _BREAKER),
     "breaker: cursed": ("the chain has been halted after a finality failure", _BREAKER),
 }
+_CURRENT_BY_RELEASED_REASON = {
+    "perps: the price is yet to come": "perps: price not yet available",
+    "perps: a flow is to open": "perps: credit reserved by a flow",
+    "perps: the house is full": "perps: insufficient pool credit",
+    "perps: the feed is gone": "perps: feed unavailable",
+    "perps: an order waits": "perps: order pending",
+    "perps: no order waits": "perps: no pending order",
+    "perps: too many orders wait": "perps: too many pending orders",
+    "perps: not that much open": "perps: size exceeds position",
+}
+"""Contracts of versions 1 and 2 are still deployed, and word these reasons differently."""
+_CAUSES |= {old: _CAUSES[current] for old, current in _CURRENT_BY_RELEASED_REASON.items()}
 
 
 def refusal(reason: str, chain: int) -> RefusedError:

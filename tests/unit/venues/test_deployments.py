@@ -137,5 +137,5 @@ def test_a_packages_kind_is_loaded_only_when_asked_for(monkeypatch: pytest.Monke
 
 def test_the_helper_has_one_address_everywhere() -> None:
     """The EIP-1014 address depends on the committed artifact, so a contract change moves it."""
-    assert close_contract.helper_address().hex() == "94c016a6218071a84035fdf9a517e06c4dce6569"
+    assert close_contract.helper_address().hex() == "7888e995d331f93da0d781a50b24fadddd55a7b4"
     assert close_contract.deploy(ChainId(1)).to == close_contract.CREATE2_DEPLOYER
