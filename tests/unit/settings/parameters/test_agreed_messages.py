@@ -1,0 +1,33 @@
+"""The reason for refusing a proposal is part of the agreed state, so its wording is fixed."""
+
+import ast
+import hashlib
+import inspect
+from types import ModuleType
+
+import pytest
+
+from keeper.settings.parameters import change_limits, checks, parameter_set
+
+RELEASED_DIGESTS = [
+    (checks, "aaaa52b6d8c0aa6b"),
+    (change_limits, "63e9679dd5960204"),
+    (parameter_set, "2f71dc24a1bf3819"),
+]
+"""Digests of each module's string literals in release 57c5806."""
+
+
+def string_literals(module: ModuleType) -> list[str]:
+    """Return a module's distinct string literals, without its docstrings."""
+    nodes = list(ast.walk(ast.parse(inspect.getsource(module))))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    values = (
+        node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings
+    )
+    return sorted({value for value in values if isinstance(value, str)})
+
+
+@pytest.mark.parametrize(("module", "digest"), RELEASED_DIGESTS)
+def test_refusals_are_worded_as_released(module: ModuleType, digest: str) -> None:
+    found = hashlib.sha256("\n".join(string_literals(module)).encode()).hexdigest()[:16]
+    assert found == digest, "other wording splits a mixed committee, so it needs a new rule set"
