@@ -65,9 +65,9 @@ class OrderTerms:
     output_token: bytes
     output_amount: int
     recipient: bytes
-    """32-byte word: an address, or the margin account where `vault` is set."""
+    """32-byte word: an address, or a margin account if `vault` is set."""
     vault: bytes
-    """32-byte word: the vault to deposit the output into, or zero to pay the recipient directly."""
+    """32-byte word: the collateral contract to deposit into, or zero to pay the recipient."""
     destination_chain: int
     destination_settler: bytes
 
@@ -86,7 +86,7 @@ class OrderTerms:
 
 
 def decode_order(data: bytes) -> OrderTerms:
-    """Return the order of order data.
+    """Decode the `orderData` of an ERC-7683 order.
 
     Raises:
         ValueError: the data is not of this order type.
@@ -166,7 +166,7 @@ class GaslessOrder:
 
 @dataclass(frozen=True, slots=True)
 class Output:
-    """A token word, an amount, a recipient word and a chain id."""
+    """ERC-7683's `Output`. The token and the recipient are 32-byte words."""
 
     token: bytes
     amount: int
@@ -269,7 +269,7 @@ def resolve(
         ValueError: the order data is of another type.
     """
     if order.order_data_type != type_hash(ORDER):
-        raise ValueError("another order type")
+        raise ValueError(f"unknown order data type 0x{order.order_data_type.hex()}")
     terms = decode_order(order.order_data)
     order_input = Output(word(terms.input_token), terms.input_amount, bytes(32), chain)
     order_output = Output(

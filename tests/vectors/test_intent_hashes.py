@@ -136,6 +136,6 @@ def test_order_data_round_trips_and_other_data_is_refused() -> None:
     with pytest.raises(ValueError, match="not an Order"):
         decode_order(ORDER.encode()[:-32])
     foreign = OnchainOrder(2_000, ORDER.encode(), W[5])
-    with pytest.raises(ValueError, match="another order type"):
+    with pytest.raises(ValueError, match="unknown order data type 0x"):
         resolve(W[0], 1, A, user=B, nonce=0, order=foreign)
     assert word(A) == bytes(12) + A
