@@ -1,9 +1,9 @@
-"""The contracts as package data: an installed wheel deploys its own network without a compiler.
+"""Load the compiled contracts, and encode their calls and decode their results by name.
 
     *.vy ──scripts/compile-contracts──▶ artifacts/NAME.json ──artifact(NAME)──▶ ABI, bytecode
 
-`scripts/compile-contracts --check` verifies that the committed artifacts match the sources.
-Calls are encoded here with eth-abi, structs as tuples in field order.
+The artifacts are package data, so an installed wheel deploys a network without a compiler.
+`scripts/compile-contracts --check` verifies that they match the sources.
 """
 
 import json
@@ -102,7 +102,7 @@ def encode_call(name: str, function: str, *args: object) -> bytes:
 
 
 _EXTENDED_RESULTS = {("Perps", "market")}
-"""Results, of static types only, that have more fields than in contract version 1."""
+"""(contract, function) whose result has more fields than in contract version 1. All are static."""
 
 
 def padded_result(name: str, function: str, data: bytes) -> bytes:

@@ -1,10 +1,10 @@
-"""Encode decisions and plan steps as calls of the reference contracts.
+"""Encode the committee's decisions and a policy's steps as calls of the network's own contracts.
 
     Credit      Perps.apply_credit      Award        Awards.execute on its chain, Bonds.lock on hub
     Release     Vault.release           Attestation  Awards.void
     Transfer    Vault.transfer          Penalty      Bonds.penalise
     FlowOutcome Escrow.settle           Filled       Intents.claim    Unfilled  Intents.refund
-    CommitteeChange  Committee.propose_change_by_votes, in the first generation propose_change
+    CommitteeChange  Committee.propose_change_by_votes, in generation 1 propose_change
     Revocation       Committee.revoke
     Stop        Vault.stop              Stay         Vault.challenge_exit
 
@@ -12,8 +12,9 @@ A decision's fields are the call's arguments after the seal and the proof, in or
 submit a decision; only an award checks the sender. `Award` is laid out as in contracts/awarding.vy.
 
 An Attestation voids the award of an account that is healthy again. A Stop cancels a payment in the
-vault's queue. A Stay challenges an owner's exit, a withdrawal without keepers. Generation 1
-contracts count time in blocks, and generation 2 in seconds.
+vault's queue. A Stay challenges an owner's exit, a withdrawal without keepers. Generation 1 is
+the first release of the contracts. Votes are a quorum of the members' individual signatures, which,
+unlike a seal, a stolen threshold key cannot produce.
 """
 
 from collections.abc import Sequence
@@ -44,7 +45,7 @@ VOTES = "(bytes32,bytes32)[]"
 NEEDS_VOTES = "seal: needs votes"
 """Revert reason of a decision that is only accepted under a root that members voted for."""
 SealTuple = tuple[int, int, bytes, int, int, int]
-"""(epoch, view, root, rx, ry, s) of contracts/proofs.vy."""
+"""(epoch, view, root, rx, ry, s): a Merkle root and its Schnorr signature (contracts/proofs.vy)."""
 Value = int | bytes | str | tuple[bytes, ...]
 
 
@@ -102,7 +103,7 @@ class SealedDecision(Protocol):
         """Arguments after seal and proof."""
 
 
-def _data(name: str, types: Sequence[str], values: Sequence[object]) -> bytes:
+def _call_data(name: str, types: Sequence[str], values: Sequence[object]) -> bytes:
     return calldata(f"{name}({','.join(types)})", *values)
 
 
@@ -110,12 +111,12 @@ def decision_call(decision: SealedDecision, seal: SealTuple, proof: Sequence[byt
     """Return the call that submits a decision to its contract. For an award, use `execute`.
 
     Raises:
-        KeyError: the kind has no call in the reference contracts.
+        KeyError: the contracts have no call for this kind of decision.
     """
     name, types = _BY_SEAL[decision.kind]
     takes_struct = decision.kind == COMMITTEE_CHANGE.name  # it takes its fields as a struct
     fields = (decision.fields,) if takes_struct else decision.fields
-    data = _data(name, (SEAL, PROOF, *types), (seal, list(proof), *fields))
+    data = _call_data(name, (SEAL, PROOF, *types), (seal, list(proof), *fields))
     return Call(decision.chain, decision.contract, data)
 
 
@@ -133,11 +134,11 @@ def decision_call_by_votes(
     fields = (decision.fields,) if decision.kind == COMMITTEE_CHANGE.name else decision.fields
     *finality, signatures = votes
     values = (tuple(finality), signatures, list(proof), *fields)
-    data = _data(name, (FINALITY, VOTES, PROOF, *types), values)
+    data = _call_data(name, (FINALITY, VOTES, PROOF, *types), values)
     return Call(decision.chain, decision.contract, data)
 
 
-def _award(fields: Sequence[object]) -> tuple[object, ...]:
+def _award_struct(fields: Sequence[object]) -> tuple[object, ...]:
     return tuple(list(value) if isinstance(value, tuple) else value for value in fields)
 
 
@@ -148,11 +149,11 @@ def execute(
     size: int,
     margin_account: bytes,
 ) -> Call:
-    """Return the winner's call: close `size`; `margin_account` gets the bonus less the price."""
+    """Return the call that liquidates `size`; `margin_account` gets bonus − auction price."""
     is_v1 = len(decision.fields) == len(AWARD_V1_LEAF.types)
     types = (SEAL, PROOF, _struct(AWARD_V1_LEAF if is_v1 else AWARD_LEAF), "uint256", "bytes32")
-    values = (seal, list(proof), _award(decision.fields), size, margin_account)
-    return Call(decision.chain, decision.contract, _data(AWARD_LEAF.call, types, values))
+    values = (seal, list(proof), _award_struct(decision.fields), size, margin_account)
+    return Call(decision.chain, decision.contract, _call_data(AWARD_LEAF.call, types, values))
 
 
 _IMMEDIATE_STEPS: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
@@ -188,17 +189,17 @@ _STEPS: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
 
 
 def step_call(step: Step, *, immediate: bool = False) -> Call:
-    """Return the call of a plan step on the reference contracts; missing numbers are 0.
+    """Return the call that executes one step of a policy's plan; missing numbers are 0.
 
     Args:
         step: the plan step.
         immediate: whether the venue executes trades immediately, as in generation 1.
 
     Raises:
-        KeyError: the kind is not one of the reference contracts', or bytes are missing.
+        KeyError: the contracts have no call for this kind of step, or a bytes argument is missing.
     """
     name, arguments = (_STEPS | _IMMEDIATE_STEPS if immediate else _STEPS)[step.kind]
     step_args = dict(step.args) | {"closes": step.kind is StepKind.REDUCE}
     types = [kind for _, kind in arguments]
     values = [step_args.get(key, 0) if "int" in kind else step_args[key] for key, kind in arguments]
-    return Call(step.chain, step.venue, _data(name, types, values))
+    return Call(step.chain, step.venue, _call_data(name, types, values))

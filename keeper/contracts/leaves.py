@@ -1,4 +1,4 @@
-"""The typed leaves that a sealed decision root commits to, and the message a seal signs.
+"""Hash each kind of decision as a Merkle leaf, and build the message that a seal signs.
 
     leaf = keccak(keccak(abi.encode(keccak(type string), network, epoch, chain, contract, fields…)))
 
@@ -25,13 +25,13 @@ FLOW = "Flow(bytes32 network,uint32 epoch,uint32 number,uint64 armBy,uint64 lock
 SEAL = "Seal(bytes32 network,uint32 epoch,uint64 view,bytes32 root)"
 
 
-_PLACE = "bytes32 network,uint32 epoch,uint64 chain,address contract"
-_PLACE_TYPES = ("bytes32", "uint32", "uint64", "address")
+_TARGET_FIELDS = "bytes32 network,uint32 epoch,uint64 chain,address contract"
+_TARGET_TYPES = ("bytes32", "uint32", "uint64", "address")
 
 
 @dataclass(frozen=True)
 class LeafKind:
-    """A type of decision for one contract on one chain; type string, leaf and call follow from it.
+    """A kind of decision, from which its type string, its leaf and its call are derived.
 
     Args:
         name: of the struct.
@@ -46,7 +46,7 @@ class LeafKind:
     @cached_property
     def type_string(self) -> str:
         """The EIP-712 type string."""
-        return f"{self.name}({_PLACE},{self.fields})"
+        return f"{self.name}({_TARGET_FIELDS},{self.fields})"
 
     @cached_property
     def types(self) -> tuple[str, ...]:
@@ -76,8 +76,8 @@ class LeafKind:
             values = tuple(named[name] for name in self.names)
         hashed = [_hashed(*pair) for pair in zip(self.types, values, strict=True)]
         types = ("bytes32" if kind.endswith("[]") else kind for kind in self.types)
-        place = (network, epoch, chain, contract)
-        return leaf_hash(self.type_string, (*_PLACE_TYPES, *types), (*place, *hashed))
+        target = (network, epoch, chain, contract)
+        return leaf_hash(self.type_string, (*_TARGET_TYPES, *types), (*target, *hashed))
 
 
 def _hashed(kind: str, value: object) -> object:
@@ -103,7 +103,7 @@ TRANSFER_LEAF = LeafKind(
     "transfer",
     "bytes32 from,bytes32 to,address token,uint256 amount,uint64 nonce,uint64 expiry",
 )
-"""Tokens move from one account of a vault to another."""
+"""Moves tokens from one account of a vault, the collateral contract, to another."""
 AWARD_V1_LEAF = LeafKind(
     "Award",
     "execute",
@@ -113,8 +113,8 @@ AWARD_V1_LEAF = LeafKind(
 )
 """An award for contract version 1, whose venue pays a fixed bonus."""
 AWARD_LEAF = LeafKind("Award", "execute", AWARD_V1_LEAF.fields + ",uint256 bonusPpm")
-"""The right to liquidate. Windows use the target chain's clock. The price is in µUSD, and the bonus
-in ppm of the closed notional. `ranks` lists the winning keepers in the order of their windows."""
+"""The right to liquidate. Windows use the target chain's clock. The auction price is in µUSD, and
+the bonus in ppm of the closed notional. `ranks` lists the winner and then the fallback keepers."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort. `late` has a bit per leg that failed to lock."""
 ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")
@@ -130,10 +130,10 @@ COMMITTEE_CHANGE = LeafKind(
     "propose_change",
     "uint32 nextEpoch,uint256 groupKey,bytes32 config,bytes32 membersHash,uint64 oldExpiry",
 )
-"""The next committee; `groupKey` is the x coordinate of its key. Contracts of generation 2 take it
-by votes alone."""
+"""The next committee; `groupKey` is the x coordinate of its key. From contract version 2 on, it
+needs votes: a quorum of the members' individual signatures."""
 REVOCATION_LEAF = LeafKind("Revocation", "revoke", "uint32 revoked")
-"""Revokes an epoch's stolen group key. It needs the members' votes."""
+"""Revokes an epoch's stolen threshold key. It needs the members' votes."""
 PENALTY_LEAF = LeafKind(
     "Penalty",
     "penalise",
@@ -143,7 +143,7 @@ PENALTY_LEAF = LeafKind(
 
 
 def seal_message(network: bytes, epoch: int, view: int, root: bytes) -> bytes:
-    """Return the 32 bytes that a group signs to seal a decision root."""
+    """Return the 32 bytes that the committee signs to seal a decision root."""
     return abi_hash(
         ("bytes32", "bytes32", "uint32", "uint64", "bytes32"),
         (type_hash(SEAL), network, epoch, view, root),
@@ -151,7 +151,7 @@ def seal_message(network: bytes, epoch: int, view: int, root: bytes) -> bytes:
 
 
 def header_leaf(network: bytes, epoch: int, view: int, header_hash: bytes) -> bytes:
-    """Return the leaf of a snapshot header; it is for every chain and contract."""
+    """Return the leaf of a snapshot header; it names no chain or contract."""
     types = ("bytes32", "uint32", "uint64", "bytes32")
     return leaf_hash(HEADER_LEAF_TYPE, types, (network, epoch, view, header_hash))
 
@@ -174,8 +174,8 @@ def flow_leg_hash(
         *("bytes32", "uint256", "uint64", "address", "address", "address"),
         *("uint256", "uint256", "bytes32", "address", "bytes32"),
     )
-    place = (type_hash(FLOW_LEG), index, chain, escrow)
-    return abi_hash(types, (*place, payer, token, amount, deposit, receiver, vault, market))
+    target = (type_hash(FLOW_LEG), index, chain, escrow)
+    return abi_hash(types, (*target, payer, token, amount, deposit, receiver, vault, market))
 
 
 def flow_id(
@@ -187,7 +187,10 @@ def flow_id(
     arm_by: int,
     lock_by: int,
 ) -> bytes:
-    """Return the id of a flow over its times and the hashes of all its legs, in order."""
+    """Return the id of a flow, from its terms and the hashes of all its legs, in order.
+
+    `arm_by` is the deadline for the payers' deposits, and `lock_by` that for locking their amounts.
+    """
     types = ("bytes32", "bytes32", "uint32", "uint32", "uint64", "uint64", "bytes32")
     terms = (epoch, number, arm_by, lock_by)
     return abi_hash(types, (type_hash(FLOW), network, *terms, merkle_root(legs)))

@@ -33,7 +33,7 @@ class Records(Protocol):
     def pieces(
         self, address: bytes, topic: bytes
     ) -> Iterable[Sequence[tuple[tuple[bytes, ...], bytes]]]:
-        """Return the same records in immutable pieces, so that results can be cached per piece."""
+        """Return the same records in immutable chunks, so that results can be cached per chunk."""
         ...
 
 
@@ -44,13 +44,13 @@ class VenueReader(Protocol):
     """Reads the legs that one contract family on one chain records."""
 
     def __call__(self, spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
-        """Return account → its legs there, unsorted; empty where the chain has no such venue."""
+        """Return account → its legs there, unsorted; empty if the chain has no such venue."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """A contract call without gas, nonce, fee or key: those belong to keeper/transactions."""
+    """A contract call without gas, nonce, fee or key: keeper/transactions adds those."""
 
     chain: ChainId
     to: bytes

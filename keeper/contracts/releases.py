@@ -6,7 +6,8 @@ and constructor arguments do not matter. `releases.json` holds the fingerprints 
 those of the current release are computed from its artifacts. Before a released contract is
 changed, its `fingerprint` must be added to that file.
 
-In the list of defects, the group key is the committee's threshold signing key.
+In the list of defects, the group key is the committee's threshold signing key, a release is a
+withdrawal that the committee approved, and Amsterdam is the Ethereum fork that reprices gas.
 """
 
 import json
@@ -67,12 +68,12 @@ DEFECTS = (
 )
 
 
-def _unsigned(data: bytes, at: int) -> tuple[int, int]:
+def _cbor_head(data: bytes, at: int) -> tuple[int, int]:
     """Return the value or length in the CBOR head at an offset, and the offset after that head."""
-    small = data[at] & 31
-    if small < 24:
-        return small, at + 1
-    end = at + 1 + (1 << (small - 24))
+    inline = data[at] & 31
+    if inline < 24:
+        return inline, at + 1
+    end = at + 1 + (1 << (inline - 24))
     return int.from_bytes(data[at + 1 : end], "big"), end
 
 
@@ -83,12 +84,12 @@ def runtime_layout(creation: bytes) -> tuple[bytes, int]:
     sections, size of the immutables, version) and two bytes that hold the length of this trailer.
     """
     end = len(creation) - int.from_bytes(creation[-2:], "big")
-    hashed, at = _unsigned(creation, end + 1)
-    length, at = _unsigned(creation, at + hashed)
-    sections, at = _unsigned(creation, at)
+    hash_length, at = _cbor_head(creation, end + 1)
+    length, at = _cbor_head(creation, at + hash_length)
+    sections, at = _cbor_head(creation, at)
     for _ in range(sections):
-        at = _unsigned(creation, at)[1]  # the code size includes the data sections
-    return creation[end - length : end], _unsigned(creation, at)[0]
+        at = _cbor_head(creation, at)[1]  # the code size includes the data sections
+    return creation[end - length : end], _cbor_head(creation, at)[0]
 
 
 def fingerprint(creation: bytes) -> Fingerprint:

@@ -1,4 +1,4 @@
-"""The node's `Config`: read from `keeper.toml` and the environment, validated once at start.
+"""Read the node's `Config` from `keeper.toml` and the environment, and validate it at startup.
 
     HOME/keeper.toml    the settings        HOME/network.json     chains and contracts of a network
     HOME/keys/          encrypted keys      HOME/keeper.db        votes, signed digests,
@@ -7,7 +7,7 @@
 
 A policy is a plug-in that makes one kind of decision, such as liquidation or hedging. For each
 kind, `[policies]` selects the plug-in, `[policy.KIND]` holds its settings, and `[modes]` limits its
-mode.
+mode: off, shadow (decide only), dry (also simulate) or live. HOME is the data directory.
 
 No other module reads the environment. A relative path is relative to the home directory. Values
 that all keepers must share (committee, parameters) come from the network, never from this file.
@@ -144,7 +144,7 @@ class Config(Section, frozen=True, kw_only=True):
             return
         for row in self.chains.values():
             symbol(row.coin)  # raises ValueError for an invalid symbol
-        if "urgent" in self.signer.accounts:
+        if "urgent" in self.signer.accounts:  # the sender role of the operator's own account
             raise ValueError(
                 "remove signer.accounts.urgent: in a network that account's key signs votes and "
                 "bids too, several times a second, so it must be the local key in keys/"
@@ -158,12 +158,12 @@ class Config(Section, frozen=True, kw_only=True):
 
     @property
     def relays(self) -> dict[ChainId, tuple[str, ...]]:
-        """The endpoints of each chain that receive transactions instead of `rpc`; often none."""
+        """Each chain's private relays, which receive transactions instead of `rpc`; often none."""
         return {chain: row.send for chain, row in self.chains.items()}
 
     @property
     def native_token_markets(self) -> dict[ChainId, bytes]:
-        """The market that prices each chain's native coin."""
+        """The market that prices each chain's native token."""
         return {chain: symbol(row.coin) for chain, row in self.chains.items()}
 
     def settings_of(self, kind: str) -> dict[str, Any]:
@@ -197,7 +197,7 @@ class Config(Section, frozen=True, kw_only=True):
 
     @property
     def network_file(self) -> Path:
-        """The path of the network descriptor."""
+        """The path of the file that lists the network's chains and contracts."""
         return self.home / "network.json"
 
     @property

@@ -11,7 +11,7 @@ DOLLAR_RANGE_E8 = range(10**PRICE_DECIMALS // 2, 2 * 10**PRICE_DECIMALS)
 
 
 def _underlyings(margin: MarginParameters) -> dict[str, str]:
-    """Return each known symbol in upper case → its underlying."""
+    """Return each known symbol in upper case → its underlying, such as WETH → ETH."""
     rows = [(underlying.symbol, underlying.symbol) for underlying in margin.underlyings]
     rows += [(asset.symbol, asset.underlying) for asset in margin.assets]
     rows += [(market.symbol, market.underlying) for market in margin.markets]
@@ -37,7 +37,7 @@ def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: 
         margin: names the known assets and their underlyings.
         name: the symbol for which the feed is used.
         description: the feed's description, such as "ETH / USD". Unknown names in it prove nothing.
-        price_e8: its latest price, or 0 if that is unknown.
+        price_e8: its latest price in 1e-8 USD, or 0 if that is unknown.
     """
     underlying = _underlyings(margin)
     expected = underlying.get(name.upper())

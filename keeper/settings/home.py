@@ -1,8 +1,9 @@
-"""A keeper's home: the directory that `keeper init` creates and `keeper run` uses.
+"""Create and find a keeper's home: the data directory that `keeper init` and `keeper run` use.
 
 keeper.toml  network.json  keys/  keeper.db  keeper.log (if a supervisor writes it)
 
-A standalone keeper has no network.json. Nothing is written until every value has been checked.
+network.json, the descriptor, lists a network's chains and contracts; a standalone keeper has none.
+Nothing is written until every value has been checked.
 """
 
 import os
@@ -58,13 +59,13 @@ def create(
         network_file: the descriptor of the network to join; None for a standalone keeper.
         endpoints: RPC URLs by chain.
         password: encrypts the keys.
-        mode: the execution mode.
+        mode: the execution mode: off, shadow, dry or live.
         p2p_port: the port for peer connections; None for a standalone keeper.
         http_port: the port for health checks and status.
         bootstrap: the addresses of bootstrap peers.
         password_file: the file that contains the password, if any.
         work: the key derivation cost of the key files.
-        operator: an existing operator key; None generates a new one.
+        operator: an existing private key for the keeper's account; None generates a new one.
         address: the public address of this keeper; empty for loopback only.
         sections: TOML to append to the configuration.
 
@@ -98,7 +99,7 @@ def create(
         raise ConfigError(
             f"both ports are {http_port}", where="--http-port", remedy="choose another one"
         )
-    text = _settings(
+    text = _settings_text(
         home,
         mode=mode,
         password_file=str(password_file.expanduser().resolve()) if password_file else "",
@@ -150,7 +151,7 @@ def write_settings(path: Path, text: str) -> None:
     temporary.replace(path)
 
 
-def _settings(
+def _settings_text(
     home: Path,
     *,
     mode: str,

@@ -3,7 +3,7 @@
 keys/operator.key   secp256k1: signs votes, chain reports, bids and transactions; its address
                     identifies the keeper on every chain
 keys/identity.key   Ed25519 seed: the libp2p identity
-keys/share-E.key    the FROST share of epoch E, written by key generation (p2p.frost.keyfile)
+keys/share-E.key    the share of epoch E's threshold key (FROST), written by p2p.frost.keyfile
 """
 
 import secrets
@@ -144,7 +144,7 @@ def create(
 
 
 def load_from_config(settings: Config) -> Keys:
-    """Decrypt the keys of a home.
+    """Decrypt the keys in the keeper's data directory.
 
     Raises:
         ConfigError: there is no password.

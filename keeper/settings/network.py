@@ -1,15 +1,15 @@
-"""The network descriptor, which lists the chains and contracts of one Flowkeeper network.
+"""Define, parse and hash `network.json`, the descriptor of a network's chains and contracts.
 
-Every keeper of a network holds the same descriptor. Its digest is part of the committee's hash,
-so keepers with different descriptors cannot exchange votes. `keeper init` copies it from a file
-that the deployer of the contracts publishes.
+Every keeper of a network holds the same descriptor. Every vote signs a hash that includes its
+digest, so keepers with different descriptors cannot exchange votes. `keeper init` copies it from a
+file that the deployer of the contracts publishes.
 
     network ─ hub chain (Bonds)
             └ chains ─ contracts: Committee Snapshots Vault [Perps Awards Breaker Escrow Intents]
                      └ tokens: asset symbol, address, decimals
 
-Contracts of generation 1 measure time in blocks, and those of generation 2 in seconds. Every
-comparison with an on-chain time must use `NetworkSpec.clock`.
+Contracts of generation 1 (the first release) measure time in blocks, and all later ones
+(generation 2) in seconds. Every comparison with an on-chain time must use `NetworkSpec.clock`.
 
 A field added after the first release is written only if it differs from its default. Keepers of
 different releases therefore compute the same digest, which allows rolling upgrades.
@@ -44,11 +44,11 @@ CONTRACTS = (
 )
 
 RULE_SETS = (1, 2)
-"""The rule versions that this release supports (docs/explanation/epochs.md)."""
+"""The rule sets that this release supports (docs/explanation/epochs.md)."""
 
 GENERATION_1, GENERATION_2 = 1, 2
-"""Generation 1 contracts count expiries, delays and windows in blocks, and generation 2 in seconds.
-"""
+"""Generation 1 is contract version 1. Generation 2 covers all later versions, which count time in
+seconds, queue orders, and need the members' individual votes to change the committee."""
 
 _ORIGINAL_FIELDS = frozenset(
     {
@@ -90,15 +90,17 @@ class ChainSpec:
     Args:
         id: chain id.
         contracts: sorted (name, 20-byte address) pairs; names from `CONTRACTS`.
-        tokens: assets a vault on this chain takes, sorted by asset.
+        tokens: the collateral that this chain's vault accepts, sorted by asset.
         feeds: price feeds keepers read on this chain, sorted by market.
         start_block: block the contracts were deployed in; logs are read from here on.
-        finality_depth: blocks below the head that count as final where the chain has no tag.
-        folds: whether the account table compacts finished entries into one hash
+        finality_depth: confirmations after which a block is final, if the chain has no `finalized`
+            block tag.
+        folds: whether the index of contract events prunes finished entries into one hash
             (`keeper/chain/index/table.py`). Networks of the first release keep all entries.
-        ledger: name of a ledger of the Bitcoin family (`keeper/chain/bitcoin/networks.py`), or
-            empty for an EVM chain. Its `Vault` and tokens are identifiers, not contracts.
-        pin: id of such a ledger's start block, as explorers show it; empty for genesis.
+        ledger: the name of a Bitcoin-like network (`keeper/chain/bitcoin/networks.py`), or empty
+            for an EVM chain. Such a chain has no contracts: its `Vault` and token addresses are
+            placeholders that label its balances.
+        pin: the hash of such a chain's start block, as explorers show it; empty for genesis.
     """
 
     id: ChainId
@@ -112,7 +114,7 @@ class ChainSpec:
     pin: str = ""
 
     def contract(self, name: str) -> bytes | None:
-        """Return the address of a contract, or None where this chain has none."""
+        """Return the address of a contract, or None if this chain has none."""
         for known, address in self.contracts:  # called about 100 times per view, so avoid a dict
             if known == name:
                 return address
@@ -120,7 +122,7 @@ class ChainSpec:
 
     @property
     def vault(self) -> bytes:
-        """The vault's address; empty where this chain has none."""
+        """The vault's address; empty if this chain has none."""
         return self.contract("Vault") or b""
 
     def with_vault(self, vault: bytes) -> "ChainSpec":
@@ -165,7 +167,7 @@ class NetworkSpec:
 
     @property
     def has_bitcoin_chain(self) -> bool:
-        """Whether a ledger of the Bitcoin family is among the chains."""
+        """Whether any chain is Bitcoin-like."""
         return any(spec.ledger for spec in self.chains)
 
     def with_rule_set(self, rule_set: int) -> "NetworkSpec":
@@ -257,7 +259,7 @@ def _read_added_fields(
 
 def _milliseconds(value: Any) -> int:
     if 10**9 <= int(value) < 10**11:  # plausible in seconds, but before 1974 in milliseconds
-        raise ValueError(f"genesis_time_ms {value} is in seconds")
+        raise ValueError(f"genesis_time_ms {value} is in seconds; multiply it by 1000")
     return int(value)
 
 

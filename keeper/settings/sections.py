@@ -19,8 +19,9 @@ from keeper.common.sections import Section as Section
 
 MODES = ("off", "shadow", "dry", "live")
 SENDER_ROLES = ("urgent", "settlement", "housekeeping")
+"""A keeper sends from three accounts, so that a stuck nonce in one does not delay the others."""
 POLICY_KINDS = ("liquidation", "deleverage", "filling", "routing", "hedging")
-"""Kinds of policies that a node runs; the others can be written, checked and backtested only."""
+"""Kinds of policies that a node runs; other kinds can only be checked and backtested."""
 
 
 def is_url(url: str, schemes: str = "https?") -> bool:

@@ -17,14 +17,14 @@ from keeper.settings.config import Config
 from keeper.settings.sections import ChainSection, Http, NodeSection, P2p, Section
 from p2p.transport.multiaddrs import is_loopback, public_address, wildcard_for
 
-WIDTH = 100
+COMMENT_WIDTH = 100
 DEFAULT_LIQUIDATION_POLICY = "closer"
 """The liquidation policy for a new home (a keeper's directory). Existing homes keep theirs.
 
 `policies/closer.py` is the built-in policy that earned most on every backtested day
 (docs/how-to/backtest.md).
 """
-HEAD = """\
+FILE_HEADER = """\
 # Flowkeeper node. Every value is checked when the node starts; unknown keys are refused.
 # Commented-out settings show their defaults. docs/reference/configuration.md explains them all.
 """
@@ -62,7 +62,7 @@ def section_text(name: str, section: Section, *, comments: bool = True) -> str:
 
 def file_text(config: Config) -> str:
     """Return a commented `keeper.toml` that is read back as these settings."""
-    parts = [HEAD]
+    parts = [FILE_HEADER]
     for row in msgspec.structs.fields(config):
         value = getattr(config, row.name)
         if isinstance(value, Section):
@@ -121,24 +121,24 @@ def chain_text(chain: ChainId, urls: tuple[str, ...]) -> str:
 
 
 def _tables(row: msgspec.structs.FieldInfo, value: Mapping[Any, Any]) -> list[str]:
-    """Return a table for each entry, or one for all of them where entries are plain values."""
+    """Return a TOML table for each entry, or a single table if the entries are plain values."""
     if value and all(isinstance(entry, Section) for entry in value.values()):
         first, *others = (
             section_text(f"{row.name}.{name}", entry, comments=not at)
             for at, (name, entry) in enumerate(sorted(value.items()))
         )
         return [first, *others]
-    about = "\n".join(_comment(_description(row.type)))
+    comment = "\n".join(_comment(_description(row.type)))
     if value and not any(isinstance(entry, Mapping) for entry in value.values()):
         lines = [f"{name} = {value_text(entry)}" for name, entry in value.items()]
-        return ["\n".join([about, f"[{row.name}]", *lines, ""])]
+        return ["\n".join([comment, f"[{row.name}]", *lines, ""])]
     tables = [
         "\n".join(
             [f"[{row.name}.{name}]", *(f"{k} = {value_text(v)}" for k, v in entry.items()), ""]
         )
         for name, entry in value.items()
     ]
-    return [f"{about}\n", *tables] if about else tables
+    return [f"{comment}\n", *tables] if comment else tables
 
 
 def reference(named: Mapping[str, tuple[type[Section], Mapping[str, type[Section]]]]) -> str:
@@ -156,20 +156,20 @@ def reference(named: Mapping[str, tuple[type[Section], Mapping[str, type[Section
         "ppm means parts per million. The page is generated from the declarations in the source.",
         "",
     ]
-    free = []
+    other_rows = []
     for row in msgspec.structs.fields(Config):
         kind = _section_in(row.type)
         if kind is None:
             if row.name not in ("home", *named):
-                free.append(f"| `[{row.name}]` | {_description(row.type)} |")
+                other_rows.append(f"| `[{row.name}]` | {_description(row.type)} |")
             continue
         lines += _reference_table(row.name if row.type is kind else f"{row.name}.CHAIN", kind)
     for table, (common, kinds) in named.items():
         lines += _reference_table(f"{table}.NAME", common)
         for name, kind in kinds.items():
-            own = f"{table}.NAME", kind, f" of kind {name}", common.__struct_fields__
-            lines += _reference_table(*own)
-    lines += ["## Other sections", "", "| section | meaning |", "|---|---|", *free, ""]
+            arguments = f"{table}.NAME", kind, f" of kind {name}", common.__struct_fields__
+            lines += _reference_table(*arguments)
+    lines += ["## Other sections", "", "| section | meaning |", "|---|---|", *other_rows, ""]
     lines += ["Without a password file, the keeper reads the password from `KEEPER_PASSWORD`.", ""]
     return "\n".join(lines)
 
@@ -232,4 +232,4 @@ def _first_line(kind: type) -> str:
 
 
 def _comment(text: str) -> list[str]:
-    return textwrap.wrap(text, WIDTH, initial_indent="# ", subsequent_indent="# ")
+    return textwrap.wrap(text, COMMENT_WIDTH, initial_indent="# ", subsequent_indent="# ")

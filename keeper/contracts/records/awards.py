@@ -1,4 +1,4 @@
-"""Outcomes of liquidation tasks: `Awards` records of a venue chain.
+"""Read the outcomes of liquidation tasks from one chain's `Awards` records.
 
 Executed(task, account, keeper, rank, market, size, bonus, spent)   executed
 NoShow(task, keeper, amount)                                   another keeper executed first
@@ -26,7 +26,7 @@ VOIDED_TOPIC = type_hash("Voided(bytes32)")
 
 @dataclass(frozen=True, slots=True)
 class Execution:
-    """An executed task; size in 10**-decimals of the market, bonus in µUSD, spent in wei."""
+    """An executed task; size in the market's units, bonus in µUSD, `spent` on gas in wei."""
 
     chain: ChainId
     task: bytes
@@ -52,7 +52,7 @@ class NoShow:
 def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
     """Yield the executed tasks, sorted by task."""
     for (task, account, keeper), data in rows(
-        records, spec.contract("Awards"), EXECUTED_TOPIC, 3, 5
+        records, spec.contract("Awards"), EXECUTED_TOPIC, topics=3, words=5
     ):
         rank, *amounts = (unsigned(data, index) for index in (0, 2, 3, 4))
         yield Execution(spec.id, task, account, address(keeper), rank, data[32:64], *amounts)
@@ -60,12 +60,15 @@ def executions(spec: ChainSpec, records: Records) -> Iterator[Execution]:
 
 def no_shows(spec: ChainSpec, records: Records) -> Iterator[NoShow]:
     """Yield the winners that did not execute, sorted by task."""
-    for (task, keeper), data in rows(records, spec.contract("Awards"), NO_SHOW_TOPIC, 2, 1):
+    for (task, keeper), data in rows(
+        records, spec.contract("Awards"), NO_SHOW_TOPIC, topics=2, words=1
+    ):
         yield NoShow(spec.id, task, address(keeper), unsigned(data, 0))
 
 
 def voided(spec: ChainSpec, records: Records) -> frozenset[bytes]:
     """Return the tasks that ended without a penalty."""
     return frozenset(
-        task for (task,), _ in rows(records, spec.contract("Awards"), VOIDED_TOPIC, 1, 0)
+        task
+        for (task,), _ in rows(records, spec.contract("Awards"), VOIDED_TOPIC, topics=1, words=0)
     )

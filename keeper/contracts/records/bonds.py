@@ -1,4 +1,4 @@
-"""The keepers' bonds: `Bonds` records of the hub chain.
+"""Read the keepers' bonds and peer ids from the hub's `Bonds` records.
 
 Bond(keeper, amount, locked, status)     status 1 active, 2 leaving, 3 jailed, 4 tombstoned
 Peer(keeper, peer)                       libp2p peer id
@@ -24,7 +24,7 @@ MAX_PEER_BYTES = 128
 
 
 class BondStatus(IntEnum):
-    """The status of a bond.
+    """The status of a bond. A keeper that double-signs is tombstoned: banned permanently.
 
     A generation 1 contract jails a keeper after its third no-show. The bond remains slashable and
     the keeper can still execute its awards. Only the hub's `Awards` rejects it, in the window that
@@ -54,7 +54,7 @@ class BondRecord:
 
     @property
     def free(self) -> int:
-        """Return the amount that awards may lock, which is 0 if the keeper is leaving.
+        """Return the amount that awards may reserve for penalties; 0 if the keeper is leaving.
 
         The hub's locked amount is ignored, because anyone can submit an old award there.
         """
@@ -64,7 +64,7 @@ class BondRecord:
 def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
     """Return keeper → bond, sorted by keeper."""
     by_keeper = {}
-    for (keeper,), data in rows(records, spec.contract("Bonds"), BOND_TOPIC, 1, 3):
+    for (keeper,), data in rows(records, spec.contract("Bonds"), BOND_TOPIC, topics=1, words=3):
         status = unsigned(data, 2)
         if status in BondStatus.__members__.values():
             operator = address(keeper)
@@ -75,7 +75,7 @@ def bonds(spec: ChainSpec, records: Records) -> dict[bytes, BondRecord]:
 
 
 def is_slashed(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) -> bool:
-    """Return whether a keeper was already slashed for a task or commitment, which happens once."""
+    """Return whether a keeper was slashed for a task or a bid's hash. Each is slashed once."""
     contract = spec.contract("Bonds")
     return (
         contract is not None
@@ -86,7 +86,7 @@ def is_slashed(spec: ChainSpec, records: Records, keeper: bytes, task: bytes) ->
 def peers(spec: ChainSpec, records: Records) -> dict[bytes, bytes]:
     """Return keeper → libp2p peer id bytes; malformed entries are left out."""
     peer_ids = {}
-    for (keeper,), data in rows(records, spec.contract("Bonds"), PEER_TOPIC, 1, 2):
+    for (keeper,), data in rows(records, spec.contract("Bonds"), PEER_TOPIC, topics=1, words=2):
         length = unsigned(data, 1)
         body = data[2 * WORD_BYTES :]
         if 0 < length <= min(len(body), MAX_PEER_BYTES):

@@ -1,4 +1,4 @@
-"""Committee candidates and registered committees, read from the chains' records.
+"""Read the committee's candidates and the registered committees from the chains' records.
 
 Bonds records (hub) ──▶ bonded peers ──▶ candidates
 Committee records ──▶ EpochInstalled identical on all chains ──▶ a registered epoch
@@ -29,6 +29,7 @@ EPOCH_INSTALLED = topic("Committee", "EpochInstalled")
 EPOCH_EXPIRES = topic("Committee", "EpochExpires")
 CHANGE_PROPOSED = topic("Committee", "ChangeProposed")
 FALSE_HEAD = topic("Committee", "FalseHead")
+"""A member signed a wrong block hash."""
 KEY_REVOKED = topic("Committee", "KeyRevoked")
 FIRST_EPOCH = 1
 """The deployer's epoch, which starts from the empty state. Later epochs start from a snapshot."""
@@ -39,7 +40,7 @@ FUTURE_RULE_SETS = 32
 
 @dataclass(frozen=True, slots=True)
 class Epoch:
-    """A registered epoch: number, x-only group key, config digest, members' addresses in order."""
+    """A registered epoch: number, x-only threshold key, config, members' addresses in order."""
 
     number: int
     group_key: int
@@ -60,7 +61,7 @@ class PendingChange:
 def bonded(
     network: NetworkSpec, tables: Mapping[ChainId, Records]
 ) -> dict[bytes, tuple[int, bytes]]:
-    """Return operator address → (stake, peer id) of every staying keeper with a valid peer id."""
+    """Return operator address → (stake, peer id) of each bonded keeper with a valid peer id."""
     hub = network.chain(network.hub)
     records = tables[network.hub]
     peers = bonds.peers(hub, records)
@@ -99,7 +100,7 @@ def unique_by_peer_id(
 def candidates(
     network: NetworkSpec, tables: Mapping[ChainId, Records]
 ) -> tuple[Member, ...] | None:
-    """Return the first committee by address, or None while too few keepers are bonded."""
+    """Return the first committee, sorted by address, or None while too few keepers are bonded."""
     keepers = unique_by_peer_id(bonded(network, tables))
     if len(keepers) < network.committee_size:
         return None
@@ -127,7 +128,7 @@ def registered_epoch(
     epochs = {
         installed(spec, tables[spec.id], number) if spec.id in tables else None
         for spec in network.chains
-        if not spec.ledger  # no contracts: it learns the keys from the hub
+        if not spec.ledger  # a Bitcoin chain has no contracts and uses the hub's keys
     }
     return epochs.pop() if len(epochs) == 1 else None
 
@@ -168,7 +169,7 @@ def last_valid_time(spec: ChainSpec, records: Records, epoch: int) -> int | None
 
 def revoked(spec: ChainSpec, records: Records) -> frozenset[int]:
     """Return the epochs whose keys are revoked on a chain."""
-    revocations = rows(records, spec.contract("Committee"), KEY_REVOKED, 1, 0)
+    revocations = rows(records, spec.contract("Committee"), KEY_REVOKED, topics=1, words=0)
     return frozenset(int.from_bytes(epoch, "big") for (epoch,), _ in revocations)
 
 

@@ -4,7 +4,7 @@ Prepared(flow, index, leg…, terms…, stage)            the latest one holds t
 Settled(flow, outcome, late)                          the flow's outcome was applied on this chain
 Paid(flow, index, to, token, amount)                  the leg was paid, by an outcome or an escape
 Refunded(flow, index, amount)                         the leg's deposit was refunded
-Compensated(flow, index, heir, to, token, amount)     a share of a late leg's deposit was paid
+Compensated(flow, index, heir, to, token, amount)     leg `heir` got a share of a late leg's deposit
 
 A record is the newest contract event of one kind and key. A payer first pledges a deposit, and then
 locks the leg's amount. A leg is late if it was not locked in time although all deposits were placed
@@ -110,7 +110,7 @@ class FlowLeg:
 
     @property
     def opens(self) -> int:
-        """1 where it opens a long, -1 for a short, 0 where it opens nothing."""
+        """1 if it opens a long, -1 if it opens a short, and 0 otherwise."""
         return {1: 1, 2: -1}.get(self.receiver[0], 0) if self.trades else 0
 
     @property
@@ -153,7 +153,7 @@ def _leg_hash(leg: FlowLeg) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """Terms, legs in order, and the id over both."""
+    """A flow's terms, its legs in order, and its id, which is a hash of both."""
 
     terms: FlowTerms
     legs: tuple[FlowLeg, ...]
@@ -177,7 +177,7 @@ class EscrowedLeg:
     """The on-chain state of a leg.
 
     Args:
-        flow: id over the terms and all legs.
+        flow: the flow's id.
         leg, terms: the values that the ID commits to.
         stage: `STAGE_PLEDGED` or `STAGE_LOCKED`.
         paid_out: whether the amount has left the escrow again.
@@ -206,7 +206,7 @@ def escrowed_legs(
         skip: flows to skip without decoding them.
     """
     escrow = spec.contract("Escrow")
-    for (flow, index), data in rows(records, escrow, PREPARED_TOPIC, 2, 12):
+    for (flow, index), data in rows(records, escrow, PREPARED_TOPIC, topics=2, words=12):
         if escrow is not None and flow not in skip:
             leg = decoded(spec.id, escrow, flow, index, data)
             paid_out = records.get(escrow, PAID_TOPIC, flow, index) is not None
@@ -236,8 +236,8 @@ def decoded(chain: ChainId, escrow: bytes, flow: bytes, index: bytes, data: byte
 
 
 def outcomes(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
-    """Return flow → (1 commit or 2 abort, late legs) of every flow that a chain has settled."""
-    settlements = rows(records, spec.contract("Escrow"), SETTLED_TOPIC, 1, 2)
+    """Return flow → (1 commit or 2 abort, bitmap of late legs) of a chain's settled flows."""
+    settlements = rows(records, spec.contract("Escrow"), SETTLED_TOPIC, topics=1, words=2)
     return {flow: (unsigned(data, 0), unsigned(data, 1)) for (flow,), data in settlements}
 
 

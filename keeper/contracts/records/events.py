@@ -54,7 +54,7 @@ def rows(
 
     Args:
         records: one chain's records.
-        contract: its address, or None where the chain has none: then nothing is yielded.
+        contract: its address, or None if the chain lacks it; nothing is yielded then.
         topic: topic 0.
         topics: number of indexed arguments.
         words: minimum number of data words.
@@ -71,5 +71,5 @@ def well_formed(candidates: Iterable[Row], topics: int, words: int) -> Iterator[
 
 
 def leaf_used(records: Records, contract: bytes, leaf: bytes) -> bool:
-    """Return whether a contract has consumed a leaf."""
+    """Return whether a contract has executed the decision with this leaf."""
     return records.get(contract, LEAF_USED_TOPIC, leaf) is not None

@@ -1,7 +1,7 @@
 """Read the cross-chain orders opened on one chain, and the fills delivered there.
 
 Open(orderId, resolvedOrder)                 origin: the input is locked (ERC-7683)
-Closed(orderId, to, amount)                  origin: claimed, refunded or escaped
+Closed(orderId, to, amount)                  origin: the input was paid to the filler or refunded
 Filled(orderId, dataHash, filler, payee)     destination: delivered as the origin data requires
 
 The `Intents` contract, the settler, logs these events. A record is the newest contract event of one
@@ -35,7 +35,7 @@ ORDER_CACHE_SIZE = 1 << 14
 
 @dataclass(frozen=True, slots=True)
 class OpenOrder:
-    """An order as its origin announced it.
+    """An order as its `Open` event describes it.
 
     Args:
         id: order id.
@@ -44,8 +44,8 @@ class OpenOrder:
         destination, settler: chain and 32-byte settler of the fill instruction.
         data: the fill instruction's origin data; its hash names the fill.
         fill_deadline: last second of a fill, by the destination's clock.
-        token, amount: output, 32-byte token word.
-        input_token, input_amount: the payment to the filler's payee.
+        token, amount: the output; the token is a 32-byte word.
+        input_token, input_amount: the payment to the address that the filler names (its payee).
         closed: whether the input has been paid out.
     """
 
@@ -73,7 +73,7 @@ def orders(spec: ChainSpec, records: Records, *, closed: bool = False) -> Iterat
     contract = spec.contract("Intents")
     if contract is None:
         return
-    for (order_id,), data in rows(records, contract, OPEN_TOPIC, 1, 1):
+    for (order_id,), data in rows(records, contract, OPEN_TOPIC, topics=1, words=1):
         ended = records.get(contract, CLOSED_TOPIC, order_id) is not None
         if ended and not closed:
             continue
@@ -111,5 +111,5 @@ def _order(origin: ChainId, order_id: bytes, data: bytes) -> OpenOrder | None:
 
 def fills(spec: ChainSpec, records: Records) -> dict[tuple[bytes, bytes], bytes]:
     """Return (order id, data hash) → 32-byte payee of every fill delivered on a chain."""
-    fill_rows = rows(records, spec.contract("Intents"), FILLED_TOPIC, 3, 1)
+    fill_rows = rows(records, spec.contract("Intents"), FILLED_TOPIC, topics=3, words=1)
     return {(order, data_hash): data[:32] for (order, data_hash, _), data in fill_rows}

@@ -1,14 +1,14 @@
-"""The ledger: how much of each account's realised profit and loss has been settled.
+"""Track how much of each account's realised profit and loss has been settled.
 
     unsettled(account, venue) = Realised(account).total − settled(account)
                                  event of the venue        this ledger
 
-    seal ──▶ pending (in flight, changes nothing) ─┬─▶ used on its chain ──▶ settled moves
-                                                   │       └─▶ queued: a big one may be stopped,
-                                                   │                   and settled moves back
+    seal ──▶ pending (in flight, changes nothing) ─┬─▶ executed ──▶ `settled` changes
+                                                   │       └─▶ queued: if it is cancelled there,
+                                                   │                   `settled` changes back
                                                    └─▶ expired ──▶ dropped
 
-A transfer becomes settled in the same table in which its vault shows the moved balances, so equity
+A transfer becomes settled at the same block at which its vault shows the moved balances, so equity
 counts every unit once, whatever order transfers reach their chains. Each entry moves two accounts
 by opposite amounts, so the sum of `settled` over the accounts of a venue is always zero.
 
@@ -33,7 +33,7 @@ Key = tuple[ChainId, bytes, bytes]
 
 @dataclass(frozen=True, slots=True)
 class PendingTransfer:
-    """A sealed transfer in flight, and the entries it makes when its vault has used the leaf."""
+    """A sealed transfer in flight, and the ledger entries that apply once it is executed."""
 
     leaf: bytes
     chain: ChainId
@@ -51,8 +51,8 @@ class LossLedger:
         pending: transfers in flight, in the order they were sealed.
         queued: large transfers that a vault has queued but not executed; they count as settled.
         nonce: the next transfer's number, so that no two leaves are equal.
-        window: the netting window that was cleared last.
-        pool_shares: venue's chain → the shares of its pool, once it has had a request.
+        window: the number of the last period whose profits and losses were netted.
+        pool_shares: venue's chain → its liquidity pool's shares, once a provider has used it.
         credits_queued: whether a queued transfer counts in its receiver's equity (rule set 2). The
             ledger records this so that every reader of a stored state computes the same legs.
     """
@@ -80,11 +80,11 @@ class LossLedger:
         return amounts
 
     def advance(self, tables: Tables, clocks: Mapping[ChainId, int]) -> "LossLedger":
-        """Return the ledger at a cut: used transfers settle, expired ones are dropped.
+        """Return the ledger at a cut: executed transfers settle, expired ones are dropped.
 
         Args:
-            tables: the records of each chain at the cut.
-            clocks: the time in each chain's block of the cut, in the unit of its contracts.
+            tables: the latest contract events of each chain at the cut.
+            clocks: each chain's time at the cut, in seconds (block numbers for contract version 1).
         """
         settled = dict(self.settled)
         still_pending, queued = [], []
@@ -107,7 +107,7 @@ class LossLedger:
         return replace(self, settled=settled, pending=tuple(still_pending), queued=tuple(queued))
 
     def book(self, entries: tuple[tuple[Key, int], ...]) -> "LossLedger":
-        """Return the ledger after entries that need no transfer (a shared loss, a loan)."""
+        """Return the ledger after entries without a transfer: a shared loss, or a pool deposit."""
         settled = dict(self.settled)
         _add(settled, entries)
         return replace(self, settled=settled)
@@ -121,7 +121,7 @@ _WAITING, _STOPPED, _DONE = "waiting", "stopped", "done"
 
 
 def _queue_state(tables: Tables, transfer: PendingTransfer) -> str:
-    """Return the state of a used transfer in its vault's queue for large decisions."""
+    """Return the state of an executed transfer in its vault's queue for large decisions."""
     records = tables.get(transfer.chain)
     if records is None:
         return _WAITING

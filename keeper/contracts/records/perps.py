@@ -1,14 +1,14 @@
-"""The reference venue: `Perps` records → perp legs, credits, realised totals, funding.
+"""Read positions, credits, orders, realised PnL and funding from one chain's `Perps` records.
 
-Position(account, market, size, quote, funding)    perp leg
-CreditRequested(account, limit, nonce)             a request that a Credit may grant
+Position(account, market, size, quote, funding)    a position; quote is its dollar balance
+CreditRequested(account, limit, nonce)             a request for credit
 CreditSet(account, limit, nonce, expiry)           the limit in force
 Ordered(account, number, …)                        a pending order
 Filled(account, number, …)                         orders up to this one are finished
-Promised(account, amount)                          credit that a flow's leg holds
+Promised(account, amount)                          credit that is reserved for a flow's leg
 AtRisk(amount)                                     the pool's loss in a price jump
 Realised(account, total)                           cumulative µUSD; Σ over accounts is 0
-Funding(market, index)                             10**-12
+Funding(market, index)                             cumulative µUSD per size unit, times 10**12
 
 `Perps` is the network's own perpetual futures contract. A record is the newest contract event of
 one kind and key. A piece is a cacheable part of one event's records. A perp leg is a position.
@@ -72,7 +72,7 @@ def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
     """Return perp legs; closed positions are left out."""
     venue = spec.contract("Perps")
     by_account: dict[bytes, list[Leg]] = {}
-    for (account, market), data in rows(records, venue, POSITION_TOPIC, 2, 3):
+    for (account, market), data in rows(records, venue, POSITION_TOPIC, topics=2, words=3):
         size, quote, funding = signed(data, 0), signed(data, 1), signed(data, 2)
         if venue is not None and (size or quote):
             leg = Leg(spec.id, venue, market, LegKind.PERP, size, quote, funding)
@@ -83,8 +83,8 @@ def legs(spec: ChainSpec, records: Records) -> dict[bytes, list[Leg]]:
 def markets(spec: ChainSpec, records: Records) -> tuple[bytes, ...]:
     """Return the markets that the venue has recorded anything about, sorted."""
     venue = spec.contract("Perps")
-    known = {market for (market,), _ in rows(records, venue, FUNDING_TOPIC, 1, 1)}
-    known |= {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, 2, 3)}
+    known = {market for (market,), _ in rows(records, venue, FUNDING_TOPIC, topics=1, words=1)}
+    known |= {market for (_, market), _ in rows(records, venue, POSITION_TOPIC, topics=2, words=3)}
     return tuple(sorted(known))
 
 
@@ -121,7 +121,7 @@ def _requests_at(
     return cached_index(
         lambda piece: {
             account: CreditRequest(chain, venue, account, unsigned(data, 0), unsigned(data, 1))
-            for (account,), data in well_formed(piece, 1, 2)
+            for (account,), data in well_formed(piece, topics=1, words=2)
         }
     )
 
@@ -133,7 +133,7 @@ def _limits_at(chain: ChainId, venue: bytes) -> Callable[[Piece], tuple[CreditLi
             CreditLimit(
                 chain, venue, account, unsigned(data, 0), unsigned(data, 1), unsigned(data, 2)
             )
-            for (account,), data in well_formed(piece, 1, 3)
+            for (account,), data in well_formed(piece, topics=1, words=3)
         ),
         CACHED_PIECES,
     )
@@ -149,7 +149,7 @@ def credit_limit(spec: ChainSpec, records: Records, account: bytes) -> CreditLim
 
 def reserved_credit(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return account → µUSD of its credit that a flow's leg holds until it is carried out."""
-    promises = rows(records, spec.contract("Perps"), PROMISED_TOPIC, 1, 1)
+    promises = rows(records, spec.contract("Perps"), PROMISED_TOPIC, topics=1, words=1)
     return {account: unsigned(data, 0) for (account,), data in promises if unsigned(data, 0)}
 
 
@@ -159,10 +159,11 @@ def at_risk(spec: ChainSpec, records: Records) -> int:
 
 
 def realised(spec: ChainSpec, records: Records) -> dict[bytes, int]:
-    """Return account → cumulative realised µUSD at this chain's venue, the venue's own included."""
+    """Return account → cumulative realised µUSD at this chain's venue, including the pool's."""
     venue = spec.contract("Perps")
     return {
-        account: signed(data, 0) for (account,), data in rows(records, venue, REALISED_TOPIC, 1, 1)
+        account: signed(data, 0)
+        for (account,), data in rows(records, venue, REALISED_TOPIC, topics=1, words=1)
     }
 
 
@@ -177,17 +178,18 @@ def funding(spec: ChainSpec, records: Records) -> dict[bytes, int]:
     """Return market → funding index."""
     venue = spec.contract("Perps")
     return {
-        market: signed(data, 0) for (market,), data in rows(records, venue, FUNDING_TOPIC, 1, 1)
+        market: signed(data, 0)
+        for (market,), data in rows(records, venue, FUNDING_TOPIC, topics=1, words=1)
     }
 
 
 def order_queues(spec: ChainSpec, records: Records) -> dict[bytes, tuple[int, int]]:
     """Return account → (number of finished orders, number of all orders), sorted by account.
 
-    Generation 1 contracts trade immediately and have no orders.
+    Contracts of the first release trade immediately and have no orders.
     """
     venue, queues = spec.contract("Perps"), {}
-    for (account,), data in rows(records, venue, ORDERED_TOPIC, 1, 5):
+    for (account,), data in rows(records, venue, ORDERED_TOPIC, topics=1, words=5):
         last_filled = None if venue is None else records.get(venue, FILLED_TOPIC, account)
         queues[account] = (
             0 if last_filled is None else unsigned(last_filled, 0),

@@ -1,8 +1,9 @@
-"""The requests and shares of the liquidity providers of a venue's pool (the `House` contract).
+"""Read liquidity providers' requests (`House` events) and account for their shares of a pool.
 
     House.lend, House.leave ─▶ Wished(account, place, at, lend, part) ─▶ PoolRequest
     with_deposit ─▶ shares ─▶ with_withdrawal ─▶ withdrawal queue ─▶ pay_queue
 
+To lend is to deposit into a venue's liquidity pool, and a lender is a liquidity provider.
 Shares are part of the settlement ledger (ledger.py), so they and their money move in the same view.
 The pool's value before its first deposit has no owner and stays in it. Rounding is against the
 provider who joins or leaves, in favour of those who stay.
@@ -40,8 +41,10 @@ class PoolRequest:
 
 
 def pool_requests(spec: ChainSpec, records: Records) -> Iterator[PoolRequest]:
-    """Yield the last requests of every account, answered ones included."""
-    for (account, place), data in rows(records, spec.contract("House"), WISHED_TOPIC, 2, 3):
+    """Yield the last requests of every account, including those already served."""
+    for (account, place), data in rows(
+        records, spec.contract("House"), WISHED_TOPIC, topics=2, words=3
+    ):
         numbers = (unsigned(data, 0), unsigned(data, 1), unsigned(data, 2))
         yield PoolRequest(numbers[0], account, int.from_bytes(place, "big"), *numbers[1:])
 
@@ -64,7 +67,7 @@ class PoolShares:
         lenders: account → its shares, if it has any.
         bad_debt_since: the time since which much of the pool's value has depended on doubtful
             debts, or 0 if it does not.
-        committed: loans whose money the pool has taken and whose shares are not priced yet, and
+        committed: deposits that the pool has taken and whose shares are not priced yet, and
             later requests of the same lenders, in order. `at` is when each was accepted.
     """
 
@@ -89,7 +92,7 @@ class PoolShares:
         Args:
             account: the liquidity provider.
             amount: µUSD.
-            value: the pool's upper value before the deposit; not negative.
+            value: the pool's value before the deposit if all bad debts are paid; not negative.
         """
         value += 1  # rounded up
         own = self.own if self.total else value * SHARES_PER_UUSD
@@ -122,10 +125,10 @@ class PoolShares:
         """Pay all queued withdrawals in the same proportion; return the pool and µUSD per lender.
 
         Args:
-            value: the pool's lower value.
+            value: the pool's value if no bad debt is ever paid.
             free: the part of it that open positions do not need.
-            small_first: if too little is free for all, pay in full the claims that are at most an
-                equal part of it, so that a large claim does not delay them.
+            small_first: if too little is free for all, pay in full the claims that are at most
+                free / number of claims, so that a large claim does not delay them.
         """
         claims = self.withdrawal_queue(value)
         if small_first and free * MIN_PAYOUT_DIVISOR < sum(claims.values()):

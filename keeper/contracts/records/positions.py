@@ -7,10 +7,10 @@
 A leg is one balance, debt or position. A record is the newest contract event of one kind and key,
 and a chain's table holds all of its records.
 
-The unsettled leg is a perp leg of size 0 whose quote is the amount. It has no notional, so it needs
-no margin and does not depend on a price. A gain is weighted like unrealised profit. Its venue is
-the chain's vault, so it never shares a key with a position. It includes transfers to the account
-that wait in a vault's queue.
+The unsettled leg is a perp leg of size 0 whose quote (dollar balance) is the amount. It has no
+notional, so it needs no margin and does not depend on a price. A gain is weighted like unrealised
+profit. Its venue is the chain's vault (the collateral contract), so it never shares a key with a
+position. It includes transfers to the account that wait in a vault's queue for large amounts.
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,7 +28,7 @@ from keeper.settings.network import ChainSpec, NetworkSpec
 READERS: tuple[VenueReader, ...] = (vault.legs, perps.legs)
 
 LEDGER_STATE = "transfer"
-"""Name of the decision rule whose state is the ledger's bytes."""
+"""The key under which a snapshot stores the ledger of settled PnL (ledger.py)."""
 
 
 class SystemAccount(IntEnum):
@@ -65,9 +65,8 @@ def pot_account(network: NetworkSpec, venue: bytes) -> bytes:
     return network.account(venue, 1)
 
 
-@partial(
-    memoize_by_identity, maxsize=8
-)  # by identity: hashing a descriptor costs more than most callers' work
+# Cached by identity, because hashing a NetworkSpec costs more than most callers' work.
+@partial(memoize_by_identity, maxsize=8)
 def system_accounts(network: NetworkSpec) -> frozenset[bytes]:
     """Return the accounts that belong to no trader. They are never liquidated."""
     account_ids = {system_account(network, which) for which in SystemAccount}
@@ -87,13 +86,13 @@ def accounts(
     """Return account → legs sorted by key, over every chain that has a table.
 
     Args:
-        network: the descriptor.
+        network: the contents of network.json.
         tables: the records of each chain at the cut.
-        rules: states of the decision rules in the previous snapshot; without them nothing has been
-            cleared yet.
-        all_tables: all records, where `tables` has those of some accounts only.
+        rules: the previous snapshot's stored states by key, which include the ledger. Without them,
+            no PnL counts as settled.
+        all_tables: all records, if `tables` has those of some accounts only.
     """
-    ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(tables, {})
+    ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(tables, clocks={})
     by_account: dict[bytes, list[Leg]] = {}
     for spec in network.chains:
         records = tables.get(spec.id)
@@ -112,7 +111,7 @@ def accounts(
 
 
 def unsettled(spec: ChainSpec, records: Records, ledger: LossLedger) -> dict[bytes, int]:
-    """Return account → µUSD realised at this chain's venue and not yet cleared; no zeros.
+    """Return account → µUSD realised at this chain's venue and not yet settled; no zeros.
 
     The ledger is advanced to the same cut as the records.
     """

@@ -2,7 +2,7 @@
 
 The requests are contract events that ask for credit or a withdrawal. Anyone can leave any number of
 them from empty accounts, and keepers keep the newest per key (its record). The index of an event is
-therefore built once per version of its records, from immutable pieces that are decoded once.
+therefore built once per version of its records, from immutable chunks (pieces), each decoded once.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -1,13 +1,14 @@
-"""Terminal events, and the records that are pruned with them.
+"""List the terminal events, which never change again, and the records that are pruned with them.
 
     LeafUsed, Executed, Slashed, …      logged once and never replaced
     Finished(leaf)  ─▶ Queued(leaf, …)     Closed(order) ─▶ Open(order)
     Settled(flow)   ─▶ Prepared(flow, …)   Paid(flow, i) ─▶ Prepared(flow, i)
 
-A chain's account table (keeper/chain/index/table.py) holds the newest event of each kind and key,
+A chain's event table (keeper/chain/index/table.py) holds the newest event of each kind and key,
 called a record. A terminal event ends the contract's records whose arguments begin with the event's
-own. A table that folds prunes both once the agreed state includes them, and keeps only a running
-hash. So a rule may read an event of `TERMINAL_EVENTS` in the view that includes it, but not later.
+own. If the chain has `folds` set in network.json, its table prunes both once the agreed state
+includes them, and keeps only a running hash. Code that derives snapshots may therefore read an
+event of `TERMINAL_EVENTS` in the view that includes it, but not later.
 """
 
 from collections.abc import Mapping
@@ -30,7 +31,7 @@ from keeper.contracts.records.vault import FINISHED_TOPIC, QUEUED_TOPIC, STOPPED
 HEADER_TOPICS = frozenset(
     {type_hash("Headed(uint64,uint32,bytes32)"), type_hash("Accepted(uint64,uint32,bytes32)")}
 )
-"""The events of posted headers. No rule reads them."""
+"""Logged when `Snapshots` stores a header or a root. Snapshots are not derived from them."""
 ENDED_TOPIC_BY_TOPIC: Mapping[bytes, bytes] = {
     FINISHED_TOPIC: QUEUED_TOPIC,
     STOPPED_TOPIC: QUEUED_TOPIC,

@@ -1,7 +1,7 @@
 """Read collateral legs and withdrawal requests from `Vault` records.
 
 Balance(account, token, amount)                          collateral leg of the token's asset
-WithdrawRequested(account, token, amount, to, nonce)     a request that a Release may grant
+WithdrawRequested(account, token, amount, to, nonce)     a request for keepers to approve
 AccountOwner(account, owner)                             the account's owner
 Succeeded(successor)                                     balances may now be in the successor
 
@@ -83,7 +83,9 @@ def vaults(spec: ChainSpec, records: Events) -> tuple[ChainSpec, ...]:
 
 def balances(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, bytes, int]]:
     """Yield (account, token, amount) in order, zero amounts left out."""
-    for (account, token), data in rows(records, spec.contract("Vault"), BALANCE_TOPIC, 2, 1):
+    for (account, token), data in rows(
+        records, spec.contract("Vault"), BALANCE_TOPIC, topics=2, words=1
+    ):
         amount = unsigned(data, 0)
         if amount:
             yield account, address(token), amount
@@ -122,7 +124,7 @@ def withdraw_requests(
 def listed_requests(
     spec: ChainSpec, records: Records, accounts: Collection[bytes]
 ) -> list[WithdrawRequest]:
-    """Return these accounts' open requests for the descriptor's tokens, without reading others."""
+    """Return these accounts' open requests for network.json's tokens, without reading others."""
     if (vault := spec.contract("Vault")) is None:
         return []
     requests, pieces = list[WithdrawRequest](), records.pieces(vault, WITHDRAW_REQUESTED_TOPIC)
@@ -135,7 +137,7 @@ def listed_requests(
 def _open_requests(
     chain: ChainId, vault: bytes, request_rows: Iterable[Row]
 ) -> Iterator[WithdrawRequest]:
-    for (account, token), data in well_formed(request_rows, 2, 3):
+    for (account, token), data in well_formed(request_rows, topics=2, words=3):
         if amount := unsigned(data, 0):
             to, nonce = address_at(data, 1), unsigned(data, 2)
             yield WithdrawRequest(chain, vault, account, address(token), amount, to, nonce)
@@ -157,7 +159,7 @@ def _request_index(
 def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, bytes, int]]:
     """Return leaf → (account, token, amount) of the queued decisions, sorted."""
     queued = {}
-    for (leaf, account), data in rows(records, vault, QUEUED_TOPIC, 2, 3):
+    for (leaf, account), data in rows(records, vault, QUEUED_TOPIC, topics=2, words=3):
         ended = (records.get(vault, topic, leaf) for topic in (FINISHED_TOPIC, STOPPED_TOPIC))
         if all(record is None for record in ended):
             queued[leaf] = (account, address_at(data, 0), unsigned(data, 1))
@@ -165,9 +167,9 @@ def queued_leaves(records: Records, vault: bytes) -> dict[bytes, tuple[bytes, by
 
 
 def finishable_leaves(records: Records, vault: bytes, now: int) -> list[bytes]:
-    """Return the queued decisions for which `finish` can be called at this time, sorted."""
+    """Return the queued decisions for which `Vault.finish` can be called now, sorted."""
     waiting = queued_leaves(records, vault)
-    queue_rows = rows(records, vault, QUEUED_TOPIC, 2, 3)
+    queue_rows = rows(records, vault, QUEUED_TOPIC, topics=2, words=3)
     return [leaf for (leaf, _), data in queue_rows if leaf in waiting and unsigned(data, 2) <= now]
 
 
@@ -180,7 +182,7 @@ def exiting(spec: ChainSpec, records: Records, account: bytes) -> bool:
 
 def exits(spec: ChainSpec, records: Records) -> Iterator[tuple[bytes, int]]:
     """Yield (account, earliest exit time) of the pending exits, sorted by account."""
-    for (account,), data in rows(records, spec.contract("Vault"), EXIT_TOPIC, 1, 1):
+    for (account,), data in rows(records, spec.contract("Vault"), EXIT_TOPIC, topics=1, words=1):
         if ready := unsigned(data, 0):
             yield account, ready
 
@@ -195,7 +197,8 @@ def migrating_vaults(spec: ChainSpec, records: Records, now: int) -> Iterator[Ch
     """
     for vault in vaults(spec, records):
         ready_times = [
-            unsigned(data, 0) for _, data in rows(records, vault.vault, SUCCESSOR_TOPIC, 1, 1)
+            unsigned(data, 0)
+            for _, data in rows(records, vault.vault, SUCCESSOR_TOPIC, topics=1, words=1)
         ]
         if any(0 < ready <= now for ready in ready_times):
             yield vault

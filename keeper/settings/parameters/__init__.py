@@ -4,14 +4,14 @@
                 ├─ liquidation.py  target, close factor, bonus, dust, windows
                 ├─ breakers.py     circuit breaker limits
                 ├─ clearing.py     expiry of decisions, netting
-                ├─ competition.py  windows, locks, reserve, split
+                ├─ competition.py  auctions: time windows, bond at stake, reserve price
                 └─ rotation.py     committee size, durations of epochs and key generation
 
     parameter_set.py  canonical bytes, digest          checks.py  validation
     change_limits.py  size and delay of changes        devnet.py  values for a devnet only
     json_format.py    the editable JSON form
 
-Keepers compare the digest, which is part of the committee's hash, and never a local file.
+Keepers compare the digest, which every vote signs, and never a local file.
 Volatilities are part of the signed set and are never computed from a keeper's own prices. Rates are
 in ppm, money in µUSD and times in seconds. Fields that end in `_blocks` are also in seconds, except
 on networks of the first release, whose contracts count blocks.

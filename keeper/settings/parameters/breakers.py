@@ -1,7 +1,8 @@
 """Limits of the circuit breakers.
 
 A circuit breaker restricts actions while a price, a chain or a bridge looks unsafe. A lane is one
-direction of a bridge. A cascade is a price fall that liquidations amplify.
+direction of a bridge, and a bridge class is its trust model. A cascade is a price fall that
+liquidations amplify.
 """
 
 from dataclasses import dataclass
@@ -14,23 +15,24 @@ class BreakerParameters:
     Args:
         oracle_age_s, divergence_ppm, confidence_ppm: a price is not trusted if it is older, further
             from its 5-minute mean, or less certain than this.
-        state_soft_age_s, state_hard_age_s: a chain's state that is older than the first is
-            reduce-only; if older than the second, it has no value for initial margin.
+        state_soft_age_s, state_hard_age_s: if a chain's agreed block is older than the first, its
+            positions can only shrink; if older than the second, it backs no initial margin.
         lane_capacity, lane_rate: token bucket per lane and direction, µUSD and µUSD per second.
         outflow_window_s, outflow_retained_ppm, outflow_begin: the net outflow breaker of an asset
             and venue trips if less than this share remains after the window. It applies only above
             the amount `outflow_begin`.
-        negative_gate_blocks: withdrawals stop this long after debts that insurance cannot pay.
-        cascade_ppm, cascade_probe_ppm: the cascade slope that trips, and the largest price move
-            that is simulated. The slope is relative to each underlying's market depth.
+        negative_gate_blocks: seconds (blocks in the first release) for which withdrawals stop after
+            a debt that the insurance fund cannot pay.
+        cascade_ppm, cascade_probe_ppm: the breaker trips if liquidations would cause more than
+            `cascade_ppm` of further fall per unit of fall, in simulated moves up to the second.
         insurance_ppm, insurance_probe_ppm, bad_debt_begin: the limit on bad debt after a simulated
             price drop, relative to the insurance fund. Less than `bad_debt_begin` µUSD never trips.
         step_ppm, step_delay_s, step_expiry_s: the maximum size, minimum delay and expiry of a
             parameter change.
-        slow_window_ppm: the share of a window's liquidation limit that remains while throttled.
+        slow_window_ppm: the share of the liquidation rate limit that remains while throttled.
         slow_initial_ppm: the surcharge on a new credit, as a share of its limit, while position
             increases are throttled.
-        hold_s: a price, state age, cascade or exposure must be normal for this long before its
+        hold_s: a price, block age, cascade or bridge exposure must be normal this long before its
             breaker resets, because every change costs a transaction on every chain.
         grace_s: no liquidation this long after an un-pause.
         class_cap_ppm: largest share of all collateral reachable over each bridge class.

@@ -7,6 +7,9 @@
     identifiers   symbols, decimals, groups, chains and classes are fixed for the network
 
 The limits come from the set in force, so a proposal cannot loosen the limits that apply to it.
+
+The reason for a refusal becomes part of the agreed state (keeper/snapshot/governance.py), so
+keepers that word it differently would derive different snapshots. Do not reword the messages.
 """
 
 import dataclasses
@@ -26,11 +29,12 @@ IDENTIFIER_FIELDS = frozenset({"decimals", "group", "chain", "bridge_class"})
 """Numeric fields that are identifiers and not quantities, so they must not change."""
 
 FIXED_FIELDS = frozenset({"committee_ppm", "consistency_ppm", "protocol_ppm"})
-"""The split of a task's price is fixed in each venue, so the parameters must keep matching it."""
+"""Each venue's contract fixes the split of auction prices, so these must keep matching it."""
 DECREASE_ONLY_FIELDS = frozenset({"initial_ppm"})
 """Fields that may only decrease.
 
-A venue's own ratio is fixed, and a credit is safe only while the venue requires at least this much.
+A venue's contract has a fixed initial margin ratio, and credit is safe only while that ratio is at
+least this one.
 """
 APPENDABLE_TABLES = frozenset({"underlyings", "assets", "markets", "chains", "settlement_assets"})
 """Tables to which rows may be appended, because no account has a position in a new row yet."""

@@ -1,6 +1,11 @@
 """Validate a parameter set, even a signed one, because the code divides and indexes by its values.
 
 A valid set may still be unwise, but it cannot crash an honest keeper.
+
+The first message for a refused proposal becomes part of the agreed state
+(keeper/snapshot/governance.py), so keepers that word or order the checks differently would derive
+different snapshots. Do not change the messages. In them, "one" is 100 %, "healthy" is a health
+factor of 1, a "class" is a bridge's trust model, and a "lane" is a bridge's token bucket.
 """
 
 import dataclasses
@@ -27,7 +32,7 @@ MAX_GRACE_S = 4 * 3600
 """The limit in `Breaker.vy`: one pause cannot delay liquidations for longer."""
 
 MAX_RANKS = 4
-"""The limit in `awarding.vy`: the contracts cannot read an award with more ranks."""
+"""The limit in `awarding.vy`: the contracts cannot read an award that ranks more keepers."""
 
 
 def faults(
@@ -70,6 +75,7 @@ def _numbers(value: object, name: str = "") -> Iterator[tuple[str, int]]:
 
 
 Check = tuple[bool, str]
+"""Whether a constraint holds, and the message if it does not."""
 
 
 def _distinct(rows: Sequence[object], table: str) -> Check:
@@ -81,56 +87,60 @@ def _positive(section: object, names: Iterable[str]) -> Iterator[Check]:
         yield getattr(section, name) > 0, f"{name} is not positive"
 
 
-def _shares(section: object, names: Iterable[str]) -> Iterator[Check]:
+def _at_most_one(section: object, names: Iterable[str]) -> Iterator[Check]:
     for name in names:
         yield getattr(section, name) <= PPM, f"{name} is above one"
 
 
-def _margin(m: MarginParameters) -> Iterator[Check]:
-    buckets = m.latency.bucket_s
+def _margin(margin: MarginParameters) -> Iterator[Check]:
+    buckets = margin.latency.bucket_s
     yield (
         0 < len(buckets) <= MAX_ROWS and list(buckets) == sorted(set(buckets)),
         "latency buckets do not ascend",
     )
-    yield _distinct([u.symbol for u in m.underlyings], "underlyings")
-    yield _distinct([a.symbol for a in m.assets], "assets")
-    yield _distinct([market.symbol for market in m.markets], "markets")
-    yield _distinct([c.chain for c in m.chains], "chains")
-    yield _distinct([(v.chain, v.venue) for v in m.venues], "venues")
-    symbols = {*m.underlying_of, *m.asset_of, *m.market_of}
+    yield _distinct([row.symbol for row in margin.underlyings], "underlyings")
+    yield _distinct([a.symbol for a in margin.assets], "assets")
+    yield _distinct([market.symbol for market in margin.markets], "markets")
+    yield _distinct([c.chain for c in margin.chains], "chains")
+    yield _distinct([(v.chain, v.venue) for v in margin.venues], "venues")
+    symbols = {*margin.underlying_of, *margin.asset_of, *margin.market_of}
     yield all(len(symbol) == 32 for symbol in symbols), "a symbol has not 32 bytes"
-    yield all(len(v.venue) == 20 for v in m.venues), "a venue has not 20 bytes"
-    for u in m.underlyings:
-        yield u.group in set(RiskGroup), "an underlying is of no risk group"
-        yield len(u.jump_ppm) == len(buckets), "an underlying needs one jump per latency bucket"
-    instruments = [(asset.underlying, asset.decimals) for asset in m.assets]
-    instruments += [(market.underlying, market.decimals) for market in m.markets]
+    yield all(len(v.venue) == 20 for v in margin.venues), "a venue has not 20 bytes"
+    for row in margin.underlyings:
+        yield row.group in set(RiskGroup), "an underlying is of no risk group"
+        yield len(row.jump_ppm) == len(buckets), "an underlying needs one jump per latency bucket"
+    instruments = [(asset.underlying, asset.decimals) for asset in margin.assets]
+    instruments += [(market.underlying, market.decimals) for market in margin.markets]
     for underlying, decimals in instruments:
-        yield underlying in m.underlying_of, "an asset or a market names no underlying"
+        yield underlying in margin.underlying_of, "an asset or a market names no underlying"
         yield decimals <= MAX_DECIMALS, f"more than {MAX_DECIMALS} decimals"
-    yield all(a.haircut_ppm <= PPM for a in m.assets), "a haircut is above one"
-    for market in m.markets:
-        traded = m.underlying_of.get(market.underlying)
+    yield all(a.haircut_ppm <= PPM for a in margin.assets), "a haircut is above one"
+    for market in margin.markets:
+        traded = margin.underlying_of.get(market.underlying)
         yield traded is None or traded.depth > 0, "a market's underlying has no depth"
         yield (
             0 < market.maintenance_ppm <= market.initial_ppm <= 10 * PPM,
             "a market's ratios are not 0 < maintenance ≤ initial ≤ 10",
         )
-    yield all(c.bridge_class in set(BridgeClass) for c in m.chains), "no such bridge class"
-    yield {v.chain for v in m.venues} <= set(m.chain_of), "a venue's chain has no parameters"
-    yield all(v.local_ppm <= PPM for v in m.venues), "a local fraction is above one"
-    yield 0 < len(m.scenarios) <= MAX_ROWS, "there are no scenarios, or too many"
-    yield all(len(row) == len(RiskGroup) for row in m.scenarios), "a scenario misses a group"
-    yield len(m.bridge_class_ppm) == len(BridgeClass), "bridge_class_ppm misses a class"
+    yield all(c.bridge_class in set(BridgeClass) for c in margin.chains), "no such bridge class"
+    yield (
+        {v.chain for v in margin.venues} <= set(margin.chain_of),
+        "a venue's chain has no parameters",
+    )
+    yield all(v.local_ppm <= PPM for v in margin.venues), "a local fraction is above one"
+    yield 0 < len(margin.scenarios) <= MAX_ROWS, "there are no scenarios, or too many"
+    yield all(len(row) == len(RiskGroup) for row in margin.scenarios), "a scenario misses a group"
+    yield len(margin.bridge_class_ppm) == len(BridgeClass), "bridge_class_ppm misses a class"
     names = ("positive_pnl_ppm", "concentration_floor_ppm", "local_ppm")
-    yield from _shares(m, names)
-    yield m.watch_health_ppm > PPM, "the watch line is not above healthy"
+    yield from _at_most_one(margin, names)
+    # The watch line is the health factor below which a snapshot lists an account's margin.
+    yield margin.watch_health_ppm > PPM, "the watch line is not above healthy"
 
 
 def _liquidation(section: LiquidationParameters) -> Iterator[Check]:
     yield section.target_health_ppm > PPM, "the target health is not above healthy"
     yield from _positive(section, ("close_factor_ppm", "window_blocks", "public_after_blocks"))
-    yield from _shares(section, ("close_factor_ppm", "full_health_ppm", "bonus_max_ppm"))
+    yield from _at_most_one(section, ("close_factor_ppm", "full_health_ppm", "bonus_max_ppm"))
     yield section.bonus_ppm <= section.bonus_max_ppm, "the bonus is above its cap"
 
 
@@ -139,7 +149,7 @@ def _breakers(section: BreakerParameters) -> Iterator[Check]:
         section, ("outflow_window_s", "slow_window_ppm", "cascade_probe_ppm", "lane_rate")
     )
     names = ("outflow_retained_ppm", "slow_window_ppm", "cascade_probe_ppm", "insurance_probe_ppm")
-    yield from _shares(section, (*names, "step_ppm"))
+    yield from _at_most_one(section, (*names, "step_ppm"))
     yield (
         section.state_soft_age_s <= section.state_hard_age_s,
         "the soft state age is above the hard one",

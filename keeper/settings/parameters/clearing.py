@@ -2,7 +2,7 @@
 
 Clearing grants credits, releases withdrawals, and transfers realised profit and loss between
 accounts. A tick is the fixed time step of consensus. Fields that end in `_blocks` are in seconds,
-except on networks of the first release.
+except on networks of the first release, whose contracts count blocks.
 """
 
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ class ClearingParameters:
     """Parameters for clearing one margin account across chains (docs/explanation/clearing.md).
 
     Args:
-        settlement_assets: assets that count at par for transfers, in order of preference.
+        settlement_assets: assets that count as one dollar in transfers, in order of preference.
         credit_blocks, release_blocks, transfer_blocks: the time until a decision expires.
         netting_ticks: realised PnL is netted over this many ticks before it is transferred.
         transfer_minimum: µUSD; a smaller amount is carried forward.

@@ -2,7 +2,7 @@
 
 An award ranks the bidders, and rank 0 is the winner. The price is what the winner pays for the
 task. A tick is the fixed time step of consensus. Fields that end in `_blocks` are in seconds,
-except on networks of the first release.
+except on networks of the first release, whose contracts count blocks.
 """
 
 from dataclasses import dataclass
@@ -14,24 +14,27 @@ class CompetitionParameters:
 
     Args:
         reserve_ppm: minimum price of a task, as a share of the bonus it pays.
-        start_blocks: from the present to the start of an award's window.
-        exclusive_blocks, step_blocks: rank 0's window; each later rank's head start.
+        start_blocks: the delay from an award to the start of its winner's window.
+        exclusive_blocks, step_blocks: the time in which only the winner may execute, and the delay
+            between the starts of the later ranks' windows.
         ranks: the maximum number of keepers in one award.
-        lock_minimum, lock_price_ppm, lock_value_ppm: bond locked by an award: the largest of a
-            minimum, a share of its price, a share of the value to close.
-        lapse_blocks: how long an award may still be executed after `openAt`, when it opens to any
-            bonded keeper; then it is voided, so that a fresh task can be made.
+        lock_minimum, lock_price_ppm, lock_value_ppm: the bond that a winner puts at stake, in µUSD:
+            max(lock_minimum, lock_price_ppm · price, lock_value_ppm · notional to close).
+        lapse_blocks: how long an award stays valid once it is open to any bonded keeper. The
+            position can then be auctioned again.
         bond_per_unit: smallest units of the bond's native token that are worth 1 µUSD.
-        no_reveal_penalty: µUSD, for a commitment that is not revealed.
-        jail_after: each of a keeper's incidents, up to this number, doubles the time for which it
-            is ranked behind the others.
+        no_reveal_penalty: µUSD, for committing to a hidden bid and not revealing it.
+        jail_after: the maximum number of times that repeated misses double a keeper's cooldown,
+            during which it is ranked behind the others.
         open_awards: exclusive awards one keeper may hold at once.
-        recent_awards, share_ppm, rival_ppm: a keeper that won more than the share of the last
-            awards yields to a rival whose bid is within this distance of its own.
-        standing_health_ppm: accounts below this health take bids before they are liquidatable.
-        insurance_ppm, committee_ppm, consistency_ppm, protocol_ppm: split of a task's price.
+        recent_awards, share_ppm, rival_ppm: a keeper that won more than `share_ppm` of the last
+            `recent_awards` yields to the next bidder if that bid is within `rival_ppm` of its own.
+        standing_health_ppm: keepers may bid in advance on accounts below this health factor.
+        insurance_ppm, committee_ppm, consistency_ppm, protocol_ppm: the split of a task's price.
+            The consistency pool rewards keepers that execute the awards they win.
         reward_ticks: ticks between two payments of rewards.
-        gas_allowance: µUSD of gas that one execution may cost; half of what is saved is kept.
+        gas_allowance: the maximum µUSD of gas refunded for one execution. A keeper that spends less
+            also gets half of the difference, up to the amount that it spent.
     """
 
     reserve_ppm: int

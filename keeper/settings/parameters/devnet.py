@@ -21,9 +21,10 @@ from keeper.settings.parameters.margin import (
 from keeper.settings.parameters.rotation import RotationParameters
 
 _USD = PPM
+# The minimum price jump in ppm for each latency bucket.
 _MAJOR_JUMPS = (20_000, 40_000, 50_000, 60_000, 80_000, 120_000)
 _STABLE_JUMPS = (1_000, 2_000, 3_000, 4_000, 8_000, 12_000)
-_SCENARIOS = (
+_SCENARIOS = (  # price moves in ppm of majors, altcoins and stablecoins
     *((sign * 15_000, sign * 25_000, 0) for sign in (1, -1)),
     *((sign * 30_000, sign * 50_000, 0) for sign in (1, -1)),
     *((sign * 50_000, sign * 75_000, 0) for sign in (1, -1)),
@@ -40,17 +41,17 @@ def margin(chains: Sequence[int]) -> MarginParameters:
     """Return the margin parameters for the given chains."""
 
     def underlying(
-        text: str, group: RiskGroup, ewma: int, long: int, depth: int
+        name: str, group: RiskGroup, sigma_ewma_ppm: int, sigma_long_ppm: int, depth_usd: int
     ) -> UnderlyingParameters:
         stable = group is RiskGroup.STABLE
         jumps = _STABLE_JUMPS if stable else _MAJOR_JUMPS
         basis = 1_000 if stable else 5_000
         return UnderlyingParameters(
-            symbol(text), int(group), jumps, ewma, long, basis, depth * _USD
+            symbol(name), int(group), jumps, sigma_ewma_ppm, sigma_long_ppm, basis, depth_usd * _USD
         )
 
     return MarginParameters(
-        latency=LatencyParameters((60, 300, 1_200, 3_600, 14_400, 86_400), 5),
+        latency=LatencyParameters(bucket_s=(60, 300, 1_200, 3_600, 14_400, 86_400), k=5),
         underlyings=(
             underlying("BTC", RiskGroup.MAJOR, 500, 900, 200_000_000),
             underlying("ETH", RiskGroup.MAJOR, 600, 1_200, 100_000_000),
@@ -58,17 +59,24 @@ def margin(chains: Sequence[int]) -> MarginParameters:
             underlying("USD", RiskGroup.STABLE, 10, 10, 0),
         ),
         assets=(
-            AssetParameters(symbol("USDC"), symbol("USD"), 6, 0),
-            AssetParameters(symbol("WETH"), symbol("ETH"), 18, 50_000),
-            AssetParameters(symbol("WBTC"), symbol("BTC"), 8, 50_000),
+            AssetParameters(symbol("USDC"), symbol("USD"), decimals=6, haircut_ppm=0),
+            AssetParameters(symbol("WETH"), symbol("ETH"), decimals=18, haircut_ppm=50_000),
+            AssetParameters(symbol("WBTC"), symbol("BTC"), decimals=8, haircut_ppm=50_000),
         ),
-        markets=(
+        markets=(  # symbol, underlying, decimals, initial_ppm, maintenance_ppm, concentration
             MarketParameters(symbol("ETH-USD"), symbol("ETH"), 8, 50_000, 30_000, 50_000),
             MarketParameters(symbol("BTC-USD"), symbol("BTC"), 8, 50_000, 30_000, 200_000),
             MarketParameters(symbol("SOL-USD"), symbol("SOL"), 8, 100_000, 50_000, 10_000),
         ),
         chains=tuple(
-            ChainParameters(ChainId(chain), 2, 30, 10, BridgeClass.CANONICAL) for chain in chains
+            ChainParameters(
+                ChainId(chain),
+                finality_s=2,
+                bridge_p95_s=30,
+                execution_s=10,
+                bridge_class=BridgeClass.CANONICAL,
+            )
+            for chain in chains
         ),
         venues=(),
         scenarios=_SCENARIOS,

@@ -1,4 +1,4 @@
-"""The editable form of a parameter set: JSON with field names, and symbols as text.
+"""Convert governance parameters to and from editable JSON, with field names and symbols as text.
 
     Parameters ─ to_json ─▶ {"margin": {"markets": [{"symbol": "ETH-USD", …}]}, …}
                ◀─ parse ──  no unknown field; only optional fields may be left out
@@ -23,7 +23,7 @@ def to_json(value: Any) -> Any:
         }
     if isinstance(value, tuple):
         return [to_json(item) for item in value]
-    return _text(value) if isinstance(value, bytes) else int(value)
+    return _symbol_or_hex(value) if isinstance(value, bytes) else int(value)
 
 
 def parse(value: Any) -> Parameters:
@@ -32,7 +32,7 @@ def parse(value: Any) -> Parameters:
     Raises:
         ValueError: a field is missing, unknown, of the wrong type, or invalid.
     """
-    parameters = _typed(Parameters, value, "parameters")
+    parameters = _parse_as(Parameters, value, "parameters")
     return Parameters.decode(parameters.encode())
 
 
@@ -58,7 +58,7 @@ def _to_json_or_none(row: Any) -> Any:
     return None if row is None else to_json(row)
 
 
-def _text(raw: bytes) -> str:
+def _symbol_or_hex(raw: bytes) -> str:
     try:
         text = symbol_text(raw)
         return text if text.isprintable() and symbol(text) == raw else "0x" + raw.hex()
@@ -66,7 +66,7 @@ def _text(raw: bytes) -> str:
         return "0x" + raw.hex()
 
 
-def _typed(kind: Any, value: Any, name: str) -> Any:
+def _parse_as(kind: Any, value: Any, name: str) -> Any:
     if dataclasses.is_dataclass(kind) and isinstance(kind, type):
         hints = get_type_hints(kind)
         names = [f.name for f in dataclasses.fields(kind) if f.init]
@@ -74,21 +74,23 @@ def _typed(kind: Any, value: Any, name: str) -> Any:
         optional = {f.name for f in dataclasses.fields(kind) if is_optional(f)}
         if mismatched := (present - set(names)) | (set(names) - present - optional):
             raise ValueError(f"{name}: {min(mismatched)} is missing or unknown")
-        return kind(**{n: _typed(hints[n], value[n], f"{name}.{n}") for n in names if n in present})
+        return kind(
+            **{n: _parse_as(hints[n], value[n], f"{name}.{n}") for n in names if n in present}
+        )
     if isinstance(kind, GenericAlias):
         if not isinstance(value, list):
             raise ValueError(f"{name} is not a list")
         item = get_args(kind)[0]
-        return tuple(_typed(item, element, f"{name}[{at}]") for at, element in enumerate(value))
+        return tuple(_parse_as(item, element, f"{name}[{at}]") for at, element in enumerate(value))
     base = getattr(kind, "__supertype__", kind)
     if base is bytes:
-        return _raw(value, name)
+        return _parse_bytes(value, name)
     if type(value) is not int or not -(2**63) <= value < 2**63:
         raise ValueError(f"{name} is not a 64-bit integer")
     return value
 
 
-def _raw(value: Any, name: str) -> bytes:
+def _parse_bytes(value: Any, name: str) -> bytes:
     if not isinstance(value, str):
         raise ValueError(f"{name} is not a string")
     try:

@@ -1,7 +1,7 @@
 """Parameters of the margin model: volatilities, latencies, haircuts and margin ratios.
 
 underlyings ─┬─ assets (haircut)    chains ── latency buckets ─▶ λ(asset, L)
-             └─ markets (ratios)    scenarios, offsets, watch threshold
+             └─ markets (ratios)    stress scenarios, watch threshold
 
 λ is the share by which a price may move during the latency L of bringing funds from another chain.
 IMR and MMR are the initial and maintenance margin requirements. A leg here is one balance, debt or
@@ -41,21 +41,22 @@ class LatencyParameters:
 
     bucket_s: tuple[int, ...]
     k: int
-    """λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L."""
+    """λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L; `UnderlyingParameters` holds J and both σ."""
 
 
 @dataclass(frozen=True, slots=True)
 class UnderlyingParameters:
-    """The price risk of an underlying.
+    """The price risk of an underlying, such as ETH for both WETH and the market ETH-USD.
 
     Args:
-        jump_ppm: the floor J, one per latency bucket.
+        group: its `RiskGroup`.
+        jump_ppm: J, the minimum price jump that is assumed, for each latency bucket.
         sigma_ewma_ppm: volatility per √minute in the previous epoch.
         sigma_long_ppm: long-run volatility per √minute.
         basis_ppm: how far a pair of opposite positions may diverge.
-        depth: µUSD of forced trades that move the price by a factor e, or 0 if it is not traded.
-            Governance sets it in steps, because a flash loan can inflate a pool's depth for one
-            block.
+        depth: market depth in µUSD: selling x multiplies the price by exp(−x / depth). 0 if it is
+            not traded. Governance sets it in steps, because a flash loan can inflate a pool's depth
+            for one block.
     """
 
     symbol: bytes
@@ -84,7 +85,7 @@ class MarketParameters:
     Args:
         initial_ppm: the margin ratio to open a position (IMR).
         maintenance_ppm: the margin ratio to keep it open (MMR).
-        concentration: 10**-6 ppm per square root of a size unit.
+        concentration: raises the ratios of large positions by concentration · √size / 10**6 ppm.
     """
 
     symbol: bytes
@@ -97,7 +98,7 @@ class MarketParameters:
 
 @dataclass(frozen=True, slots=True)
 class ChainParameters:
-    """A chain's delays, the class of its bridge, and its smallest transfer.
+    """A chain's delays, which add up to its latency L, its bridge's class, and its costs.
 
     Args:
         transfer_minimum: µUSD; keepers make no smaller transfer in this chain's vault, because they
@@ -116,7 +117,7 @@ class ChainParameters:
 
 @dataclass(frozen=True, slots=True)
 class VenueParameters:
-    """A venue that liquidates on its own state, so `local_ppm` of its MMR must be held there."""
+    """A venue that ignores collateral elsewhere, so `local_ppm` of its MMR must be held there."""
 
     chain: ChainId
     venue: bytes
@@ -135,13 +136,16 @@ class MarginParameters:
 
     Args:
         positive_pnl_ppm: weight of a profit that is not realised, for the initial margin.
-        concentration_floor_ppm: share of the flat ratio to which concentration is added.
+        concentration_floor_ppm: a position's ratio is max(r, this share of r + concentration),
+            where r is its market's ratio.
         leg_cost: µUSD a keeper needs to close one perp or debt leg.
-        local_ppm: local fraction of venues not listed; 0 for venues cleared by credit.
-        bridge_class_ppm: surcharge on hedged notional over chains, by the worst class on the way.
-        scenarios: shock ppm by risk group (major, alt, stable), 16 rows.
-        initial_scenario_ppm: weight of the worst loss for the initial requirement.
-        watch_health_ppm: accounts below are in the watch tree; from `SEAL_ALL` on every account is.
+        local_ppm: `VenueParameters.local_ppm` of venues not in `venues`; 0 if they rely on credit.
+        bridge_class_ppm: extra margin on notional that is hedged across chains, by the least safe
+            `BridgeClass` among them.
+        scenarios: stress scenarios; each is a price move in ppm per `RiskGroup`.
+        initial_scenario_ppm: the weight of the worst scenario's loss in the initial requirement.
+        watch_health_ppm: the watch threshold. A snapshot commits to the margin of each account
+            below this health factor, and of every account if it is `SEAL_ALL` or more.
     """
 
     latency: LatencyParameters

@@ -44,8 +44,8 @@ class Parameters:
         Raises:
             ValueError: the bytes are not canonical, have another version, or have invalid values.
         """
-        # Error texts enter consensus, so they must be fixed and never come from a library.
-        if len(raw) < 2 or raw[0] != 0x92 or raw[1] > 0x7F:  # a list of two, first a small number
+        # Error texts become part of the agreed state: never reword them or quote a library.
+        if len(raw) < 2 or raw[0] != 0x92 or raw[1] > 0x7F:  # msgpack for [version < 128, …]
             raise ValueError("parameters do not decode")
         if raw[1] != VERSION:
             raise ValueError(f"parameters have version {raw[1]}, not {VERSION}")
@@ -86,7 +86,7 @@ class Parameters:
 
 
 def is_optional(field: Field[object]) -> bool:
-    """Return whether a parameter was added with rule set 2: 0, its default, leaves it unset."""
+    """Return whether a parameter was added with rule set 2. Its default, 0, means unset."""
     return field.init and field.default is not MISSING
 
 

@@ -1,6 +1,7 @@
 """Parameters of committee rotation.
 
-Rotation replaces the committee between epochs. A tick is the fixed time step of consensus.
+Rotation replaces the committee between epochs, after the new members have generated their threshold
+key. A tick is the fixed time step of consensus.
 """
 
 from dataclasses import dataclass
