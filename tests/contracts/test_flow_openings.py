@@ -129,7 +129,7 @@ def test_plain_orders_with_the_same_pause_between_them_do_split(net: Net) -> Non
     net.trade(0, "alice", OPENS[0])
     net.day()
     refresh_prices(net)
-    with pytest.raises(Reverted, match=r"credit expired|the house is full"):
+    with pytest.raises(Reverted, match=r"credit expired|insufficient pool credit"):
         net.trade(1, "alice", OPENS[1])
     assert result(net).startswith("split")
 
