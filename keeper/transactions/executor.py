@@ -17,7 +17,7 @@ from typing import Self
 import structlog
 import trio
 
-from keeper.chain.port import BlockRef, Call, Chain, Fees, Simulation
+from keeper.chain.port import Call, Chain, Fees, Simulation
 from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.metrics import Metrics
@@ -134,7 +134,6 @@ class Executor:
         self,
         intent: Intent,
         *,
-        certified: BlockRef | None = None,
         wait_for_finality: bool = True,
         on_simulated: Callable[[Simulation, Fees], None] | None = None,
     ) -> TaskOutcome:
@@ -142,8 +141,6 @@ class Executor:
 
         Args:
             intent: what to do.
-            certified: the block on which the plan was made. The intent is then simulated there
-                first, and again at the head before it is signed.
             wait_for_finality: if False, return as soon as the transaction is mined, or has
                 offered its nonce to the next task because it would revert. Both can still change.
             on_simulated: called with the first simulation and the current fees.
@@ -152,7 +149,7 @@ class Executor:
             LocalError: another intent has this key, or the sender has no account.
             RemoteFault: the chain could not be read. Nothing has been stored.
         """
-        return (await self._submit([intent], certified, wait_for_finality, on_simulated))[0]
+        return (await self._submit([intent], wait_for_finality, on_simulated))[0]
 
     async def submit_together(
         self, intents: Sequence[Intent], *, wait_for_finality: bool = True
@@ -170,12 +167,11 @@ class Executor:
         """
         if len({(intent.chain, intent.role) for intent in intents}) != 1:
             raise ValueError("intents that are sent together need the same chain and sender")
-        return await self._submit(intents, None, wait_for_finality, None)
+        return await self._submit(intents, wait_for_finality, None)
 
     async def _submit(
         self,
         intents: Sequence[Intent],
-        certified: BlockRef | None,
         wait_for_finality: bool,
         on_simulated: Callable[[Simulation, Fees], None] | None,
     ) -> list[TaskOutcome]:
@@ -188,9 +184,9 @@ class Executor:
         stored = [await self._journal.task(intent.key) for intent in intents]
         if stored[0] is None:
             with priority(Priority.EXECUTOR):
-                if worker is not None and certified is None:
+                if worker is not None:
                     prepared = await worker.preparer.prepare(first, intents[1:])
-                simulation = await self._simulation(first, certified, prepared)
+                simulation = await self._simulation(first, prepared)
                 if on_simulated is not None:
                     chain = self._chains[first.chain]
                     on_simulated(
@@ -261,10 +257,8 @@ class Executor:
 
         return (await self._journal.until(key, ended)).outcome
 
-    async def _simulation(
-        self, intent: Intent, certified: BlockRef | None, prepared: PreparedTransaction | None
-    ) -> Simulation:
-        """Return the prepared simulation, or simulate at the certified or the newest block."""
+    async def _simulation(self, intent: Intent, prepared: PreparedTransaction | None) -> Simulation:
+        """Return the prepared simulation, or simulate at the newest block."""
         if prepared is not None:
             if isinstance(prepared.simulation, RemoteFault):
                 raise prepared.simulation
@@ -276,4 +270,4 @@ class Executor:
             intent.value,
             b"" if self._capabilities.sends else intent.code,
         )
-        return await self._chains[intent.chain].simulate(call, certified)
+        return await self._chains[intent.chain].simulate(call)

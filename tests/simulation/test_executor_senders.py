@@ -216,10 +216,6 @@ async def test_a_call_that_would_revert_never_takes_a_nonce() -> None:
         outcome = await at.executor.submit(intent(3, data=b""))
         assert (outcome.status, outcome.reason) == (Status.REFUSED, Reason.REVERTED)
         assert at.ledger.task(intent(3).key) is None
-        stale = BlockRef(CHAIN, BlockNumber(1), bytes(32))
-        with pytest.raises(RemoteFault) as caught:
-            await at.executor.submit(intent(3), certified=stale)
-        assert caught.value.reason is Reason.MISSING_BLOCK
 
 
 async def test_a_call_is_simulated_again_right_before_signing() -> None:
