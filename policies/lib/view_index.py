@@ -31,8 +31,6 @@ STOPPED = 2
 """The level at which a circuit breaker stops an action."""
 EVERYWHERE = bytes(32)
 """The scope of a global circuit breaker."""
-WEI_PRICE = 10**20
-"""wei · price (10**-8 USD) per µUSD: 10**18 · 10**8 / 10**6."""
 
 
 class ViewIndex:

@@ -7,7 +7,7 @@ millionths of a dollar, `coins` a native token balance, and `pays` the transacti
 from collections.abc import Callable
 from typing import Any
 
-from keeper.common.units import ChainId, ceil_div
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
 from keeper.node.dashboard.formatting import (
     chain_name,
@@ -18,7 +18,6 @@ from keeper.node.dashboard.formatting import (
 )
 from keeper.node.monitoring.gas_balance import GWEI, GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
-from policies.lib.view_index import WEI_PRICE
 
 MAX_SHOWN_COUNT = 1_000
 """Above this number of affordable transactions, the exact count is not shown."""
@@ -91,8 +90,8 @@ class Earnings:
                 max(0, gwei - recorded_gwei) * GWEI,
                 self._native_price(chain),
             )
-            if price:  # dividing by WEI_PRICE converts wei × price to µUSD
-                times, cost = times + count, cost + ceil_div(wei * price, WEI_PRICE)
+            if price:
+                times, cost = times + count, cost + ceil_div(wei * price, WEI_PRICE_PER_MICRO_USD)
             elif count > 0:
                 label = f"Gas on {chain_name(chain)}: {gas(wei, chain)}"
                 rows.append({"id": f"gas {chain}", "what": label, "times": count, "uusd": None})

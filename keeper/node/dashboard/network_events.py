@@ -12,7 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 
-from keeper.common.units import ChainId, ceil_div
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
 from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.formatting import (
@@ -29,7 +29,6 @@ from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.task import Target
 from keeper.snapshot.decisions import Decision
-from policies.lib.view_index import WEI_PRICE
 from policies.records.format import Entry, ReceiptEntry
 
 LOOK_BACK_VIEWS = 500
@@ -118,7 +117,9 @@ class NetworkEvents:
         task, keeper, amount = decision.fields[:3]
         if keeper != self._me or not isinstance(amount, int) or not isinstance(task, bytes):
             return
-        cost = ceil_div(amount * self._native_price(decision.chain), WEI_PRICE)  # in µUSD
+        cost = ceil_div(
+            amount * self._native_price(decision.chain), WEI_PRICE_PER_MICRO_USD
+        )  # in µUSD
         if cost:
             self._event_log.record_earning(decision.leaf, EarningKind.PENALTIES, -cost)
         self._event_log.add(
