@@ -116,10 +116,13 @@ _WATCHING = '''    def __init__(self, config: {title}Config) -> None:
     def decide(self, view: MarketView, state: bytes) -> tuple[Sequence[Decision], bytes]:
         """Return one decision per open task."""
         health = {{account.account: account.health_ppm for account in view.accounts}}
-        return [
-            Skip(task.task, f"observing only; health {{health.get(task.account, 0)}} ppm")
-            for task in sorted(view.tasks, key=lambda task: task.task)
-        ], state
+        decisions: list[Decision] = []
+        for task in sorted(view.tasks, key=lambda task: task.task):
+            health_ppm = health.get(task.account, 0)
+            level = "urgent" if health_ppm < self.config.urgent_ppm else "not urgent"
+            reason = f"observing only; health {{health_ppm}} ppm is {{level}}"
+            decisions.append(Skip(task.task, reason))
+        return decisions, state
 '''
 
 _TEST = '''"""Test that the policy is deterministic, answers in time and documents its settings."""
@@ -250,10 +253,10 @@ def _substitutions(kind: Kind) -> dict[str, str]:
         "more": "",
         "base": "msgspec.Struct",
         "also": "",
-        "field": "share_ppm",
+        "field": "urgent_ppm",
         "limits": "ge=0,\n            le=1_000_000",
-        "about": "Share of the funds to use.",
-        "default": "500_000",
+        "about": "Health factor in ppm below which a task is reported as urgent.",
+        "default": "900_000",
         "parent": "",
         "summary": "Skips every task. Use it as a starting point.",
         "body": _WATCHING,
