@@ -34,7 +34,7 @@ class SenderRole(StrEnum):
     SETTLEMENT = "settlement"
     """Relays sealed decisions, fills orders, and sends the guard's transactions."""
     HOUSEKEEPING = "housekeeping"
-    """For work that can wait; its fees rise most slowly."""
+    """Reserved for work that can wait; no duty uses it. Its fees rise most slowly."""
 
 
 class Mode(StrEnum):

@@ -1,7 +1,7 @@
 """Policies: a day of one-second views backtested, 1,000 runs of a sweep, boot, kill, decisions.
 
-`python scripts/benches/policy.py PART` measures one part: day, sweeps, host or sins. Each is a
-process of its own: peak memory is only reported for a process's whole lifetime.
+`python scripts/benches/policy.py PART` measures one part: day, sweeps, host or hostile. Each is
+a process of its own: peak memory is only reported for a process's whole lifetime.
 
 Views hold accounts near liquidation with two legs each; one account in a hundred has an open task
 (five of a hundred in the small view). Times through the pipe and of a boot are medians of the
@@ -152,7 +152,7 @@ async def hostile_policies() -> None:
         ]
         at_most(f"policy_lag_{name.lower()}", min(tries), "ms", 20)
         worst = max(worst, min(tries))
-    at_most("policy_lag_of_the_worst_sin", worst, "ms", 20)
+    at_most("policy_lag_of_the_worst_hostile_policy", worst, "ms", 20)
 
 
 async def hostile_policy_lag(
@@ -289,5 +289,5 @@ if __name__ == "__main__":
     if len(sys.argv) == 2:
         trio.run(measure, sys.argv[1])
     else:
-        for one in ("day", "sweeps", "host", "sins"):
+        for one in ("day", "sweeps", "host", "hostile"):
             subprocess.run([sys.executable, __file__, one], check=True)
