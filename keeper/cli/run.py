@@ -22,8 +22,8 @@ import typer
 from msgspec.structs import replace
 
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import short
 from keeper.node import supervisor
-from keeper.node.dashboard.formatting import short
 from keeper.node.log_writer import LogWriter
 from keeper.node.node import Node
 from keeper.node.reload import run_reloading

@@ -16,7 +16,7 @@ from rich.text import Text
 from keeper.cli.common.output import JsonFlag, console, print_json, print_out
 from keeper.cli.status import ask_keeper
 from keeper.common.errors import UnreachableError
-from keeper.node.dashboard.formatting import health, truncated_dollars
+from keeper.common.formatting import health, truncated_dollars
 from keeper.settings import config
 from keeper.settings.config import Config
 

@@ -11,8 +11,8 @@ import typer
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
 from keeper.cli.venue_borrowers import spec_of
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import sentence, truncated_dollars
 from keeper.common.store import Store
-from keeper.node.dashboard.formatting import sentence, truncated_dollars
 from keeper.node.dashboard.venues import scoreboard_text
 from keeper.policy_runtime.venue.scoreboard import (
     USD_PER_MILLION_CALLS,

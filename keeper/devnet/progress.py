@@ -16,8 +16,8 @@ import trio
 from rich.console import Console
 from rich.status import Status
 
+from keeper.common.formatting import count
 from keeper.devnet.cluster import Cluster
-from keeper.node.dashboard.formatting import count
 
 SILENCE_S = 8.0
 """The time without output after which the status is printed, if it cannot update in place."""

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from keeper.common.formatting import short
 from keeper.node.dashboard.event_log import EarningKind
-from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Urgency
 from tests.support.browser import Browser, chromium
 from tests.support.clearing_model import A

@@ -19,13 +19,13 @@ import structlog
 import trio
 import trio.testing
 
+from keeper.common.formatting import short
 from keeper.common.units import PPM
 from keeper.guard import history, service
 from keeper.guard.formatting import USD
 from keeper.guard.lending import LendingChain
 from keeper.guard.protection import Protection, ProtectionState, assess
 from keeper.guard.rescue import AUTO, GuardSettings, RescueMethod, RescueState
-from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import ALERT_KINDS, Urgency
 from keeper.transactions.request import Intent, TaskState
 from tests.support.guard_memory_chains import GWEI, GuardEnv, PersistentStore, now

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
+from keeper.common.formatting import truncated_dollars
 from keeper.common.hashing import type_hash
 from keeper.contracts import topic
 from keeper.devnet.contract_harness import Contract
-from keeper.node.dashboard.formatting import truncated_dollars
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 
 REPAY_TOPIC = type_hash("Repay(address,address,address,uint256,bool)")

@@ -8,9 +8,9 @@ import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from keeper.common.formatting import count, native_amount, truncated_dollars
 from keeper.common.units import PPM
 from keeper.devnet.litecoind import UNITS_PER_COIN
-from keeper.node.dashboard.formatting import count, native_amount, truncated_dollars
 from keeper.snapshot.settlement.flow import ABORT, COMMIT
 
 Format = Callable[[Any], str]

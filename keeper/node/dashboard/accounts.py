@@ -15,14 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
-from keeper.common.legs import Leg, LegKind
-from keeper.common.units import PPM, symbol_text
-from keeper.contracts.records.positions import system_accounts
-from keeper.margin.engine import Engine
-from keeper.margin.marks import Marks, Unpriced
-from keeper.node.api.snapshots import SnapshotRoutes
-from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import (
+from keeper.common.formatting import (
     MAX_HEALTH,
     chain_name,
     count,
@@ -30,6 +23,13 @@ from keeper.node.dashboard.formatting import (
     title,
     truncated_dollars,
 )
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, symbol_text
+from keeper.contracts.records.positions import system_accounts
+from keeper.margin.engine import Engine
+from keeper.margin.marks import Marks, Unpriced
+from keeper.node.api.snapshots import SnapshotRoutes
+from keeper.node.dashboard.event_log import EventLog
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters, RiskGroup
 from keeper.snapshot.derive import Snapshot

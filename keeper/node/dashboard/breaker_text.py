@@ -1,7 +1,7 @@
 """Describe a circuit breaker's rule and scope for the dashboard and for notifications."""
 
+from keeper.common.formatting import chain_name
 from keeper.margin.breaker import DESCRIPTIONS, Trip, TripRule, scope_text
-from keeper.node.dashboard.formatting import chain_name
 
 RULE_NAMES: dict[str, str] = {
     TripRule.ORACLE: "unreliable price",

@@ -7,15 +7,15 @@ millionths of a dollar, `coins` a native token balance, and `pays` the transacti
 from collections.abc import Callable
 from typing import Any
 
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
-from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
-from keeper.node.dashboard.formatting import (
+from keeper.common.formatting import (
     chain_name,
     gas,
     native_amount,
     title,
     truncated_dollars,
 )
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
+from keeper.node.dashboard.event_log import VERSION_2_LABELS, EarningKind, EventLog
 from keeper.node.monitoring.gas_balance import GWEI, GasBalanceMonitor
 from keeper.transactions.ledger import TransactionLedger
 

@@ -13,6 +13,18 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from keeper.common.formatting import (
+    CHAINS,
+    MAX_HEALTH,
+    chain_name,
+    count,
+    gas,
+    health,
+    sentence,
+    short,
+    title,
+    truncated_dollars,
+)
 from keeper.common.units import PPM, ChainId
 from keeper.guard.history import phase_of
 from keeper.guard.margin.directory import lending_of
@@ -25,18 +37,6 @@ from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus
 from keeper.node.dashboard.accounts import SPARKLINE_POINTS
 from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.dashboard.formatting import (
-    CHAINS,
-    MAX_HEALTH,
-    chain_name,
-    count,
-    gas,
-    health,
-    sentence,
-    short,
-    title,
-    truncated_dollars,
-)
 from keeper.node.dashboard.guard_alerts import GuardAlerts
 from keeper.node.dashboard.portfolio import portfolio_section
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency

@@ -9,13 +9,13 @@ names what prevents a full rescue. `live` is whether the keeper may send transac
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from keeper.common.formatting import short
 from keeper.guard.formatting import USD  # one dollar in µUSD
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import Shortage
 from keeper.guard.position import Position
 from keeper.guard.protection import STALE_S, ProtectionState
 from keeper.guard.status import AccountStatus
-from keeper.node.dashboard.formatting import short
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency
 
 MAX_REASON_LENGTH = 400

@@ -12,7 +12,7 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
-from keeper.node.dashboard.formatting import count, health, short
+from keeper.common.formatting import count, health, short
 from policies.api import MarketView
 from policies.records.format import Awarded, RecordError, RecordReader, Sealed, Viewed, files_in
 

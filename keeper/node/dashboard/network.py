@@ -12,6 +12,15 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from keeper.common.formatting import (
+    chain_name,
+    count,
+    keeper_name,
+    sentence,
+    short,
+    title,
+    truncated_dollars,
+)
 from keeper.common.units import ChainId
 from keeper.margin.breaker import LEVELS_BY_RULE, TripRule
 from keeper.margin.marks import Marks
@@ -22,15 +31,6 @@ from keeper.node.dashboard.accounts import NetworkAccounts
 from keeper.node.dashboard.breaker_text import cause_text
 from keeper.node.dashboard.earnings import Earnings
 from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import (
-    chain_name,
-    count,
-    keeper_name,
-    sentence,
-    short,
-    title,
-    truncated_dollars,
-)
 from keeper.node.dashboard.network_events import NetworkEvents
 from keeper.node.dashboard.network_income import NetworkIncome
 from keeper.node.dashboard.venues import venue_rows

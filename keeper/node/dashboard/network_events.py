@@ -12,10 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 
-from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
-from keeper.node.dashboard.accounts import NetworkAccounts
-from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
-from keeper.node.dashboard.formatting import (
+from keeper.common.formatting import (
     chain_name,
     gas,
     health,
@@ -24,6 +21,9 @@ from keeper.node.dashboard.formatting import (
     title,
     truncated_dollars,
 )
+from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
+from keeper.node.dashboard.accounts import NetworkAccounts
+from keeper.node.dashboard.event_log import DashboardEvent, EarningKind, EventLog
 from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.monitoring.alerts import Urgency
 from keeper.snapshot.archive import Archive, ArchivedView

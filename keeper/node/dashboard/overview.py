@@ -22,11 +22,11 @@ import trio
 
 from keeper import __version__
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.formatting import chain_name, sentence
 from keeper.common.metrics import Metrics
 from keeper.node.dashboard.accounts import Accounts
 from keeper.node.dashboard.breaker_text import subject_text
 from keeper.node.dashboard.event_log import DashboardEvent, EventLog
-from keeper.node.dashboard.formatting import chain_name, sentence
 from keeper.node.monitoring.alert_tracker import (
     SERIOUS_URGENCIES,
     AlertRaised,

@@ -6,11 +6,11 @@ and a short that hedge each other; it has an open delta when their sizes no long
 
 from typing import Any
 
+from keeper.common.formatting import count, short
 from keeper.guard.formatting import percent
 from keeper.guard.margin.state import margin_account_of
 from keeper.guard.portfolio import view
 from keeper.guard.service import Guard
-from keeper.node.dashboard.formatting import count, short
 from keeper.node.monitoring.alerts import Urgency
 from keeper.venues.margin_account import net_delta
 

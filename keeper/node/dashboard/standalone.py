@@ -10,11 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from keeper.chain.port import Chain
-from keeper.common.units import ChainId
-from keeper.guard.wiring import liquidator_chains
-from keeper.node.dashboard.earnings import Earnings
-from keeper.node.dashboard.event_log import EventLog
-from keeper.node.dashboard.formatting import (
+from keeper.common.formatting import (
     chain_name,
     count,
     keeper_name,
@@ -22,6 +18,10 @@ from keeper.node.dashboard.formatting import (
     title,
     truncated_dollars,
 )
+from keeper.common.units import ChainId
+from keeper.guard.wiring import liquidator_chains
+from keeper.node.dashboard.earnings import Earnings
+from keeper.node.dashboard.event_log import EventLog
 from keeper.node.dashboard.receipts import record_liquidation, record_receipt
 from keeper.node.dashboard.venues import bids_summary, venue_rows
 from keeper.node.monitoring.alerts import Alert, Remedy, Urgency

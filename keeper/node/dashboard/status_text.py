@@ -9,7 +9,7 @@ that fills cross-chain orders.
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from keeper.node.dashboard.formatting import chain_name, count, sentence, truncated_dollars
+from keeper.common.formatting import chain_name, count, sentence, truncated_dollars
 from keeper.node.dashboard.venues import venue_summary
 from keeper.settings.config import policy_modes_text
 

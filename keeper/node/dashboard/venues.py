@@ -9,8 +9,8 @@ timing with the liquidations that happened on the chain, and gives each a `Verdi
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from keeper.common.formatting import count, sentence, truncated_dollars
 from keeper.guard.formatting import duration
-from keeper.node.dashboard.formatting import count, sentence, truncated_dollars
 from keeper.node.monitoring.alerts import Urgency
 from keeper.policy_runtime.venue.scoreboard import USD_PER_MILLION_CALLS, Verdict, monthly
 

@@ -6,6 +6,7 @@ account.
 """
 
 from keeper.common.errors import FlowkeeperError, RemoteFault
+from keeper.common.formatting import short
 from keeper.guard.inspection import inspect
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.venue import KeyCheck, MarginVenue
@@ -13,7 +14,6 @@ from keeper.guard.protection import ProtectionState, while_stopped
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.wiring import has_guarded_accounts
-from keeper.node.dashboard.formatting import short
 from keeper.node.dashboard.guard_alerts import remedy_of
 from keeper.node.doctor.finding import Finding, Grade, failure, ok, warning
 from keeper.settings.config import Config

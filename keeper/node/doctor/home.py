@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from keeper.common.errors import FlowkeeperError, LocalError, StoreError
+from keeper.common.formatting import count
 from keeper.common.store import Store
-from keeper.node.dashboard.formatting import count
 from keeper.node.doctor.finding import Finding, failure, ok, warning
 from keeper.settings import config, keys, network
 from keeper.settings.config import Config

@@ -10,7 +10,7 @@ A flapping alert is announced once. The status worsens immediately and improves 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from keeper.node.dashboard.formatting import count, sentence
+from keeper.common.formatting import count, sentence
 from keeper.node.monitoring.alerts import BY_URGENCY, Alert, Remedy, Urgency
 
 RESOLVE_AFTER_S = 15.0

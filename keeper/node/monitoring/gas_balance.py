@@ -12,8 +12,8 @@ from keeper.chain.port import Chain, Fees
 from keeper.chain.reads import ReadResults, read
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.errors import RemoteFault
+from keeper.common.formatting import chain_name, count, gas, short
 from keeper.common.units import ChainId
-from keeper.node.dashboard.formatting import chain_name, count, gas, short
 from keeper.node.monitoring.alerts import Alert, Remedy
 
 NETWORK_POLL_S = 60.0

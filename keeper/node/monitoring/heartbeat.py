@@ -12,9 +12,9 @@ import structlog
 import trio
 
 from keeper.common.errors import ConfigError, RemoteFault
+from keeper.common.formatting import count
 from keeper.guard.protection import ProtectionState
 from keeper.guard.service import Guard
-from keeper.node.dashboard.formatting import count
 from keeper.node.monitoring.notifier import send
 from keeper.node.reload import is_reloading
 from keeper.settings.sections import Notify

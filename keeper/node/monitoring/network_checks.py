@@ -13,6 +13,7 @@ from shlex import quote
 from typing import Any
 
 from keeper.common.endpoint_url import redact_url
+from keeper.common.formatting import chain_name, count, keeper_name
 from keeper.common.units import ChainId
 from keeper.contracts.records.bonds import BondStatus, bonds
 from keeper.margin.breaker import Board
@@ -20,7 +21,6 @@ from keeper.node.api.network_status import NetworkStatus
 from keeper.node.api.status import STALE_VIEWS_S
 from keeper.node.components import NodeComponents
 from keeper.node.dashboard.breaker_text import alert_subject, cause_text
-from keeper.node.dashboard.formatting import chain_name, count, keeper_name
 from keeper.node.doctor.machine import LOW_FREE_BYTES, MIN_FREE_BYTES
 from keeper.node.epoch.manager import EpochManager
 from keeper.node.epoch.member import MemberWork

@@ -13,8 +13,8 @@ import structlog
 import trio
 
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import sentence
 from keeper.common.metrics import Metrics
-from keeper.node.dashboard.formatting import sentence
 from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
 from keeper.node.monitoring.alerts import BY_URGENCY, Urgency
 from keeper.settings.sections import Notify
