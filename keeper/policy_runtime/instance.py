@@ -122,5 +122,6 @@ class PolicyInstance:
                 policy=self.host.spec.name,
                 view=view.view,
                 error=text,
-                remedy="the built-in fallback policy decides meanwhile; try `keeper policy check`",
+                remedy="the built-in fallback policy decides meanwhile;"
+                f" try `keeper policy check {self.host.spec.name}`",
             )
