@@ -82,7 +82,7 @@ class StatusRoutes:
             "/livez": lambda _: Response(b'{"live": true}'),
             "/readyz": lambda _: self.health().response(),
             "/metrics": lambda _: Response(
-                self._metrics.exposition(), content_type="text/bytes_as_hex; version=0.0.4"
+                self._metrics.exposition(), content_type="text/plain; version=0.0.4"
             ),
             "/status": lambda _: json_response(self.status()),
             "/account": self._account,

@@ -31,6 +31,7 @@ def test_a_keeper_without_a_network_has_the_same_routes():
     assert status["mode"] == "live"
     assert status["health"] == {"ready": True, "reasons": [], "notes": []}
     assert routes["/readyz"]("").status == 200
+    assert routes["/metrics"]("").content_type == "text/plain; version=0.0.4"
     assert routes["/account"]("id=0x" + 32 * "ab").status == 404
     assert routes["/proof"]("id=nonsense").status == 404
 
