@@ -1,4 +1,4 @@
-"""The HTTP client for everything except JSON-RPC: httpx with a deadline and a size limit.
+"""The HTTP client for everything except a keeper's JSON-RPC: httpx with a deadline and size limit.
 
 Proxy settings of the environment are ignored, because a proxy cannot reach services on this machine
 and must not see credentials. Redirects are not followed. Responses are requested uncompressed and

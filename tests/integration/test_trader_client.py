@@ -93,7 +93,8 @@ def test_an_endpoint_that_is_down_or_on_another_chain_is_skipped(net):
     dead, wrong = f"http://127.0.0.1:{free_port()}/secret", net.urls[str(VENUE)]
     client = Client(net.folder, KEY, rpc={HUB: [dead, wrong, net.urls[str(HUB)]]})
     assert client.web3(HUB).eth.chain_id == HUB
-    with pytest.raises(UnreachableError, match="ConnectionError; it serves chain 31502") as error:
+    causes = r"connect to 127\.0\.0\.1:\d+ failed; it serves chain 31502"
+    with pytest.raises(UnreachableError, match=causes) as error:
         Client(net.folder, KEY, rpc={HUB: [dead, wrong]}).show()
     assert "secret" not in str(error.value)
     socket = net.urls[str(HUB)].replace("http", "ws")

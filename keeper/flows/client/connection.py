@@ -247,7 +247,7 @@ class Connection:
                     logs += codec.logs(chain, self.request(chain, "eth_getLogs", query))
                 except UnreachableError as error:
                     cause = refusal_of(0, str(error))
-                    # web3 drops the message of an HTTP 400, with which some providers refuse.
+                    # Some providers refuse a range with HTTP 400, whose message is not kept.
                     if cause not in NEEDS_SMALLER_RANGE and "HTTP 400" in str(error):
                         cause = EndpointRefusal.RANGE
                     if cause not in NEEDS_SMALLER_RANGE or end == begin:

@@ -1,34 +1,27 @@
 """A web3 provider that fails over between a chain's endpoints, and observes their rate limits."""
 
 import itertools
+import json
 import time
 from collections.abc import Sequence
 from typing import Any, cast
 
 import trio
-from web3 import HTTPProvider, Web3
+from web3 import Web3
 from web3.providers.base import JSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
+from keeper.chain.blocking_http import HttpFailure, RateLimited, post_rpc
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
-from keeper.chain.http import retry_after_s
 from keeper.chain.provider_limits import EndpointRefusal, refusal_of
 from keeper.chain.rate_limit import RateLimiter
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.units import ChainId
 
-TIMEOUT_S = 15
 _RATE = EndpointRefusal.RATE
 _RATE_LIMITED = "the provider is rate-limiting"
-
-
-class _RateLimited(Exception):
-    """An endpoint refused a request because of its rate limit."""
-
-    def __init__(self, retry_after_s: float | None) -> None:
-        self.retry_after_s = retry_after_s
 
 
 def is_revert(response: RPCResponse) -> bool:
@@ -48,12 +41,8 @@ class FailoverProvider(JSONBaseProvider):
         super().__init__()
         self._chain, self._urls = chain, list(urls)
         self._verified: set[str] = set()
-        self._http = {
-            url: HTTPProvider(url, {"timeout": TIMEOUT_S}, exception_retry_configuration=None)
-            for url in urls
-            if url.startswith(("http://", "https://"))
-        }
-        self._limiters = {url: RateLimiter(time.monotonic) for url in self._http}
+        http_urls = [url for url in urls if url.startswith(("http://", "https://"))]
+        self._limiters = {url: RateLimiter(time.monotonic) for url in http_urls}
 
     def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
         """Return the first result or revert. If only rate limits prevent one, wait and repeat.
@@ -68,13 +57,14 @@ class FailoverProvider(JSONBaseProvider):
             for url in urls:
                 try:
                     response = self._answer(url, method, params)
-                except _RateLimited as error:
+                except RateLimited as error:
                     failures[url] = _RATE_LIMITED
                     if self._limiters[url].refused(error.retry_after_s, attempt, last_resort=True):
                         limited.append(url)
+                except HttpFailure as error:
+                    failures[url] = str(error)
                 except (OSError, ValueError, TypeError, AttributeError, RemoteFault) as error:
-                    status = getattr(getattr(error, "response", None), "status_code", None)
-                    failures[url] = f"HTTP {status}" if status else type(error).__name__
+                    failures[url] = type(error).__name__
                 else:
                     if not isinstance(response, str):
                         self._urls.sort(key=lambda other: other != url)
@@ -106,23 +96,17 @@ class FailoverProvider(JSONBaseProvider):
 
     def _request_http(self, url: str, method: RPCEndpoint, params: Any) -> RPCResponse:
         self._limiters[url].acquire_blocking(1)
-        try:
-            response = self._http[url].make_request(method, params)
-        except OSError as failure:
-            http = getattr(failure, "response", None)
-            if http is None or refusal_of(0, http.text[:500], http.status_code) is not _RATE:
-                raise
-            header = http.headers.get("Retry-After", "")
-            raise _RateLimited(retry_after_s(header.encode())) from None
+        request = json.loads(self.encode_rpc_request(method, params))  # web3 writes bytes as hex
+        response: RPCResponse = post_rpc(url, request)
         error: Any = response.get("error")
         error = error if isinstance(error, dict) and not is_revert(response) else {}
         if error and refusal_of(error.get("code", 0), str(error.get("message"))[:500]) is _RATE:
-            raise _RateLimited(None)
+            raise RateLimited(None)
         self._limiters[url].accepted(1)
         return response
 
     def _request(self, url: str, method: RPCEndpoint, params: Any) -> RPCResponse:
-        if url in self._http:
+        if url in self._limiters:  # only HTTP endpoints have one
             return self._request_http(url, method, params)
 
         async def call(client: EvmChain) -> dict[str, Any]:  # web3 has no synchronous websocket

@@ -5,20 +5,22 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-import requests
 import trio
 
-from keeper.chain import rate_limit
+from keeper.chain import blocking_http, rate_limit
 from keeper.chain.evm.connect import with_chain
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.table import IndexedLog, initial_table
 from keeper.chain.rpc import RpcError
 from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.store import Store
+from keeper.devnet.hyperliquid.server import serve
 from keeper.flows import certified_state
 from keeper.flows.client import provider
+from keeper.flows.client.connection import Connection
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
+from keeper.web.client import MAX_BODY, HttpResponse
 from tests.support.stub_providers import ClockedNode
 
 
@@ -60,49 +62,91 @@ def clock(monkeypatch):
     return clock
 
 
-def client(*answers):
-    """Return the traders' provider; each endpoint gives its answers in turn, and then results."""
-    failover = provider.FailoverProvider(
-        1, [f"http://127.0.0.1:1/{at}" for at in range(len(answers))]
-    )
-    for url, errors in zip(failover._http, answers, strict=True):
+@pytest.fixture
+def client(monkeypatch):
+    def make(*answers):
+        """Return the traders' provider; each endpoint gives its answers in turn, then results."""
+        by_url = {f"http://127.0.0.1:1/{at}": list(errors) for at, errors in enumerate(answers)}
 
-        def make_request(method, params, errors=errors):
-            answer = errors.pop(0) if errors else {"result": "0x1"}
-            if isinstance(answer, Exception):
-                raise answer
-            return answer
+        def respond(method, url, **options):
+            return by_url[url].pop(0) if by_url[url] else http_200({"result": "0x1"})
 
-        failover._http[url] = SimpleNamespace(make_request=make_request)
-    return failover
+        monkeypatch.setattr(blocking_http, "request_sync", respond)
+        return provider.FailoverProvider(1, list(by_url))
+
+    return make
+
+
+def http_200(body):
+    return HttpResponse(200, {}, json.dumps(body).encode(), "node")
 
 
 def http_429(message="Too Many Requests", **headers):
-    body = json.dumps({"error": {"message": message}})
-    return requests.HTTPError(response=SimpleNamespace(status_code=429, text=body, headers=headers))
+    return HttpResponse(429, headers, json.dumps({"error": {"message": message}}).encode(), "node")
 
 
 @pytest.mark.parametrize(
     ("answers", "waited_s"),
     [
         ([[http_429()] * 3], 3),
-        ([[{"error": {"code": -32016, "message": "over rate limit"}}]], 1),
-        ([[http_429(**{"Retry-After": "7"})]], 7),
+        ([[http_200({"error": {"code": -32016, "message": "over rate limit"}})]], 1),
+        ([[http_429(**{"retry-after": "7"})]], 7),
         ([[http_429()] * 99, []], 0),
     ],
 )
-def test_the_traders_client_waits_only_if_it_must(clock, answers, waited_s):
+def test_the_traders_client_waits_only_if_it_must(clock, client, answers, waited_s):
     assert client(*answers).make_request("eth_call", []) == {"result": "0x1"}
     assert clock.now == pytest.approx(waited_s, abs=0.6)
 
 
-def test_the_traders_client_reports_a_lasting_limit(clock):
+def test_the_traders_client_reports_a_lasting_limit(clock, client):
     with pytest.raises(UnreachableError, match="HTTP 429"):
         client([http_429("monthly quota")]).make_request("eth_call", [])
     assert clock.now == 0
     with pytest.raises(UnreachableError, match="the provider is rate-limiting"):
         client([http_429()] * 99).make_request("eth_call", [])
     assert clock.now < 30
+
+
+async def test_the_traders_client_fails_over_from_unusable_responses_and_urls():
+    """The test is async, because the blocking client must also work in a thread that runs trio."""
+    params = []
+
+    def answer(path, request):
+        params.append(request["params"])
+        return {
+            "/large": (200, {"result": "0" * MAX_BODY}),
+            "/broken": (502, None),
+            "/good": (200, {"result": "0x1"}),
+        }[path]
+
+    with serve(answer) as url:
+        bad = [f"{url}/large", f"{url}/broken", f"{url}/good#SECRETKEY"]
+        with pytest.raises(UnreachableError) as caught:
+            provider.FailoverProvider(1, bad).make_request("eth_call", [])
+        failover = provider.FailoverProvider(1, [*bad, f"{url}/good"])
+        assert failover.make_request("eth_getCode", [b"\xaa"]) == {"result": "0x1"}
+    assert (
+        f"too large (more than {MAX_BODY} bytes); HTTP 502; the text after #" in caught.value.what
+    )
+    assert "SECRETKEY" not in str(caught.value)
+    assert params[-1] == ["0xaa"]
+
+
+def test_a_log_query_with_an_oversized_response_is_repeated_with_fewer_blocks():
+    ranges = []
+
+    def answer(path, request):
+        if request["method"] != "eth_getLogs":
+            return 200, {"result": "0x1" if request["method"] == "eth_chainId" else "0x3"}
+        first, last = (int(request["params"][0][key], 16) for key in ("fromBlock", "toBlock"))
+        ranges.append((first, last))
+        return 200, {"result": "0" * MAX_BODY if last - first > 1 else []}
+
+    with serve(answer) as url:
+        connection = Connection(None, {1: [url]}, bytes(20), None)
+        assert connection.watch(1, bytes(20), [], 0)() == []
+    assert ranges == [(0, 3), (0, 1), (2, 3)]
 
 
 VAULT = b"\xaa" * 20
