@@ -41,7 +41,7 @@ def checksummed(value: Any) -> Any:
     return to_checksum_address(value) if is_address else value
 
 
-def entries(abi: Sequence[Mapping[str, Any]], name: str) -> list[Mapping[str, Any]]:
+def abi_entries_named(abi: Sequence[Mapping[str, Any]], name: str) -> list[Mapping[str, Any]]:
     """Return an ABI with one function or the "constructor", because a whole ABI is slow to load."""
     return [entry for entry in abi if entry.get("name", entry["type"]) == name]
 
@@ -57,7 +57,7 @@ def bound_function(
 
     An overloaded function is named by its whole signature.
     """
-    abi = entries(abi, function.partition("(")[0])
+    abi = abi_entries_named(abi, function.partition("(")[0])
     contract = w3.eth.contract(to_checksum_address(address), abi=abi)
     return contract.functions[function](*checksummed(args))
 
@@ -70,7 +70,7 @@ def _contract(name: str, function: str) -> "type[Contract]":
     compiled = artifact(name)
     eth = Web3(BaseProvider(), middleware=[]).eth  # it only encodes, so it needs no endpoint
     abi = (*compiled.abi, *_GENERATION_1_ABI.get(name, ()))
-    return eth.contract(abi=entries(abi, function), bytecode=compiled.bytecode)
+    return eth.contract(abi=abi_entries_named(abi, function), bytecode=compiled.bytecode)
 
 
 def creation_data(name: str, *args: object) -> bytes:

@@ -16,7 +16,13 @@ from typing import Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import (
+    MAX_UINT,
+    ZERO_ADDRESS,
+    Contract,
+    ContractHarness,
+    link_libraries,
+)
 from keeper.devnet.packages import compiled, package
 
 SOLC = "solc@0.8.27"
@@ -142,7 +148,7 @@ async def deploy_aave(
 
     async def make(name: str, *args: Any) -> Contract:
         return await harness.deploy(
-            contracts[name]["abi"], linked(contracts[name], libraries), *args
+            contracts[name]["abi"], link_libraries(contracts[name], libraries), *args
         )
 
     def known(name: str, address: str) -> Contract:

@@ -14,7 +14,7 @@ import trio
 from eth_typing import HexStr
 from eth_utils.address import to_checksum_address
 
-from keeper.chain.web3_contracts import bound_function, checksummed, entries
+from keeper.chain.web3_contracts import abi_entries_named, bound_function, checksummed
 from keeper.common.errors import LocalError
 from keeper.contracts import artifact
 from keeper.devnet.chains import Anvil
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from keeper.chain.trio_web3 import TrioWeb3
 
 GAS_LIMIT = 29_000_000
-RECEIPT_S = 20.0
+RECEIPT_TIMEOUT_S = 20.0
 POLL_S = 0.002
 ACCOUNT_COUNT = 8
-SLOTS = 8
+COPIED_STORAGE_SLOTS = 8
 """The number of storage slots that the constructors used here write."""
 ZERO_ADDRESS = "0x" + "00" * 20
 MAX_UINT = 2**256 - 1
 
 
-def linked(artefact: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
+def link_libraries(artefact: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
     """Return an artefact's creation code with the addresses of its libraries put in."""
     body: str = artefact["bytecode"].removeprefix("0x")
     for names in artefact.get("linkReferences", {}).values():
@@ -61,7 +61,9 @@ class Contract:
 
     def data(self, name: str, *args: Any) -> str:
         """Return the data of a call."""
-        contract = self.chain.w3.eth.contract(abi=entries(self.abi, name.partition("(")[0]))
+        contract = self.chain.w3.eth.contract(
+            abi=abi_entries_named(self.abi, name.partition("(")[0])
+        )
         return str(contract.encode_abi(name, checksummed(args)))
 
     async def tx(self, name: str, *args: Any, sender: str | None = None) -> "TxReceipt":
@@ -110,22 +112,25 @@ class ContractHarness:
         if to is not None:
             request["to"] = to_checksum_address(to)
         transaction_hash = await self.w3.eth.send_transaction(request)
-        with trio.move_on_after(RECEIPT_S):
+        with trio.move_on_after(RECEIPT_TIMEOUT_S):
             receipt = await self.w3.eth.wait_for_transaction_receipt(transaction_hash, None, POLL_S)
             if not receipt["status"]:
                 raise LocalError(f"a call of {to} with {data[:10]} reverted", where=self.anvil.url)
             return receipt
         raise LocalError(
-            f"0x{transaction_hash.hex()} was not mined in {RECEIPT_S:g} s", where=self.anvil.url
+            f"0x{transaction_hash.hex()} was not mined in {RECEIPT_TIMEOUT_S:g} s",
+            where=self.anvil.url,
         )
 
     async def deploy(self, abi: Sequence[Mapping[str, Any]], code: str, *args: Any) -> Contract:
         """Deploy creation code with constructor arguments."""
-        factory = self.w3.eth.contract(abi=entries(abi, "constructor"), bytecode=code)
+        factory = self.w3.eth.contract(abi=abi_entries_named(abi, "constructor"), bytecode=code)
         receipt = await self.send(None, factory.constructor(*checksummed(args)).data_in_transaction)
         return Contract(self, str(receipt["contractAddress"]), abi)
 
-    async def copy_to(self, original: Contract, address: str, slots: int = SLOTS) -> Contract:
+    async def copy_to(
+        self, original: Contract, address: str, slots: int = COPIED_STORAGE_SLOTS
+    ) -> Contract:
         """Copy a contract to a chosen address, such as its address on a real chain.
 
         The copy has the contract's code and its first storage slots.
@@ -162,6 +167,6 @@ async def automining(anvil: Anvil) -> AsyncIterator[None]:
         yield
     finally:
         if anvil.spec.block_time_s is not None:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + RECEIPT_S):
+            with trio.CancelScope(shield=True, deadline=trio.current_time() + RECEIPT_TIMEOUT_S):
                 await anvil.rpc.call("evm_setAutomine", [False])
                 await anvil.rpc.call("evm_setIntervalMining", [anvil.spec.block_time_s])

@@ -114,7 +114,7 @@ class FlowActors:
         assert address is not None, f"chain {chain} has no {name}"
         return address
 
-    async def submit(
+    async def read_integer(
         self, chain: ChainId, to: bytes, name: str, function: str, *args: object
     ) -> int:
         """Return the integer result of a view function at the head."""
@@ -122,12 +122,12 @@ class FlowActors:
 
     async def token_balance(self, chain: ChainId, address: bytes) -> int:
         """Return a party's token balance on a chain."""
-        return await self.submit(chain, self.token(chain), "DevToken", "balanceOf", address)
+        return await self.read_integer(chain, self.token(chain), "DevToken", "balanceOf", address)
 
     async def stopped(self, offer: MakerOffer) -> bool:
         """Return whether a breaker stops a maker on the origin or the destination chain."""
         levels = [
-            await self.submit(
+            await self.read_integer(
                 chain,
                 self.contract(chain, "Breaker"),
                 *("Breaker", "level", offer.scope, int(RestrictedAction.WITHDRAW)),
@@ -140,7 +140,7 @@ class FlowActors:
         """Return the flow's outcome at the head of each chain that holds a leg."""
         chains = {leg.chain: leg.escrow for leg in flow.legs}
         return {
-            chain: await self.submit(chain, escrow, "Escrow", "outcome", flow.id)
+            chain: await self.read_integer(chain, escrow, "Escrow", "outcome", flow.id)
             for chain, escrow in sorted(chains.items())
         }
 

@@ -74,7 +74,7 @@ class Litecoind:
     port: int
     wallet: str = ""
 
-    async def submit(self, method: str, *params: Any) -> Any:
+    async def call(self, method: str, *params: Any) -> Any:
         """Call an RPC method and return its result."""
         return await self.rpc.call(method, params)
 
@@ -84,13 +84,11 @@ class Litecoind:
 
     async def pay(self, address: str, amount: int) -> str:
         """Send units from the wallet to an address; return the transaction's id."""
-        return str(
-            await self.submit("sendtoaddress", address, str(Decimal(amount) / UNITS_PER_COIN))
-        )
+        return str(await self.call("sendtoaddress", address, str(Decimal(amount) / UNITS_PER_COIN)))
 
     async def received(self, address: str) -> int:
         """Return the confirmed amount that an address of the wallet has received."""
-        return amount_of(await self.submit("getreceivedbyaddress", address, 1))
+        return amount_of(await self.call("getreceivedbyaddress", address, 1))
 
     async def stop(self) -> None:
         """Terminate the process, and kill it if it does not exit in time."""
@@ -191,7 +189,7 @@ async def run_litecoind(
         await _wait_until_ready(daemon)
         if beside is not None:
             await _wait_until_synced(daemon, beside)
-        elif await daemon.submit("getblockcount") == 0:
+        elif await daemon.call("getblockcount") == 0:
             await _mine_initial_blocks(daemon, history)
         yield daemon
     finally:
@@ -204,7 +202,7 @@ async def _wait_until_ready(daemon: Litecoind) -> None:
     with trio.move_on_after(_START_S):
         while daemon.process.poll() is None:
             try:
-                await daemon.submit("getblockcount")
+                await daemon.call("getblockcount")
             except RemoteFault:
                 await trio.sleep(0.05)
             else:
@@ -214,9 +212,9 @@ async def _wait_until_ready(daemon: Litecoind) -> None:
 
 async def _wait_until_synced(daemon: Litecoind, other: Litecoind) -> None:
     """Wait until a daemon has the other's blocks, for as long as it makes progress."""
-    target, height = await other.submit("getblockcount"), 0
+    target, height = await other.call("getblockcount"), 0
     while height < target:
-        reached = await daemon.submit("waitforblockheight", target, int(1000 * _START_S))
+        reached = await daemon.call("waitforblockheight", target, int(1000 * _START_S))
         if reached["height"] <= height:
             raise UnreachableError(
                 "a second litecoind does not follow the first", where=daemon.rpc.name
@@ -230,13 +228,13 @@ async def _mine_initial_blocks(daemon: Litecoind, history: int) -> None:
     The median-time rule advances timestamps by a second every six blocks. Many blocks mined at the
     present time would therefore lie in the future, and keepers would have to wait for them.
     """
-    await daemon.submit("createwallet", "devnet")
-    daemon.wallet = await daemon.submit("getnewaddress")
-    await daemon.submit("setmocktime", int(time.time()) - 4 * 3600)
+    await daemon.call("createwallet", "devnet")
+    daemon.wallet = await daemon.call("getnewaddress")
+    await daemon.call("setmocktime", int(time.time()) - 4 * 3600)
     await daemon.mine(_EXTENSION_HEIGHT - 1)
-    await daemon.pay(await daemon.submit("getnewaddress", "", "mweb"), 50 * UNITS_PER_COIN)
+    await daemon.pay(await daemon.call("getnewaddress", "", "mweb"), 50 * UNITS_PER_COIN)
     await daemon.mine(10)
     # These rewards go to a script outside the wallet, which would slow down with each of them.
-    await mine_blocks(daemon.rpc, history, (await daemon.submit("decodescript", _OP_TRUE))["p2sh"])
-    await daemon.submit("setmocktime", 0)
+    await mine_blocks(daemon.rpc, history, (await daemon.call("decodescript", _OP_TRUE))["p2sh"])
+    await daemon.call("setmocktime", 0)
     await daemon.mine()

@@ -10,7 +10,13 @@ from typing import Any
 
 from eth_utils.address import to_checksum_address
 
-from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import (
+    MAX_UINT,
+    ZERO_ADDRESS,
+    Contract,
+    ContractHarness,
+    link_libraries,
+)
 from keeper.devnet.packages import artifact
 
 CORE = "@uniswap/v3-core@1.0.1"
@@ -95,7 +101,7 @@ async def deploy_uniswap(harness: ContractHarness, coin: str, cache: Path) -> Un
 
     async def make(pack: str, path: str, *args: Any) -> Contract:
         compiled = artifact(pack, path, cache)
-        return await harness.deploy(compiled["abi"], linked(compiled, {}), *args)
+        return await harness.deploy(compiled["abi"], link_libraries(compiled, {}), *args)
 
     factory = await make(CORE, _path("UniswapV3Factory"))
     both = (factory.address, coin)

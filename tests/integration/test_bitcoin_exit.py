@@ -37,7 +37,7 @@ async def keeper(*arguments: str) -> subprocess.CompletedProcess[bytes]:
 
 async def pass_days(daemon: Litecoind, until: int) -> None:
     """Let the ledger's own time, the median of eleven blocks, reach a moment."""
-    await daemon.submit("setmocktime", until)
+    await daemon.call("setmocktime", until)
     await daemon.mine(MEDIAN_OF)
 
 
@@ -53,7 +53,7 @@ async def test_the_owner_exits_without_keepers_after_90_days(tmp_path: Path) -> 
         for value in (2 * UNITS_PER_COIN, UNITS_PER_COIN):
             await daemon.pay(address(NETWORK, own.locking), value)
         await daemon.mine()
-        payee = await daemon.submit("getnewaddress", "", "bech32")
+        payee = await daemon.call("getnewaddress", "", "bech32")
         leave = ("exit", own.descriptor, payee, "--key", str(tmp_path / "owner.key"))
         leave = (*leave, "--daemon", daemon.url, "--json")
         await pass_days(daemon, now + 89 * DAY)

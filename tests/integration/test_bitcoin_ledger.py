@@ -70,7 +70,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         assert vault.balance(COINS, table, account, LTC.address) == balance
 
         # a release, and its fee increases
-        payee = await daemon.submit("getnewaddress", "", "bech32")
+        payee = await daemon.call("getnewaddress", "", "bech32")
         requested = UNITS_PER_COIN // 2
         hub.wish(account, requested, locking_script(NETWORK, payee)[2:], 7)
         (request,) = vault.withdraw_requests(COINS, await table_of(chain, daemon))
@@ -86,7 +86,7 @@ async def test_deposits_payments_and_fee_increases_are_recorded(tmp_path: Path) 
         parent, child = spends(NETWORK, replace(pay, raised=3))[0:2]
         assert parent == first
         await chain.submit(signed(child, shares).encode())
-        seen = await daemon.submit("getmempoolentry", first.transaction.txid[::-1].hex())
+        seen = await daemon.call("getmempoolentry", first.transaction.txid[::-1].hex())
         both = first.fee + child.fee
         assert round(float(seen["fees"]["descendant"]) * UNITS_PER_COIN) == both
         assert both >= 1.5 * 2 * seen["descendantsize"]

@@ -19,7 +19,13 @@ from web3 import Web3
 
 from keeper.common.errors import UnreachableError
 from keeper.devnet import packages
-from keeper.devnet.contract_harness import MAX_UINT, ZERO_ADDRESS, Contract, ContractHarness, linked
+from keeper.devnet.contract_harness import (
+    MAX_UINT,
+    ZERO_ADDRESS,
+    Contract,
+    ContractHarness,
+    link_libraries,
+)
 
 __all__ = ["MAX_UINT", "ZERO_ADDRESS", "Contract"]
 CACHE = Path(__file__).resolve().parents[2] / ".cache" / "npm"
@@ -111,7 +117,7 @@ class EvmHarness(ContractHarness):
         self, pack: str, path: str, *args: Any, libraries: dict[str, str] | None = None
     ) -> Contract:
         artifact = self.artifact(pack, path)
-        return await self.deploy(artifact["abi"], linked(artifact, libraries or {}), *args)
+        return await self.deploy(artifact["abi"], link_libraries(artifact, libraries or {}), *args)
 
     def artifact(self, pack: str, path: str) -> dict[str, Any]:
         artifact: dict[str, Any] = json.loads((package(pack) / path).read_text())

@@ -92,7 +92,7 @@ class _Scenario:
         """Run all steps and return the report."""
         cluster, announce = self.cluster, self.announce
         await cluster.wait("a sealed view", all_sealed, 90)
-        self.start_height = await self.daemon.submit("getblockcount")
+        self.start_height = await self.daemon.call("getblockcount")
         actions = TraderActions(cluster, [self.trader])
         await actions.fund()
         await self._request_withdraw(
@@ -209,7 +209,7 @@ class _Scenario:
 
     async def _withdraw_share(self, share: int) -> int:
         """Withdraw 1/`share` of the trader's balance and return the amount once it is paid."""
-        payee = await self.daemon.submit("getnewaddress", "", "bech32")
+        payee = await self.daemon.call("getnewaddress", "", "bech32")
         token = self.spec.tokens[0].address
 
         async def held() -> int:
@@ -292,8 +292,8 @@ class _Scenario:
             for owner in (NO_EXIT_KEY, self.exit_key)
         }
         vault_outputs, paid_in, paid_out, fees = dict[tuple[str, int], int](), 0, 0, 0
-        for height in range(self.start_height + 1, await daemon.submit("getblockcount") + 1):
-            block = await daemon.submit("getblock", await daemon.submit("getblockhash", height), 2)
+        for height in range(self.start_height + 1, await daemon.call("getblockcount") + 1):
+            block = await daemon.call("getblock", await daemon.call("getblockhash", height), 2)
             for mined in block["tx"][1:]:
                 places = [(spent.get("txid", ""), spent.get("vout", 0)) for spent in mined["vin"]]
                 spent = sum(vault_outputs.pop(place, 0) for place in places)

@@ -175,7 +175,7 @@ class _FlowsScenario:
         actions = TraderActions(self.cluster, [self.owner, self.twin])
         await actions.fund()
         await actions.deposit_and_request_credit()
-        await self.hedge.submit()
+        await self.hedge.deposit_and_request_credit()
         holdings = {
             (chain, maker.address): INVENTORY
             for chain in self.cluster.chains
@@ -311,7 +311,7 @@ class _FlowsScenario:
 
     async def _flow(self, legs: tuple[FlowLeg, ...], arm_s: int, lock_s: int) -> Flow:
         committee = self.actors.contract(self.hub, "Committee")
-        epoch = await self.actors.submit(self.hub, committee, "Committee", "current")
+        epoch = await self.actors.read_integer(self.hub, committee, "Committee", "current")
         now = await self.actors.now()
         terms = FlowTerms(epoch, 0, now + arm_s if arm_s else 0, now + lock_s)
         return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - arm_s)

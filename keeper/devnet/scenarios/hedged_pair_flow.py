@@ -52,7 +52,7 @@ class HedgedOwner:
             for side, chain in zip((long, short), chains, strict=True)
         ]
 
-    async def submit(self) -> None:
+    async def deposit_and_request_credit(self) -> None:
         """Deposit, and ask for credit at both venues."""
         for actions in self._trader_actions:
             await actions.fund()

@@ -44,7 +44,7 @@ async def test_a_history_has_past_timestamps_and_reaches_the_second_daemon(tmp_p
         run_litecoind(tmp_path / "0", history=120) as first,
         run_litecoind(tmp_path / "1", beside=first) as second,
     ):
-        assert await second.submit("getblockcount") == 442 + 120
-        tip = await second.submit("getblockheader", await second.submit("getbestblockhash"))
+        assert await second.call("getblockcount") == 442 + 120
+        tip = await second.call("getblockheader", await second.call("getbestblockhash"))
     assert tip["time"] <= time.time()
     assert tip["mediantime"] < time.time() - 3 * 3600
