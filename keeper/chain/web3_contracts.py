@@ -2,7 +2,8 @@
 
 Deployment, the devnet and the traders' client use this module. web3 is slow to import, so it is
 imported on first use. A running keeper uses `keeper.contracts.encode_call`, which gives the same
-bytes.
+bytes. `name` is the name of a contract, such as "Vault". Generation 1 means the contracts of the
+first release.
 """
 
 from collections.abc import Mapping, Sequence

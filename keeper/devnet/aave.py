@@ -32,8 +32,8 @@ SETTINGS = {
     "metadata": {"bytecodeHash": "none"},
 }
 LIBRARIES = ("Borrow", "Supply", "Pool", "Liquidation", "FlashLoan", "Configurator")
-"""The order matters: the fifth library links the first."""
-ROOTS = (
+"""The order matters, because FlashLoanLogic links BorrowLogic."""
+ROOTS = (  # the source files to compile, with their imports
     "instances/PoolInstance",
     "instances/PoolConfiguratorInstance",
     "instances/ATokenInstance",
@@ -52,11 +52,11 @@ FLASH_BPS, FEE_BPS = 5, 1000
 """The flash loan fee and the protocol's share of a liquidation bonus, as on live pools."""
 VARIABLE_RATE_MODE = 2
 POOL, SPARE = b"POOL".ljust(32, b"\0"), b"SPARE".ljust(32, b"\0")
-"""Keys in the PoolAddressesProvider."""
+"""Keys in the PoolAddressesProvider. SPARE creates a proxy to copy to a fixed address."""
 
 
 def artefacts(cache: Path) -> dict[str, dict[str, Any]]:
-    """Return contract → artefact of Aave v3, compiled once.
+    """Return Aave v3's artifacts by contract name, compiled once.
 
     Raises:
         UnreachableError: a package is not in the cache and cannot be fetched.
@@ -151,7 +151,7 @@ async def deploy_aave(
             contracts[name]["abi"], link_libraries(contracts[name], libraries), *args
         )
 
-    def known(name: str, address: str) -> Contract:
+    def contract_at(name: str, address: str) -> Contract:
         return Contract(harness, to_checksum_address(address), contracts[name]["abi"])
 
     async def place_copy(original: Contract, key: str) -> Contract:
@@ -172,13 +172,15 @@ async def deploy_aave(
     logic = await make("PoolInstance", provider.address, rates.address)
     if at is not None:  # the provider adopts an existing proxy
         await provider.tx("setAddressAsProxy", SPARE, logic.address)
-        spare = known("PoolInstance", await provider.call("getAddress", SPARE))
+        spare = contract_at("PoolInstance", await provider.call("getAddress", SPARE))
         await harness.copy_to(spare, at["pool"], slots=0)
         await provider.tx("setAddress", POOL, at["pool"])
     await provider.tx("setPoolImpl", logic.address)
     await provider.tx("setPoolConfiguratorImpl", (await make("PoolConfiguratorInstance")).address)
-    pool = known("PoolInstance", await provider.call("getPool"))
-    configurator = known("PoolConfiguratorInstance", await provider.call("getPoolConfigurator"))
+    pool = contract_at("PoolInstance", await provider.call("getPool"))
+    configurator = contract_at(
+        "PoolConfiguratorInstance", await provider.call("getPoolConfigurator")
+    )
     data = await place_copy(await make("AaveProtocolDataProvider", provider.address), "data")
     await provider.tx("setPoolDataProvider", data.address)
     a_token = await make("ATokenInstance", pool.address, ZERO_ADDRESS, harness.deployer)

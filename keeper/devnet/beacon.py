@@ -1,4 +1,4 @@
-"""A simulated beacon chain over a local chain, with real containers and BLS signatures.
+"""Simulate a beacon chain over a local chain, with real SSZ containers and BLS signatures.
 
     execution block ─▶ beacon block: body ─▶ execution header, or its hash from Gloas on
                                      state ─▶ committees, finalized checkpoint
@@ -251,13 +251,14 @@ class SimulatedBeacon:
         if self.faults.stalled:
             return False
         is_known = self.has_block(execution.block_hash)
-        ancestors = self._blocks_up_to(execution.block_hash if is_known else execution.raw[:32])
+        parent_hash = execution.raw[:32]
+        ancestors = self._blocks_up_to(execution.block_hash if is_known else parent_hash)
         if self.blocks and not ancestors:
             return False
         if is_known:
             self.blocks = ancestors
             return False
-        self._parents[execution.block_hash] = execution.raw[:32]
+        self._parents[execution.block_hash] = parent_hash
         while len(self._parents) > 2 * KEPT_BLOCKS:
             del self._parents[next(iter(self._parents))]
         is_new_slot = slot > self._highest_slot
@@ -337,8 +338,8 @@ class SimulatedBeacon:
     def _conflicting_block(block: BeaconBlock) -> BeaconBlock:
         """Return another block of the same slot, with another state of the execution chain."""
         raw = bytearray(block.execution.raw)
-        raw[52:84] = hashlib.sha256(raw[52:84]).digest()
-        raw[472:504] = hashlib.sha256(raw[472:504]).digest()
+        raw[52:84] = hashlib.sha256(raw[52:84]).digest()  # the state root
+        raw[472:504] = hashlib.sha256(raw[472:504]).digest()  # the block hash
         return replace(block, execution=ExecutionHeader(bytes(raw)))
 
     def _update(self, attested: BeaconBlock, signature_slot: int) -> Update:

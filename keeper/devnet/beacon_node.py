@@ -1,4 +1,4 @@
-"""The simulated beacon as a process: follows an execution chain, serves a beacon node's REST.
+"""Run the simulated beacon chain as a process that follows a local chain and serves its API.
 
     python -m keeper.devnet.beacon_node --rpc http://127.0.0.1:8545 --port 5052
 

@@ -48,7 +48,7 @@ class CctpAttester:
 
     Args:
         key: the attester's private key, which all contracts trust.
-        contracts: the contracts, by CCTP domain.
+        contracts: the `DevCctp` mock bridges by domain, which is CCTP's number for a chain.
         fee_ppm: the fee of a fast transfer.
         allowance: whole USDC left for fast transfers.
         status: an HTTP status other than 200 makes every request fail with it.
@@ -115,6 +115,7 @@ class CctpAttester:
             (raw,) = decode_output(("bytes",), bytes.fromhex(log["data"][2:]))
             message = bytearray(raw)
             nonce = keccak(f"{log['transactionHash']}{log['logIndex']}".encode())
+            # The offsets are those of CCTP v2's amount, nonce, finality and fee, in this order.
             amount = int.from_bytes(raw[HEADER_BYTES + 68 : HEADER_BYTES + 100], "big")
             fee = ceil_div(amount * self.fee_ppm, 10**6)
             message[12:44] = nonce

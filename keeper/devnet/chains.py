@@ -132,7 +132,7 @@ class AnvilSpec:
         no_mining: only `Anvil.mine` produces blocks.
         slots_in_an_epoch: `finalized` is head − 2 · this.
         accounts: how many accounts of the mnemonic are funded.
-        timestamp: of the genesis block, for byte-identical twins; None for the wall clock.
+        timestamp: of the genesis block, so that chains can be identical; None for the wall clock.
         extra: further flags.
         manual_clock: a block has its parent's timestamp unless `evm_setNextBlockTimestamp` sets
             another. The wall clock and `evm_increaseTime` then have no effect.
@@ -153,7 +153,7 @@ class AnvilSpec:
 
 @dataclass(slots=True)
 class Anvil:
-    """One running chain. Its cheat codes change state without a header: mine after each."""
+    """One running chain. Mine after each `anvil_set*` call, which makes no block itself."""
 
     spec: AnvilSpec
     port: int

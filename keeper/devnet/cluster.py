@@ -1,4 +1,4 @@
-"""A running local network: its chains and its keeper processes.
+"""Control and poll a running local network: its chains and its keeper processes.
 
 Each keeper runs the same command that an operator runs. `launch.py` starts them.
 

@@ -35,10 +35,10 @@ ZERO_ADDRESS = "0x" + "00" * 20
 MAX_UINT = 2**256 - 1
 
 
-def link_libraries(artefact: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
-    """Return an artefact's creation code with the addresses of its libraries put in."""
-    body: str = artefact["bytecode"].removeprefix("0x")
-    for names in artefact.get("linkReferences", {}).values():
+def link_libraries(compiled: Mapping[str, Any], libraries: Mapping[str, str]) -> str:
+    """Return a Solidity artifact's creation code, linked to its libraries' addresses."""
+    body: str = compiled["bytecode"].removeprefix("0x")
+    for names in compiled.get("linkReferences", {}).values():
         for name, places in names.items():
             for place in places:
                 offset = 2 * place["start"]
@@ -48,7 +48,7 @@ def link_libraries(artefact: Mapping[str, Any], libraries: Mapping[str, str]) ->
 
 @dataclass
 class Contract:
-    """One deployed contract. Functions are named as in `transfer`, or by their whole signature."""
+    """One deployed contract. `name` is a function's name or, if it is overloaded, its signature."""
 
     chain: "ContractHarness"
     address: str
@@ -80,7 +80,7 @@ class Contract:
 
 
 class ContractHarness:
-    """Deploys artefacts from anvil's unlocked accounts. `deployer` is the first account."""
+    """Deploys contracts from anvil's unlocked accounts. `deployer` is the first account."""
 
     def __init__(self, anvil: Anvil) -> None:
         self.anvil = anvil

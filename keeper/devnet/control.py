@@ -1,4 +1,4 @@
-"""The two files through which other commands reach a running devnet.
+"""Write and read the two files through which other commands reach a running devnet.
 
 devnet.json   pid, chains, keepers        read by the other `devnet` commands and `keeper join`
               assets                      without a network: each chain's test tokens and feeds

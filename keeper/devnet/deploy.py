@@ -31,6 +31,7 @@ ESCAPE_S = 7 * 86_400
 """Time after an order's deadline from which it can be refunded without keepers."""
 MIN_BOND_WEI = 10**18
 UNBONDING_S, JAIL_S, LOCK_LIFE_S = 14 * 86_400, 600, 7 * 86_400
+"""A keeper is jailed after its third penalty. A lock reserves part of a bond until it expires."""
 REPORTER_PPM = 100_000
 """The reporter's share of a slash for equivocation."""
 BREAKER_GRACE_S = 60
@@ -120,8 +121,7 @@ class VaultRules:
     """A vault's constructor arguments and its breaker.
 
     Args:
-        queue_delay, exit, hand_over: delays of a queued decision, an exit and a successor, in
-            seconds.
+        queue_delay, exit, hand_over: seconds, as `queue`, `exit` and `hand_over_s` of `Delays`.
         hourly_limits: token → hourly limit.
         breaker: address of the circuit breaker, or zero.
     """
@@ -180,17 +180,18 @@ async def deploy_chain(
     hourly: int = HOURLY_LIMIT_UUSD,
     min_bond: int = MIN_BOND_WEI,
 ) -> ChainSpec:
-    """Deploy one chain's contracts and return its part of the descriptor.
+    """Deploy one chain's contracts and return its part of `network.json`.
 
     Args:
         wallet: the deployer, funded.
         network: 32-byte network id.
         parameters: the network's parameters, which set the venue's margin ratios.
-        hub: whether bonds live here.
+        hub: whether this chain holds the bonds.
         venue: whether a Perps venue is deployed here.
         markets: perp markets with first prices.
         assets: (symbol, price in 10**-8 USD) of the tokens to make, six decimals each.
-        receivers: accounts of insurance, committee, consistency pool and protocol.
+        receivers: the margin accounts that share the auctions' proceeds: the insurance fund, the
+            committee, the consistency pool (for winners that execute) and the protocol.
         delays: the contracts' delays.
         existing: existing tokens and feeds to use instead of test contracts.
         started: the start of an interrupted deployment, whose transactions are not sent again.
@@ -205,6 +206,7 @@ async def deploy_chain(
     committee = batch.create("Committee", network, delays.timelock, delays.grace)
     snapshots = batch.create("Snapshots", committee)
     limits = parameters.breakers
+    # These bound each change that the governor makes to a limit.
     steps = (limits.step_ppm, limits.step_delay_s, limits.step_expiry_s)
     breaker = batch.create("Breaker", snapshots, wallet.address, BREAKER_GRACE_S, *steps)
     contracts = {"Committee": committee, "Snapshots": snapshots, "Breaker": breaker}
@@ -289,7 +291,7 @@ async def deploy_chain(
         feeds=tuple(sorted(read, key=lambda feed: feed.market)),
         start_block=min(sending.block for sending in sent) if started is None else started.block,
         finality_depth=finality_depth,
-        folds=True,
+        folds=True,  # keepers compact finished entries of their event index into one hash
     )
 
 
@@ -340,7 +342,10 @@ def _add_breaker_limits(
     parameters: Parameters,
     tokens: Sequence[tuple[Token, int]],
 ) -> None:
-    """Put an empty vault under the breaker, with a rate limit and an outflow limit per token."""
+    """Put an empty vault under the breaker, with a rate limit and an outflow limit per token.
+
+    The breaker calls a contract that it limits a guard, and a token bucket a lane.
+    """
     limits = parameters.breakers
     batch.call("Breaker", breaker, "set_guard", vault, True)
     for token, price_e8 in tokens:

@@ -1,4 +1,4 @@
-"""Keeps the devnet's price feeds fresh, and moves them: by a shock, or along a recorded series.
+"""Keep the devnet's price feeds fresh, and move them in one jump (a shock) or along a series.
 
 every `REPUBLISH_S`: set_answer(price) on every feed      shock: the next answer is lower
 """

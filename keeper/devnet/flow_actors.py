@@ -1,4 +1,4 @@
-"""Simulated flow participants on a devnet: their accounts, balances and transactions.
+"""Send the transactions and read the balances of simulated flow participants on a devnet.
 
     Party ── fund, approve ─▶ pledge ─▶ lock ─▶ (keepers decide) ─▶ anyone pays
 
@@ -125,7 +125,7 @@ class FlowActors:
         return await self.read_integer(chain, self.token(chain), "DevToken", "balanceOf", address)
 
     async def stopped(self, offer: MakerOffer) -> bool:
-        """Return whether a breaker stops a maker on the origin or the destination chain."""
+        """Return whether a circuit breaker stops a maker on the origin or the destination chain."""
         levels = [
             await self.read_integer(
                 chain,
@@ -137,7 +137,7 @@ class FlowActors:
         return max(levels) >= BreakerLevel.STOP
 
     async def outcomes(self, flow: Flow) -> dict[ChainId, int]:
-        """Return the flow's outcome at the head of each chain that holds a leg."""
+        """Return the flow's outcome at the head of each chain that holds a leg; 0 if undecided."""
         chains = {leg.chain: leg.escrow for leg in flow.legs}
         return {
             chain: await self.read_integer(chain, escrow, "Escrow", "outcome", flow.id)

@@ -71,7 +71,7 @@ SENDER_FUNDS_WEI = 50 * 10**18
 LIQUIDATION_LIMIT_PER_ACCOUNT = 125_000 * 10**6
 """µUSD that each funded account adds to the liquidation limit per window."""
 NEGATIVE_GATE_S = 30
-"""How long withdrawals stay stopped after a debt that insurance cannot pay. A shock causes one."""
+"""How long withdrawals stop after bad debt that insurance cannot pay, as after a price shock."""
 READY_S = 90.0
 """Seven keepers on two cores generate their key in well under a minute."""
 
@@ -107,14 +107,14 @@ async def run_cluster(
         announce: receives progress messages.
         accounts: funded accounts per chain, for the deployer and the traders.
         light_client: every chain has a simulated beacon, and keepers take only what it proves.
-        policies: policies by kind that every keeper runs beside the one it bids by.
+        policies: policies by kind that every keeper runs besides its liquidation policy.
         providers: a simulated RPC provider's profile for each chain; none by default.
         tick_ms: length of a tick.
-        coins: also run two daemons of a UTXO chain.
+        coins: also run two Litecoin daemons.
         coin_history: the number of extra past blocks with which that chain starts.
         hourly: µUSD of a token that a vault releases per hour without delay.
         sections: extra settings for the first keeper.
-        playground: run a bridge between the chains, and a filling policy on every keeper.
+        playground: run a bridge between the chains, and let every keeper fill cross-chain orders.
     """
     announce("starting chains (the first time, anvil is fetched)")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
@@ -183,6 +183,7 @@ async def _deploy(
     )
     if coins:
         parameters = with_litecoin(parameters)
+    # The accounts that share the auctions' proceeds.
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     markets = [NewMarket(symbol("ETH-USD"), 3_000 * 10**8)]
     wallets = {
@@ -223,7 +224,7 @@ async def _deploy(
         parameters.encode(),
         keepers,
         rule_set=RULE_SETS[-1],
-        generation=GENERATION_2,
+        generation=GENERATION_2,  # the current contracts, which measure time in seconds
     )
     public = spec.to_json() | {"rpc": {str(chain): [node.url] for chain, node in anvils.items()}}
     (folder / "network.json").write_text(json.dumps(public, indent=2) + "\n")
@@ -299,7 +300,7 @@ def _light_client_sections(cluster: Cluster) -> str:
 
 
 async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
-    """Fund every sender account of these keepers on every chain."""
+    """Fund every sender account of these keepers on every chain. `URGENT` also pays the bond."""
     transfers = [
         BatchCall(
             role_address(keeper.keys.operator, role),
@@ -314,7 +315,7 @@ async def fund(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
 
 
 async def join(cluster: Cluster, keepers: Sequence[KeeperProcess]) -> None:
-    """Put every keeper's bond at stake, as `keeper bond join` does."""
+    """Post every keeper's bond, as `keeper bond join` does."""
     hub = cluster.hub
     bonds = cluster.spec.chain(cluster.spec.hub).contract("Bonds")
     admin = cluster.wallets[cluster.spec.hub].address

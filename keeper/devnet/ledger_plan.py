@@ -1,7 +1,7 @@
-"""A Bitcoin chain in a network's plan, and what it adds to the descriptor and the parameters.
+"""Read a Bitcoin-family chain from a network's plan, and add it to the network's parameters.
 
-Such a chain has no contracts, and is called a ledger. The plan is the founder's TOML file, and the
-descriptor is the network's JSON file. `pin` is the id of the block from which keepers start.
+Such a chain has no contracts, and is called a ledger. The plan is the TOML file from which a
+network is deployed. `pin` is the id of the block from which keepers start.
 """
 
 from collections.abc import Mapping
@@ -55,10 +55,14 @@ def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerP
         raise ValueError(f"[chains.{chain}] needs the feed of its coin's dollar price on the hub")
     start, depth = row.get("start_block", 0), row.get("finality_depth", FINALITY_DEPTH)
     if type(start) is not int or type(depth) is not int or start < 0 or not 1 <= depth <= 100:
-        raise ValueError("start_block is a block's height, and finality_depth is from 1 to 100")
+        raise ValueError(
+            f"start_block ({start!r}) must be a block height, and finality_depth ({depth!r}) from 1"
+            " to 100"
+        )
     if "pin" in row and not start:
         raise ValueError(f"the pin of [chains.{chain}] needs a start_block")
     asset = LTC if name.startswith("litecoin") else symbol("BTC")
+    # These addresses are only identifiers.
     vault, token = (keccak(f"{part} of chain {chain}".encode())[12:] for part in ("vault", "coin"))
     spec = ChainSpec(
         ChainId(int(chain)),
@@ -66,7 +70,7 @@ def read_ledger(chain: str, row: Mapping[str, Any], heartbeat_s: int) -> LedgerP
         (Token(asset, token, 8),),
         start_block=start,
         finality_depth=depth,
-        folds=True,
+        folds=True,  # keepers compact finished entries of their event index into one hash
         ledger=name,
         pin=checked_pin(start, str(row.get("pin", ""))) if start else "",
     )
@@ -84,12 +88,15 @@ def with_litecoin_collateral(margin: MarginParameters) -> MarginParameters:
     """Add LTC to margin parameters unless they have it. Its figures are assumed, not calibrated."""
     if LTC in margin.asset_of:
         return margin
-    jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)
+    jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)  # ppm, by growing latency
     underlyings = {
-        LTC: UnderlyingParameters(LTC, RiskGroup.ALT, jumps, 700, 1_500, 5_000, 10**13),
+        LTC: UnderlyingParameters(
+            LTC, RiskGroup.ALT, jumps, sigma_ewma_ppm=700, sigma_long_ppm=1_500, basis_ppm=5_000,
+            depth=10**13,
+        ),
         **{underlying.symbol: underlying for underlying in margin.underlyings},
-    }
-    assets = (*margin.assets, AssetParameters(LTC, LTC, 8, 100_000))
+    }  # fmt: skip
+    assets = (*margin.assets, AssetParameters(LTC, LTC, decimals=8, haircut_ppm=100_000))
     return replace(
         margin,
         underlyings=tuple(underlyings[name] for name in sorted(underlyings)),
@@ -98,7 +105,7 @@ def with_litecoin_collateral(margin: MarginParameters) -> MarginParameters:
 
 
 def with_ledger(parameters: Parameters, ledger: LedgerPlan) -> Parameters:
-    """Add a ledger's delays and its coin to a set that lacks them. BTC gets WBTC's haircut."""
+    """Add a ledger's delays and its coin to parameters that lack them. BTC gets WBTC's haircut."""
     margin, asset = parameters.margin, ledger.feed.market
     if asset == LTC:
         margin = with_litecoin_collateral(margin)
@@ -108,7 +115,7 @@ def with_ledger(parameters: Parameters, ledger: LedgerPlan) -> Parameters:
         assets.append(replace(wrapped, symbol=asset))
     if ledger.spec.id not in margin.chain_of:
         final_s = 3 * (ledger.spec.finality_depth + 1) * ledger.spacing_s // 2
-        delays = final_s, final_s, 3 * ledger.spacing_s
+        delays = final_s, final_s, 3 * ledger.spacing_s  # finality, bridging and execution
         chains.append(ChainParameters(ledger.spec.id, *delays, BridgeClass.CANONICAL))
     assets.sort(key=lambda entry: entry.symbol)
     chains.sort(key=lambda chain: chain.chain)

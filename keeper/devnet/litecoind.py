@@ -3,8 +3,8 @@
     run_litecoind(folder)             ─▶ a daemon with a wallet
     run_litecoind(folder, beside=it)  ─▶ a second daemon, connected to the first
 
-Blocks are mined on request only. Litecoin's extension block activates at height 432 and requires a
-first transfer into it, so the chain is mined past that height at the start.
+Blocks are mined on request only. Litecoin's extension block (MWEB) activates at height 432 and
+requires a first transfer into it, so the chain is mined past that height at the start.
 
 Devnets use it to test Bitcoin-family coins as collateral. The descriptor (network.json) calls such
 a chain a "ledger".
@@ -52,7 +52,7 @@ _START_S, _STOP_S = 30.0, 20.0
 
 
 def ledger_spec() -> ChainSpec:
-    """Return the ledger's part of a descriptor."""
+    """Return the ledger's part of a descriptor. Its vault and token are only identifiers."""
     vault, token = (keccak(name)[12:] for name in (b"vault of coins", b"litecoin"))
     return ChainSpec(CHAIN, (("Vault", vault),), (Token(LTC, token, 8),), folds=True, ledger=LEDGER)
 
@@ -60,7 +60,9 @@ def ledger_spec() -> ChainSpec:
 def with_litecoin(parameters: Parameters) -> Parameters:
     """Return a devnet's parameters with litecoin as collateral."""
     margin = with_litecoin_collateral(parameters.margin)
-    chain = ChainParameters(CHAIN, 6, 30, 10, BridgeClass.CANONICAL)
+    chain = ChainParameters(
+        CHAIN, finality_s=6, bridge_p95_s=30, execution_s=10, bridge_class=BridgeClass.CANONICAL
+    )
     return replace(parameters, margin=replace(margin, chains=(*margin.chains, chain)))
 
 
@@ -139,7 +141,7 @@ def find_litecoind() -> Path:
     on_path = shutil.which("litecoind")
     if on_path is None:
         raise UnreachableError(
-            "there is no litecoind here",
+            "litecoind is not installed",
             where="PATH",
             remedy="install it: apt-get install litecoind (Debian, Ubuntu)",
         )

@@ -34,21 +34,24 @@ DAY_S = 86_400
 _OPTIONAL = {"min_bond", "payout_s", "timelock_s", "native_usd"}
 
 TEMPLATE = """\
-# A Flowkeeper network. `keeper network verify` reports what would not work, `deploy` puts the
-# contracts on these chains and writes the descriptor that keepers and traders get.
+# The plan of a Flowkeeper network. `keeper network verify` checks it against the chains.
+# `keeper network deploy` deploys the contracts, and writes the JSON file for keepers and traders.
 
 name = "{name}"
-# Numbers that all keepers share: "main", "devnet", or a file that `keeper parameters show --json`
-# wrote and you edited.
+# The margin and auction parameters that all keepers share: "main" for real chains, "devnet" for
+# local ones, or the path of an edited copy of the output of `keeper parameters show --json`.
 set = "main"
+# The time between two consensus rounds, at least 100 ms.
 tick_ms = 1000
+# The number of committee members, from 4 to 31.
 committee_size = 4
-# The chain that holds the bonds. Perps are traded on the others.
+# The chain that holds the keepers' bonds. Perpetuals are traded on the other chains.
 hub = {hub}
-# Optional. The smallest bond, in the hub's native token; seconds between two payouts; seconds from
-# the agreement on a new committee until it takes over, in which traders can leave.
+# Optional. The minimum bond, in the hub's native token.
 # min_bond = "1"
+# Optional. The time between two payouts of the keepers' rewards.
 # payout_s = 86_400
+# Optional. The delay before a new committee takes over, during which traders can withdraw.
 # timelock_s = 172_800
 # Optional. The price of the hub's native token in dollars, at which bonds are valued. By default it
 # is read from this plan's feed for that token, such as the feed of ETH-USD or WETH.
@@ -62,22 +65,25 @@ MAX_HEARTBEAT_S = 2 * 86_400
 _CHAIN = """
 [chains.{chain}]
 rpc = ["{url}"]
-# Where markets are traded on a rollup: the uptime feed of its sequencer. And what an
-# order pays to its filler, in millionths of a dollar: about 250,000 gas.
+# The sequencer uptime feed, if this chain is a rollup with markets.
 # sequencer = "0x…"
+# The fee that a trader pays to the keeper that executes an order, in millionths of a dollar. It
+# should cover about 250,000 gas.
 # fill_fee = 100_000
-# What 110,000 gas cost here, in millionths of a dollar. Members are refunded this for each decision
-# that they relay, and transfers below 20 times this are held back. The default is 500_000 for
-# blocks of 10 s or more, and 20_000 for faster chains.
+# The cost of 110,000 gas on this chain, in millionths of a dollar. Members are refunded this amount
+# for each decision that they relay, and keepers defer transfers below 20 times this amount. The
+# default is 500_000 for blocks of 10 s or more, and 20_000 for faster chains.
 # transaction_cost = 20_000
-# Collateral that the vault takes, with the feed of its price in dollars.
-# Heartbeat: the seconds after which a feed publishes an unchanged price, as stated by its
-# operator. A dead feed goes unnoticed for this long, so prefer a short one.
+# The tokens that are accepted as collateral, each with the feed of its price in dollars.
+# heartbeat_s is the time after which the feed republishes an unchanged price, as stated by its
+# operator. Keepers cannot detect a failed feed sooner, so prefer a feed with a short heartbeat.
 [chains.{chain}.tokens]
 # USDC = {{ address = "0x…", feed = "0x…", heartbeat_s = 86_400 }}
-# Markets traded here, each with its feed; none on the hub. Threshold: the move of the price at
-# which the feed publishes, in ppm. A trade in a still market costs that much: prefer a small one.
-# Gap: the jump of the price, in ppm, that the pool must be able to pay for, however much is open.
+# The markets that are traded on this chain, each with its price feed. The hub must have none.
+# threshold_ppm is the feed's deviation threshold. If the feed does not update soon after an order,
+# the order's price is worsened by this share, so prefer a feed with a small threshold.
+# gap_ppm is the price jump that the liquidity pool must be able to cover. The venue refuses orders
+# that would exceed this capacity.
 [chains.{chain}.markets]
 # ETH-USD = {{ feed = "0x…", heartbeat_s = 3_600, threshold_ppm = 500, gap_ppm = 500_000 }}
 """
@@ -184,7 +190,9 @@ def _amount(raw: Mapping[str, Any], key: str, decimals: int, default: int) -> in
 def _heartbeat(row: Mapping[str, Any], name: str) -> int:
     seconds = _bounded_integer(row.get("heartbeat_s", HEARTBEAT_S), f"heartbeat_s of {name}")
     if seconds > MAX_HEARTBEAT_S:
-        raise ValueError(f"heartbeat_s of {name} is {seconds}: at most {MAX_HEARTBEAT_S}")
+        raise ValueError(
+            f"heartbeat_s of {name} is {seconds}, but must be at most {MAX_HEARTBEAT_S}"
+        )
     return seconds
 
 
@@ -198,7 +206,7 @@ def _market(name: str, row: object) -> MarketPlan:
     )
     gap = _bounded_integer(fields.get("gap_ppm", GAP_PPM), f"gap_ppm of {name}")
     if not 0 < gap <= MAX_GAP_PPM:
-        raise ValueError(f"gap_ppm of {name} is {gap}: a jump is from 1 to {MAX_GAP_PPM}")
+        raise ValueError(f"gap_ppm of {name} is {gap}, but must be from 1 to {MAX_GAP_PPM}")
     feed = _address(fields.get("feed"), f"feed of {name}")
     return MarketPlan(symbol(name), feed, _heartbeat(fields, name), threshold, gap)
 
@@ -209,7 +217,7 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
         raise ValueError(f"unknown key {min(unknown)!r} in [chains.{chain}]")
     rpc = row["rpc"]
     if not isinstance(rpc, list) or not rpc:
-        raise ValueError(f'chains.{chain}.rpc is a list with an endpoint: ["https://…"]')
+        raise ValueError(f'chains.{chain}.rpc must be a list of endpoints, such as ["https://…"]')
     return ChainPlan(
         ChainId(int(chain)),
         tuple(map(str, rpc)),
@@ -222,7 +230,7 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
 
 
 def read(path: Path) -> NetworkPlan:
-    """Read a network's file.
+    """Read a plan file.
 
     Raises:
         ConfigError: a value is invalid or missing.
@@ -260,19 +268,25 @@ def read(path: Path) -> NetworkPlan:
             ledgers,
         )
         if 1000 * plan.payout_s < plan.tick_ms or not 1 <= plan.timelock_s <= 7 * DAY_S:
-            raise ValueError("payout_s is at least one tick, and timelock_s from 1 s to 7 days")
+            raise ValueError(
+                f"payout_s ({plan.payout_s}) must be at least one tick ({plan.tick_ms} ms),"
+                f" and timelock_s ({plan.timelock_s}) from 1 s to 7 days"
+            )
         hub = next((chain for chain in plan.chains if chain.id == plan.hub), None)
         if hub is None or hub.markets:
             raise ValueError(f"the hub {plan.hub} must be one of the chains, without markets")
         if plan.tick_ms < 100 or not 4 <= plan.committee_size <= 31:
-            raise ValueError("a tick has at least 100 ms, a committee 4 to 31 seats")
+            raise ValueError(
+                f"tick_ms ({plan.tick_ms}) must be at least 100,"
+                f" and committee_size ({plan.committee_size}) from 4 to 31"
+            )
         if not any(chain.tokens for chain in plan.chains):
-            raise ValueError("no chain takes collateral: name a token")
+            raise ValueError("no chain accepts collateral: add a token under [chains.ID.tokens]")
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise ConfigError(
             f"cannot read the network's plan: {error}",
             where=str(path),
-            remedy="compare with what `keeper network new` writes",
+            remedy="compare it with the template that `keeper network new` writes",
         ) from error
     return plan
 

@@ -1,7 +1,7 @@
 """Fetch third-party contracts as pinned npm packages and compile them for local chains.
 
     package(name) ─▶ npm pack, once ─▶ digest checked ─▶ cache/NAME
-    compiled(solc, roots, places) ─▶ the files they import ─▶ standard JSON ─▶ node ─▶ artefacts
+    compiled(solc, roots) ─▶ the files they import ─▶ solc's standard JSON ─▶ Node.js ─▶ artifacts
 
 Some of these packages are licensed for tests and local networks only, so they are fetched into a
 cache and never shipped. Compiled results are cached by the digest of their input.
@@ -145,7 +145,7 @@ def package(name: str, cache: Path, pinned: Mapping[str, str] = PINNED) -> Path:
 
 @cache
 def artifact(name: str, path: str, cache: Path) -> dict[str, Any]:
-    """Return a compiled contract that a package ships, in the shape of hardhat's artefacts."""
+    """Return a compiled contract that a package ships, as a Hardhat artifact."""
     content: dict[str, Any] = json.loads((package(name, cache) / path).read_text())
     return content
 
@@ -157,7 +157,7 @@ def compiled(
     settings: Mapping[str, Any],
     cache: Path,
 ) -> dict[str, dict[str, Any]]:
-    """Return contract → artefact of every contract in the root files.
+    """Compile the root files, and return their contracts' artifacts by name.
 
     Args:
         solc: the compiler's package, name@version.
@@ -185,8 +185,8 @@ def compiled(
         part = cache_file.with_suffix(f".{os.getpid()}")
         part.write_text(json.dumps(_compile(package(solc, cache), text, roots)))
         part.replace(cache_file)
-    artefacts: dict[str, dict[str, Any]] = json.loads(cache_file.read_text())
-    return artefacts
+    artifacts: dict[str, dict[str, Any]] = json.loads(cache_file.read_text())
+    return artifacts
 
 
 def _sources(roots: Sequence[str], remappings: Mapping[str, Path]) -> dict[str, dict[str, str]]:

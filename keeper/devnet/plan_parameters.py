@@ -3,6 +3,9 @@
 A plan that cannot work is rejected before any gas is spent. Examples are decisions that would
 expire before a block is final, prices that would always be stale, and contracts that cannot read
 their own chain's block hashes.
+
+The plan is the network's TOML file. Its `set` selects the parameters: "main", "devnet" or a file.
+Parameters that end in `_blocks` are in seconds.
 """
 
 import dataclasses
@@ -70,10 +73,10 @@ def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parame
     chains = tuple(
         ChainParameters(
             chain.chain,
-            ceil_div(3 * timings[chain.chain].final_s, 2),
-            ceil_div(3 * slowest, 2),
-            max(30, ceil_div(3 * timings[chain.chain].block_ms, 1000)),
-            chain.bridge_class,
+            finality_s=ceil_div(3 * timings[chain.chain].final_s, 2),
+            bridge_p95_s=ceil_div(3 * slowest, 2),
+            execution_s=max(30, ceil_div(3 * timings[chain.chain].block_ms, 1000)),
+            bridge_class=chain.bridge_class,
         )
         for chain in base.margin.chains
     )
@@ -82,9 +85,9 @@ def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parame
         margin=dataclasses.replace(base.margin, chains=chains),
         breakers=dataclasses.replace(
             base.breakers,
-            state_soft_age_s=2 * slowest + 300,
-            state_hard_age_s=outage,
-            negative_gate_blocks=600,
+            state_soft_age_s=2 * slowest + 300,  # older state makes a chain reduce-only
+            state_hard_age_s=outage,  # older state has no value for initial margin
+            negative_gate_blocks=600,  # withdrawals stop this long after uninsured bad debt
         ),
         liquidation=dataclasses.replace(
             base.liquidation, window_blocks=300, public_after_blocks=outage
@@ -179,7 +182,7 @@ def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
 
 
 def bond_value(parameter_set: Parameters) -> str:
-    """Return the price at which a parameter set values bonds."""
+    """Return the price at which a parameter set values bonds; `bond_per_unit` is wei per µUSD."""
     dollars = 10**18 / PPM / parameter_set.competition.bond_per_unit
     return f"${dollars:,.6g} for one native token of the hub"
 

@@ -6,7 +6,7 @@
 The funds come last so that they do not change the balances that a scenario checks.
 
 DevCctp stands in for Circle's USDC bridge, and the attester for its signing service. A keeper's
-filler is the account that delivers cross-chain orders from its own funds.
+filler is its `SETTLEMENT` account, which delivers cross-chain orders from its own funds.
 """
 
 import secrets

@@ -46,7 +46,7 @@ class Progress:
         self._as_json, self._began = as_json, time.monotonic()
         self._printed = self._began
         self.finished = False
-        """Set after the scenario, so that a kept devnet does not fill its log."""
+        """Set after the scenario, so that a devnet started with --keep does not fill its log."""
         self._console = Console(stderr=as_json, highlight=False)
         self._status: Status | None = None
         if not as_json and self._console.is_terminal:

@@ -1,4 +1,4 @@
-"""Local chains with test tokens and price feeds but no network, on which a founder rehearses.
+"""Run local chains with test tokens and price feeds, on which a founder rehearses a deployment.
 
 anvils ─▶ USDC and feeds on each ─▶ mine.toml, deployer.key, admin.key, env.sh
 
@@ -41,6 +41,7 @@ class Rehearsal:
     Args:
         contracts: each chain's test token and feeds.
         wallets: the owners of the feeds.
+        guard: registers a process that must stop when this one exits.
         host: the address at which the chains listen.
         litecoin_daemons: the daemon of a Litecoin chain, if the network is to have one.
     """

@@ -28,7 +28,7 @@ from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.state import SnapshotState
 
 EXECUTED_TOPIC = topic("Awards", "Executed")
-LEAF_USED_TOPIC = topic("Vault", "LeafUsed")
+LEAF_USED_TOPIC = topic("Vault", "LeafUsed")  # a vault executed a sealed decision
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +47,13 @@ class ChainFacts:
     """Everything read from one chain.
 
     Args:
-        spec: its part of the descriptor.
+        spec: its part of `network.json`.
         logs: events of the network's contracts in order.
         times: block number → unix seconds, for blocks with events.
         gas: transaction hash → gas used, for transactions with events.
         calls: (contract, succeeded) → transactions sent to it.
-        reverted: (transaction, block, call data) of the calls to `Awards` that reverted.
+        reverted: (transaction, block, call data) of the reverted calls to `Awards`, the contract
+            that executes liquidations.
         table: the account table at the end.
         vault_balances: token → the vault's balance according to the token contract.
     """

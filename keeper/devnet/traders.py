@@ -1,9 +1,10 @@
-"""Traders of a scenario: funded accounts that deposit, ask for credit, trade, close, withdraw.
+"""Simulate a scenario's traders, which deposit, request credit, trade, close and withdraw.
 
     collateral on the hub (some also on the venue) ─▶ credit at the venue ─▶ positions
     … prices move …                                 ─▶ some close ─▶ PnL is settled ─▶ withdraw
 
-The trades are derived from a seed. Traders talk to contracts only, never to a keeper.
+The trades are derived from a seed. Traders call contracts only, never a keeper. The first argument
+of their calls, 0, selects the owner's first margin account.
 """
 
 import random
@@ -36,12 +37,12 @@ SAFE_LEVERAGE_PPM = (1_500_000, 2_500_000, 3_500_000)
 HIGH_LEVERAGE_PPM = (6_400_000, 6_800_000, 7_200_000)
 """After a fall of 12 %, longs with high leverage are liquidatable and safe longs are not."""
 CREDIT_SLACK_PPM = 1_050_000
-"""Credit asked for beyond the venue's own margin: the opening fee counts against it."""
+"""The requested credit relative to the initial margin. The excess covers the opening fee."""
 
 MIN_CREDIT_LIFETIME_S = 20
 """Minimum remaining lifetime of a credit. One from an earlier round may be about to expire."""
 FILL_TIMEOUT_S = 90
-"""Time for an order's price to arrive (at most 40 s) and for every member to have its turn."""
+"""Time for an order's price to arrive (at most 40 s), and for each member in turn to fill it."""
 ACCOUNTS_PER_POLL = 32
 """Accounts per poll. Polling hundreds twice a second would leave a local chain no time to mine."""
 
@@ -277,7 +278,7 @@ class TraderActions:
 
 
 def venue_chain(cluster: Cluster) -> ChainSpec:
-    """Return the first chain that has the reference venue."""
+    """Return the first chain that has a venue."""
     return next(chain for chain in cluster.spec.chains if chain.contract("Perps") is not None)
 
 

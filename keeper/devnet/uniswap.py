@@ -47,14 +47,14 @@ class Uniswap:
         (first, second), (left, right) = pair, amounts
         if int(first.address, 16) > int(second.address, 16):
             first, second, left, right = second, first, right, left
-        root = isqrt((right << 192) // left)
-        names = (first.address, second.address, fee)
-        await self.positions.tx("createAndInitializePoolIfNecessary", *names, root)
+        sqrt_price_x96 = isqrt((right << 192) // left)
+        key = (first.address, second.address, fee)
+        await self.positions.tx("createAndInitializePoolIfNecessary", *key, sqrt_price_x96)
         for token, amount in ((first, left), (second, right)):
             await token.tx("mint", self.harness.deployer, amount * 2)
             await token.tx("approve", self.positions.address, MAX_UINT)
-        place = (*names, -MAX_TICK, MAX_TICK, left, right, 0, 0, self.harness.deployer, NO_DEADLINE)
-        await self.positions.tx("mint", place)
+        params = (*key, -MAX_TICK, MAX_TICK, left, right, 0, 0, self.harness.deployer, NO_DEADLINE)
+        await self.positions.tx("mint", params)
 
     async def pool(self, first: Contract, second: Contract, fee: int = 500) -> Contract:
         """Return the pool of two tokens."""
@@ -66,13 +66,13 @@ class Uniswap:
         self, sold: Contract, bought: Contract, price: tuple[int, int], fee: int = 500
     ) -> None:
         """Trade a pool until `price[0]` units of `sold` are worth `price[1]` of `bought`."""
-        low = int(sold.address, 16) < int(bought.address, 16)
-        numerator, denominator = (price[1], price[0]) if low else price
-        root = isqrt((numerator << 192) // denominator)
-        now = (await (await self.pool(sold, bought, fee)).call("slot0"))[0]
-        if now == root:
+        is_token0 = int(sold.address, 16) < int(bought.address, 16)
+        numerator, denominator = (price[1], price[0]) if is_token0 else price
+        target = isqrt((numerator << 192) // denominator)  # as a sqrtPriceX96
+        current = (await (await self.pool(sold, bought, fee)).call("slot0"))[0]
+        if current == target:
             return
-        token_in, token_out = (sold, bought) if (root < now) == low else (bought, sold)
+        token_in, token_out = (sold, bought) if (target < current) == is_token0 else (bought, sold)
         await token_in.tx("mint", self.harness.deployer, 10**30)
         await token_in.tx("approve", self.router.address, MAX_UINT)
         order = (
@@ -83,7 +83,7 @@ class Uniswap:
             NO_DEADLINE,
             10**30,
             0,
-            root,
+            target,  # the price limit, at which the oversized swap stops
         )
         await self.router.tx("exactInputSingle", order)
 
@@ -93,7 +93,7 @@ def _path(name: str, folder: str = "") -> str:
 
 
 async def deploy_uniswap(harness: ContractHarness, coin: str, cache: Path) -> Uniswap:
-    """Deploy Uniswap v3 core and periphery; `coin` is the wrapped native coin.
+    """Deploy Uniswap v3 core and periphery; `coin` is the wrapped native token's address.
 
     Raises:
         UnreachableError: a package is not in the cache and cannot be fetched.

@@ -57,6 +57,9 @@ ROUNDS = 6
 """Closes per account and price. A close factor of one half needs several."""
 FUNDS = 10**15
 """Whole tokens of each kind that the drill's keeper receives on the fork."""
+KEEPER_ACCOUNT = 9
+"""The index of that keeper among anvil's test accounts."""
+NO_DEBT_HEALTH_PPM = 2**62
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +116,7 @@ class _Fork:
     def __init__(self, anvil: Anvil, chain: EvmChain, target: DrillTarget) -> None:
         self.anvil, self.chain, self.target = anvil, chain, target
         self.market = target.market
-        self.keeper = Signer(anvil.key(9)).address
+        self.keeper = Signer(anvil.key(KEEPER_ACCOUNT)).address
         self._start_prices: dict[bytes, int] = {}
         self._feeds: dict[bytes, bytes] = {}
 
@@ -171,7 +174,7 @@ class _Fork:
         )
         users = aave_v3.borrowers(logs)
         health = await self.healths(users)
-        return tuple(user for user in users if health[user] < 2**62)
+        return tuple(user for user in users if health[user] < NO_DEBT_HEALTH_PPM)
 
     async def healths(self, users: Sequence[bytes]) -> dict[bytes, int]:
         """Return the health factors of many users."""
@@ -184,7 +187,7 @@ class _Fork:
         }
 
     async def health(self, user: bytes) -> int:
-        """Return a user's health factor in ppm; 2**62 when nothing is owed."""
+        """Return a user's health factor in ppm."""
         return (await self.healths([user]))[user]
 
 
@@ -193,8 +196,8 @@ class _Session:
 
     def __init__(self, fork: _Fork, host: PolicyHost, executor: Executor, store: Store) -> None:
         self.fork, self.host, self.executor = fork, host, executor
-        coin = fork.target.collateral
-        self.venue = AaveVenue(fork.chain, fork.market, None, fork.keeper, coin)
+        native_token = fork.target.collateral  # gas is valued at this asset's price
+        self.venue = AaveVenue(fork.chain, fork.market, None, fork.keeper, native_token)
         self.acts = ActStore(store, "drill")
 
     async def view(self, user: bytes) -> MarketView:
@@ -268,7 +271,9 @@ async def drill(
                     where=f"pool 0x{target.market.pool.hex()}",
                     remedy="check --pool and --from-block",
                 )  # fmt: skip
-            lines = await _lower_price_and_liquidate(forked, spec, users, anvil.key(9), progress)
+            lines = await _lower_price_and_liquidate(
+                forked, spec, users, anvil.key(KEEPER_ACCOUNT), progress
+            )
         finally:
             await chain.aclose()
     liquidated = sum(line.liquidated for line in lines)
@@ -280,7 +285,7 @@ async def _lower_price_and_liquidate(
 ) -> list[AccountRow]:
     """Lower the price step by step until every account was closed."""
     store, host = Store(":memory:"), PolicyHost(spec)
-    keys = {(fork.market.chain, SenderRole.URGENT): lambda: key}
+    keys = {(fork.market.chain, SenderRole.URGENT): lambda: key}  # the role that liquidates
     chains = {fork.market.chain: fork.chain}
     executor = Executor(TransactionLedger(store), chains, Mode.LIVE, keys, poll_s=0.02)
     rows: dict[bytes, AccountRow] = {}

@@ -51,7 +51,7 @@ async def execute_in_order(
                 await fork.anvil.mine()
                 while int((await fork.anvil.rpc.call("txpool_status"))["pending"], 16):
                     await fork.anvil.mine()  # the block was full
-                executor.poke(fork.spec.id)
+                executor.poke(fork.spec.id)  # check the receipts now
         if scope.cancelled_caught:
             raise LocalError(
                 f"the fork of chain {fork.spec.id} did not mine a block within {TIMEOUT_S:g} s",

@@ -47,6 +47,7 @@ def feed_code(price_e8: int) -> str:
     selector == decimals()? ─▶ 8        else ─▶ (1, price, now, now, 1)
     """
     head = "60003560e01c63313ce56714" + "604f57"
+    # EVM code: `head` jumps to `tail` for decimals(), and `body` returns the five words.
     words = "6001600052" + f"7f{price_e8:064x}602052" + "42604052" + "42606052" + "6001608052"
     body = words + "60a06000f3"
     tail = "5b6008600052" + "60206000f3"
@@ -94,7 +95,7 @@ class ChainFork:
         """Mine until all blocks so far are final, and wait until the watcher has indexed them."""
         head = (await self.chain.head()).ref.number
         await self.anvil.mine(self.spec.finality_depth + 1)
-        self.watcher_client.poke()
+        self.watcher_client.poke()  # read the head now
         with trio.move_on_after(INDEX_S):
             while True:
                 newest = self.watcher.index.newest
@@ -116,7 +117,7 @@ class ChainForks:
     by_chain: Mapping[ChainId, ChainFork]
 
     async def advance(self, min_time_s: int) -> None:
-        """Time every next block at `min_time_s`, or at the latest head's time if later."""
+        """Set every chain's next timestamp to max(`min_time_s`, the latest head's time)."""
         times = [(await fork.chain.head()).timestamp for fork in self.by_chain.values()]
         for fork in self.by_chain.values():
             await fork.anvil.rpc.call("evm_setNextBlockTimestamp", [max(min_time_s, *times)])

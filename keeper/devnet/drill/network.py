@@ -74,7 +74,7 @@ PAUSE_S = 0.02
 
 @dataclass(slots=True)
 class AccountResult:
-    """The result for one account."""
+    """The result for one account: µUSD of profit, and the health before and after its closes."""
 
     closes: int = 0
     predicted: int = 0
@@ -142,6 +142,7 @@ class DrillSession:
             await self._execute(state)
             if state.collecting and state.tasks:  # an auction round accepts bids now
                 await self._bid(state)
+            # Bids are first committed to as hashes, and revealed in a later view.
             if not (self.committee.bid_commitments or state.awards or state.revealing):
                 return  # nothing to close, or the policy skips: retry at the next price
 
@@ -185,7 +186,7 @@ class DrillSession:
         commit = self.bidder.commit(
             state.collecting,
             desired_bids_of(outcome.decisions, tasks),
-            Reservation(BOND_WEI, 0),
+            Reservation(bond=BOND_WEI, capital=0),
             keccak(b"salt" + state.collecting.to_bytes(8, "big")),
             self._signer.sign,
         )
@@ -226,7 +227,7 @@ class DrillSession:
         return Intent(
             key=award.task.id,
             chain=call.chain,
-            role=SenderRole.URGENT,
+            role=SenderRole.URGENT,  # the operator's own account, which holds the bond
             to=call.to,
             data=call.data,
             deadline=award.start + award.exclusive,
@@ -364,7 +365,7 @@ def newest_snapshot(store_file: Path) -> Snapshot | None:
 def _starting_snapshot(setting: EpochSetting, parent: Snapshot | None) -> Snapshot:
     """Return the starting state: a node's state without its auctions, or an empty one.
 
-    The block cut is dropped, because a fork's blocks differ from the original's.
+    The cut is dropped, because a fork's blocks differ from the original's.
     """
     empty = genesis(setting)
     if parent is None:

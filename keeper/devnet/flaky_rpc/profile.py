@@ -29,14 +29,14 @@ class Profile:
     """One chain behind one provider.
 
     Args:
-        block_s: time of a block; a local chain mines one a second at most.
-        final_s: how long after its block something is final.
+        block_s: the block time; a local chain mines at most one block a second.
+        final_s: the time until a block is final.
         final_step: blocks by which finality moves at once.
         latency_s: from a request to its answer.
         log_range: blocks that one query for logs may span; 0 for any number.
         batch: calls in one batch.
         calls_per_s: a fixed limit per second, above which whole requests are refused; 0 for none.
-        limited_every, broken_every, stale_every: one request in so many is refused with 429,
+        limited_every, broken_every, stale_every: every nth request is refused with 429,
             ends in a 502, or is answered by a node that lags a block behind. 0 for never.
         drop_s: how long a websocket lasts; 0 where the provider has none.
         units_per_s: a plan's rate limit in its billing units, applied to each call; 0 for none.
@@ -65,9 +65,9 @@ class Profile:
         """Return what one call costs in the plan's units."""
         return self.units.get(method, self.units.get("default", 1))
 
-    def scaled(self, times: float) -> "Profile":
+    def scaled(self, speedup: float) -> "Profile":
         """Return the profile with the chain's times divided. The provider's limits stay."""
-        return replace(self, block_s=self.block_s / times, final_s=self.final_s / times)
+        return replace(self, block_s=self.block_s / speedup, final_s=self.final_s / speedup)
 
     @property
     def mined_s(self) -> int:
@@ -89,7 +89,7 @@ def load(name: str) -> Profile:
     return Profile(**row)
 
 
-def load_profiles(profile_name: str, chains: int, times: float) -> list[Profile]:
+def load_profiles(profile_name: str, chains: int, speedup: float) -> list[Profile]:
     """Return the profile of each chain, the hub first.
 
     Raises:
@@ -99,7 +99,7 @@ def load_profiles(profile_name: str, chains: int, times: float) -> list[Profile]
     if names is None:
         raise ConfigError(
             f"there is no provider profile {profile_name!r}",
-            where="--weather",
+            where="--rpc-profile",
             remedy=", ".join(PROFILE_SETS),
         )
-    return [load(names[at % len(names)]).scaled(times) for at in range(chains)]
+    return [load(names[at % len(names)]).scaled(speedup) for at in range(chains)]

@@ -80,7 +80,7 @@ class Provider:
         return False
 
     def _refusal(self, method: str, params: Sequence[Any]) -> tuple[int, str] | None:
-        """Return the error for a call that exceeds a limit; bill it unless that is the rate."""
+        """Return the error for a call that exceeds a limit. Only rate-limited calls are free."""
         plan, now = self.profile, trio.current_time()
         if plan.units_per_s:
             refill = max(0.0, now - self._filled_at) * plan.units_per_s

@@ -49,7 +49,7 @@ async def _serve_connection(provider: Provider, request: trio_websocket.WebSocke
                     nursery.start_soon(_answer, provider, connection, nursery, body)
     except* (trio_websocket.ConnectionClosed, ValueError):
         pass
-    await connection.aclose(1001)
+    await connection.aclose(1001)  # "going away"
 
 
 async def _answer(provider: Provider, connection: Any, nursery: trio.Nursery, body: Any) -> None:
@@ -59,7 +59,7 @@ async def _answer(provider: Provider, connection: Any, nursery: trio.Nursery, bo
     else:
         _, answer = await provider.answer(body)
         if answer is None:  # a websocket has no error page, so disconnect instead
-            await connection.aclose(1011)
+            await connection.aclose(1011)  # "internal error"
             return
     if isinstance(answer, dict) and answer.get("id") is None and isinstance(body, dict):
         answer["id"] = body["id"]

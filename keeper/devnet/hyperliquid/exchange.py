@@ -18,8 +18,8 @@ from keeper.venues.hyperliquid.markets import dex_of
 
 DAY_MS = 86_400_000
 USDC_ID = "0x6d1e7cde53ba9467b783cb7c530ce054"
-_LIGHT = ("clearinghouseState", "spotClearinghouseState", "orderStatus", "allMids", "l2Book")
-_WIRE = re.compile(r"(0|[1-9]\d*)(\.\d*[1-9])?")
+_WEIGHT_2 = ("clearinghouseState", "spotClearinghouseState", "orderStatus", "allMids", "l2Book")
+_CANONICAL_NUMBER = re.compile(r"(0|[1-9]\d*)(\.\d*[1-9])?")
 _DEFAULT = {"type": "default"}
 
 
@@ -49,7 +49,8 @@ class StandInExchange(ExchangeLedger):
         """Return (HTTP status, JSON) for a request."""
         try:
             kind = body["type"] if path == "/info" else ""
-            weight = 1 if not kind else 2 if kind in _LIGHT else 60 if kind == "userRole" else 20
+            # Hyperliquid allows each IP address a total request weight of 1,200 per minute.
+            weight = 1 if not kind else 2 if kind in _WEIGHT_2 else 60 if kind == "userRole" else 20
             while self._weights and self._weights[0][0] <= self.now_ms - 60_000:
                 self._weights.popleft()
             if sum(spent for _, spent in self._weights) + weight > 1_200:
@@ -168,6 +169,7 @@ class StandInExchange(ExchangeLedger):
         return str(user)
 
     def _coin(self, asset: int) -> str:
+        """Return the market of an asset id: 100,000 + 10,000 · dex + index, or only the index."""
         dex, index = divmod(asset - 100_000, 10_000) if asset >= 100_000 else (0, asset)
         return self._coins(self.dexes[dex])[index]
 
@@ -242,6 +244,7 @@ class StandInExchange(ExchangeLedger):
         trader.cash[pool] -= amount
 
     def _order(self, user: str, order: Mapping[str, Any]) -> dict[str, Any]:
+        """Fill an order. Its keys: a asset, b is buy, p price, s size, r reduce only, c id."""
         coin, trader = self._coin(order["a"]), self.traders[user]
         market, size, limit = self.markets[coin], Decimal(order["s"]), Decimal(order["p"])
         side, lot = 1 if order["b"] else -1, Decimal(1).scaleb(-market.size_decimals)
@@ -256,12 +259,12 @@ class StandInExchange(ExchangeLedger):
         )
         checks = (
             (
-                _WIRE.fullmatch(order["s"]) and size and size % lot == 0,
+                _CANONICAL_NUMBER.fullmatch(order["s"]) and size and size % lot == 0,
                 "rejected",
                 "Order has invalid size.",
             ),
             (
-                _WIRE.fullmatch(order["p"]) and valid_price,
+                _CANONICAL_NUMBER.fullmatch(order["p"]) and valid_price,
                 "tickRejected",
                 "Price must be divisible by tick size.",
             ),

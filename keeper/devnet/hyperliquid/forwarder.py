@@ -1,6 +1,8 @@
 """A stand-in for Circle's forwarding of CCTP transfers to Hyperliquid. It does no I/O.
 
-CCTP burns USDC on the source chain. 19 is the CCTP domain of Hyperliquid's chain.
+CCTP burns USDC on the source chain, here in the mock contract `DevHookMessenger`. The burn's hook
+data holds a header, the receiving address, and 0 for the perp balance or else the spot balance.
+19 is the CCTP domain of Hyperliquid's chain.
 """
 
 from decimal import Decimal

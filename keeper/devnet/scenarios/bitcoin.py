@@ -5,7 +5,8 @@ a keeper joins ─▶ new committee and key: the coins move to it while payments
 prices fall ─▶ liquidation ─▶ the loss is paid in coins ─▶ the rest is withdrawn
 
 The coins are litecoin on a local chain. The vault is the set of outputs that the committee's key
-controls. The reported amounts come from the Litecoin daemons and the chains.
+controls, and a `table` holds a chain's latest events by key. Certified means sealed. The reported
+amounts come from the Litecoin daemons and the chains.
 """
 
 from collections.abc import Callable
@@ -81,10 +82,11 @@ class _Scenario:
         self.spec = next(chain for chain in cluster.spec.chains if chain.ledger)
         self.vault = self.spec.contract("Vault") or b""
         self.rules, self.daemon = NETWORKS[LEDGER], cluster.litecoin_daemons[0]
-        value = DEPOSIT * FIRST_PRICE // 10**10
-        trader = make_trader(cluster, 0, value, LEVERAGE_PPM, feeds.prices[MARKET])
+        value_uusd = DEPOSIT * FIRST_PRICE // 10**10
+        trader = make_trader(cluster, 0, value_uusd, LEVERAGE_PPM, feeds.prices[MARKET])
         self.trader: Trader = replace(trader, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
+        """The x coordinate of the key with which the owner could exit without keepers."""
         self.pool = pool_account(cluster.spec, venue_chain(cluster).id)
         self.members, self.start_height = list(cluster.keepers), 0
 
@@ -95,6 +97,7 @@ class _Scenario:
         self.start_height = await self.daemon.call("getblockcount")
         actions = TraderActions(cluster, [self.trader])
         await actions.fund()
+        # A withdrawal request for this pseudo-token registers its amount as the exit key.
         await self._request_withdraw(
             EXIT_KEY_TOKEN, int.from_bytes(self.exit_key, "big"), self.trader.owner
         )
@@ -117,13 +120,13 @@ class _Scenario:
         )
         await self._close(actions)
         await self._wait_until_idle()
-        first = await self._withdraw_share(2)
+        first = await self._withdraw_share(divisor=2)
         announce(
             f"{first / UNITS_PER_COIN:g} LTC are paid out; waiting for the next committee's key"
         )
         await self._wait_for_key_rotation()
         announce("all outputs have moved to the next key; withdrawing the rest")
-        second = await self._withdraw_share(1)
+        second = await self._withdraw_share(divisor=1)
         await self._wait_until_idle()
         return await self._report(first + second)
 
@@ -200,15 +203,15 @@ class _Scenario:
 
         async def moved() -> bool:
             table = (await self._state()).tables[self.spec.id]
-            key_record = table.get(self.vault, VAULT_KEY_TOPIC) or bytes(64)
+            key_record = table.get(self.vault, VAULT_KEY_TOPIC) or bytes(64)  # the key, its epoch
             rows = table.records(self.vault, COINS_TOPIC)
             keys = {coin.committee for _, data in rows for coin in decode_coins(data)}
             return int.from_bytes(key_record[32:], "big") > 1 and keys == {key_record[:32]}
 
         await until("coins under the next key", moved, 300)
 
-    async def _withdraw_share(self, share: int) -> int:
-        """Withdraw 1/`share` of the trader's balance and return the amount once it is paid."""
+    async def _withdraw_share(self, divisor: int) -> int:
+        """Withdraw 1/`divisor` of the trader's balance and return the amount once it is paid."""
         payee = await self.daemon.call("getnewaddress", "", "bech32")
         token = self.spec.tokens[0].address
 
@@ -217,7 +220,7 @@ class _Scenario:
             return balance(self.spec, table, self.trader.account, token)
 
         before = await held()
-        amount = before // share
+        amount = before // divisor
         await self._request_withdraw(token, amount, locking_script(self.rules, payee)[2:])
 
         async def paid() -> bool:

@@ -73,12 +73,12 @@ NEAR_PPM = 1_800_000
 TARGETS_PPM = (2_000_000, 2_300_000, 2_600_000)
 STEP_PPM, MAX_STEPS = -10_000, 20
 DEPOSIT_PPM = 10_000
-ARM_S, LOCK_S = 60, 180
+PLEDGE_S, LOCK_S = 60, 180
 """Seconds within which payers must pledge, and lock."""
-GRIEF_ARM_S, GRIEF_LOCK_S = 10, 30
+GRIEF_PLEDGE_S, GRIEF_LOCK_S = 10, 30
 """Short deadlines, for chains with one-second blocks that are final three blocks deep."""
 GAP_PPB = 1_000_000
-"""The gap from the bound that a peer accepts in a route, to allow for fixed fees and rounding."""
+"""How far a route may fall short of the proven optimum, to allow for fixed fees and rounding."""
 ORDER_INPUT, ORDER_OUTPUT = 2_000 * USD, 1_990 * USD
 """The order's input on the hub, and its output at the venue."""
 ASSET = symbol("USDC")
@@ -90,6 +90,10 @@ async def run(cluster: Cluster, announce: Announce) -> dict[str, Any]:
     """Play the scenario on a running cluster of three chains and return its report."""
     async with publishing_prices(cluster) as (feeds, _):
         return await _FlowsScenario(cluster, feeds, announce).play()
+
+
+def _usdc_for(micro_usd: int) -> int:
+    return token_amount_for(micro_usd, price_e8=10**8, decimals=6, haircut_ppm=0)
 
 
 @dataclass
@@ -117,7 +121,7 @@ class _FlowsScenario:
         traders = (Party("owner", self.owner.secret), Party("twin", self.twin.secret))
         self.actors = FlowActors(cluster, (*self.makers, self.griefer, *traders, self.hedge.party))
         near, over, on, far = (maker.address for maker in self.makers)
-        self.offers = (
+        self.offers = (  # the numbers are the fee in ppm, and the median and p95 time in ms
             MakerOffer(near, self.hub, self.venue, ASSET, 300, 10_000, 20_000),
             MakerOffer(over, self.hub, self.third, ASSET, 200, 12_000, 25_000),
             MakerOffer(on, self.third, self.venue, ASSET, 200, 12_000, 25_000),
@@ -221,7 +225,7 @@ class _FlowsScenario:
         await self.actors.send({self.hub: {self.owner.owner: sends}})
 
     async def _lower_price_to_near_limit(self) -> None:
-        """Let the price fall until the account is near its limit."""
+        """Lower the price until the account's health is below `NEAR_PPM`."""
         for _ in range(MAX_STEPS):
             margin = self._margin(await read_chains(self.cluster), self.owner)
             if margin.health_ppm < NEAR_PPM:
@@ -230,10 +234,10 @@ class _FlowsScenario:
                 )
                 return
             await self.feeds.move(MARKET, STEP_PPM)
-        raise LocalError("the account never came near its limit")
+        raise LocalError(f"the account's health did not fall below {NEAR_PPM / PPM}")
 
     async def _withdraw_reserve(self) -> None:
-        """Withdraw the reserve, and wait until the certified release is paid."""
+        """Withdraw the reserve, and wait until the vault has paid it out."""
         vault, token = self.actors.contract(self.hub, "Vault"), self.actors.token(self.hub)
         owner = self.owner.owner
         request = transaction(
@@ -255,15 +259,13 @@ class _FlowsScenario:
         """Move enough collateral to reach a target health, over the best current route."""
         facts = await read_chains(self.cluster)
         margin = self._margin(facts, self.owner)
-        required = token_amount_for(
-            collateral_shortfall(margin.equity, margin.requirement, target_ppm), 10**8, 6, 0
-        )
+        required = _usdc_for(collateral_shortfall(margin.equity, margin.requirement, target_ppm))
         seconds = self._safe_seconds(facts, margin)
         graph = build_graph(self.cluster.spec, await self._lane_states(facts))
         places = (Place(self.hub, ASSET), Place(self.venue, ASSET))
         quote = quote_exact_output(graph, RouteRequest(*places, required, seconds * 1000))
         if quote is None:
-            raise LocalError(f"no route brings {required} to the venue in {seconds} s")
+            raise LocalError(f"no route delivers {required} base units to the venue in {seconds} s")
         fault = check_quote(graph, quote.request, quote, GAP_PPB)
         if fault is not None:
             raise LocalError(f"a peer would refuse the route: {fault}")
@@ -274,7 +276,7 @@ class _FlowsScenario:
             account=self.owner.account,
             deposit_ppm=DEPOSIT_PPM,
         )
-        flow = await self._flow(legs, ARM_S, LOCK_S)
+        flow = await self._flow(legs, PLEDGE_S, LOCK_S)
         chains = [hop.edge.destination.chain for hop in quote.hops]
         self.announce(
             f"{description}: {quote.delivered} to {' → '.join(map(str, (self.hub, *chains)))}"
@@ -309,12 +311,12 @@ class _FlowsScenario:
         await self._finish(played, COMMIT, 60)
         return played, reduced
 
-    async def _flow(self, legs: tuple[FlowLeg, ...], arm_s: int, lock_s: int) -> Flow:
+    async def _flow(self, legs: tuple[FlowLeg, ...], pledge_s: int, lock_s: int) -> Flow:
         committee = self.actors.contract(self.hub, "Committee")
         epoch = await self.actors.read_integer(self.hub, committee, "Committee", "current")
         now = await self.actors.now()
-        terms = FlowTerms(epoch, 0, now + arm_s if arm_s else 0, now + lock_s)
-        return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - arm_s)
+        terms = FlowTerms(epoch, 0, now + pledge_s if pledge_s else 0, now + lock_s)
+        return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - pledge_s)
 
     async def _finish(self, played: ScenarioFlow, outcome: int, seconds: float) -> None:
         """Wait for a flow's outcome on every chain, then send the resulting payments."""
@@ -336,7 +338,7 @@ class _FlowsScenario:
         """Read the current condition of every lane."""
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         promised = open_obligations(self.cluster.spec, tables)
-        limit = token_amount_for(self.cluster.parameters.breakers.lane_capacity, 10**8, 6, 0)
+        limit = _usdc_for(self.cluster.parameters.breakers.lane_capacity)
         logs = {chain: chain_facts.logs for chain, chain_facts in facts.items()}
         times = {
             (chain, at): time
@@ -377,11 +379,13 @@ class _FlowsScenario:
                 (self.venue, near, griefer),
             )
         )
-        flow = await self._flow(legs, GRIEF_ARM_S, GRIEF_LOCK_S)
+        flow = await self._flow(legs, GRIEF_PLEDGE_S, GRIEF_LOCK_S)
         await self.actors.pledge_or_lock(flow, "pledge")
         await self.actors.pledge_or_lock(flow, "prepare", [near])
         self.announce("a user makes the cheapest maker lock all its funds, then abandons the flow")
-        return ScenarioFlow("that nobody completes", flow, ABORT, 1, None, 0)
+        return ScenarioFlow(
+            "that nobody completes", flow, ABORT, late=0b1, route=None, health_ppm=0
+        )
 
     async def _pause_maker(self, maker: Party) -> None:
         """Let the third chain's breaker stop a maker."""

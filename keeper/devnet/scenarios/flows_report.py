@@ -254,7 +254,7 @@ def _conflicts(stores: Sequence[StoreFacts], flows: Sequence[ScenarioFlow]) -> i
 def _paid_to(facts: Facts, account: bytes) -> int:
     """Return what escrows paid into a margin account."""
     return sum(
-        unsigned(log.data, 2)
+        unsigned(log.data, 2)  # the words are the receiver, the token and the amount
         for chain in facts.values()
         for log in chain.events("Escrow", PAID_TOPIC)
         if log.data[:32] == account
@@ -262,6 +262,7 @@ def _paid_to(facts: Facts, account: bytes) -> int:
 
 
 def _compensated(facts: Facts, grief: ScenarioFlow) -> int:
+    """Return the forfeited deposit that the escrows paid to the payer that had locked."""
     return sum(
         unsigned(log.data, 2)
         for chain in facts.values()
@@ -331,7 +332,7 @@ def _balance_differences(actors: FlowActors, record: FlowScenarioRecord) -> dict
 def times(
     actors: FlowActors, facts: Facts, store: StoreFacts, flows: Sequence[Flow]
 ) -> dict[str, list[float]]:
-    """Return how long each committed flow took, by what is measured.
+    """Return the durations of the committed flows, by the name of the measured interval.
 
     Block times are whole seconds, so a figure of seconds may be off by one. A tick is the network's
     time step.
@@ -377,7 +378,7 @@ def _gas(facts: Facts) -> dict[str, int]:
     hub = min(facts.values(), key=lambda chain_facts: chain_facts.spec.id)
     stages: dict[int, list[ChainLog]] = defaultdict(list)
     for log in hub.events("Escrow", PREPARED_TOPIC):
-        stages[unsigned(log.data, 11)].append(log)
+        stages[unsigned(log.data, 11)].append(log)  # the stage is 1 for a pledge, 2 for a lock
     return {
         "pledge": mean_gas(hub, stages[1]),
         "prepare": mean_gas(hub, stages[2]),

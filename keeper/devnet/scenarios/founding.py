@@ -5,7 +5,7 @@ a fifth bonds too little for a seat ─▶ prices fall ─▶ it wins awards ─
 the fifth raises its bond and a member leaves ─▶ ceremony ─▶ timelock ─▶ the next committee seals
 
 A seat is a place in the committee, and a ceremony is the distributed generation of its key.
-Only the chains, their tokens and feeds, and the traders are driven directly.
+The scenario uses no commands for the chains, their tokens and feeds, or the traders.
 """
 
 import json
@@ -180,7 +180,8 @@ async def run(
             await fifth.launch(JOIN)
             price = feeds.prices[MARKET]
             leveraged = [
-                make_trader(cluster, at, 3_000 * USD, 7_000_000, price) for at in range(TRADERS)
+                make_trader(cluster, at, 3_000 * USD, leverage_ppm=7_000_000, price_e8=price)
+                for at in range(TRADERS)
             ]
             traders = TraderActions(cluster, leveraged)
             await take_positions(cluster, traders, traders, Options(traders=TRADERS), announce)
@@ -202,7 +203,7 @@ async def run(
 
 
 async def _earnings(members: list[Operator], fifth: Operator, announce: Announce) -> dict[str, Any]:
-    """Wait until awards are executed, their prices are split and every member has a payout."""
+    """Wait until awards are executed, and the winning bids are paid out as rewards."""
 
     async def income(operator: Operator, row: str) -> int:
         flow = json.loads(await operator.page("/overview"))["money"]["flow"]
@@ -213,7 +214,7 @@ async def _earnings(members: list[Operator], fifth: Operator, announce: Announce
         return sum(map(int, re.findall(line, await fifth.page("/metrics"), re.MULTILINE)))
 
     async def paid() -> bool:
-        rewarded = await income(fifth, "Rewards for executed awards")  # only a split funds this
+        rewarded = await income(fifth, "Rewards for executed awards")  # only bids fund this
         return bool(rewarded) and all(
             [await income(operator, "Member rewards") for operator in members]
         )

@@ -35,7 +35,7 @@ from keeper.devnet.contract_harness import Contract, ContractHarness, automining
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.launch import PASSWORD
-from keeper.devnet.reaper import run_reaper
+from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.devnet.scenarios.guard_events import UNWOUND_TOPIC, GuardEvents, logs_of
 from keeper.devnet.scenarios.guard_replay import steps_of
 from keeper.devnet.uniswap import Uniswap, deploy_uniswap
@@ -90,19 +90,22 @@ class ScenarioInputs:
 
 
 def replay_of(prices: Path) -> ScenarioInputs:
-    """Return the script for a price file. The twin reaches a health factor of 0.95 at the low.
+    """Return the inputs for a price file. The twin reaches a health factor of 0.95 at the low.
 
     Raises:
         ConfigError: the file does not suit this scenario.
     """
     steps = steps_of(prices, START_PRICE_USD)
-    debt = 10 * min(steps) * 83 // 95
+    debt = 10 * min(steps) * 83 // 95  # 10 ether · lowest price · liquidation threshold / 0.95
     return ScenarioInputs(steps, debt, debt * 3 // 4, is_replay=True)
 
 
 @dataclass
 class GuardStage:
-    """One chain: a lending market, a swap pool, and the USDC bridge (CCTP) with its domain."""
+    """One chain: a lending market, a swap pool, and the USDC bridge (CCTP).
+
+    `domain` is the bridge's number for the chain. The guarded loan is on domain 0.
+    """
 
     domain: int
     harness: ContractHarness
@@ -147,6 +150,7 @@ async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT)
         weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
         aave = await deploy_aave(harness, cache)
         feed = await harness.feed(START_PRICE_USD * E8)
+        # Loan to value, liquidation threshold and 10,000 + bonus, in basis points.
         await aave.list_reserve(weth, feed, (8000, 8300, 10500))
         await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
         await aave.lend(usdc, 20_000_000 * USD)
@@ -233,7 +237,7 @@ async def _keeper(
     stages: Sequence[GuardStage],
     urls: Sequence[str],
     port: int,
-    guard: Any,
+    reaper: RegisterChild,
     script: ScenarioInputs,
 ) -> AsyncIterator[tuple[KeeperProcess, Keys]]:
     """Run one standalone keeper, with its funds on the second chain."""
@@ -241,7 +245,7 @@ async def _keeper(
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
-    keeper = KeeperProcess(0, home, free_port(), 0, guard=guard)
+    keeper = KeeperProcess(0, home, free_port(), 0, guard=reaper)
     keys = home_folder.create(
         home, None,
         {stage.anvil.chain: (url,) for stage, url in zip(stages, urls, strict=True)}, PASSWORD,
@@ -250,14 +254,15 @@ async def _keeper(
     )  # fmt: skip
     with (home / "keeper.toml").open("a") as file:
         file.write("".join(stage.sections() for stage in stages) + _bridge(stages, port))
-    operator_account, keeper_account = (
+    # The operator's account liquidates, and the guard's account holds the rescue funds.
+    operator_account, guard_account = (
         to_checksum_address(role_address(keys.operator, role))
         for role in (SenderRole.URGENT, SenderRole.SETTLEMENT)
     )
     for stage in stages:
-        for address in (operator_account, keeper_account):
+        for address in (operator_account, guard_account):
             await stage.anvil.rpc.call("anvil_setBalance", [address, hex(GAS_FUNDS_WEI)])
-    await funds_stage.usdc.tx("mint", keeper_account, script.funds * USD)
+    await funds_stage.usdc.tx("mint", guard_account, script.funds * USD)
     for stage in stages:
         await command(home, "venue", "deploy-helper", "--chain", str(stage.anvil.chain))
     add = "guard", "add", loan_stage.harness.accounts[GUARDED], "--venue", "aave0"
@@ -291,18 +296,18 @@ async def run(
         cache: where programs and contracts are kept.
         announce: receives progress messages.
         providers: a simulated RPC provider's profile for each chain; none by default.
-        script: what is played; the built-in fall by default.
+        script: the prices and amounts; the built-in fall by default.
         keep: gets the report while the chains and the keeper still run.
     """
     script = script or ScenarioInputs()
     announce("starting two chains")
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_reaper())
+        reaper = await stack.enter_async_context(run_reaper())
         anvils = [
             await stack.enter_async_context(
                 run_anvil(
-                    binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at), block_time_s=block_s), guard
+                    binary, AnvilSpec(ChainId(FIRST_CHAIN_ID + at), block_time_s=block_s), reaper
                 )
             )
             for at, block_s in enumerate([profile.mined_s for profile in providers] or (1, 1))
@@ -325,7 +330,7 @@ async def run(
             port = free_port()
             nursery.start_soon(attester.run, port)
             announce("setting up a standalone keeper, and adding an account to its guard")
-            async with _keeper(folder, stages, urls, port, guard, script) as (keeper, keys):
+            async with _keeper(folder, stages, urls, port, reaper, script) as (keeper, keys):
                 report = await _play(stages, keeper, keys, announce, script)
                 if script.is_replay:
                     announce("the owner withdraws the guard's remaining USDC")

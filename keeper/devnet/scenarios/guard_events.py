@@ -1,4 +1,7 @@
-"""Describe the rescues and liquidations of the scenario `guard` as they appear on its chains."""
+"""Describe the rescues and liquidations of the scenario `guard` as they appear on its chains.
+
+To unwind is to repay a loan by selling its collateral. CCTP is Circle's USDC bridge.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field

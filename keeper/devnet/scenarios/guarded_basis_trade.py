@@ -55,9 +55,10 @@ SIZE, DEBT, MARGIN, RESERVE = 10, 14_000, 3_000, 1_000
 """Ether in each leg; and dollars of the loan, of the short's margin, and of the reserve."""
 PRICES = (2_085, 2_150, 1_800, 1_570, 1_450, 1_350)
 BAND = 200
-"""Dollars of open delta that the pair tolerates."""
+"""The open delta that the pair tolerates: |long − short| · price, in dollars."""
 STEP_S, STEP_LIMIT_S, FORWARD_S = 5.5, 60.0, 2.0
-"""Each price lasts for one idle reading of the guard, and then until it has nothing left to do."""
+"""Each price lasts `STEP_S`, so that an idle guard polls it, and then until the guard is idle.
+`FORWARD_S` is the delay of a bridged deposit."""
 
 
 @dataclass
@@ -105,7 +106,7 @@ class BasisStage:
         return delta
 
     async def forward(self) -> None:
-        """Credit each burn on the reserve's chain, until cancelled."""
+        """Credit the exchange with the USDC that the bridge (CCTP) burns, until cancelled."""
         topics = ["0x" + forwarder.BURNED_TOPIC.hex()]
         query = {"address": self.messenger.address, "topics": topics, "fromBlock": "0x0"}
         while True:

@@ -1,7 +1,7 @@
 """A hedged pair on two venues, and the flow that reduces both sides or none.
 
-collateral on the hub ─▶ credit at both venues ─▶ long here, short there
-a healthier account is wanted ─▶ the same share of both ─▶ one flow ─▶ both are smaller
+collateral on the hub ─▶ credit at both venues ─▶ a long at one, a short at the other
+target health ─▶ the share of both positions to close ─▶ one flow closes it
 
 This is one step of the devnet scenario `flows`. A `Leg` is a position, and a `FlowLeg` is the part
 of the flow that reduces it.

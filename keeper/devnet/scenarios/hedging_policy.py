@@ -30,6 +30,8 @@ BASIS, STEP, STEPS = 8_000, 3_000, 12
 """Initial dollars of ether on each side, dollars added to the long per step, and step count."""
 BAND = 18_000
 """In dollars. The policy acts at half the band, which leaves it time to trade."""
+SIZE_PRICE_SCALE = 10**16
+"""Sizes and prices have 8 decimals each, so dollars = size · price / this scale."""
 SECTIONS = f"""
 [policy.hedging]
 band = {BAND * USD}
@@ -75,7 +77,10 @@ class PositionSampler:
         """Sample until cancelled."""
         while True:
             price = self.feeds.prices[MARKET]
-            nets = [sum(await self.sizes(account)) * price // 10**16 for account in self.accounts]
+            nets = [
+                sum(await self.sizes(account)) * price // SIZE_PRICE_SCALE
+                for account in self.accounts
+            ]
             if not self.stopped:
                 self.samples += 1
                 self.inside += abs(nets[0]) <= BAND
@@ -97,7 +102,9 @@ def _traders(cluster: Cluster) -> list[Trader]:
     for secret in (keys.operator, cluster.hub.key(FIRST_ACCOUNT)):
         owner = BatchSender.account(secret)
         account = cluster.spec.account(owner)
-        traders.append(Trader(secret, owner, account, COLLATERAL, 0, 0, CREDIT))
+        traders.append(
+            Trader(secret, owner, account, on_hub=COLLATERAL, on_venue=0, size=0, credit=CREDIT)
+        )
     return traders
 
 
@@ -106,10 +113,12 @@ async def _play(
 ) -> dict[str, Any]:
     await cluster.wait("a sealed view", all_sealed, 60)
     traders, (first, second) = _traders(cluster), cluster.contracts[1:3]
-    unit = 10**16 // feeds.prices[MARKET]
+    size_per_dollar = SIZE_PRICE_SCALE // feeds.prices[MARKET]
 
     def actions(venue: ChainSpec, dollars: int, on_hub: int = 0) -> TraderActions:
-        sized = [replace(trader, size=dollars * unit, on_hub=on_hub) for trader in traders]
+        sized = [
+            replace(trader, size=dollars * size_per_dollar, on_hub=on_hub) for trader in traders
+        ]
         return TraderActions(cluster, sized, venue)
 
     long, short = actions(first, BASIS, COLLATERAL), actions(second, -BASIS)
@@ -166,7 +175,7 @@ async def _report(
     liquidated = [
         name for name, trader in zip(ROLES, traders, strict=True) if trader.account in closed
     ]
-    checks = {
+    checks = {  # each key describes the failure that is reported if its condition is false
         "the keeper's net was outside its band": inside >= MIN_INSIDE_PPM,
         "the keeper was liquidated": "keeper" not in liquidated,
         "the twin was not liquidated": "twin" in liquidated,

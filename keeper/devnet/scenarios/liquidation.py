@@ -181,7 +181,7 @@ async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Ann
     The accounts are read first, because keepers start to liquidate them as soon as the price moves.
     """
     if not (options.prices or options.shock_ppm):
-        return RunRecord(0, frozenset(), 0, (0, 0))
+        return RunRecord(shock_s=0, liquidatable=frozenset(), restarts=0, withdrawn=(0, 0))
     facts = {
         chain: await read_events(anvil.rpc, cluster.spec.chain(chain))
         for chain, anvil in cluster.chains.items()
@@ -197,7 +197,7 @@ async def _shock(cluster: Cluster, feeds: Feeds, options: Options, announce: Ann
     prices = {symbol(name): price for name, price in feeds.prices.items()}
     unhealthy_accounts = unhealthy(cluster, facts, prices)
     announce(f"{len(unhealthy_accounts)} accounts are below maintenance")
-    return RunRecord(int(block["timestamp"], 16), unhealthy_accounts, 0, (0, 0))
+    return RunRecord(int(block["timestamp"], 16), unhealthy_accounts, restarts=0, withdrawn=(0, 0))
 
 
 async def _restart_keeper_and_wait(
@@ -223,7 +223,7 @@ async def _restart_keeper_and_wait(
 async def wait_until_idle(
     cluster: Cluster, description: str, seconds: float, keepers: list[KeeperProcess] | None = None
 ) -> None:
-    """Wait until no keeper, or none of the given ones, has anything open for a while."""
+    """Wait until no keeper, or none of the given ones, has had open work for several polls."""
     idle_polls = 0
 
     def idle(seen: KeeperStatuses) -> bool:

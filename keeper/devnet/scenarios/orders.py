@@ -4,8 +4,8 @@ a keeper joins with a custom policy ─▶ a trader holds a position, protects i
 a user orders a delivery ─▶ the custom policy outbids the built-in one ─▶ the user gets the rebate
 it wins again and is killed ─▶ it loses its lock ─▶ the second rank delivers
 
-Users act through the client, and the new keeper through `keeper join`. Only the chains, the feeds
-and the faucet are driven directly.
+Users act through the client, and the new keeper through `keeper join`. The scenario controls only
+the chains, the feeds and the faucet directly.
 
 An intent is an outcome that a user asks the client to reach. A rebate is what the winner pays back
 to the user. Its lock is the part of its bond that it loses if it does not deliver, and the second
@@ -44,7 +44,7 @@ MIN_KEEPERS = 3
 ATTEMPTS = 5
 """Orders that are tried for each step. On a busy machine a bid can miss its round."""
 MAX_VIEWS = 3
-"""The goal from a final order to its award."""
+"""The most views that the median order may take from finality to its award."""
 ENDED = frozenset(outcome.value for outcome in AwardOutcome)
 
 T = TypeVar("T")
@@ -93,7 +93,7 @@ class OrdersScenario:
         await until("a funded filler with the custom policy", has_funds, 90)
 
     def trade(self) -> None:
-        """State the three intents that concern a margin account."""
+        """Run the three intents that concern a margin account: hold, protect and withdraw."""
         client = self.trader
         client.deposit(5_000, chain=self.origin)
         self.intents.append(client.execute(client.plan_position(MARKET, 1)))

@@ -18,7 +18,7 @@ class RebatesConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The operator's settings."""
 
     keep_ppm: Annotated[
-        int, msgspec.Meta(ge=0, le=1_000_000, description="Share kept for the bridge and profit.")
+        int, msgspec.Meta(ge=0, le=1_000_000, description="Share of the input to keep as profit.")
     ] = 250
 
 
@@ -40,21 +40,29 @@ class Rebates:
         if order.given != order.asked or price is None or gas is None:
             return Skip(order.order, "it is a swap, or a price is missing")
         if order.turn_ms > view.now_ms:
-            return Skip(order.order, "it is not auctioned, and another keeper has the turn")
+            return Skip(order.order, "keepers take turns to fill it, and ours has not begun")
         kept = order.given_amount * self.config.keep_ppm // 1_000_000
-        tokens = order.given_amount - order.asked_amount - kept
-        spare = tokens * price.price // 10 ** (price.decimals + 2)  # µUSD
-        spare -= GAS_UNITS * gas.price_wei * gas.coin_price // 10**20
-        if spare < 0:
-            return Skip(order.order, f"it would lose {-spare} µUSD")
+        spread = order.given_amount - order.asked_amount - kept
+        # Prices are in 10**-8 USD, `coin_price` is the native token's, and `profit` is in µUSD.
+        profit = spread * price.price // 10 ** (price.decimals + 2)
+        profit -= GAS_UNITS * gas.price_wei * gas.coin_price // 10 ** (18 + 2)
+        if profit < 0:
+            return Skip(order.order, f"it would lose {-profit} µUSD")
         fill = PlanStep(
-            "fill",
-            order.destination,
-            "fill",
-            order.settler,
+            id="fill",
+            chain=order.destination,
+            kind="fill",
+            venue=order.settler,  # the contract through which the output is delivered
             numbers=(("amount", order.asked_amount),),
             blobs=(("order", order.order), ("asset", order.asked)),
         )
-        rebate, ttl_ms = min(spare, order.max_rebate), order.deadline_ms - view.now_ms
-        why = f"offer a rebate of {rebate} µUSD"
-        return Act(order.order, rebate, order.asked_amount, ttl_ms, why, spare, (fill,))
+        rebate = min(profit, order.max_rebate)
+        return Act(
+            task=order.order,
+            price=rebate,
+            size=order.asked_amount,
+            ttl_ms=order.deadline_ms - view.now_ms,
+            why=f"offer a rebate of {rebate} µUSD",
+            profit=profit,
+            steps=(fill,),
+        )

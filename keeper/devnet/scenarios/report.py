@@ -31,8 +31,8 @@ from keeper.margin.marks import Marks, Unpriced
 from keeper.snapshot.archive import ArchivedView
 from keeper.snapshot.clearing.conservation import clearing_sums
 
-HEADED_TOPIC = topic("Snapshots", "Headed")
-_VOID_SELECTOR = selector("Awards", "void")
+HEADED_TOPIC = topic("Snapshots", "Headed")  # a view's header was recorded with its seal
+_VOID_SELECTOR = selector("Awards", "void")  # cancels the award of an account that recovered
 AGES_S = 5
 """The state age, a few blocks, that the scenario assumes when it computes health itself."""
 
@@ -91,7 +91,7 @@ def make_report(
     best = max(stores, key=lambda store: len(store.views))
     venue = next(chain for chain in facts.values() if chain.spec.contract("Perps") is not None)
     by_task = executions(venue)
-    executed = {logs[0].topics[2] for logs in by_task.values()}
+    executed = {logs[0].topics[2] for logs in by_task.values()}  # the liquidated accounts
     report: dict[str, Any] = {
         "ok": False,
         "chains": len(facts),
@@ -158,6 +158,7 @@ def _claims_paid(
     """Return how many liquidated accounts have nothing unsettled left at the venue."""
     if store.state is None:
         return 0
+    # The ledger records how much of each account's realised result has been paid.
     ledger = decode_ledger(store.state.rules["transfer"])
     tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
     ledger = ledger.advance(tables, {})
@@ -172,7 +173,7 @@ def _claims_paid(
 
 
 def conserved(cluster: Cluster, facts: Mapping[ChainId, ChainFacts], store: StoreFacts) -> bool:
-    """Return whether tokens per chain and the clearing sums over all chains are exact."""
+    """Return whether vault balances match their records, and profits and losses sum to zero."""
     tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
     rules = store.state.rules if store.state is not None else {}
     sums = clearing_sums(cluster.spec, tables, rules)

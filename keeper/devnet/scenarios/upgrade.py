@@ -55,7 +55,7 @@ class OnchainHoldings:
     """Every account's holdings according to the contracts.
 
     Args:
-        by_account: (chain, account, token) → in vaults, in their queues, and in the owner's hands.
+        by_account: (chain, account, token) → in vaults, in their queues, and in the wallet.
         vaults: (chain, vault) → tokens there.
     """
 

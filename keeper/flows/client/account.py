@@ -84,6 +84,7 @@ class MarginInputs:
     state: MarginAccountState
     legs: tuple[Leg, ...]
     credits: Mapping[Place, int]
+    """(chain, venue address) → the credit limit in µUSD."""
     engine: Engine
 
     def margin(self) -> AccountMargin | None:
@@ -94,7 +95,7 @@ class MarginInputs:
             return None
 
     def without(self, chain: ChainId, vault: bytes, asset: bytes, amount: int) -> "MarginInputs":
-        """Return the reading as it would be after a withdrawal."""
+        """Return the inputs as they would be after a withdrawal."""
         key = (chain, vault, asset, int(LegKind.COLLATERAL))
         legs = [
             replace(leg, size=leg.size - amount) if leg.key == key else leg for leg in self.legs
@@ -112,17 +113,20 @@ def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
     addresses = [connection.address(chain, "Vault")]
     while len(addresses) < MAX_VAULTS:
         try:
-            successor, ready, _ = connection.read(chain.id, addresses[-1], "Vault", "successor")
-        except RefusedError:  # contract version 1 has no successors
+            successor, ready_at, _ = connection.read(chain.id, addresses[-1], "Vault", "successor")
+        except RefusedError:  # a vault of the first release has no successors
             break
-        if not ready or connection.head(chain.id).timestamp < ready:
+        if not ready_at or connection.head(chain.id).timestamp < ready_at:
             break
         addresses.append(bytes.fromhex(successor[2:]))
     return addresses
 
 
 def prices(connection: Connection) -> dict[bytes, int]:
-    """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
+    """Return the median of the latest answers of each market's feeds, in 10**-8 USD.
+
+    "DevFeed", the devnet's feed, supplies the ABI for any Chainlink feed.
+    """
     answers: dict[bytes, list[int]] = {}
     for chain in connection.chains:
         for feed in chain.feeds:
@@ -155,6 +159,7 @@ def read_account(connection: Connection) -> MarginInputs:
     for chain in connection.chains:
         head = connection.head(chain.id)
         final = connection.head(chain.id, max(0, head.number - chain.finality_depth))
+        # The margin requirement grows with the age of the final state that the keepers see.
         ages[chain.id] = head.timestamp - final.timestamp + 2
         vault_addresses = vaults(connection, chain) if chain.vault else []
         for token in chain.tokens:
@@ -181,10 +186,11 @@ def read_account(connection: Connection) -> MarginInputs:
         for at, market in enumerate(
             read_venue(connection, chain, "markets")[0] if held_markets else ()
         ):
-            if not held_markets >> at & 1:
+            if not held_markets >> at & 1:  # one bit for each market with a position
                 continue
+            # `quote` is the position's µUSD balance, and `index` its last funding index.
             ((size, quote, index),) = read_venue(connection, chain, "position", account, market)
-            decimals = read_venue(connection, chain, "market", market)[0][3]
+            ((_, _, _, decimals, *_),) = read_venue(connection, chain, "market", market)
             try:
                 (current,) = read_venue(connection, chain, "funding_index", market)
             except RefusedError:  # the feed is stale
@@ -218,7 +224,7 @@ def pending_orders(connection: Connection, chain: ChainSpec) -> int:
     """Return the number of the account's unfilled orders at a venue."""
     try:
         return int(read_venue(connection, chain, "waiting", connection.account)[0])
-    except RefusedError:  # contract version 1 trades at once
+    except RefusedError:  # a venue of the first release trades at once
         return 0
 
 

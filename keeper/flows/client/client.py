@@ -56,7 +56,7 @@ class Client:
         index: selects one of the owner's margin accounts.
         progress: receives a line for each step, for example `print`.
         timeout: the limit of each wait.
-        check_margin: refuse at once what the keepers would not approve by the margin estimate.
+        check_margin: refuse to send a request that the estimated margin cannot cover.
         state_dir: where intents are recorded.
     """
 
@@ -130,7 +130,10 @@ class Client:
 
     def credit(self, amount: Amount, *, chain: Chain | None = None) -> perps.Credit:
         """Set the credit at a venue to an amount in dollars. `order` does this when necessary."""
-        spec, limit = self._venue(chain), _units(_usd(amount), QUOTE_DECIMALS, "AMOUNT", zero=True)
+        spec, limit = (
+            self._venue(chain),
+            _units(_usd(amount), QUOTE_DECIMALS, "AMOUNT", allow_zero=True),
+        )
         if self._check and limit:
             perps.check_collateral(self.connection, spec, limit)
         return perps.request_credit(self.connection, spec, limit)
@@ -156,7 +159,7 @@ class Client:
         units = _units(size, listed.decimals, "SIZE")
         trade = perps.place_order(
             self.connection, listed, -units if short else units, close=close,
-            worst_e8=_units(_usd(worst), PRICE_DECIMALS, "--worst", zero=True),
+            worst_e8=_units(_usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True),
             check=self._check, renew=wait,
         )  # fmt: skip
         return perps.wait_for_fill(self.connection, trade) if wait else trade
@@ -252,7 +255,7 @@ class Client:
 
         `slippage` is the percentage by which a fill may be worse than the current price.
         """
-        slippage_ppm = _units(_text(slippage).removesuffix("%"), 4, "--slippage", zero=True)
+        slippage_ppm = _units(_text(slippage).removesuffix("%"), 4, "--slippage", allow_zero=True)
         if slippage_ppm >= PPM:
             raise ConfigError("the slippage must be below 100 %", where="--slippage")
         return self.planner().hold(market, _text(size), slippage_ppm)
@@ -266,15 +269,17 @@ class Client:
         reduce: bool = False,
         duration: Duration = "1d",
     ) -> TraderIntent:
-        """Plan to keep the health above a level while `execute` runs.
+        """Plan to keep the health (equity / margin requirement) above a level while `execute` runs.
 
         Below the level, the client restores `target`, which is 20 % higher by default. It deposits
         at most `budget` dollars from the wallet and then, with `reduce`, shrinks the positions.
         """
-        floor = _units(health, 6, "HEALTH")
-        restored = floor * 6 // 5 if target is None else _units(target, 6, "--target")
-        allowed = _units(_usd(budget), QUOTE_DECIMALS, "--budget", zero=True)
-        return self.planner().protect(floor, restored, allowed, reduce, _seconds(duration))
+        floor_ppm = _units(health, 6, "HEALTH")
+        target_ppm = floor_ppm * 6 // 5 if target is None else _units(target, 6, "--target")
+        budget_uusd = _units(_usd(budget), QUOTE_DECIMALS, "--budget", allow_zero=True)
+        return self.planner().protect(
+            floor_ppm, target_ppm, budget_uusd, reduce, _seconds(duration)
+        )
 
     def execute(self, intent: TraderIntent | str, *, wait: bool = True) -> TraderIntent:
         """Run a planned intent, or resume one by its id, and return it in its new state.
@@ -325,10 +330,10 @@ def _secret(key: Any, password: str) -> bytes:
 def load_network(
     network: str | Path, rpc: Mapping[Any, str | Sequence[str]]
 ) -> tuple[NetworkSpec, dict[ChainId, tuple[str, ...]]]:
-    """Return the descriptor in a file or directory, and its endpoints, which `rpc` overrides.
+    """Return the contents of `network.json`, and its endpoints, which `rpc` overrides.
 
     Raises:
-        ConfigError: the descriptor or an endpoint list is invalid.
+        ConfigError: the file or an endpoint list is invalid.
     """
     path = Path(network).expanduser()
     path = path / "network.json" if path.is_dir() else path
@@ -370,9 +375,11 @@ def _token_units(amount: Amount, token: Token) -> int:
     return parse_units(text, token.decimals, "AMOUNT")
 
 
-def _units(amount: Amount, decimals: int, option: str, *, zero: bool = False) -> int:
+def _units(amount: Amount, decimals: int, option: str, *, allow_zero: bool = False) -> int:
+    """Return an amount in 10**-decimals. An error names the command-line `option`."""
     text = _text(amount).strip()
-    return 0 if zero and text and not text.strip("0.") else parse_units(text, decimals, option)
+    is_zero = text and not text.strip("0.")
+    return 0 if allow_zero and is_zero else parse_units(text, decimals, option)
 
 
 def _seconds(duration: Duration) -> int:

@@ -1,4 +1,8 @@
-"""A trader's connection to a network's chains: reads through web3, transactions, and waits."""
+"""Read a network's chains for a trader, send its transactions, and wait for their results.
+
+"DevToken", the devnet's token, supplies the ABI for any ERC-20 token. The settler is the contract
+`Intents`, which holds cross-chain orders.
+"""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -36,7 +40,8 @@ LOG_SPAN = 2_000
 _REPORT_S, _MAX_POLL_S = 15.0, 12.0
 _MINING_S = 90.0
 """A receipt gets this much more time, so that a short timeout does not abandon a transaction."""
-_ERROR_SELECTOR = "0x08c379a0"
+_REORG_BLOCKS = 64
+_ERROR_SELECTOR = "0x08c379a0"  # Error(string)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +107,7 @@ class Connection:
 
     @property
     def chains(self) -> list[ChainSpec]:
-        """The EVM chains."""
+        """The EVM chains. Only a Bitcoin-family chain has a `ledger`."""
         return [chain for chain in self.spec.chains if not chain.ledger]
 
     @property
@@ -209,7 +214,7 @@ class Connection:
         return Head(int(block["number"], 16), int(block["timestamp"], 16), amsterdam)
 
     def clock(self, chain: ChainId) -> int:
-        """Return the time as the chain's contracts count it."""
+        """Return the head's timestamp, or its number if the contracts measure time in blocks."""
         head = self.head(chain)
         return self.spec.clock(head.number, head.timestamp)
 
@@ -256,7 +261,7 @@ class Connection:
                 else:
                     span.accepted(end - begin + 1)
                     begin = end + 1
-            known_logs[:], start = logs, max(start, last - 64)
+            known_logs[:], start = logs, max(start, last - _REORG_BLOCKS)
             return logs
 
         return poll
@@ -362,7 +367,7 @@ class Connection:
         )
 
     def wait(
-        self, what: str, poll: Callable[[], T | None], remedy: str = "", extra_s: float = 0
+        self, description: str, poll: Callable[[], T | None], remedy: str = "", extra_s: float = 0
     ) -> T:
         """Poll until there is a result, and report progress. Failed requests are retried.
 
@@ -381,12 +386,12 @@ class Connection:
             elapsed = time.monotonic() - began
             if elapsed >= self.timeout_s + extra_s:
                 raise StillPendingError(
-                    f"timed out after {elapsed:.0f} s while waiting for {what}{last_error}",
+                    f"timed out after {elapsed:.0f} s while waiting for {description}{last_error}",
                     remedy=remedy,
                 )
             if elapsed >= next_report:
                 since = f" ({elapsed:.0f} s so far)" if elapsed >= _REPORT_S else ""
-                self.progress(f"waiting for {what}{since}{last_error}")
+                self.progress(f"waiting for {description}{since}{last_error}")
                 next_report = elapsed + max(_REPORT_S, elapsed / 4)
             time.sleep(min(_MAX_POLL_S, max(0.5, elapsed / 20)))
 

@@ -21,7 +21,7 @@ from keeper.flows.client.intent import FINAL_STATES, IntentStep, IntentStore, Tr
 
 @dataclass
 class IntentExecution:
-    """One intent on its way to a final state. The caller holds the intent's lock.
+    """Runs one intent until it reaches a final state. The caller holds the intent's lock.
 
     With `check`, a step that the margin estimate does not cover is refused before it is sent.
     """
@@ -141,6 +141,7 @@ class IntentExecution:
             market = perps.read_market(connection, connection.chain(step.chain), terms["market"])
             size, close, worst_e8 = int(terms["size"]), terms["close"], terms["worst_e8"]
             call = perps.order_call(connection, market, size, close=close, worst_e8=worst_e8)
+            # A venue without a fill fee is of the first release, and trades at once.
             event = topic("Perps", "Position" if market.fill_fee is None else "Ordered")
             if receipt := self._earlier_attempt(step, [call], event):
                 trade = perps.trade_of(market, receipt)
@@ -183,6 +184,7 @@ class IntentExecution:
             )
 
     def _observe_order(self, step: IntentStep) -> str:
+        """Update the step from the order's state on the chains, and return that state."""
         connection, origin = self.connection, self.connection.chain(step.chain)
         order = decode_order(bytes.fromhex(step.terms["order"][2:]))
         status = settler.order_status(connection, origin, bytes.fromhex(step.result["order"][2:]))
@@ -201,6 +203,7 @@ class IntentExecution:
             }
         elif status.state == "refunded":
             token = connection.token(origin, hex_of(order.input_token))
+            # The settler contract keeps a refund that it could not transfer as `owed`.
             settler_address = connection.address(origin, "Intents")
             (owed,) = connection.read(
                 origin.id, settler_address, "Intents", "owed", connection.owner, token.address

@@ -1,4 +1,4 @@
-"""Intents, and the files in which the client records their progress.
+"""Define a trader's intents, and store their progress in files.
 
 An intent is an outcome that a trader asks for, such as holding a position or delivering tokens on
 another chain, with the steps that reach it. A filler delivers a cross-chain order for a fee.
@@ -27,7 +27,7 @@ class IntentStep(msgspec.Struct):
     Args:
         action: "withdraw" from a vault, "order" across chains, "trade", or "monitor" the health.
         chain: where the step's first transaction is sent; 0 for "monitor".
-        text: the step in words.
+        text: the step's description.
         terms: the step's inputs.
         state: "planned", "sent", "done", "refunded" or "failed".
         result: what the step has observed, such as `transaction`, `order` and `filler`.
@@ -46,7 +46,7 @@ class TraderIntent(msgspec.Struct):
 
     Args:
         kind: "deliver", "withdraw", "hold" or "protect".
-        goal: the outcome in words.
+        goal: the outcome's description.
         steps: the plan. It is empty if the outcome already holds.
         fees_uusd: the fees of fillers and venues.
         gas_uusd: an estimate of the owner's gas cost.

@@ -1,4 +1,4 @@
-"""Credit and orders at a `Perps` venue.
+"""Request credit and place orders at a venue, which is the contract `Perps`.
 
 order ─▶ credit too low? ─▶ request_credit ─▶ keepers grant it ─▶ order ─▶ keepers fill it
 
@@ -31,7 +31,15 @@ _NO_CREDIT = ("perps: credit expired", "perps: above the credit")
 
 @dataclass(frozen=True, slots=True)
 class Market:
-    """A market at one venue, with its latest price. `fill_fee` is None if orders trade at once."""
+    """A market at one venue, with its latest price.
+
+    Args:
+        initial_ppm: the initial margin ratio.
+        max_funding_ppm: the daily funding rate once longs less shorts reach `skew_scale`.
+        gap_ppm: the price jump that the venue's liquidity pool must be able to cover.
+        fill_fee: µUSD paid to the caller that executes an order at the next oracle price. It is
+            None at a venue of the first release, where orders trade at once.
+    """
 
     chain: ChainSpec
     name: str
@@ -104,13 +112,14 @@ def read_market(connection: Connection, chain: ChainSpec, name: str) -> Market:
             remedy=f"one of {', '.join(listed)}",
         )
     (row,) = read_venue(connection, chain, "market", symbol(market_name))
-    price = connection.read(chain.id, bytes.fromhex(row[1][2:]), "DevFeed", "latestRoundData")[1]
+    _, feed, _, decimals, initial, _, fee, _, max_funding, skew_scale, _, gap = row
+    price = connection.read(chain.id, bytes.fromhex(feed[2:]), "DevFeed", "latestRoundData")[1]
     try:
         (fill_fee,) = read_venue(connection, chain, "fill_fee")
     except RefusedError:
         fill_fee = None
     return Market(
-        chain, market_name, row[3], price, row[4], row[6], row[8], row[9], row[11], fill_fee
+        chain, market_name, decimals, price, initial, fee, max_funding, skew_scale, gap, fill_fee
     )
 
 
@@ -127,13 +136,13 @@ def credit_needed(connection: Connection, market: Market, size: int) -> int:
 
 
 def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> None:
-    """Refuse a credit that the keepers would leave unanswered.
+    """Refuse a credit request that the keepers would ignore for lack of collateral.
 
     Raises:
         RefusedError: by the estimate, the collateral does not cover the credit.
     """
-    reading, place = read_account(connection), (chain.id, connection.address(chain, "Perps"))
-    if missing := reading.shortfall({**reading.credits, place: limit}):
+    inputs, venue = read_account(connection), (chain.id, connection.address(chain, "Perps"))
+    if missing := inputs.shortfall({**inputs.credits, venue: limit}):
         raise RefusedError(
             f"a credit of {dollars(limit)} needs about {dollars(missing)} more collateral",
             where=f"chain {chain.id}",
@@ -223,7 +232,7 @@ def order_call(
 ) -> ContractCall:
     """Return the call that places an order. The arguments are those of `place_order`."""
     arguments = (connection.index, symbol(market.name), size)
-    if market.fill_fee is None:  # a generation 1 venue
+    if market.fill_fee is None:  # a venue of the first release
         data = call_data("Perps", "reduce" if close else "increase", *arguments, worst_e8)
     else:
         data = call_data("Perps", "order", *arguments, close, worst_e8)
@@ -240,6 +249,7 @@ def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
 
 def _credit_is_tight(connection: Connection, market: Market, size: int) -> bool:
     ((limit, _, expiry, _),) = read_venue(connection, market.chain, "credit", connection.account)
+    # The credit suffices while at least half of its slack is left.
     needed = credit_needed(connection, market, size) * PPM // (PPM + CREDIT_SLACK_PPM // 2)
     return bool(limit < needed or expiry < connection.clock(market.chain.id) + CREDIT_LEFT_S)
 
@@ -278,6 +288,7 @@ def wait_for_fill(connection: Connection, trade: Trade) -> Trade:
     data = connection.wait(
         "the next price and the fill", filled, "the order stays pending; run `keeper account fill`"
     )
+    # The words of a `Filled` event are: number, market, size, price, reason for a cancellation.
     if not signed(data, 2):
         cause = refusal(data[128:160].rstrip(b"\0").decode(errors="replace"), chain.id)
         cause.what = f"the venue cancelled the order: {cause.what}"

@@ -61,7 +61,7 @@ def order_fee_note(
     if planner is not None:
         usual = planner.usual_fee(base_amount, input_token, destination)
     elif symbol_text(input_token.asset) in DOLLAR_TOKENS:
-        usual = settler.default_fee(base_amount, input_token, 10**8, 0)
+        usual = settler.default_fee(base_amount, input_token, price_e8=10**8, gas_uusd=0)
     else:
         usual = ppm_ceil(base_amount, settler.FEE_PPM)
     return _low_fee_note(order.input_amount - base_amount, usual, input_token)
@@ -69,7 +69,7 @@ def order_fee_note(
 
 @dataclass
 class Planner:
-    """Builds one intent. With `check`, it refuses what the estimated margin does not cover."""
+    """Builds one intent. With `check`, it refuses steps that the estimated margin cannot cover."""
 
     connection: Connection
     check: bool
@@ -155,6 +155,7 @@ class Planner:
         token = self.connection.token(origin, hex_of(order.input_token))
         vault.check_wallet(self.connection, origin, token, order.input_amount)
         self._add_order(origin, order, within_s)
+        # With a vault, the recipient is a margin account, and otherwise a padded address.
         recipient = order.recipient if any(order.vault) else order.recipient[12:]
         return self._finish(
             "deliver", f"deliver to {_name(recipient)} on chain {order.destination_chain}"
@@ -333,19 +334,21 @@ class Planner:
     def _opening_cost(self, market: perps.Market, size: int) -> int:
         connection, chain, name = self.connection, market.chain, symbol(market.name)
         if not connection.gas_balance(chain.id):
-            raise RefusedError("the wallet has no gas there")
+            raise RefusedError("the wallet has no native token to pay for gas")
         account.read_venue(connection, chain, "funding_index", name)  # reverts on a stale price
-        if market.fill_fee is not None:
+        if market.fill_fee is not None:  # a venue of the first release has no such limit
+            # The pool's credit must cover its loss (`at_risk`) from a price jump of `gap_ppm`.
             pool = pool_account(connection.spec, chain.id)
             ((limit, _, expiry, _),) = account.read_venue(connection, chain, "credit", pool)
             (at_risk,) = account.read_venue(connection, chain, "at_risk")
             added = ppm_ceil(market.notional(size), market.gap_ppm)
             if expiry < connection.clock(chain.id) or at_risk + added > limit:
                 raise RefusedError("its liquidity pool cannot cover the position")
+        # Funding is proportional to the skew (longs less shorts), and the larger side pays it.
         (skew,) = account.read_venue(connection, chain, "skew", name)
-        pressure = max(-market.skew_scale, min(market.skew_scale, skew + size))
+        new_skew = max(-market.skew_scale, min(market.skew_scale, skew + size))
         daily = (
-            market.notional(size) * market.max_funding_ppm * pressure // (market.skew_scale * PPM)
+            market.notional(size) * market.max_funding_ppm * new_skew // (market.skew_scale * PPM)
         )
         gas = settler.gas_cost(connection, chain, "trade", self.prices)
         return int(market.fees(size) + gas + (daily if size > 0 else -daily))

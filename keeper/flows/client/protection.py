@@ -84,7 +84,11 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
 def _deposit(
     connection: Connection, step: IntentStep, inputs: MarginInputs, report: Callable[[str], None]
 ) -> list[str]:
-    """Deposit from the wallets, least discounted token first, and return what went wrong."""
+    """Deposit from the wallets, smallest haircut first, and return the errors.
+
+    A token's `rate` values it: µUSD = amount · price / divisor. `weight` is the share of that
+    value, in ppm, that counts as collateral.
+    """
     state, result, problems = inputs.state, step.result, []
     missing = collateral_shortfall(
         state.equity_uusd or 0, state.requirement_uusd or 0, step.terms["target_ppm"]

@@ -35,7 +35,7 @@ def is_revert(response: RPCResponse) -> bool:
 class FailoverProvider(JSONBaseProvider):
     """Sends each request to the last endpoint that worked, and then to the others."""
 
-    global_ccip_read_enabled = False
+    global_ccip_read_enabled = False  # a contract must not make web3 fetch URLs (EIP-3668)
 
     def __init__(self, chain: ChainId, urls: Sequence[str]) -> None:
         super().__init__()

@@ -137,14 +137,14 @@ def order_status(connection: Connection, origin: ChainSpec, order_id: bytes) -> 
     """Read an order's state from its origin and its destination."""
     settler = connection.address(origin, "Intents")
     row = connection.read(origin.id, settler, "Intents", "orders", order_id)[0]
-    user, _, locked, data_hash, chain, far_settler, deadline = row
+    user, _, locked, data_hash, chain, destination_settler, deadline = row
     if not int(user, 16):
         return OrderStatus("not opened")
     destination = connection.chain(chain).id
     # Read the time first: if the deadline had passed, no fill can follow the read below.
     late = connection.head(destination).timestamp > deadline
     (payee,) = connection.read(
-        destination, address(far_settler), "Intents", "filled", keccak(order_id + data_hash)
+        destination, address(destination_settler), "Intents", "filled", keccak(order_id + data_hash)
     )
     if any(payee):
         return OrderStatus("filled", address(payee))

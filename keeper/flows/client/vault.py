@@ -1,4 +1,7 @@
-"""A trader's deposits into and withdrawals from a vault, the contract that holds collateral."""
+"""Deposit into and withdraw from a vault, the contract that holds a chain's collateral.
+
+An upgrade adds a successor vault, so a chain can have several.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -181,7 +184,7 @@ def wait_for_payment(connection: Connection, withdrawal: Withdrawal) -> Withdraw
         balance = connection.read(
             chain.id, vault, "Vault", "balance_of", connection.account, token.address
         )[0]
-        for log in requests():
+        for log in requests():  # an amount of 0 ends a request: paid if `to` is set, else cancelled
             amount, to, nonce = (unsigned(log.data, at) for at in range(3))
             if nonce == withdrawal.nonce and not amount and to:
                 return log.transaction

@@ -91,7 +91,7 @@ def test_every_reader_names_the_cause(
     [
         ('["/ipc"]', '"0x01"', "token USDC needs an address and a feed"),
         ('["/ipc"]', '{address = "0x01", feed = "0x02"}', "token USDC: '0x01' is not an address"),
-        ('"https://one.example"', '"0x01"', "chains.1.rpc is a list with an endpoint"),
+        ('"https://one.example"', '"0x01"', "chains.1.rpc must be a list of endpoints"),
     ],
     ids=range(3),
 )
