@@ -124,7 +124,7 @@ def test_a_proposal_that_is_not_adopted_in_time_expires() -> None:
     propose(net, STEP.encode())
     wait(net, DELAY + EXPIRY + 1)  # the network was down
     assert in_force(net) == BASE
-    assert "expired" in state(net).why
+    assert state(net).why == "it expired before it was agreed on"  # part of the agreed state
     wait(net, 10)
     assert in_force(net) == BASE
 
