@@ -5,9 +5,10 @@
 
 A task or an award is selected by a prefix of its id or of its account id.
 
-The ranks are the keepers that may execute a task, the winner first. The reserve is the minimum
-price. An award is voided if its account recovers. A round collects bid commitments, which are then
-revealed.
+The ranks are the keepers that may execute a task, each in its own time window, the winner first.
+The reserve is the minimum price. An award is voided if its account recovers. A round is one
+commit-reveal auction: it collects commitments, freezes them, and the bidders then reveal their
+bids. A home is the directory with a keeper's settings, keys and databases.
 """
 
 from pathlib import Path
@@ -35,6 +36,7 @@ app = typer.Typer(no_args_is_help=True, help="Inspect auction tasks, rounds and 
 
 
 def _state(archive: Archive, home: Path) -> tuple[int, AwardState]:
+    """Return the latest finalized view and its auction state, which the rule "award" keeps."""
     newest = archive.newest_state()
     if newest is None or "award" not in newest[1].rules:
         raise ConfigError(
@@ -70,14 +72,14 @@ def _award(award: OpenAward) -> dict[str, Any]:
     return _task(award.task) | {
         "price_uusd": award.price,
         "ranks": list(award.ranks),
-        "lock": award.lock,
+        "lock": award.lock,  # the part of the winner's bond that is at stake
         "start": award.start,
         "exclusive_until": award.start + award.exclusive,
-        "step": award.step,
-        "open_at": award.open_at,
-        "last": award.last,
-        "ill_ever_since": award.liable,
-        "void_on_its_way": bool(award.void_until),
+        "step": award.step,  # the length of each later rank's window
+        "open_at": award.open_at,  # the end of the last rank's window
+        "last": award.last,  # the expiry
+        "ill_ever_since": award.liable,  # liquidatable since the award, so a no-show is slashed
+        "void_on_its_way": bool(award.void_until),  # a decision to void it is pending
     }
 
 
@@ -176,6 +178,7 @@ def show(
     ]
     for _, decision in history:
         if decision.kind == "Award":
+            # `fields` are the values in a decision's leaf; an award's second one is the account.
             row: dict[str, Any] = {
                 "task": decision.key,
                 "account": decision.fields[1],

@@ -1,4 +1,4 @@
-"""`keeper backup`: create or restore a backup."""
+"""`keeper backup`: back up or restore a home, a keeper's directory of settings, keys and data."""
 
 from pathlib import Path
 from typing import Annotated
@@ -7,7 +7,7 @@ import typer
 
 from keeper.cli.common.output import Home, JsonFlag, print_value
 from keeper.node.backup import not_backed_up, save
-from keeper.node.backup import restore as make_home
+from keeper.node.backup import restore as restore_home
 
 app = typer.Typer(no_args_is_help=True, help="Create or restore a backup.")
 
@@ -37,8 +37,9 @@ def restore(
 ) -> None:
     """Create a home from a backup. Stop the old keeper permanently first.
 
-    The new keeper observes for a while before it votes, because it lacks the old one's last votes.
+    In a network, the new keeper observes for a while before it votes. The backup lacks the old
+    keeper's last votes, and a conflicting vote would be slashed.
     """
-    make_home(file.expanduser(), home.expanduser())
+    restore_home(file.expanduser(), home.expanduser())
     value = {"home": str(home), "next": f"keeper doctor --home {home}; keeper run --home {home}"}
     print_value("The keeper was restored", value, as_json=as_json)

@@ -3,8 +3,9 @@
 `join`, `post` and `claim` use the home's operator key. `leave`, `withdraw` and `unjail` need the
 admin's key file.
 
-A home is a keeper's directory of settings, keys and databases. The admin is a separate, offline key
-that alone can withdraw the bond.
+A home is a keeper's directory of settings, keys and databases. The operator key is the keeper's hot
+key, and the admin is a separate, offline key that alone can withdraw the bond. `chain.ledger` is
+set only for a Bitcoin-family chain, where a keeper needs no gas.
 """
 
 import time
@@ -40,7 +41,7 @@ app = typer.Typer(no_args_is_help=True, help="Manage a keeper's bond on the hub 
 
 AdminKey = Annotated[Path, typer.Option(help="File with the admin's private key in hex.")]
 KEEP_RUNNING = (
-    "This keeper still has a seat, and the committee needs its votes until a successor takes over."
+    "This keeper is still in the committee, which needs its votes until a successor takes over."
     " Keep it running until `keeper status` no longer shows the phase `member`."
 )
 DEVNET_BOND = "100"
@@ -96,7 +97,7 @@ class _Bonds:
         return value
 
     def existing(self) -> tuple[int, BondStatus]:
-        """Return the end of the bond's current period, and its status.
+        """Return the time at which the bond's unbonding or jail period ends, and its status.
 
         Raises:
             ConfigError: the keeper has no bond.
@@ -124,7 +125,7 @@ class _Bonds:
             "until": until,
             "no_shows": no_shows,
         }
-        if (cooldown := self._cooldown(keeper)) is not None:
+        if (cooldown := self._cooldown(keeper)) is not None:  # its bids rank behind all others
             value |= {"behind_until": cooldown.until, "behind_why": cooldown.reason}
         if transaction:
             value["transaction"] = transaction
@@ -201,6 +202,7 @@ def _balances(bonds: _Bonds, chain: ChainId, accounts: list[bytes]) -> list[int]
 
 def _top_ups(bonds: _Bonds, chain: ChainId, target_wei: int) -> list[BatchCall]:
     """Return the transfers to the other sending accounts that hold less than half the target."""
+    # Each role sends from its own account. URGENT is the operator's account, which pays here.
     roles = [role for role in SenderRole if role is not SenderRole.URGENT]
     accounts = [role_address(bonds.keys.operator, role) for role in roles]
     return [
@@ -211,7 +213,7 @@ def _top_ups(bonds: _Bonds, chain: ChainId, target_wei: int) -> list[BatchCall]:
 
 
 def check_funds(home: Path, bond: str, gas: str) -> None:
-    """Check that the operator's account covers the bond and, on every chain, `fund_senders`.
+    """Check that the operator's account covers the bond and the top-ups of `fund_senders`.
 
     Raises:
         ConfigError: it holds too little on a chain.
@@ -311,7 +313,7 @@ def withdraw(
         if "still unbonding" not in str(error):
             raise
         raise LocalError(
-            f"the bond is unbonding until {_date(until)}", remedy="repeat then"
+            f"the bond is unbonding until {_date(until)}", remedy="repeat the command after that"
         ) from error
     bonds.show(sent, as_json)
     if bonds.has_seat():
@@ -320,9 +322,10 @@ def withdraw(
 
 @app.command()
 def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Unjail the keeper after its jail time, if the hub's contract supports jailing.
+    """Unjail the keeper after its jail time.
 
-    A jailed keeper can still bid. It needs this only for hub tasks that are open to all keepers.
+    Only version 1 contracts jail a keeper, after three awards that it did not execute. A jailed
+    keeper can still bid. It needs this only for hub tasks that are open to all keepers.
     """
     bonds = _Bonds(home)
     bonds.existing()

@@ -1,7 +1,8 @@
 """`keeper breaker list | explain`: the open circuit breakers, their restrictions and causes.
 
 `list` reads a tick file: a saved copy of accounts, prices and breakers at one moment. A trip is one
-open breaker, and the board is the list of all trips.
+open breaker, and the board is the list of all trips. A trip's `grades` give the level of its
+restriction for each action. A reading is a measurement that can trip a breaker.
 """
 
 from pathlib import Path
@@ -21,7 +22,10 @@ app = typer.Typer(no_args_is_help=True, help="Show the tripped circuit breakers 
 
 
 def evaluate_breakers(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
-    """Return a tick file's recorded breaker trips, plus those that its figures would cause."""
+    """Return a tick file's recorded breaker trips, plus those that its figures would cause.
+
+    `depth` is the market depth in dollars, and `insurance` is the insurance fund in µUSD.
+    """
     limits = tick.parameters.breakers
     report = report_of_tick(tick, depth)
     readings: list[Reading] = [AgeReading(chain, age) for chain, age in report.ages]
@@ -39,18 +43,22 @@ def list_(
     depth: Annotated[
         int | None,
         typer.Option(
-            min=1, help="Dollars that move the price by a factor of e; by default as agreed."
+            min=1,
+            help="Market depth in dollars: selling 1 % of it lowers prices by about 1 %."
+            " By default the network's parameter.",
         ),
     ] = None,
     insurance: Annotated[
         int | None,
-        typer.Option(min=0, help="Insurance fund in dollars; enables the cascade check."),
+        typer.Option(
+            min=0, help="Insurance fund in dollars; enables the check for a liquidation cascade."
+        ),
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
     """List the circuit breakers that have tripped."""
-    fund = None if insurance is None else insurance * PPM
-    board = evaluate_breakers(dump.read(tick), depth, fund)
+    insurance_uusd = None if insurance is None else insurance * PPM
+    board = evaluate_breakers(dump.read(tick), depth, insurance_uusd)
     if as_json:
         rows = [
             {

@@ -41,7 +41,9 @@ async def _block_hash(settings: config.Config, ref: CutBlock) -> bytes:
 
 @app.command()
 def challenge(
-    leaf: Annotated[str, typer.Argument(help="Leaf of the delayed decision, 32 bytes in hex.")],
+    leaf: Annotated[
+        str, typer.Argument(help="The delayed decision's Merkle leaf, 32 bytes in hex.")
+    ],
     home: Home = Path(),
     key: Annotated[Path | None, typer.Option(help="File with the key that pays for gas.")] = None,
     as_json: JsonFlag = False,
@@ -56,7 +58,7 @@ def challenge(
     except ValueError as error:
         raise ConfigError(str(error), where="LEAF", remedy="keeper account trace") from None
     settings, spec, archive = open_archive(home)
-    archived = archive.find_leaf(raw, 0)
+    archived = archive.find_leaf(raw, from_view=0)
     decided = archived.decisions if archived is not None else ()
     decision = next((decision for decision in decided if decision.leaf == raw), None)
     if archived is None or decision is None:
@@ -66,6 +68,7 @@ def challenge(
             remedy="keeper account trace",
         )
     refs = [ref for ref in archived.header.cut if ref.chain == decision.chain]
+    # A Release is a withdrawal from the vault, and a Transfer moves funds between its accounts.
     if decision.kind not in ("Release", "Transfer") or not refs:
         raise ConfigError(f"a {decision.kind} cannot be challenged", where=leaf)
     actual_hash = trio.run(_block_hash, settings, refs[0])

@@ -7,7 +7,8 @@ ask        request a withdrawal on the hub
 exit       spend outputs that have not moved for 90 days; needs a full node and the exit key
 
 The descriptor (`line`) is the address's Bitcoin output descriptor, which `exit` needs too. `ledger`
-is set only for a Bitcoin-family chain, and names it.
+is set only for a Bitcoin-family chain, and names it. A home is a keeper's directory of settings,
+keys and databases. `index` selects one of an owner's margin accounts.
 """
 
 import os
@@ -47,9 +48,14 @@ from keeper.transactions.batch_sender import BatchCall
 
 app = typer.Typer(no_args_is_help=True, help="Use coins (bitcoin or litecoin) as collateral.")
 
-COIN = 10**8
+SATOSHIS_PER_COIN = 10**8
+P2WPKH_SCRIPT_BYTES = 22
+"""A version byte, a length byte and the key's hash of 20 bytes."""
+PLACEHOLDER_RECEIVER = b"\x01" * 20
 WalletKey = Annotated[Path, typer.Option(help="File with the account owner's wallet key.")]
-Ledger = Annotated[int, typer.Option(help="Id of the UTXO chain, if there are several.")]
+UtxoChain = Annotated[
+    int, typer.Option(help="Id of the Bitcoin or Litecoin chain, if the network has several.")
+]
 
 
 @app.command()
@@ -103,8 +109,10 @@ def register(
                 f"this account already has the permanent exit key 0x{registered.hex()}",
                 remedy="keep that key's file; another key needs a new account with --index",
             )
+    # A registration is a withdrawal request for a pseudo-token, with the key as its amount.
+    key_as_amount = int.from_bytes(raw, "big")
     _request_on_hub(
-        home, wallet, index, EXIT_KEY_TOKEN, int.from_bytes(raw, "big"), b"\x01" * 20, as_json
+        home, wallet, index, EXIT_KEY_TOKEN, key_as_amount, PLACEHOLDER_RECEIVER, as_json
     )
 
 
@@ -113,7 +121,7 @@ def address(
     name: Annotated[str, typer.Argument(help="Account id (32 bytes) or owner address (20).")],
     home: Home = Path(),
     index: Index = 0,
-    chain: Ledger = 0,
+    chain: UtxoChain = 0,
     as_json: JsonFlag = False,
 ) -> None:
     """Show the deposit address, and the descriptor that `exit` needs.
@@ -143,14 +151,14 @@ def ask(
     wallet: WalletKey,
     home: Home = Path(),
     index: Index = 0,
-    chain: Ledger = 0,
+    chain: UtxoChain = 0,
     as_json: JsonFlag = False,
 ) -> None:
     """Request a withdrawal from the keepers. A later request replaces this one."""
     spec = _utxo_chain(network.load(config.load(home.resolve()).network_file), chain)
     rules = NETWORKS[spec.ledger]
     locking = parse_address(rules, to)
-    if len(locking) != 22:
+    if len(locking) != P2WPKH_SCRIPT_BYTES:
         raise ConfigError(
             "keepers pay to addresses of a single key (P2WPKH)",
             where=to,
@@ -186,7 +194,7 @@ def exit_(
     line: Annotated[str, typer.Argument(help="The descriptor that `address` showed.")],
     to: Annotated[str, typer.Argument(help="Any segwit address.")],
     key_file: Annotated[Path, typer.Option("--key", help="File that `keeper coins key` wrote.")],
-    daemon: Annotated[str, typer.Option(help="http://USER:PASSWORD@HOST:PORT of a daemon.")],
+    daemon: Annotated[str, typer.Option(help="http://USER:PASSWORD@HOST:PORT of a full node.")],
     rate: Annotated[
         int, typer.Option(min=1, max=1_000, help="Fee rate in satoshis per vbyte.")
     ] = 10,
@@ -231,7 +239,7 @@ async def _exit(
             raise ConfigError(
                 "this descriptor's address has no unspent outputs",
                 where=rpc.name,
-                remedy="the committee may have moved the coins: try the next one that you saved",
+                remedy="the committee may have moved the coins: try the next saved descriptor",
             )
         try:
             transaction = exit_transaction(exit_path, coins, secret, to, rate)
@@ -285,7 +293,7 @@ def _wallet_key(wallet: Path) -> bytes:
 
 
 def _exit_key(state: CertifiedState, account: bytes) -> bytes | None:
-    """Return the exit key that a Bitcoin chain has, or else one that the hub has recorded."""
+    """Return the account's exit key: the registered one, or else one that it has requested."""
     for chain in state.spec.chains:
         exit_key = state.tables[chain.id].get(chain.vault, EXIT_KEY_TOPIC, account)
         if chain.ledger and exit_key is not None:
@@ -323,7 +331,7 @@ def parse_address(rules: BitcoinNetwork, text: str) -> bytes:
 
 def coins_text(units: int) -> str:
     """Return base units as a decimal number of coins."""
-    return f"{(Decimal(units) / COIN).normalize():f}"
+    return f"{(Decimal(units) / SATOSHIS_PER_COIN).normalize():f}"
 
 
 def parse_coins(text: str) -> int:

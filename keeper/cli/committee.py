@@ -11,7 +11,7 @@
 A ceremony is one run of the key generation. The home is a keeper's directory, and a plan
 (`CeremonyPlan`) is the content of the committee file. Members are numbered from 0 in the order of
 their cards, in all options and output; a seat is that number. Only `identifier` in the output of
-`status` counts from 1: it is the member's FROST identifier, which is its number plus 1.
+`status` counts from 1: it is the member's identifier in FROST, the threshold signature scheme.
 
 There is no trusted dealer, secrets are encrypted in transit, and key files are never overwritten. A
 failed ceremony names the missing or faulty members; restart it with or without them.
@@ -43,7 +43,7 @@ from p2p.identity import peer_id_text
 from p2p.transport.host import Libp2pNetwork
 from p2p.transport.multiaddrs import endpoint, is_loopback, wildcard_for
 
-MAX_RECOVERY = 64 << 20
+MAX_RECOVERY_BYTES = 64 << 20
 """Size limit of a ceremony's recovery record."""
 
 app = typer.Typer(no_args_is_help=True, help="Generate and recover the committee's threshold key.")
@@ -99,7 +99,7 @@ def create(
     home: Home,
     epoch: Annotated[int, typer.Option(help="Epoch of the committee, at least 1.")] = 1,
     rules: Annotated[
-        int, typer.Option(help="Rule version; 0 means the network's initial version.")
+        int, typer.Option(help="Number of the rule set; 0 means the network's first one.")
     ] = 0,
     out: Out = Path("committee.json"),
     as_json: JsonFlag = False,
@@ -186,7 +186,10 @@ def reshare(
 
 def _read_group_key(path: Path | None) -> GroupKey:
     if path is None:
-        raise ConfigError("no share of this epoch here", remedy="give --group of another member")
+        raise ConfigError(
+            "this home has no key share of this epoch",
+            remedy="give another member's group-<epoch>.bin with --group",
+        )
     try:
         return GroupKey.decode(read_file(path))
     except (OSError, ValueError) as error:
@@ -230,12 +233,15 @@ def _run(
     terms: CeremonyTerms | None = None,
     share: KeyShare | None = None,
 ) -> Completed:
-    """Run a ceremony to completion. Raises LocalError with the members at fault."""
+    """Run a ceremony to completion. Resharing passes its own `terms` and the old `share`.
+
+    Raises:
+        LocalError: the ceremony failed; the message names the members at fault.
+    """
     listen, announced = settings.p2p.listen, plan.cards[plan.seat_of(own_keys)].listen
     if is_loopback(listen) and not is_loopback(announced):
-        listen = wildcard_for(
-            announced, endpoint(listen)[1]
-        )  # the card has the address that peers dial
+        # Peers dial the card's public address, so listen on all interfaces, at the same port.
+        listen = wildcard_for(announced, endpoint(listen)[1])
     ceremony = Ceremony(
         terms or plan.terms(),
         Secret(own_keys.identity),
@@ -291,7 +297,7 @@ async def _run_over_p2p(
 ) -> Completed | Failed:
     others = tuple(card.dial_address for i, card in enumerate(plan.cards) if i != seat)
     host = Libp2pNetwork(seed, listen, others)
-    host.set_roles(frozenset(ceremony.terms.hosts), frozenset())
+    host.set_roles(committee=frozenset(ceremony.terms.hosts), bonded=frozenset())
     err = console(err=True)
 
     def on_wait(peers: object) -> None:
@@ -337,7 +343,7 @@ def _row(
     record_status = f"absent: keeper committee recover, with {files.record.name} of another member"
     if files.record.exists():
         try:
-            recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY)).recover_share(
+            recovered = Recovery.decode(read_file(files.record, MAX_RECOVERY_BYTES)).recover_share(
                 Secret(own_keys.identity)
             )
             record_status = (
@@ -366,7 +372,7 @@ def recover(
     """Recover this member's lost share from the ceremony's public record."""
     settings, own_keys = _open_home(home)
     try:
-        recovery = Recovery.decode(read_file(record, MAX_RECOVERY))
+        recovery = Recovery.decode(read_file(record, MAX_RECOVERY_BYTES))
         share = recovery.recover_share(Secret(own_keys.identity))
     except ValueError as error:
         raise ConfigError(

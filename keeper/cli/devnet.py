@@ -1,8 +1,8 @@
 """`keeper devnet up`: run a network of ordinary keeper processes on local chains.
 
-`--weather` simulates an RPC provider's limits and faults. The playground is the bridge, funds and
-faucet that a devnet kept with `--keep` offers. A filler delivers cross-chain orders from its own
-funds.
+The playground is the bridge, funds and faucet that a devnet kept with `--keep` offers. A filler
+delivers cross-chain orders from its own funds. To found a network is to deploy it and register its
+first committee. A home is one keeper's directory of settings, keys and databases.
 """
 
 import contextlib
@@ -71,9 +71,11 @@ SCENARIOS = {
     "guard": "a standalone keeper on Aave v3 protects one account and liquidates others",
     "upgrade": "every chain migrates to a new vault, and all balances are preserved",
     "bitcoin": "UTXO collateral backs a position, pays its loss, and the rest is withdrawn",
-    "neutral": "a keeper's basis stays neutral over two venues; its twin drifts, and is liquidated",
+    "neutral": "a policy keeps a long and a short on two venues balanced; an account without the"
+    " policy is liquidated",
     "orders": "keepers bid rebates for orders; a killed winner is slashed, and the next delivers",
-    "founding": "operators found a network by the guides; one more joins, wins, and takes a seat",
+    "founding": "operators deploy a network as the guides describe; another keeper joins, wins an"
+    " auction, and enters the committee",
     "basis": "a long on Aave v3 and a short on a stand-in Hyperliquid survive a rise and a crash",
     "idle": "start, and do nothing (with --keep)",
 }
@@ -87,6 +89,8 @@ STANDALONE = {
 }
 """Scenarios that start and stop their own two chains, with the options that they do not support."""
 REHEARSAL_WAIT_S = 30
+EXIT_INTERRUPTED = 130
+"""The shell's exit status for SIGINT."""
 CACHE = Path.home() / ".cache" / "flowkeeper"
 
 
@@ -104,11 +108,12 @@ def up(
     scenario: Annotated[
         str, typer.Option(help="One of " + ", ".join(SCENARIOS) + ".")
     ] = "cross-chain-liquidation",
-    seed: Annotated[int, typer.Option(help="Seed for the traders.")] = 1,
+    seed: Annotated[int, typer.Option(help="Random seed for the simulated traders.")] = 1,
     traders: Annotated[int, typer.Option(min=1, max=2_000, help="Trader accounts.")] = 60,
     shock: Annotated[str, typer.Option(help="The price change, such as -12%.")] = "-12%",
     prices: Annotated[
-        Path | None, typer.Option(help="CSV (.xz too) of a price series to replay instead.")
+        Path | None,
+        typer.Option(help="Replay this price series (CSV or CSV.xz) instead of --shock."),
     ] = None,
     report: Annotated[Path | None, typer.Option(help="Where to write the report.")] = None,
     light_client: Annotated[
@@ -129,7 +134,7 @@ def up(
             help="With --coins: extra past blocks, for keepers to catch up on.",
         ),
     ] = 0,
-    weather: Annotated[
+    rpc_profile: Annotated[
         str,
         typer.Option(
             "--rpc-profile",
@@ -140,7 +145,7 @@ def up(
     faster: Annotated[
         float,
         typer.Option(
-            min=1, help="Speeds up the times of --rpc-profile: 100 turns 15 min into 9 s."
+            min=1, help="Divide the times of --rpc-profile by this: 100 turns 15 min into 9 s."
         ),
     ] = 100,
     keep: Annotated[
@@ -168,14 +173,16 @@ def up(
     if report is not None and not report.parent.is_dir():
         devnet_dir = (directory or Path()).resolve()  # created before the report is written
         if not devnet_dir.is_relative_to(report.parent.resolve()):
-            raise ConfigError("there is no such folder", where=str(report.parent), remedy="make it")
+            raise ConfigError(
+                "there is no such folder", where=str(report.parent), remedy="create it first"
+            )
     if coin_history and not coins:
         raise ConfigError("--coin-history needs a Litecoin chain", remedy="add --coins")
     if coins and scenario in STANDALONE:
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
     given = {
         "--keep": keep,
-        "--weather": weather,
+        "--weather": rpc_profile,
         "--prices": prices,
         "--light-client": light_client,
     }
@@ -185,12 +192,13 @@ def up(
             remedy="leave the option out, or choose another --scenario",
         )
     chains = 2 if scenario in STANDALONE else max(chains, MIN_CHAINS.get(scenario, 2))
-    profiles = load_profiles(weather, chains, faster) if weather else []
+    profiles = load_profiles(rpc_profile, chains, faster) if rpc_profile else []
     options = liquidation.Options(
         seed=seed,
         traders=traders,
         shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock),
         prices=tuple(_downsample(read_series(prices))) if prices else (),
+        # The slowest chain's time to finality: blocks until final × seconds per block.
         final_s=max((profile.final_blocks * profile.mined_s for profile in profiles), default=0),
     )
     value: dict[str, Any] = {}
@@ -235,10 +243,11 @@ def only_chains(
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Run two chains with test tokens and price feeds, to rehearse founding a network.
+    """Run two chains with test tokens and price feeds, to rehearse deploying a network.
 
-    It writes a complete plan with waits of 30 s, funded keys and the shell variables of the guides.
-    It starts no keepers, and runs until Ctrl-C or `keeper devnet down`.
+    The command writes a plan file for `keeper network deploy` with delays of 30 s, funded keys, and
+    the shell variables that the guides use. It starts no keepers, and runs until Ctrl-C or
+    `keeper devnet down`.
     """
     with _folder(directory) as folder, Progress(as_json=as_json) as progress:
         trio.run(_run_chains, folder, progress, coins)
@@ -312,7 +321,7 @@ async def _up(
     profiles: list[Profile],
     as_json: bool,
 ) -> int:
-    """Run the devnet and its scenario, and return the exit status."""
+    """Run the devnet and its scenario, put the report into `value`, and return the exit status."""
     async with trio.open_nursery() as nursery:
         stop = trio.CancelScope()
         nursery.start_soon(_stop_on_signal, stop)
@@ -342,7 +351,7 @@ async def _up(
         nursery.cancel_scope.cancel()
     if not value:
         progress.announce("stopped")
-        return 130
+        return EXIT_INTERRUPTED
     return 0 if value.get("ok") else 1
 
 
@@ -373,7 +382,7 @@ async def _run_standalone(
         nursery.cancel_scope.cancel()
     if not value:
         progress.announce("stopped")
-        return 130
+        return EXIT_INTERRUPTED
     return 0 if value.get("ok") else 1
 
 
@@ -438,7 +447,7 @@ async def _play(
 
             return await bitcoin.run(cluster, progress.announce)
         case "orders":
-            from keeper.devnet.scenarios import orders  # it loads the client
+            from keeper.devnet.scenarios import orders  # imports the traders' client
 
             return await orders.run(cluster, progress.announce)
         case "neutral":

@@ -55,7 +55,7 @@ def parse_price_change_ppm(text: str) -> int:
 
 
 def _running(folder: Path | None, directory: Path | None) -> control.Control:
-    """Return the devnet that the argument or `--dir` names."""
+    """Return the process id, endpoints and keepers of the devnet in FOLDER or `--dir`."""
     given = {path for path in (folder, directory) if path is not None}
     if len(given) != 1:
         raise typer.BadParameter("give the devnet's directory once, as FOLDER or with --dir")
@@ -106,7 +106,7 @@ def shock(
     before, after = trio.run(
         _shock, _running(folder, directory), market, parse_price_change_ppm(move)
     )
-    value = {"market": market, "from_e8": before, "to_e8": after}
+    value = {"market": market, "from_e8": before, "to_e8": after}  # dollars × 10**8
     if not as_json:
         value = {"market": market, "from": f"${before / 1e8:,.2f}", "to": f"${after / 1e8:,.2f}"}
     print_value("The price has moved", value, as_json=as_json)
@@ -236,4 +236,4 @@ def down(folder: Folder = None, directory: Directory = None, as_json: JsonFlag =
     if as_json:
         print_json({"stopped": running.pid})
     else:
-        console().print(f"the devnet of process {running.pid} ends")
+        console().print(f"the devnet of process {running.pid} is stopping")

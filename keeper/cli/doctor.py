@@ -111,12 +111,13 @@ def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     yield from trio.run(signer.check_signer, settings.signer)
     if not settings.standalone:
         yield home.bootstrap(settings, linked=_has_peer(status))
-        yield from peers.dial_back(settings, status)
+        yield from peers.dial_back(settings, status)  # a bootstrap peer tries to connect to us
     if spec is not None:
         chain_findings = trio.run(_chains, settings, spec, keys, status is not None)
         yield from chain_findings.findings
         for chain, client in sorted(settings.light_client.items()):
             yield trio.run(light_clients.check_trust, ChainId(chain), client, settings.store_file)
+            # Gloas is a hard fork of the beacon chain.
             yield trio.run(light_clients.check_gloas, ChainId(chain), client)
         yield machine.clock(time.time(), chain_findings.head_timestamps)
         yield from trio.run(guard.examine, settings, keys, is_running(settings.home))
@@ -146,11 +147,14 @@ def check_status(status: Any) -> Iterator[Finding]:
     try:
         reasons = [str(text) for _, text in status["health"]["reasons"]]
         notes = status["health"].get("notes", ())
-        votes = [str(text) for code, text in notes if code == "votes_missing"]
+        missing_votes = [str(text) for code, text in notes if code == "votes_missing"]
         # A keeper that has just started has seen no view yet, which by itself is no failure.
-        starting = (NOT_YET, "ever")  # a node that still runs an earlier release writes "ever"
+        # Its reasons end with NOT_YET, or with "ever" if it still runs an earlier release.
+        starting = (NOT_YET, "ever")
         codes = {
-            c for c, text in status["health"]["reasons"] if votes or not text.endswith(starting)
+            c
+            for c, text in status["health"]["reasons"]
+            if missing_votes or not text.endswith(starting)
         }
         dropped = sum(sum(peer["drops"].values()) for peer in status["peers"])
         linked = sum(bool(peer["connected"]) for peer in status["peers"])
@@ -167,8 +171,10 @@ def check_status(status: Any) -> Iterator[Finding]:
         yield grade("running", "; ".join(reasons), "keeper status; keeper explain VIEW")
     else:
         yield ok("running", f"ready, {linked} peers linked, {dropped} messages dropped")
-    if votes:
-        yield warning("votes", "; ".join(votes), "ask that member's operator to run keeper doctor")
+    if missing_votes:
+        yield warning(
+            "votes", "; ".join(missing_votes), "ask that member's operator to run keeper doctor"
+        )
     yield from check_rpc_usage(status)
     if faults:
         text = ", ".join(f"{name}: {count}" for name, count in faults.items())
@@ -178,9 +184,9 @@ def check_status(status: Any) -> Iterator[Finding]:
         )
 
 
-FREE_CALLS, PAID_CALLS = 37_500, 187_500
-"""Daily calls that a typical free plan and a small paid plan allow: 3 and 15 million credits, at
-80 credits per call.
+FREE_CALLS_PER_DAY, PAID_CALLS_PER_DAY = 37_500, 187_500
+"""Calls that a typical free RPC plan and a small paid plan allow: 3 and 15 million of the
+provider's billing units a day, at 80 units per call.
 """
 
 
@@ -188,9 +194,12 @@ def check_rpc_usage(status: Any) -> Iterator[Finding]:
     """Check the number of daily RPC calls per endpoint."""
     for chain, row in sorted(status.get("chains", {}).items()):
         count = row.get("calls_a_day", 0)
-        plans = f"common plans allow {FREE_CALLS}, or paid {PAID_CALLS}"
+        plans = (
+            f"a typical free plan allows {FREE_CALLS_PER_DAY},"
+            f" and a small paid plan {PAID_CALLS_PER_DAY}"
+        )
         text = f"one endpoint gets {count} calls a day; {plans}"
-        if count > PAID_CALLS:
+        if count > PAID_CALLS_PER_DAY:
             yield warning(
                 f"calls_{chain}", text, "a larger plan, a node of your own, or fewer markets"
             )
@@ -205,7 +214,7 @@ async def _chains(
     urls = [url for chain_urls in settings.endpoints.values() for url in chain_urls]
     batchers = {url: AdaptiveBatcher(connect(url)) for url in urls}
     for rpc in batchers.values():
-        rpc.is_last_resort = lambda: True  # each endpoint is checked by itself
+        rpc.is_last_resort = lambda: True  # there is no other endpoint to fail over to
     request_timeout_s.set(TIMEOUT_S)
 
     async def ask(url: str, method: str, params: Sequence[Any]) -> Any:

@@ -48,7 +48,8 @@ def _open(home: Path) -> tuple[tuple[Evidence, ...], dict[bytes, Committee]]:
 def _pick(pairs: tuple[Evidence, ...], number: int) -> Evidence:
     if not 1 <= number <= len(pairs):
         raise ConfigError(
-            f"there is no pair {number}, {len(pairs)} are kept", remedy="keeper evidence list"
+            f"there is no pair {number}; this keeper has stored {len(pairs)}",
+            remedy="keeper evidence list",
         )
     return pairs[number - 1]
 
@@ -129,8 +130,8 @@ def list_pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
 
 @app.command()
 def verify(
-    number: Annotated[int, typer.Argument(help="Number of the pair; 0 with --file.")] = 0,
-    file: Annotated[Path | None, typer.Option(help="JSON of one pair instead.")] = None,
+    number: Annotated[int, typer.Argument(help="Number of the pair; omit it with --file.")] = 0,
+    file: Annotated[Path | None, typer.Option(help="Read the pair from this JSON file.")] = None,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -165,7 +166,10 @@ def slash_call(pair: Evidence) -> bytes:
 
 @app.command()
 def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Submit a pair to the hub chain. It is verified locally first, so that no gas is wasted."""
+    """Submit two conflicting votes to the hub, which slashes their signer.
+
+    The pair is verified locally first, so that no gas is wasted.
+    """
     pairs, committees = _open(home)
     pair = _pick(pairs, number)
     committee = _verified_committee(pair, committees)
@@ -183,7 +187,7 @@ def submit(number: Number, home: Home = Path(), as_json: JsonFlag = False) -> No
         raise ConfigError("the hub has no Bonds contract", where=str(settings.network_file))
     own_keys = keys.load(settings.keys, settings.password())
 
-    call = BatchCall(contract, slash_call(pair), 0)
+    call = BatchCall(contract, slash_call(pair), value=0)
     (sent,) = send(settings, spec.hub, own_keys.operator, [call])
     rows = {"slashed": "0x" + (culprit or b"").hex(), "transaction": sent}
     print_value("Evidence", rows, as_json=as_json)

@@ -1,7 +1,8 @@
 """`keeper explain VIEW`: why a view was finalized, skipped or late, and which messages prove it.
 
-The explanation comes from this node's log and journal, with its local timestamps. Only the signers
-of a certificate are proven; the rest is this node's own observation.
+The explanation comes from this node's write-ahead log, which has the certificates, and its journal
+of events with local timestamps. Only the signers of a certificate are proven; the rest is this
+node's own observation.
 
 A certificate is a quorum of votes of one kind in the Simplex consensus protocol: to notarize
 (accept) a view's block, to finalize it, or to nullify (skip) the view.
@@ -40,7 +41,7 @@ _SENTENCES = {
     ViewEvent.NULLIFIED: "A quorum nullified the view: members {members}.",
     ViewEvent.FINALIZED: "A quorum finalized the block: members {members}.",
     ViewEvent.EQUIVOCATION: "Member {members} signed two conflicting messages.",
-    ViewEvent.PROPOSAL_TOO_LARGE: "This keeper led, but its proposal was larger than a frame.",
+    ViewEvent.PROPOSAL_TOO_LARGE: "This keeper led, but its proposal was too large to send.",
     ViewEvent.STATE_MISSING: "This keeper could not continue: {detail}.",
     ViewEvent.VOTING_RESUMED: (
         "This keeper votes again: votes lost from its log can no longer conflict."
@@ -74,7 +75,7 @@ def explain_view(
     if is_final:
         verdict = "final"
         if Kind.FINALIZE not in certificates:
-            verdict += ", carried by a later view"
+            verdict += ", as an ancestor of a later finalized block"
         if ViewEvent.TIMEOUT in events or Kind.NULLIFY in certificates:
             verdict += ", but late"
     elif Kind.NULLIFY in certificates:

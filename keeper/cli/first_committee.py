@@ -1,7 +1,8 @@
 """Check a network's first committee against the bonds, and register its key.
 
 The members generate the key in a ceremony (a distributed key generation), whose signed transcript
-is its record. The founder is the party that deploys the network.
+is its record. The founder is the party that deploys the network from its plan file. `Bonds` maps a
+keeper's address to (bond in wei, peer id), and `config` is the hash that identifies a committee.
 """
 
 from collections.abc import Iterator, Mapping
@@ -89,6 +90,7 @@ def from_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommit
             where=str(path),
         )
     bonds = active_bonds(plan, spec)
+    # `terms.hosts` are the members' peer ids. The record has no addresses, so the bonds give them.
     claims = [[Member(k, host) for k in bonds if bonds[k][1] == host] for host in terms.hosts]
     for host, claimants in zip(terms.hosts, claims, strict=True):
         if not claimants:
@@ -104,7 +106,7 @@ def from_record(plan: NetworkPlan, spec: NetworkSpec, path: Path) -> FirstCommit
     raise ConfigError(
         "the members signed other operator addresses or parameters than the network has",
         where=str(path),
-        remedy="check that every member's network.json is the deployed descriptor",
+        remedy="check that every member's network.json is the file that the deployment wrote",
     )
 
 

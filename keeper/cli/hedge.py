@@ -1,7 +1,8 @@
 """`keeper hedge`: a running node's exposure per asset, its planned trades, and its past trades.
 
 The hedging policy trades to offset the keeper's own price exposure. In its status, `coins` are the
-assets, and `places` are the markets in which it can trade.
+assets, `places` are the markets in which it can trade, and `says` is its explanation in words.
+A home is a keeper's directory of settings, keys and databases.
 """
 
 from datetime import UTC, datetime

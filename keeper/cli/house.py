@@ -1,7 +1,9 @@
 """`keeper house show | lend | leave`: deposit into or withdraw from a venue's liquidity pool.
 
 `lend` and `leave` submit a request on the venue's chain. Keepers process it once every chain has
-advanced past it. `show` reads each pool's value and your share from the latest sealed view.
+advanced past its time. `show` reads each pool's value and your share from the latest sealed view.
+The code calls a liquidity provider a lender. `index` selects one of an owner's margin accounts, and
+a home is a keeper's directory of settings, keys and databases.
 """
 
 from pathlib import Path
@@ -53,9 +55,14 @@ def parse_decimal(text: str, decimals: int, where: str) -> int:
 
 @app.command()
 def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFlag = False) -> None:
-    """Show the value of each venue's liquidity pool, and a liquidity provider's share."""
+    """Show the value of each venue's liquidity pool, and a liquidity provider's share.
+
+    `worth` assumes that bad debts are never paid. `needed` is the pool's loss in the price jump
+    that it must cover. `leaving` and `joining` are your pending withdrawal and deposit.
+    """
     state = load_state(home)
-    ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, {})
+    # The ledger tracks how much of each account's realised profit and loss has been settled.
+    ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, clocks={})
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
     holdings_by_chain = pool_holdings(
         state.spec, state.parameters, IncrementalMargins(engine, legs), engine
@@ -129,7 +136,7 @@ def _request(home: Path, chain: int, key: Path, function: str, *args: int) -> di
     if chain_spec is None or chain_spec.contract("Perps") is None:
         raise ConfigError(f"there is no venue on chain {chain}", where="--chain")
     pool = chain_spec.contract("House")
-    if pool is None:
+    if pool is None:  # `Perps` is the venue's contract, and `House` takes the pool's requests
         raise ConfigError(
             f"the venue on chain {chain} is of release 0.1.0: its pool accepts no deposits",
             where="--chain",
@@ -154,7 +161,7 @@ def lend(
     """Deposit into a pool and share its profits and losses. The request cannot be cancelled."""
     value = parse_decimal(amount, QUOTE_DECIMALS, "AMOUNT")
     if value <= 0:
-        raise ConfigError("lend more than 0 dollars", where="AMOUNT")
+        raise ConfigError(f"the amount must be above 0, not {amount}", where="AMOUNT")
     print_value("Liquidity pool", _request(home, chain, key, "lend", index, value), as_json=as_json)
 
 

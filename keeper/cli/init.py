@@ -1,7 +1,8 @@
 """`keeper init`: create a home with a commented configuration and encrypted keys.
 
 A home is the directory with a keeper's settings, keys and databases. In the JSON output, `lanes`
-are the keeper's sending accounts, one per role.
+are the keeper's sending accounts. Each role has its own, so that a stuck transaction delays only
+that role. The guard sends from the settlement account.
 """
 
 import re
@@ -133,8 +134,8 @@ def init(
     An endpoint that serves another chain is refused. One that does not answer is accepted with
     a warning, so the command works offline.
 
-    A standalone keeper with two or more chains that CCTP serves gets that bridge for USDC. A keeper
-    in a network needs funded accounts and `keeper bond join` before `keeper run`.
+    A standalone keeper with two or more chains that Circle's CCTP serves gets that bridge for USDC.
+    A keeper in a network needs funded accounts and `keeper bond join` before `keeper run`.
     """
     if not standalone and network_file is None:
         raise typer.BadParameter(
@@ -149,7 +150,7 @@ def init(
             remedy="name the network.json of a network, or use --standalone (--alone) without one",
         )
     home, endpoints = home or home_folder.default_home(), parse_endpoints(rpc)
-    silent = _check_chain_ids(endpoints, network_file)
+    unreachable = _check_chain_ids(endpoints, network_file)
     bridged = known.supported("cctp", "USDC", endpoints) if standalone else []
     bridge = ""
     if len(bridged) > 1:
@@ -196,12 +197,14 @@ def init(
     if bridge:
         rows.append(("bridge", f"CCTP for USDC: {', '.join(map(known.chain_name, bridged))}"))
     print_rows("Created a keeper home", rows)
-    _print_advice(home.expanduser().resolve(), silent, http_port, standalone=standalone)
+    _print_advice(home.expanduser().resolve(), unreachable, http_port, standalone=standalone)
 
 
-def _print_advice(home: Path, silent: list[ChainId], http_port: int, *, standalone: bool) -> None:
+def _print_advice(
+    home: Path, unreachable: list[ChainId], http_port: int, *, standalone: bool
+) -> None:
     """Print what would keep the new keeper from running, and the next step."""
-    for chain in silent:
+    for chain in unreachable:
         typer.echo(
             f"warning: no endpoint of {known.chain_name(chain)} answers; check rpc under"
             f" [chains.{chain}] in {home / 'keeper.toml'}",
@@ -240,7 +243,7 @@ def _check_chain_ids(
 ) -> list[ChainId]:
     """Refuse an endpoint of another chain, and return the chains of which no endpoint answers.
 
-    A Bitcoin-family daemon has no chain ID to ask for.
+    Bitcoin-family chains (`chain.ledger`) are skipped, because their nodes report no chain ID.
     """
     chains = network.load(network_file).chains if network_file else ()
     ledgers = {chain.id for chain in chains if chain.ledger}

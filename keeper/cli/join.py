@@ -5,7 +5,9 @@ keeper join network.json --home HOME                          enrol a standalone
 keeper join DEVNET                                            a new home, funded, bonded and running
 keeper join DEVNET --policy FILE:CLASS                        the same, with a custom policy
 
-A home is the directory with a keeper's settings, keys and databases.
+A home is the directory with a keeper's settings, keys and databases. The descriptor is the
+network's `network.json`, and the admin is the only account that can withdraw the bond.
+`chain.ledger` is set only for a Bitcoin-family chain.
 """
 
 import secrets
@@ -65,14 +67,16 @@ def join(
         Path,
         typer.Argument(help="Directory of a devnet started with --keep, or a network.json."),
     ],
-    name: Annotated[str, typer.Option(help="Name of the new home inside it.")] = "joiner",
-    lone: Annotated[
+    name: Annotated[
+        str, typer.Option(help="On a devnet: the name of the new home in its directory.")
+    ] = "joiner",
+    existing_home: Annotated[
         Path | None, typer.Option("--home", help="Home of the keeper that joins a network.")
     ] = None,
     rpc: Annotated[
         list[str] | None,
         typer.Option(
-            help="CHAIN=URL of a chain that the home does not name, or in place of a devnet's."
+            help="CHAIN=URL for a chain that the home lacks, or to replace a devnet's endpoint."
         ),
     ] = None,
     p2p_port: Annotated[int, typer.Option(help="TCP port for other keepers.")] = 4001,
@@ -88,7 +92,10 @@ def join(
     ] = "",
     gas: Annotated[
         str,
-        typer.Option(help="With --bond: amount to move to each other sending account, like 0.05."),
+        typer.Option(
+            help="With --bond: native tokens for the gas of each of the keeper's other sending"
+            " accounts, like 0.05."
+        ),
     ] = "",
     policy: Annotated[
         list[str] | None,
@@ -98,26 +105,26 @@ def join(
 ) -> None:
     """Post a bond and run the keeper, in a network (--home) or in a local devnet.
 
-    The keeper bids as soon as its bond is final. It gets a seat in the committee with a later
+    The keeper bids as soon as its bond is final. It can enter the committee in a later
     epoch. Stop it with Ctrl-C. The command can be repeated: it posts the bond only once.
 
     With --home and without --bond, a standalone home is enrolled in the network and nothing is
     sent.
     """
-    if bool(bond) != bool(admin) or (gas and not bond) or (bond and lone is None):
+    if bool(bond) != bool(admin) or (gas and not bond) or (bond and existing_home is None):
         raise ConfigError(
             "--bond, --admin and --home are needed together, and --gas needs all three",
             remedy="keeper join network.json --home HOME --bond 2 --admin ADDRESS",
         )
-    if policy and lone is not None:
+    if policy and existing_home is not None:
         raise ConfigError(
             "--policy skips shadow and dry mode, so it is for devnets only",
             remedy="keeper policy promote POLICY --home HOME",
         )
     log_threshold(log_level)  # refuse a mistake before anything is sent
     chains, peers = parse_endpoints(rpc or []), tuple(map(str.strip, bootstrap or ()))
-    if lone is not None:
-        home = lone.expanduser().resolve()
+    if existing_home is not None:
+        home = existing_home.expanduser().resolve()
         descriptor = folder / "network.json" if folder.is_dir() else folder
         if not bond or not config.load(home).network_file.exists():
             home_folder.join_network(
@@ -212,7 +219,7 @@ def _set_live(home: Path, policy: str) -> None:
                 where="--policy",
                 remedy=f"keeper policy check {policy}",
             )
-        for mode in ("shadow", "dry", "live"):
+        for mode in ("shadow", "dry", "live"):  # decide only, also simulate, also send
             promote_home(home, kind, name, mode, lambda: "")
     typer.echo(f"{policy} is the live {kind} policy of {home}", err=True)
 
@@ -297,6 +304,7 @@ def _create_devnet_home(
 
 
 async def _fund(running: control.Control, keys: Keys, admin: bytes) -> None:
+    """Fund a new devnet keeper. The role URGENT is its operator's account, which posts the bond."""
     spec = network.load(running.folder / "network.json")
     for chain in [chain for chain in spec.chains if not chain.ledger]:
         rpc = HttpRpc(running.chains[str(chain.id)])

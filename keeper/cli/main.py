@@ -104,12 +104,15 @@ def _hide_completion(command: Any) -> None:
 
 
 def _use_default_home(command: Any) -> None:
-    """Let every `--home` that defaults to the current directory fall back to the default home."""
+    """Let every `--home` that defaults to the current directory fall back to the default home.
+
+    A home is a keeper's directory of settings, keys and databases.
+    """
     for param in command.params:
         if "--home" in param.opts and param.default == Path():
             param.callback, param.show_default = _resolve_home, False
             param.help = (
-                "The keeper's home. By default the current directory if it has a keeper.toml,"
+                "The keeper's directory. By default the current one if it has a keeper.toml,"
                 " otherwise $KEEPER_HOME or ~/.flowkeeper."
             )
     for subcommand in getattr(command, "commands", {}).values():

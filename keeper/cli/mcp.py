@@ -29,11 +29,12 @@ if TYPE_CHECKING:
 
 app = typer.Typer()
 
-ABOUT = """A keeper of Flowkeeper, read only. Money ends in _uusd: millionths of a dollar. Health
-below 1,000,000 ppm means that an account may be liquidated. Begin with `how_things_stand`. To say
-why something was or was not liquidated at a time, ask `liquidations_at`; for all else that did or
-did not happen, `what_happened` until then and `agreed_state` at it. What is named `proof` or
-`proofs` has the committee's signature, which `keeper snapshot verify` checks."""
+ABOUT = """These tools give read-only access to a Flowkeeper keeper. Fields that end in _uusd are in
+millionths of a dollar. An account with a health factor below 1,000,000 ppm can be liquidated. Call
+`how_things_stand` first for the keeper's status. To explain why an account was or was not
+liquidated at a given time, call `liquidations_at`. For other questions about a past time, call
+`what_happened` for the events until then and `agreed_state` for the consensus state. The fields
+`proof` and `proofs` contain the committee's signature, which `keeper snapshot verify` checks."""
 
 
 def parse_time(text: str, now: datetime) -> datetime:
@@ -52,7 +53,7 @@ def parse_time(text: str, now: datetime) -> datetime:
 
 
 def server_of(settings: Config) -> "MCPServer[Any]":
-    """Return the server of a home.
+    """Return the MCP server for the keeper with these settings.
 
     Raises:
         ConfigError: the package mcp is not installed.
@@ -64,28 +65,30 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         remedy = 'pip install "mcp>=2.3"'
         raise ConfigError("this needs the package mcp, version 2", remedy=remedy) from error
     server: MCPServer[Any] = MCPServer("flowkeeper", instructions=ABOUT)
-    reads = server.tool(annotations=ToolAnnotations(read_only_hint=True, open_world_hint=False))
+    read_only_tool = server.tool(
+        annotations=ToolAnnotations(read_only_hint=True, open_world_hint=False)
+    )
 
     def ask(path: str, **query: object) -> Any:
         target = f"{path}?{urlencode(query)}" if query else path
         return ask_keeper(settings, target)
 
-    @reads
+    @read_only_tool
     def how_things_stand() -> dict[str, Any]:
         """Return the keeper's status, its cause, the recommended actions, and the dashboard."""
         return dict(ask("/overview"))
 
-    @reads
+    @read_only_tool
     def accounts(find: str = "", count: int = 10) -> dict[str, Any]:
         """List accounts by health factor, lowest first; `find` is a part of a name or an id."""
         return dict(ask("/positions", find=find, count=count))
 
-    @reads
+    @read_only_tool
     def account(identity: str) -> dict[str, Any]:
         """Return an account (0x and 64 digits) in the latest sealed state, with its proofs."""
         return {"state": ask("/account", id=identity), "proofs": ask("/proof", id=identity)}
 
-    @reads
+    @read_only_tool
     def what_happened(until: str = "", before: int = 0) -> dict[str, Any]:
         """List eight events, newest first: up to a time, or before an event id.
 
@@ -95,7 +98,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         at = {} if end is None else {"until": int(end.timestamp() * 1000)}
         return dict(ask("/history", before=before, **at))
 
-    @reads
+    @read_only_tool
     def agreed_state(at: str) -> dict[str, Any]:
         """Return the consensus state at a time: blocks, totals, decisions and their seal."""
         when = parse_time(at, datetime.now().astimezone())
@@ -106,7 +109,7 @@ def server_of(settings: Config) -> "MCPServer[Any]":
         final = datetime.fromtimestamp(result.final_ms / 1000).astimezone().isoformat()
         return dict(_json_safe(summary(result) | {"final_at": final, "seal": result.seal}))
 
-    @reads
+    @read_only_tool
     def liquidations_at(at: str) -> dict[str, Any]:
         """Return the liquidatable accounts at a time and the winners, or why there were none.
 

@@ -8,7 +8,8 @@
 
 Repeat an interrupted deployment to resume it. A plan's `ledgers` are its Bitcoin-family chains,
 which get no contracts. A seat is one member's place in the committee. The descriptor is the
-network's JSON file, and the ceremony is the distributed generation of the committee's key.
+network's JSON file, and the ceremony is the distributed generation of the committee's key. A pin is
+the id of the Bitcoin block from which keepers start.
 """
 
 import json
@@ -54,7 +55,7 @@ from keeper.transactions.batch_sender import BatchSender
 app = typer.Typer(no_args_is_help=True, help="Plan, deploy and verify your own network.")
 app.command()(costs)
 
-File = Annotated[Path, typer.Argument(help="The network's TOML file.")]
+File = Annotated[Path, typer.Argument(help="The network's plan, a TOML file.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the deployer's key, 64 hex digits.")]
 
 UNSAFE = (
@@ -83,8 +84,10 @@ def new(
         with open(path, "x", opener=partial(os.open, mode=0o600)) as file:
             file.write(text)  # endpoint URLs may contain API keys
     except FileExistsError as error:
-        raise ConfigError("the file exists", where=str(path), remedy="choose another") from error
-    typer.echo(f"{path}: name tokens, feeds and markets, then keeper network verify {path}")
+        raise ConfigError(
+            "the file exists", where=str(path), remedy="choose another name"
+        ) from error
+    typer.echo(f"{path}: add tokens, feeds and markets, then run keeper network verify {path}")
 
 
 async def _block_timings(plan: NetworkPlan) -> dict[ChainId, BlockTiming]:
@@ -118,7 +121,7 @@ def _check_plan(plan: NetworkPlan) -> tuple[dict[ChainId, BlockTiming], Paramete
         raise ConfigError("; ".join(faults), remedy=remedy)
     tokens = {}
     for chain in plan.chains:
-        read = partial(checked_tokens, plan=chain, numbers=parameters)
+        read = partial(checked_tokens, plan=chain, parameters=parameters)
         tokens[f"tokens on chain {chain.id}"] = trio.run(with_chain, chain.rpc, chain.id, read)
     return timings, parameters, tokens
 
@@ -131,7 +134,7 @@ def verify(
         typer.Option(
             "--strict",
             help="Exit with status 1 for a warning about the plan, unsafe or undeployed contracts,"
-            " or a seat with nothing left to slash. An unbonding member can still be slashed.",
+            " or a member with no bond left to slash. An unbonding member can still be slashed.",
         ),
     ] = False,
     as_json: JsonFlag = False,
@@ -209,9 +212,10 @@ def _digest(plan: NetworkPlan) -> str:
 
 @app.command()
 def deploy(path: File, key: Key) -> None:
-    """Deploy the contracts on every chain and write the descriptor, FILE with .json.
+    """Deploy the contracts on every chain, and write the network's JSON file next to the plan.
 
-    The deployer pays for the deployment and becomes the breaker's governor. It has no other role.
+    The deployer pays for the deployment and becomes the governor, which sets the circuit breakers'
+    limits. It has no other role.
     """
     plan, descriptor_file = network_plan.read(path), _descriptor(path)
     if descriptor_file.exists():
@@ -260,7 +264,8 @@ async def _deploy(
     started: Mapping[str, Any],
 ) -> NetworkSpec:
     network = bytes.fromhex(started["network"])
-    # The accounts of the insurance fund, the committee, the consistency pool and the protocol.
+    # The fee receivers: the insurance fund, the committee, the pool that rewards keepers for
+    # executing their awards, and the protocol.
     receivers = [account_id(network, bytes(19) + bytes([at])) for at in range(4)]
     specs = []
     for chain in plan.chains:
@@ -281,7 +286,11 @@ async def _deploy(
                 venue=bool(chain_plan.markets),
                 markets=[
                     NewMarket(
-                        market.symbol, 0, market.threshold_ppm, market.gap_ppm, market.heartbeat_s
+                        market.symbol,
+                        price_e8=0,  # the feed already exists
+                        threshold_ppm=market.threshold_ppm,
+                        gap_ppm=market.gap_ppm,
+                        heartbeat_s=market.heartbeat_s,
                     )
                     for market in chain_plan.markets
                 ],
@@ -317,7 +326,7 @@ async def _deploy(
         parameters.encode(),
         plan.committee_size,
         rule_set=RULE_SETS[-1],
-        generation=GENERATION_2,
+        generation=GENERATION_2,  # every contract version after the first
     )
 
 
@@ -326,11 +335,11 @@ async def _start_state(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
     chains, now = {}, 0
     for chain in plan.chains:
 
-        async def where(client: EvmChain) -> tuple[int, int, int]:
+        async def read_start(client: EvmChain) -> tuple[int, int, int]:
             head = await client.head()
             return await client.pending_nonce(account), int(head.ref.number), head.timestamp
 
-        nonce, block, time = await with_chain(chain.rpc, chain.id, where)
+        nonce, block, time = await with_chain(chain.rpc, chain.id, read_start)
         chains[str(chain.id)], now = {"nonce": nonce, "block": block}, max(now, time)
     network = keccak(plan.id + account + json.dumps(chains).encode()).hex()
     return {"network": network, "genesis_time_ms": 1000 * now, "chains": chains}
@@ -347,13 +356,16 @@ def found(
         bool, typer.Option("--yes", help="With --record: register without asking.")
     ] = False,
     http: Annotated[
-        str, typer.Option(help="Without --record: trust this member's key, and register at once.")
+        str,
+        typer.Option(
+            help="Without --record: HOST:PORT of a member. Its key is registered unverified."
+        ),
     ] = "127.0.0.1:9640",
 ) -> None:
     """Start a deployed network: check its first key ceremony and register the key on every chain.
 
-    The command founds the first committee and shows its members. This works once for each chain.
-    Repeat an interrupted command to finish it.
+    The ceremony is the members' distributed key generation. The command shows the members first.
+    Each chain accepts only one first key. Repeat an interrupted command to finish it.
     """
     host, _, port = http.removeprefix("http://").rstrip("/").rpartition(":")
     if not port.isdecimal():

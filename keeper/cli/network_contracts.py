@@ -2,7 +2,8 @@
 
 The plan is the founder's TOML file, and the descriptor (`spec`) is the JSON file that the
 deployment wrote. A seat is one member's place in the committee; a third of the seats can halt
-consensus. A "ledger" is a Bitcoin-family chain, which has no contracts.
+consensus. A "ledger" is a Bitcoin-family chain, which has no contracts, and its pin is the id of
+the block from which keepers start.
 """
 
 from functools import partial
@@ -34,7 +35,7 @@ _BINDINGS = (
     ("Escrow", "vault", "Vault"),
     ("Intents", "vault", "Vault"),
 )
-"""(contract, getter, contract that the deployer binds it to). An unbound contract has no limits."""
+"""(contract, getter, contract that the deployer binds it to). Unbound, it has no rate limits."""
 
 
 async def contract_versions(client: EvmChain, chain: ChainSpec) -> dict[str, int]:
@@ -72,7 +73,7 @@ async def contract_versions(client: EvmChain, chain: ChainSpec) -> dict[str, int
 
 
 async def seat_findings(hub: EvmChain, spec: NetworkSpec) -> list[Finding]:
-    """Return the price of a third of the seats, and the seats without a bond."""
+    """Return the bonds needed to take a third of the seats, and the seats without a bond."""
 
     async def read(address: bytes, name: str, function: str, *args: object) -> tuple[Any, ...]:
         result = await view(hub.endpoints, name, address, function, *args)
@@ -98,10 +99,11 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         "committee_size": (plan.committee_size, spec.committee_size),
         "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
     }
-    if spec.generation == GENERATION_2:  # version 1 counts its timelock in blocks
+    if spec.generation == GENERATION_2:  # generation 1 counts its timelock in blocks
         timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
         pairs["timelock_s"] = plan.timelock_s, timelock
-    if plan.set == "main" and spec.rule_set >= 2:  # older releases had no such key
+    # `set` names the plan's parameter set. Plans before rule set 2 had no `payout_s`.
+    if plan.set == "main" and spec.rule_set >= 2:
         ticks = Parameters.decode(spec.parameters).competition.reward_ticks
         if ticks != 1000 * plan.payout_s // spec.tick_ms:
             pairs["payout_s"] = plan.payout_s, ticks * spec.tick_ms // 1000

@@ -42,9 +42,10 @@ def member_costs(
 ) -> MemberCosts:
     """Return the costs on one hub and one venue; `hub_gas` and `venue_gas` are dollars per gas.
 
-    Each day a member posts one header on each chain and pays for one payout. Each trade is settled
-    by one transfer on the hub. Auction income and gas refunds are left out, as a quiet month has
-    none. `amsterdam` selects the gas schedule of Ethereum's Amsterdam hard fork.
+    `server` and `rpc` are dollars a month, and `trade` is the average trade in dollars. Each day a
+    member posts one snapshot header on each chain and pays for one payout. Each trade is settled by
+    one transfer on the hub. Auction income and gas refunds are left out, as a quiet month has none.
+    `amsterdam` selects the gas schedule of Ethereum's Amsterdam hard fork.
     """
     header, transfer, credit = (
         kind.measured(amsterdam)
@@ -54,10 +55,12 @@ def member_costs(
     venue = (header + CREDIT_RENEWALS_PER_DAY * credit / members) * venue_gas
     gas = DAYS_PER_MONTH * (hub + venue)
     fee_share, settlement = FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100, transfer * hub_gas
-    margin = (fee_share - settlement / trade) / members
+    income_per_dollar = (fee_share - settlement / trade) / members
     total = server + rpc + gas
-    volume = total / margin if margin > 0 else None
-    return MemberCosts(server, rpc, gas, total, margin * 1e6, volume, settlement / fee_share)
+    volume = total / income_per_dollar if income_per_dollar > 0 else None
+    return MemberCosts(
+        server, rpc, gas, total, income_per_dollar * 1e6, volume, settlement / fee_share
+    )
 
 
 def costs(
@@ -70,7 +73,7 @@ def costs(
     token_price: Annotated[float, typer.Option(min=0, help="Dollars per native token.")] = 3_000,
     trade: Annotated[float, typer.Option(min=1, help="Dollars in an average trade.")] = 10_000,
     amsterdam: Annotated[
-        bool, typer.Option("--amsterdam", help="Use Amsterdam's gas schedule.")
+        bool, typer.Option("--amsterdam", help="Use the gas costs of Ethereum's Amsterdam fork.")
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
@@ -78,9 +81,9 @@ def costs(
 
     The default prices are assumptions. Replace them with your own.
     """
-    rpc, gwei = DAYS_PER_MONTH * calls * rpc_price / 1e6, token_price / 1e9
+    rpc, usd_per_gwei = DAYS_PER_MONTH * calls * rpc_price / 1e6, token_price / 1e9
     monthly = member_costs(
-        members, server, rpc, hub_gwei * gwei, venue_gwei * gwei, trade, amsterdam
+        members, server, rpc, hub_gwei * usd_per_gwei, venue_gwei * usd_per_gwei, trade, amsterdam
     )
     if as_json:
         print_json(asdict(monthly))

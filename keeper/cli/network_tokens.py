@@ -1,4 +1,4 @@
-"""Read the existing tokens and price feeds that a network's plan names."""
+"""Read the existing tokens and price feeds that a network's plan, its TOML file, names."""
 
 from keeper.chain.evm.client import EvmChain
 from keeper.common.errors import ConfigError
@@ -45,7 +45,7 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
 
 
-async def checked_tokens(client: EvmChain, plan: ChainPlan, numbers: Parameters) -> str:
+async def checked_tokens(client: EvmChain, plan: ChainPlan, parameters: Parameters) -> str:
     """Return each token's name in the plan, with the symbol and decimals that it reports.
 
     Raises:
@@ -56,9 +56,9 @@ async def checked_tokens(client: EvmChain, plan: ChainPlan, numbers: Parameters)
     w3, parts = plain_web3(client.endpoints), []
     existing = await existing_contracts(client, plan)
     for planned, token in zip(plan.tokens, existing.tokens, strict=True):
-        own = await read_view(w3, token.address, "symbol", "string")  # optional in ERC-20
-        if wrong := wrong_token(numbers.margin, planned.symbol, own or ""):
+        own_symbol = await read_view(w3, token.address, "symbol", "string")  # optional in ERC-20
+        if wrong := wrong_token(parameters.margin, planned.symbol, own_symbol or ""):
             raise ConfigError(wrong, where=f"chain {plan.id}", remedy="correct its address")
-        reported = f"the symbol {own[:40]!r}" if own else "no symbol"
+        reported = f"the symbol {own_symbol[:40]!r}" if own_symbol else "no symbol"
         parts.append(f"{planned.symbol} has {reported} and {token.decimals} decimals")
     return "; ".join(parts) or "none"

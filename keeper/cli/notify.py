@@ -15,7 +15,7 @@ app = typer.Typer(no_args_is_help=True, help="List and test notifications.")
 
 
 @app.command("test")
-def try_out(
+def send_test(
     home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -41,7 +41,11 @@ def try_out(
 
 @app.command()
 def events(as_json: JsonFlag = False) -> None:
-    """List the alerts that are sent, with their urgency, title and resolution message."""
+    """List the alerts that are sent, with their urgency, title and resolution message.
+
+    The level `act` needs the operator now, and `soon` is a warning. The last column is the longest
+    time for which a flapping alert must be absent before it is resolved.
+    """
     rows = [
         (name, kind.urgency.value, kind.title, kind.resolved, f"{kind.max_resolve_delay_s:.0f}")
         for name, kind in ALERT_KINDS.items()

@@ -1,7 +1,8 @@
-"""`keeper parameters`: show and propose the network's parameters and rule versions.
+"""`keeper parameters`: show and propose the network's parameters and rule sets.
 
 The governor, an administrative account, posts proposals to the hub's circuit breaker contract.
-Keepers validate them after a delay.
+Keepers validate them after a delay, the parameter `step_delay_s`. A home is a keeper's directory of
+settings, keys and databases.
 """
 
 from datetime import UTC, datetime
@@ -31,6 +32,7 @@ def pending_proposal(state: CertifiedState) -> dict[str, Any] | None:
     """Return the pending proposal, or None."""
     proposal = governance.proposal(state.spec, state.tables)
     governance_state = governance.decode(state.agreed.rules.get(governance.STATE_KEY, b""))
+    # A proposal is (time, encoded parameters). `settled` is the last one adopted or refused.
     if (
         proposal is None
         or not proposal[1]
@@ -111,7 +113,7 @@ def propose(
     ] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Propose a parameter set on the hub's breaker. Keepers validate it after the delay.
+    """Propose a parameter set on the hub. Keepers validate it after the governance delay.
 
     It replaces a pending proposal. A set that keepers would reject is not sent.
     """
@@ -140,7 +142,9 @@ def propose(
 
 @app.command()
 def announce(
-    rules: Annotated[int, typer.Argument(help="The rule version that follows the active one.")],
+    rules: Annotated[
+        int, typer.Argument(help="Number of the rule set that follows the active one.")
+    ],
     date: Annotated[
         datetime,
         typer.Option(
@@ -153,10 +157,11 @@ def announce(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Announce the rule version for epochs from a date on, so that operators can upgrade.
+    """Announce the rule set for epochs from a date on, so that operators can upgrade.
 
-    The minimum notice is five step delays; an earlier date is moved to that. Announcing the active
-    version cancels the change. An announcement replaces a pending parameter proposal.
+    The minimum notice is five times the delay of a proposal (`step_delay_s`); an earlier date is
+    postponed. Announcing the active rule set cancels the change. An announcement replaces a pending
+    parameter proposal.
     """
     if rules not in RULE_SETS:
         known = ", ".join(map(str, RULE_SETS))

@@ -20,7 +20,7 @@ COLUMNS = ("peer", "role", "link", "round trip", "lateness", "score", "dropped")
 
 
 def peer_rows(peers: Sequence[Mapping[str, Any]]) -> list[tuple[str, ...]]:
-    """Return the table's cells, members first, the best connected first."""
+    """Return the table's cells, ordered by role and then with connected peers first."""
     order = {"committee": 0, "bonded": 1, "follower": 2}
     ranked = sorted(peers, key=lambda p: (order.get(p["role"], 3), not p["connected"], p["peer"]))
     return [
@@ -38,6 +38,7 @@ def peer_rows(peers: Sequence[Mapping[str, Any]]) -> list[tuple[str, ...]]:
 
 
 def _link(peer: Mapping[str, Any]) -> str:
+    """Return the state of the connection, or the restriction that its penalty score caused."""
     if peer["standing"] != "good":
         return str(peer["standing"])
     return "up" if peer["connected"] else "relayed" if peer.get("relayed") else "down"
@@ -57,7 +58,10 @@ def peers(
     home: Annotated[Path, typer.Option(help="The keeper's home.")] = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show every peer: role, link, round trip, lateness of votes, score, drops by reason."""
+    """Show each peer's role, connection, latency, penalty score and dropped messages.
+
+    Lateness is the time by which a peer's votes arrive after the first vote.
+    """
     settings = config.load(home.resolve())
     peer_statuses = ask_keeper(settings)["peers"]
     if as_json:

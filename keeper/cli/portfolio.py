@@ -61,7 +61,7 @@ def _chain_id(name: str) -> ChainId:
 
 
 def home_sections(settings: config.Config) -> dict[str, dict[str, Any]]:
-    """Return a home's venues and exchanges, and its own network, as portfolio sections.
+    """Return a keeper's venues and exchanges, and its own network, as tables like keeper.toml's.
 
     Raises:
         PortTakenError: another keeper, perhaps of another network, answers on the home's port.
@@ -99,12 +99,13 @@ def portfolio(
         list[str] | None, typer.Option(help="EXCHANGE=FILE with a read-only API key.")
     ] = None,
     home: Annotated[
-        Path | None, typer.Option(help="Also use the venues and endpoints of this home.")
+        Path | None,
+        typer.Option(help="Also use the venues and endpoints of this keeper directory."),
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", help="Repeat every 15 seconds.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show positions, liquidation prices and net delta. It needs no home and no key.
+    """Show positions, liquidation prices and net delta. It needs no setup and no key.
 
     A venue that cannot be read is listed as unknown. The exit status is 1 if none could be read.
     """
@@ -138,7 +139,7 @@ def portfolio(
             console().file.flush()
             await trio.sleep(WATCH_S)
 
-    if not trio.run(show).read:
+    if not trio.run(show).read:  # the venues that could be read
         raise typer.Exit(1)
 
 

@@ -1,6 +1,6 @@
 """`keeper replay RECORD`: feed recorded inputs to the consensus core and compare its effects.
 
-`keeper run --record` writes such a flight record. Effects are the outputs of the consensus core.
+`keeper run --record` writes such a recording. Effects are the outputs of the consensus core.
 The exit status is 0 if the effects are identical. Otherwise it is 1, and the difference is shown.
 """
 
@@ -64,7 +64,7 @@ def run(
 
 def _describe(effect: Effect, view: int) -> str:
     match effect:
-        case Noted() if effect.view == view:
+        case Noted() if effect.view == view:  # an event for the journal, such as a timeout
             return f"{effect.event} {list(effect.members)} {effect.detail}".strip()
         case Finalized() if effect.view == view:
             return f"final 0x{effect.digest.hex()[:16]}"

@@ -1,7 +1,7 @@
-"""`keeper risk`: liquidation at risk, stress, concentration and exposure of one tick.
+"""`keeper risk`: report what price moves would liquidate, stress tests, and bridge exposure.
 
 A tick is the network's time step. A tick file holds all positions, prices and parameters at one
-tick, so the command works offline.
+tick, so the command works offline. Its `book` is the positions, and its `marks` are the prices.
 """
 
 import dataclasses
@@ -36,11 +36,21 @@ def risk(
             " By default the network's parameter.",
         ),
     ] = None,
-    engine: Annotated[str, typer.Option(help="python, numpy or numba; the best by default.")] = "",
-    plot: Annotated[Path | None, typer.Option("--svg", help="Write the curve here.")] = None,
+    engine: Annotated[
+        str, typer.Option(help="Margin engine: python, numpy or numba; the fastest by default.")
+    ] = "",
+    plot: Annotated[
+        Path | None,
+        typer.Option("--svg", help="Plot liquidations against price moves in this file."),
+    ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the liquidations and the bad debt that falling or rising prices would cause."""
+    """Show the liquidations and the bad debt that falling or rising prices would cause.
+
+    The cascade multiplier is the further liquidations that each liquidated dollar causes by moving
+    the price. HHI is the Herfindahl index of the accounts' notional, 10,000 for a single account.
+    A bridge class is a bridge's trust model. State age is the age of a chain's agreed block.
+    """
     if engine and engine not in available_engines():
         raise typer.BadParameter(f"{engine} is not one of {', '.join(available_engines())}")
     risk_report = report_of_tick(dump.read(tick), depth, engine)
@@ -62,7 +72,7 @@ def report_of_tick(tick: dump.TickFile, depth: int | None, engine: str = "") -> 
         depth_uusd = (depth or 0) * PPM
         return report(tick.book, tick.marks, tick.parameters.breakers, depth_uusd, engine=engine)
     except ValueError as error:
-        remedy = "dump the tick again once every market has a price"
+        remedy = "repeat the command with a tick file in which every market has a price"
         raise LocalError(f"the tick cannot be valued: {error}", remedy=remedy) from error
 
 
@@ -71,10 +81,10 @@ def _print(risk_report: Report) -> None:
         "Accounts",
         [
             ("count", risk_report.count),
-            ("unhealthy / watched", f"{risk_report.unhealthy} / {risk_report.watched}"),
+            ("unhealthy / near liquidation", f"{risk_report.unhealthy} / {risk_report.watched}"),
             ("equity", compact_dollars(risk_report.equity)),
             (
-                "IMR / MMR",
+                "initial / maintenance margin",
                 f"{compact_dollars(risk_report.imr)} / {compact_dollars(risk_report.mmr)}",
             ),
             ("notional", compact_dollars(risk_report.gross)),
@@ -87,7 +97,7 @@ def _print(risk_report: Report) -> None:
     names = [f"below {edges[0]}", *(f"{a} … {b}" for a, b in pairwise(edges))]
     bins = zip([*names, f"from {edges[-1]}"], risk_report.histogram, strict=True)
     print_table(("health", "accounts"), bins, "Health")
-    columns = ("move", "liquidated", "bad debt", "after the cascade")
+    columns = ("move", "liquidated", "bad debt", "move after the cascade")
     for title, points in (("Prices fall", risk_report.points), ("Prices rise", risk_report.rising)):
         rows = [
             (

@@ -94,7 +94,7 @@ def start_logging(level: str, *, as_json: bool, into: LogWriter) -> None:
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
-        logger_factory=structlog.WriteLoggerFactory(file=into),  # type: ignore[arg-type]  # it writes and flushes,
+        logger_factory=structlog.WriteLoggerFactory(file=into),  # type: ignore[arg-type]  # it has write and flush
     )
 
 
@@ -104,7 +104,7 @@ def run(
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
     log_json: Annotated[bool, typer.Option(help="Log JSON lines.")] = False,
     follow: Annotated[
-        bool, typer.Option(help="Only follow: no bids, no transactions, whatever the mode is.")
+        bool, typer.Option(help="Send no bids and no transactions, whatever the mode is.")
     ] = False,
     quick_keys: Annotated[
         bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")
@@ -132,7 +132,7 @@ def run(
         stack.enter_context(supervisor.locked(settings.home))
         opener = None if record is None else FlightRecordFiles(record, stack).open
 
-        async def live(current: config.Config) -> None:
+        async def run_node(current: config.Config) -> None:
             if follow:
                 current = replace(current, node=replace(current.node, mode="off"))
 
@@ -151,7 +151,8 @@ def run(
         # With --follow, a reload could not apply a new mode, so the command must not report one.
         reloads = spec is None and not follow
         trio.run(
-            _run, partial(run_reloading, settings, live) if reloads else partial(live, settings)
+            _run,
+            partial(run_reloading, settings, run_node) if reloads else partial(run_node, settings),
         )
 
 
@@ -164,7 +165,9 @@ class FlightRecordFiles:
     def __init__(self, path: Path, stack: contextlib.ExitStack) -> None:
         if not path.parent.is_dir():
             raise ConfigError(
-                "there is no such folder", where=str(path.parent), remedy="make it, or name another"
+                "there is no such folder",
+                where=str(path.parent),
+                remedy="create it, or name another",
             )
         self._path, self._stack, self._opened = path, stack, path.exists()
 

@@ -15,7 +15,7 @@ from keeper.settings import config
 app = typer.Typer(no_args_is_help=True, help="Generate a hardened systemd service.")
 
 UNITS = Path("/etc/systemd/system")
-Name = Annotated[str, typer.Option(help="The unit's name; use one per home.")]
+Name = Annotated[str, typer.Option(help="The unit's name; use one per keeper.")]
 
 
 @app.command()
@@ -25,7 +25,7 @@ def show(
         Path | None, typer.Option(help="Root-only password file, passed as a systemd credential.")
     ] = None,
 ) -> None:
-    """Print a home's systemd unit, to review or to install by hand."""
+    """Print the keeper's systemd unit, to review or to install by hand."""
     typer.echo(_unit(home, password), nl=False)
 
 
@@ -39,7 +39,7 @@ def install(
     units: Annotated[Path, typer.Option(help="The directory of unit files.")] = UNITS,
     as_json: JsonFlag = False,
 ) -> None:
-    """Write a hardened systemd unit for a home, and verify it.
+    """Write a hardened systemd unit for the keeper, and verify it.
 
     The service is not started; the output shows the command for that. Write the unit again if an
     upgrade moves the Python interpreter.
@@ -57,7 +57,7 @@ def install(
     checker = shutil.which("systemd-analyze")
     warnings = ""
     if checker is not None:
-        result = subprocess.run(  # noqa: S603 a path of ours
+        result = subprocess.run(  # noqa: S603 no shell is involved
             [checker, "verify", path], capture_output=True, text=True, check=False
         )
         warnings = "\n".join(line for line in result.stderr.splitlines() if path.name in line)

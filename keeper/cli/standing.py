@@ -78,14 +78,17 @@ def ask(
     reader: Annotated[str, typer.Option(help="The name of the statement's recipient.")],
     folder: Annotated[Path, typer.Argument(help="Folder to make for this statement.")],
     holder: Annotated[str, typer.Option(help="Your name, as the reader knows you.")] = "",
-    challenge: Annotated[str, typer.Option(help="Text that the reader chose for you.")] = "",
+    challenge: Annotated[
+        str,
+        typer.Option(help="Text that the reader chose, so that it can detect a reused statement."),
+    ] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Fetch the newest sealed margins from your keeper, and write the statement to sign.
+    """Fetch all accounts' latest margins from your keeper, and write the statement to sign.
 
     Give --holder and --challenge together; without them the statement is not tied to you.
-    The command requests all accounts from the keeper, so it does not learn which one is yours.
+    Because the command requests all accounts, the keeper does not learn which one is yours.
     """
     if not math.isfinite(health * 100):
         raise ConfigError(
@@ -100,8 +103,8 @@ def ask(
     # The statement shows only this secret's hash, so others cannot ask the wallet to sign it again.
     secret = secrets.token_bytes(32)
     try:
-        sheet = parse_table(json.dumps(body))
-        sealed = sheet.sealed
+        table = parse_table(json.dumps(body))
+        sealed = table.sealed
         percent = round(health * 100)
         claim = Statement(
             sealed.network,
@@ -120,11 +123,11 @@ def ask(
     (folder / MARGINS).write_text(json.dumps(body))
     _write_private(folder / SIGN, json.dumps(typed_data(claim, secret), indent=1))
     count = sum(
-        claim.holds(r.equity, r.health_ppm) and r.account in sheet.owners for r in sheet.rows
+        claim.holds(r.equity, r.health_ppm) and r.account in table.owners for r in table.rows
     )
     value = {
         "view": sealed.view,
-        "accounts": len(sheet.rows),
+        "accounts": len(table.rows),
         "stand so well": count,
         "lacks": _missing_fields(claim),
         "next": f"keeper standing prove {folder} --browser --out statement.json",
@@ -137,7 +140,7 @@ def ask(
     if count < MIN_OWNERS and not as_json:
         console(err=True).print(
             f"warning: {count} accounts meet this claim, and `prove` needs {MIN_OWNERS}"
-            " owners; ask again with a lower --equity or --health",
+            " owners; repeat the command with a lower --equity or --health",
             style="yellow",
         )
 
@@ -158,17 +161,19 @@ def prove(
     """Turn your wallet's signature into a proof that does not reveal your account."""
     try:
         typed = parse_json(read_text(folder / SIGN))
-        sheet = parse_table(read_text(folder / MARGINS, MAX_BYTES))
+        table = parse_table(read_text(folder / MARGINS, MAX_BYTES))
         claim = _claim(typed["message"])
     except (OSError, KeyError, TypeError, ValueError) as error:
         raise ConfigError(
-            f"cannot read what `ask` wrote: {error}", where=str(folder), remedy="ask again"
+            f"cannot read {SIGN} and {MARGINS}: {error}",
+            where=str(folder),
+            remedy="write them again with `keeper standing ask`",
         ) from error
     if browser == (signature is not None):
         raise ConfigError("one signature is needed", remedy="give --browser or --signature FILE")
     raw = sign_in_browser(typed, port) if signature is None else _signature(signature)
     try:
-        proof = files.prove(sheet, claim, raw, secrets.randbelow)
+        proof = files.prove(table, claim, raw, secrets.randbelow)
     except ValueError as error:
         raise ConfigError(str(error), where=str(folder)) from error
     out.write_text(files.file_text(proof))

@@ -1,4 +1,7 @@
-"""`keeper status`: the status that a running node reports."""
+"""`keeper status`: show a running node's status. Other commands use its HTTP functions too.
+
+A home is a keeper's directory of settings, keys and databases.
+"""
 
 import json
 from pathlib import Path
@@ -16,11 +19,11 @@ from keeper.settings.config import Config
 
 app = typer.Typer()
 
-_WILDCARD_TO_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 none is opened
+_WILDCARD_TO_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", "": "127.0.0.1"}  # noqa: S104 nothing is bound
 
 
-MAX_BODY = 256 << 20
-"""Bytes of a response. The largest is a snapshot, which grows with the number of accounts."""
+MAX_BODY_BYTES = 256 << 20
+"""The largest response is a snapshot, which grows with the number of accounts."""
 VERSION_WITHOUT_LOCK = "0.1.0"
 """The version that the first release reports. That release does not lock its home."""
 
@@ -45,7 +48,7 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
     from keeper.web.client import request_sync  # loads trio, which `--help` does not need
 
     try:
-        response = request_sync("GET", url, timeout_s=timeout_s, max_bytes=MAX_BODY)
+        response = request_sync("GET", url, timeout_s=timeout_s, max_bytes=MAX_BODY_BYTES)
         return response.json() if response.status < 400 else _error_body(response.body, url)
     except RemoteFault as error:
         raise UnreachableError(
@@ -126,6 +129,7 @@ def status(
 ) -> None:
     """Show the running keeper's phase, views, seals, accounts and health.
 
+    The phase is the keeper's role in a network, such as member or follower, or its startup step.
     `keeper top` and the dashboard explain the same status in sentences.
     """
     settings = config.load(home.resolve())

@@ -23,6 +23,7 @@ from keeper.settings.config import Config
 app = typer.Typer()
 
 MARKS = {"fine": ("●", "green"), "soon": ("▲", "yellow"), "act": ("✖", "red")}
+"""Symbol and colour by severity: "soon" is a warning, and "act" needs the operator now."""
 DEFAULT_ROWS = 6
 REFRESH_S = 2.0
 
@@ -34,8 +35,8 @@ def mark(state: str) -> Text:
 
 
 def render(overview: Mapping[str, Any], rows: Sequence[Mapping[str, Any]]) -> RenderableType:
-    """Return the screen of an overview and some accounts."""
-    verdict = overview["verdict"]
+    """Return the screen for a node's `/overview` response and the accounts in `rows`."""
+    verdict = overview["verdict"]  # the overall status, its cause and the recommended actions
     title = Text.assemble(mark(verdict["state"]), " ", (verdict["title"], "bold"))
     todo = [Text(f"  {step['text']} {step['command']}".rstrip()) for step in verdict["todo"]]
     parts: list[RenderableType] = [
@@ -58,6 +59,7 @@ def render(overview: Mapping[str, Any], rows: Sequence[Mapping[str, Any]]) -> Re
 def _part(
     overview: Mapping[str, Any], name: str, body: RenderableType | None
 ) -> list[RenderableType]:
+    """Return one section of the screen: its title, its summary (`say`) and its body."""
     part = overview[name]
     head = Text.assemble(("\n" + part.get("title", name.capitalize()), "bold"), f"  {part['say']}")
     empty = isinstance(body, Table) and not body.row_count
@@ -65,6 +67,7 @@ def _part(
 
 
 def _table(*columns: str) -> Table:
+    """Return an empty table. A column whose name starts with ">" is aligned right."""
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
     for index, name in enumerate(columns):
         table.add_column(

@@ -1,14 +1,14 @@
-"""`keeper tx`: this keeper's on-chain tasks, their signed transactions and their outcomes.
+"""`keeper tx`: this keeper's requests to send a transaction, with their attempts and outcomes.
 
-    list       the latest tasks, one line each
-    show       one task with every transaction signed for it
+    list       the latest requests, one line each
+    show       one request with every transaction signed for it
     explain    its history, and what to do if it did not succeed
 
-The commands only read the node's ledger, so the node may be running. A task is selected by a prefix
-of its id or of one of its transaction hashes.
+The commands only read the ledger, the database of these requests, so the node may be running. A
+request is selected by a prefix of its id or of one of its transaction hashes.
 
-A task here is one request to send a transaction (an intent), and the ledger is the database of
-these requests. `lane` in the output is the role of the sending account.
+The code and the JSON output call a request a task, and its content an intent. `lane` is the role of
+the sending account; each role has its own account.
 """
 
 from datetime import UTC, datetime
@@ -25,7 +25,7 @@ from keeper.settings import config
 from keeper.transactions.ledger import Attempt, Event, LedgerTask, TransactionLedger
 from keeper.transactions.request import Status, TaskState
 
-app = typer.Typer(no_args_is_help=True, help="Transactions of this keeper.")
+app = typer.Typer(no_args_is_help=True, help="List the transactions that this keeper sent.")
 
 Name = Annotated[
     str, typer.Argument(help="Prefix of a request id or of a transaction hash, in hex.")
@@ -109,7 +109,7 @@ def _json(task: LedgerTask) -> dict[str, Any]:
 def list_tasks(
     home: Home = Path(),
     state: Annotated[TaskState | None, typer.Option(help="Only requests in this state.")] = None,
-    limit: Annotated[int, typer.Option(min=1, max=10_000, help="How many.")] = 20,
+    limit: Annotated[int, typer.Option(min=1, max=10_000, help="How many requests to list.")] = 20,
     as_json: JsonFlag = False,
 ) -> None:
     """Show the newest requests. A request may have several transactions, with rising fees."""
@@ -187,8 +187,8 @@ def advice(task: LedgerTask) -> str:
             return "It was mined and reverted: nothing happened, and the gas is paid."
         case Status.SUPERSEDED | Status.DROPPED:
             reason = task.outcome.reason
-            return "It was not done." + (f" {long(reason)}" if reason else "")
-        case Status.RECORDED | Status.REHEARSED | Status.REFUSED:
+            return "It was not executed." + (f" {long(reason)}" if reason else "")
+        case Status.RECORDED | Status.REHEARSED | Status.REFUSED:  # none of them is mined
             return "It is still open: a running keeper checks it at every block."
 
 

@@ -9,7 +9,8 @@
 Keepers follow the migration automatically, and network.json does not change.
 
 A vault is the contract that holds a network's collateral on one chain. The breaker is that chain's
-circuit breaker contract, which limits outflows.
+circuit breaker contract, which limits outflows, and its governor is the account that sets the
+limits. `ledger` is set only for a Bitcoin-family chain, which has no contracts.
 """
 
 from collections.abc import Mapping
@@ -48,7 +49,7 @@ from keeper.transactions.batch_sender import BatchCall, BatchSender
 
 app = typer.Typer(no_args_is_help=True, help="Inspect a vault and migrate to its successor.")
 
-Chain = Annotated[int, typer.Option("--chain", help="Which chain.")]
+Chain = Annotated[int, typer.Option("--chain", help="The chain's id.")]
 Key = Annotated[Path, typer.Option("--key", help="File with the key that pays and signs.")]
 MIN_GAS = CallKind.DECIDING_VOTE.assumed(amsterdam=True)
 """A vote costs more than its estimate if other votes arrive first and make it the deciding one.
@@ -156,7 +157,7 @@ class _ChainVaults:
 
 @app.command()
 def show(
-    chain: Annotated[int, typer.Option(help="Which chain; all by default.")] = 0,
+    chain: Annotated[int, typer.Option(help="The chain's id; all chains by default.")] = 0,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
@@ -188,7 +189,7 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     old, spec = vaults.current, vaults.spec
     queue_delay, exit_delay = vaults.read(old.vault, "delays")
     (breaker,) = vaults.read(old.vault, "breaker")
-    hourly_limits = {
+    hourly_limits = {  # the contract's getter for a token's hourly limit is named `big`
         token.address: vaults.read(old.vault, "big", token.address)[0] for token in spec.tokens
     }
     rules = VaultRules(
@@ -214,7 +215,10 @@ def guard(
     key: Key,
     home: Home = Path(),
 ) -> None:
-    """As the breaker's governor, apply its limits to a new vault. The change is announced first."""
+    """Apply the circuit breaker's limits to a new vault. This needs the governor's key.
+
+    The first call announces the change. Repeat the command after the breaker's delay.
+    """
     vaults, secret, to = (
         _ChainVaults(home, chain),
         read_secret(key),
@@ -234,12 +238,14 @@ def guard(
         vaults.send(secret, breaker, "Breaker", "announce", change)
         typer.echo("announced: repeat the command when the breaker's delay is over")
         return
-    typer.echo("the breaker's limits hold for this vault, too")
+    typer.echo("the breaker's limits now apply to this vault too")
 
 
 @app.command("hand-over")
 def hand_over(
-    successor: Annotated[str, typer.Argument(help="Address of the vault; `none` for no vault.")],
+    successor: Annotated[
+        str, typer.Argument(help="Address of the vault; `none` to vote for no successor.")
+    ],
     chain: Chain,
     home: Home = Path(),
     as_json: JsonFlag = False,
@@ -281,7 +287,7 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
     problems = []
     snapshots, venues = _bound_contracts(code)
     if snapshots != vaults.spec.contract("Snapshots"):
-        problems.append(f"it obeys the Snapshots contract 0x{snapshots.hex()}, not this network's")
+        problems.append(f"it trusts the Snapshots contract 0x{snapshots.hex()}, not this network's")
     if venues != list(filter(None, [vaults.spec.contract("Perps")])):
         problems.append("the venues that it checks before an exit are not this chain's")
     if vaults.read(to, "breaker") != vaults.read(old.vault, "breaker"):
@@ -304,7 +310,8 @@ def _check_successor(vaults: _ChainVaults, old: VaultStatus, to: bytes) -> None:
 def _bound_contracts(code: bytes) -> tuple[bytes, list[bytes]]:
     """Return the Snapshots contract and the venues of a deployed vault of this release.
 
-    They have no getters. They are among the immutable words that follow the runtime code:
+    Snapshots verifies seals, and the venues are `Perps` contracts. The vault has no getters for
+    them. They are among the immutable words that follow the runtime code, in this order:
     Snapshots, Committee, the network, two delays, the number of venues, and the venues.
     """
     immutables = code[releases.fingerprint(artifact("Vault").bytecode).length :]

@@ -8,7 +8,8 @@ new              create a package that adds a kind of venue
 deploy-helper    create the contract that liquidates and sells in one transaction
 
 In KIND@PLACE, the kind is a protocol and the place is one of its deployments. A section is the
-venue's table in keeper.toml. The scan is the first search of the chain's logs for borrowers.
+venue's table in keeper.toml. The scan is the first search of the chain's logs for borrowers. The
+helper is the contract of `deploy-helper`. A home is a keeper's directory of settings and keys.
 """
 
 import re
@@ -21,7 +22,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.port import Call as Read
+from keeper.chain.port import Call as EthCall
 from keeper.cli.common.amounts import known_chain
 from keeper.cli.common.endpoints import check_chain_ids
 from keeper.cli.common.onchain import send
@@ -94,7 +95,9 @@ def add(
         ),
     ],
     home: Home = Path(),
-    name: Annotated[str, typer.Option(help="The section's name; by default the place.")] = "",
+    name: Annotated[
+        str, typer.Option(help="The venue's name in keeper.toml; by default the part after @.")
+    ] = "",
     setting: Annotated[
         list[str] | None,
         typer.Option(
@@ -116,7 +119,7 @@ def add(
         name = name if existing_kind == row["kind"] else deployments.qualified_section_name(place)
     if not name.replace("_", "").replace("-", "").isalnum() or not name.isascii():
         raise ConfigError(
-            f"{name!r} cannot name a section", where="--name", remedy="letters, digits, - and _"
+            f"{name!r} cannot name a section", where="--name", remedy="use letters, digits, - and _"
         )
     if settings.venues.get(name, {}).get("liquidate") is False and not setting:
         _start_liquidating(file, name)
@@ -178,7 +181,9 @@ def _changed(section: Mapping[str, Any], texts: Sequence[str]) -> dict[str, Any]
     for text in texts:
         key, mark, value = text.partition("=")
         if not mark or not key.strip():
-            raise ConfigError(f"{text!r} is not KEY=VALUE", where="--set", remedy="coin=WETH")
+            raise ConfigError(
+                f"{text!r} is not KEY=VALUE", where="--set", remedy="for example coin=WETH"
+            )
         stripped = value.strip()
         table, _, symbol = key.strip().partition(".")
         if table == "tokens" and symbol:
@@ -200,14 +205,14 @@ def _check(
     """Check the venue's contracts; return whether the helper exists, and the cost of the scan.
 
     Raises:
-        ConfigError: a contract is something else.
+        ConfigError: an address is not the expected contract.
         UnreachableError: the chain cannot be read.
     """
 
     async def check(chain: EvmChain) -> tuple[bool, ScanEstimate | None]:
         await check_chain_ids({spec.chain: chain})
         try:
-            venue = await open_venue(spec, chain, bytes(20))
+            venue = await open_venue(spec, chain, keeper=bytes(20))
         except ValueError as error:
             raise ConfigError(
                 str(error),
@@ -283,7 +288,7 @@ def deploy_helper(
     address = "0x" + close_contract.helper_address().hex()
     state = on_chain(settings, target_chain, _helper_state)
     sent: list[str] = []
-    if not state["there"]:
+    if not state["helper"]:
         if not state["deployer"]:
             raise ConfigError(
                 f"chain {chain} lacks the deterministic deployment proxy",
@@ -291,7 +296,7 @@ def deploy_helper(
                 remedy="github.com/Arachnid/deterministic-deployment-proxy explains how to"
                 " deploy it",
             )
-        payer = sender_for(keys.load_from_config(settings), SenderRole.URGENT)
+        payer = sender_for(keys.load_from_config(settings), SenderRole.URGENT)  # the operator
         call = close_contract.deploy(target_chain)
         creation = BatchCall(call.to, call.data, gas=on_chain(settings, target_chain, _deploy_gas))
         sent = send(settings, target_chain, payer, [creation])
@@ -306,7 +311,7 @@ def deploy_helper(
 
 async def _deploy_gas(chain: EvmChain) -> int:
     call = close_contract.deploy(chain.id)
-    return (await chain.simulate(Read(call.to, call.data))).gas * 5 // 4
+    return (await chain.simulate(EthCall(call.to, call.data))).gas * 5 // 4
 
 
 async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
@@ -314,7 +319,7 @@ async def _helper_state(chain: EvmChain) -> Mapping[str, bool]:
     ask = partial(chain.endpoints.call, "eth_getCode")
     deployed = {}
     for name, address in (
-        ("there", close_contract.helper_address()),
+        ("helper", close_contract.helper_address()),
         ("deployer", close_contract.CREATE2_DEPLOYER),
     ):
         deployed[name] = len(await ask(("0x" + address.hex(), "latest"))) > 2
@@ -332,7 +337,7 @@ def new(
         files = scaffold.write(folder, name)
     except (ValueError, OSError) as error:
         raise ConfigError(
-            str(error), where=str(folder / name), remedy="another name, or another --folder"
+            str(error), where=str(folder / name), remedy="choose another name or --folder"
         ) from error
     if as_json:
         print_json({"files": [str(file) for file in files]})

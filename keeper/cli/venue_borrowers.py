@@ -33,7 +33,8 @@ from keeper.venues.settings import VenueSpec, open_venue, venues_of
 
 T = TypeVar("T")
 VenueName = Annotated[
-    str, typer.Argument(help="A section's name, or a deployment such as aave_v3@base.")
+    str,
+    typer.Argument(help="The venue's name in keeper.toml, or a deployment such as aave_v3@base."),
 ]
 
 
@@ -153,8 +154,8 @@ async def _check(
     chain: EvmChain, spec: VenueSpec, store: Store, keys: Sequence[bytes], complete_to: int | None
 ) -> dict[str, int]:
     """Read each position, and store those with debt. One without debt is found when it borrows."""
-    venue = await open_venue(spec, chain, bytes(20))
-    assert isinstance(venue, IndexedVenue), "both kinds keep a position book"
+    venue = await open_venue(spec, chain, keeper=bytes(20))
+    assert isinstance(venue, IndexedVenue), "Aave and Morpho venues index their positions"
     borrowers, positions = (
         BorrowerSet(store, spec.name, spec.first_block),
         PositionStore(store, spec.name),
@@ -166,7 +167,9 @@ async def _check(
     for first in range(0, len(keys), POSITIONS_PER_BATCH):
         batch = keys[first : first + POSITIONS_PER_BATCH]
         unknown = await venue.refresh(batch, BlockReader(chain, await chain.head()))
-        # An authorized pre-liquidation is kept without debt, because no later event names it.
+        # `packed` is empty without debt. A 40-byte key is a Morpho pre-liquidation contract and
+        # a borrower who has opted in to its early, partial liquidations. Such a position is kept
+        # even without debt, because no later event names it.
         tracked = [
             key for key in batch if book.packed(key) or (len(key) == 40 and key not in unknown)
         ]

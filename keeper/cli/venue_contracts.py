@@ -1,6 +1,7 @@
 """For `keeper venue add`: check the configured contracts that opening the venue does not read.
 
-A wrong router, quoter or flash loan source would otherwise show only at the first liquidation.
+A wrong Uniswap router, quoter or flash loan source would otherwise show only at the first
+liquidation.
 """
 
 from collections.abc import Mapping

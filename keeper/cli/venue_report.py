@@ -31,15 +31,21 @@ NO_ESTIMATE = (
 
 
 def report(
-    venue: Annotated[str, typer.Argument(help="A section's name; all venues by default.")] = "",
+    venue: Annotated[
+        str, typer.Argument(help="The venue's name in keeper.toml; all by default.")
+    ] = "",
     home: Home = Path(),
     last: Annotated[int, typer.Option(min=0, help="How many liquidations to list.")] = 10,
     usd_per_million_calls: Annotated[
-        float, typer.Option(min=0, max=10**6, help="What your RPC provider charges.")
+        float, typer.Option(min=0, max=10**6, help="Your RPC provider's price in dollars.")
     ] = USD_PER_MILLION_CALLS,
     as_json: JsonFlag = False,
 ) -> None:
-    """Compare the liquidations that really happened with this keeper's decisions and RPC cost."""
+    """Compare the liquidations that really happened with this keeper's decisions and RPC cost.
+
+    `lead` is the number of blocks by which this keeper's transaction would have been earlier.
+    `expected` is the profit that it expected.
+    """
     settings = config.load(home.resolve())
     names = [spec_of(settings, venue).name] if venue else list(settings.venues)
     if not names:

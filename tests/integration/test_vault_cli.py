@@ -141,7 +141,7 @@ async def test_a_vault_is_migrated_by_commands(
         assert "too early" in await first.run("guard", vault, *chain, *paid, code=1)
         await anvil.rpc.call("evm_increaseTime", [3 * 86_400])
         await anvil.mine()
-        assert "limits hold" in await first.run("guard", vault, *chain, *paid)
+        assert "limits now apply" in await first.run("guard", vault, *chain, *paid)
 
         assert "not a vault of this release" in await first.run(
             "hand-over", "0x" + token.hex(), *chain, code=1

@@ -73,7 +73,7 @@ def test_bad_input_is_named(tmp_path: Path) -> None:
     (tmp_path / "none").write_text("hello")
     assert "not a statement" in str(run("verify", tmp_path / "none", "--group-key", KEY).exception)
     result = run("prove", tmp_path, "--out", tmp_path / "f", "--browser")
-    assert "cannot read what `ask` wrote" in str(result.exception)
+    assert "cannot read sign.json and margins.json" in str(result.exception)
 
 
 def proven(folder: Path, *more: object) -> Path:
