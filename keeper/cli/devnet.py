@@ -82,10 +82,11 @@ SCENARIOS = {
 MIN_CHAINS = {"flows": 3, "neutral": 3}
 POLICIES = {"flows": {"filling": "filling"}, "neutral": {"hedging": "hedging"}}
 """Extra policies that a scenario needs besides the bidding policy."""
+_RPC_PROFILE = "--rpc-profile (--weather)"
 STANDALONE = {
     "guard": ("--light-client",),
-    "founding": ("--keep", "--weather", "--prices", "--light-client"),
-    "basis": ("--keep", "--weather", "--prices", "--light-client"),
+    "founding": ("--keep", _RPC_PROFILE, "--prices", "--light-client"),
+    "basis": ("--keep", _RPC_PROFILE, "--prices", "--light-client"),
 }
 """Scenarios that start and stop their own two chains, with the options that they do not support."""
 REHEARSAL_WAIT_S = 30
@@ -182,7 +183,7 @@ def up(
         raise ConfigError(f"the scenario {scenario} has no Litecoin chain", where="--coins")
     given = {
         "--keep": keep,
-        "--weather": rpc_profile,
+        _RPC_PROFILE: rpc_profile,
         "--prices": prices,
         "--light-client": light_client,
     }
@@ -196,7 +197,7 @@ def up(
     options = liquidation.Options(
         seed=seed,
         traders=traders,
-        shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock),
+        shock_ppm=0 if scenario == "calm" else parse_price_change_ppm(shock, "--shock"),
         prices=tuple(_downsample(read_series(prices))) if prices else (),
         # The slowest chain's time to finality: blocks until final × seconds per block.
         final_s=max((profile.final_blocks * profile.mined_s for profile in profiles), default=0),

@@ -37,7 +37,7 @@ SHOCK_TIMEOUT_S = 30.0
 MAX_ADVANCE_S = 365 * 86_400
 
 
-def parse_price_change_ppm(text: str) -> int:
+def parse_price_change_ppm(text: str, option: str) -> int:
     """Return a relative move like `-12%` in ppm.
 
     Raises:
@@ -49,7 +49,7 @@ def parse_price_change_ppm(text: str) -> int:
         percent = -100.0
     if not -99 <= percent <= 1000:
         raise ConfigError(
-            f"{text!r} is not a valid price change", where="--shock", remedy="use a value like -12%"
+            f"{text!r} is not a valid price change", where=option, remedy="use a value like -12%"
         )
     return round(percent * PPM / 100)
 
@@ -104,7 +104,7 @@ def shock(
     During a scenario, this can make the scenario's assertions fail.
     """
     before, after = trio.run(
-        _shock, _running(folder, directory), market, parse_price_change_ppm(move)
+        _shock, _running(folder, directory), market, parse_price_change_ppm(move, "--move")
     )
     value = {"market": market, "from_e8": before, "to_e8": after}  # dollars × 10**8
     if not as_json:

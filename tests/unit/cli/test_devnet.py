@@ -47,12 +47,24 @@ def test_the_guard_scenario_gets_two_provider_profiles(guard_runs):
 
 
 @pytest.mark.parametrize(
-    ("scenario", "option"),
-    [("basis", "--keep"), ("founding", "--weather=mainnet"), ("guard", "--light-client")],
+    ("scenario", "option", "name"),
+    [
+        ("basis", "--keep", "--keep"),
+        ("founding", "--rpc-profile=mainnet", "--rpc-profile (--weather)"),
+        ("founding", "--weather=mainnet", "--rpc-profile (--weather)"),
+        ("guard", "--light-client", "--light-client"),
+    ],
 )
-def test_an_option_that_the_scenario_would_ignore_is_refused(scenario, option):
+def test_an_option_that_the_scenario_would_ignore_is_refused(scenario, option, name):
     error = str(up("--scenario", scenario, option).exception)
-    assert f"does not support {option.partition('=')[0]}" in error
+    assert f"does not support {name}" in error
+
+
+def test_an_invalid_price_change_names_the_option_that_was_given(monkeypatch):
+    assert up("--shock", "up").exception.where == "--shock"
+    monkeypatch.setattr("keeper.devnet.control.read", lambda folder: None)
+    result = CliRunner().invoke(devnet.app, ["shock", "net", "--move", "up"])
+    assert result.exception.where == "--move"
 
 
 def test_a_replayed_series_is_short_and_keeps_its_lowest_and_last_price():
