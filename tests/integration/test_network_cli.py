@@ -157,7 +157,7 @@ async def test_a_network_is_deployed_from_one_file(
         chains = [f"--chain={one.chain}={one.url}#X-Key=0123456789KEY" for one in (hub, venue)]
         await invoke("new", str(file), *chains)
         assert "choose another" in await invoke("new", str(file), *chains, code=1)
-        assert "name a token" in await invoke("verify", str(file), code=1)
+        assert "add a token" in await invoke("verify", str(file), code=1)
         text = file.read_text()
         for anvil in (hub, venue):
             token, feed = await others(anvil)
