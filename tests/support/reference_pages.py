@@ -183,7 +183,7 @@ def metrics() -> str:
         "",
         "The *group key* is the committee's threshold key, which a *key ceremony* generates. A",
         "keeper that misses one is *barred* from the next. The guard acts below an account's",
-        "*floor*, a health factor. A *pair* has an *open delta* if its long and short differ.",
+        "*trigger*, a health factor. A *pair* has an *open delta* if its long and short differ.",
         "",
         "| kind | level | message | message when resolved | longest wait, s |",
         "|---|---|---|---|---|",

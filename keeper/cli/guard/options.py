@@ -1,6 +1,7 @@
 """The options that `keeper guard add` and `backtest` share: floor, target and daily limit.
 
-The guard starts a rescue below the floor, and restores the target. Both are health factors.
+The guard repays debt or adds margin below the trigger, and restores the target. Both are health
+factors. trigger = max(floor, an automatic level that depends on how long the funds take to arrive).
 """
 
 import re
@@ -17,8 +18,8 @@ from keeper.guard.rescue import AUTO, GuardSettings
 Floor = Annotated[
     str,
     typer.Option(
-        help="Act below this health factor. 1 leaves it to the guard: 1.12, or up to 1.25 for slow"
-        " bridges."
+        help="The minimum for the trigger, the health factor below which the guard acts. The guard's"
+        " own level applies if it is higher: usually 1.12, or up to 1.25 for slow bridges."
     ),
 ]
 Target = Annotated[

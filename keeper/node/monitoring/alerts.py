@@ -5,7 +5,7 @@ here, so that the dashboard, notifications and commands agree. A title has at mo
 characters, to fit on a phone. The kinds are released as Prometheus labels.
 
 The group key is the committee's threshold key, and a key ceremony generates it. The guard protects
-the owner's positions: below an account's floor (a health factor) it starts a rescue, such as a
+the owner's positions: below an account's trigger (a health factor) it starts a rescue, such as a
 repayment. A pair is a long and a short that hedge each other, with an open delta if they differ.
 """
 
@@ -82,8 +82,8 @@ ALERT_KINDS = {
     "gas": AlertKind(Urgency.ACT, "Your keeper lacks gas.", "There is gas again"),
     "signer": AlertKind(Urgency.ACT, "The signer is failing.", "Transactions are signed again"),
     "funds": AlertKind(Urgency.ACT, "A guard lacks funds.", "The guard has funds again"),
-    "floor": AlertKind(
-        Urgency.ACT, "An account is in danger.", "The account is above its floor again"
+    "floor": AlertKind(  # the released name; the account is below its trigger
+        Urgency.ACT, "An account is in danger.", "The account is above its trigger again"
     ),
     "overdue": AlertKind(
         Urgency.ACT, "A rescue is overdue.", "The rescue has ended", raise_after_s=0.0
