@@ -47,7 +47,7 @@ for command in (trade.deposit, trade.credit, trade.order, trade.fill, trade.with
 
 Name = Annotated[str, typer.Argument(help="Account id (32 bytes) or owner address (20), in hex.")]
 
-KINDS = ("collateral", "debt", "perp")
+LEG_KIND_NAMES = ("collateral", "debt", "perp")
 
 
 def refers_to(decision: Decision, account: bytes) -> bool:
@@ -69,7 +69,10 @@ def _leg(leg: Leg) -> dict[str, Any]:
         "chain": leg.chain,
         "venue": leg.venue,
         "market": symbol_text(leg.market),
-        "kind": "unsettled" if leg.kind == 2 and not leg.size else KINDS[leg.kind],
+        # A perpetual leg without a size is a realised profit or loss that is not settled yet.
+        "kind": "unsettled"
+        if leg.kind == LegKind.PERP and not leg.size
+        else LEG_KIND_NAMES[leg.kind],
         "size": leg.size,
         "quote_uusd": leg.quote,
     }

@@ -71,8 +71,9 @@ def add(
         | {key: value for key, value in overrides.items() if value not in (None, "")}
         | {"chains": row["chains"] | existing.get("chains", {})}
     )
-    bridges_of(settings.bridges | {name: row}, bytes(32), str(path))
-    _check_contracts(settings, bridges_of({name: row}, bytes(32), str(path))[0])
+    no_verifier = bytes(32)  # only the committee's own bridge uses the verifier id
+    bridges_of(settings.bridges | {name: row}, no_verifier, str(path))  # validates all sections
+    _check_contracts(settings, bridges_of({name: row}, no_verifier, str(path))[0])
     write_settings(path, _with_section(read_text(path), name, row))
     outcome = reload.apply(settings)
     if as_json:
@@ -159,6 +160,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     settings = config.load(home.expanduser().resolve())
     routes, rows = configured_routes(settings), []
     if routes:
+        # SETTLEMENT is the role of the guard account, and an amount of 0 means its whole balance.
         account = account_of(keys.load_from_config(settings), SenderRole.SETTLEMENT)
         requests = [(bridge, crossing, 0) for _, bridge, crossing in routes]
         gas = stored_gas_estimates(settings.store_file)

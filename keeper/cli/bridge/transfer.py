@@ -3,6 +3,7 @@
 The guard account holds the funds that protect positions. The sent transaction is recorded in the
 keeper's directory until the funds arrive. Repeating an interrupted test finishes that transfer,
 because burned USDC stays unminted until its attestation (Circle's signature) is delivered.
+A crossing is an asset with its origin and destination chains.
 """
 
 import json
@@ -67,7 +68,7 @@ def send_test_transfer(
         chain_of(text, settings.endpoints, "--from, --to") for text in (origin, destination)
     )
     name, bridge, crossing = _route(settings, name, ends)
-    sender = sender_for(keys.load_from_config(settings), SenderRole.SETTLEMENT)
+    sender = sender_for(keys.load_from_config(settings), SenderRole.SETTLEMENT)  # the guard account
     endpoints = {chain: settings.endpoints[chain] for chain in ends}
     label = keccak(bridge.address(crossing) + crossing.asset).hex()[:8]
     record = settings.home / f"bridge-test-{ends[0]}-{ends[1]}-{label}.json"
@@ -88,7 +89,7 @@ def send_test_transfer(
             )
             return quotes[0]
 
-        quote = check(1)
+        quote = check(1)  # gives the decimals and the minimum amount
         units = _units(quote, amount)
         sent = _send(settings, sender, check(units), units, ask=not yes)
         record.write_text(json.dumps(sent))

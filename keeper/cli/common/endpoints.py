@@ -18,10 +18,10 @@ TIMEOUT_S = 5.0
 
 def check_endpoints(endpoints: Mapping[ChainId, Sequence[str]], option: str = "") -> list[ChainId]:
     """Connect to the endpoints of EVM chains, and return the result of `check_chain_ids`."""
-    silent: list[ChainId] = trio.run(
+    unreachable: list[ChainId] = trio.run(
         with_chains, endpoints, partial(check_chain_ids, option=option)
     )
-    return silent
+    return unreachable
 
 
 async def check_chain_ids(chains: Mapping[ChainId, EvmChain], option: str = "") -> list[ChainId]:

@@ -50,17 +50,17 @@ async def _with_sender(
     key: bytes | Sender,
     work: Callable[[CliSender], Awaitable[T]],
 ) -> T:
-    notes = pending_transactions_of(settings)
+    pending = pending_transactions_of(settings)
     report = partial(typer.echo, err=True)
     return await with_chain(
         settings.endpoints[chain],
         chain,
-        lambda client: work(CliSender(client, sender_of(key), notes, report)),
+        lambda client: work(CliSender(client, sender_of(key), pending, report)),
     )
 
 
 def send(
-    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
+    settings: config.Config, chain: ChainId, key: bytes | Sender, calls: Sequence[BatchCall]
 ) -> list[str]:
     """Send transactions on one chain, wait until they are mined, and return their hashes.
 
@@ -72,13 +72,13 @@ def send(
         RemoteFault: no endpoint answers.
     """
     try:
-        return trio.run(_with_sender, settings, chain, key, lambda owner: owner.send(sends))
+        return trio.run(_with_sender, settings, chain, key, lambda sender: sender.send(calls))
     except NotSigned as fault:
         raise UnreachableError(fault.detail, where=fault.culprit, remedy=fault.remedy) from fault
 
 
 def would_resume(
-    settings: config.Config, chain: ChainId, key: bytes | Sender, sends: Sequence[BatchCall]
+    settings: config.Config, chain: ChainId, key: bytes | Sender, calls: Sequence[BatchCall]
 ) -> bool:
     """Return whether `send` would resume an earlier attempt of these calls.
 
@@ -86,7 +86,7 @@ def would_resume(
         RemoteFault: no endpoint answers.
     """
     is_resumed: bool = trio.run(
-        _with_sender, settings, chain, key, lambda owner: owner.resumes(sends)
+        _with_sender, settings, chain, key, lambda sender: sender.resumes(calls)
     )
     return is_resumed
 
@@ -98,19 +98,19 @@ async def _call(settings: config.Config, chain: ChainId, method: str, *params: A
 
 
 def call_view(
-    settings: config.Config, chain: ChainId, to: bytes, name: str, function: str, *args: object
+    settings: config.Config, chain: ChainId, to: bytes, contract: str, function: str, *args: object
 ) -> tuple[Any, ...]:
-    """Call a view function of a network contract at the latest block.
+    """Call a view function at the latest block. `contract` names the artifact that has its ABI.
 
     Raises:
         RemoteFault: no endpoint answers.
     """
     call = {
         "to": to_checksum_address(to),
-        "data": "0x" + encode_call(name, function, *args).hex(),
+        "data": "0x" + encode_call(contract, function, *args).hex(),
     }
     raw = trio.run(_call, settings, chain, "eth_call", call, "latest")
-    return decode_result(name, function, bytes.fromhex(raw[2:]))
+    return decode_result(contract, function, bytes.fromhex(raw[2:]))
 
 
 def head_time(settings: config.Config, chain: ChainId) -> int:

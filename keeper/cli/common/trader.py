@@ -1,4 +1,7 @@
-"""The options that a trader's commands share, and the client that is built from them."""
+"""The options that a trader's commands share, and the client that is built from them.
+
+The network comes from a `network.json`, or from a keeper's directory (its home).
+"""
 
 from collections.abc import Awaitable
 from functools import partial
@@ -81,7 +84,7 @@ def open_client(
         ConfigError: there is neither a network file nor a home.
     """
     endpoints: dict[int, tuple[str, ...]] = {}
-    state_dir, notes = None, None
+    state_dir, pending = None, None
     if network is None:
         try:
             settings = config.load(home.resolve())
@@ -92,7 +95,7 @@ def open_client(
                 "no network is given", remedy="add --network network.json, or set KEEPER_NETWORK"
             ) from None
         network, state_dir = settings.network_file, settings.home / "trader"
-        notes = pending_transactions_of(settings)
+        pending = pending_transactions_of(settings)
         endpoints |= {int(chain): tuple(urls) for chain, urls in settings.endpoints.items()}
     if rpc:
         from keeper.cli.init import parse_endpoints
@@ -119,15 +122,15 @@ def open_client(
     client.connection.chain_names = known.chain_ids()
     if secret is not None:
         client.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-        notes = notes or PendingTransactions(client.state_dir / "unconfirmed.json")
-        client.connection.wallet = partial(_send_once, client.connection, Signer(secret), notes)
+        pending = pending or PendingTransactions(client.state_dir / "unconfirmed.json")
+        client.connection.wallet = partial(_send_once, client.connection, Signer(secret), pending)
     return client
 
 
 def _send_once(
     connection: Connection,
     signer: Signer,
-    notes: PendingTransactions,
+    pending: PendingTransactions,
     transaction: dict[str, Any],
     _: str,
 ) -> str:
@@ -140,7 +143,7 @@ def _send_once(
             connection.progress(line)
 
     def send(client: EvmChain) -> Awaitable[list[str]]:
-        return CliSender(client, signer, notes, report).send([call])
+        return CliSender(client, signer, pending, report).send([call])
 
     hashes: list[str] = trio.run(with_chain, connection.urls(chain), chain, send)
     return hashes[0]

@@ -15,7 +15,7 @@ from keeper.web.server import Response, Server
 
 TIMEOUT_S = 600.0
 """Time for a person to open the wallet, read and sign."""
-_MAX_EXACT = 2**53
+_MAX_EXACT_INTEGER = 2**53
 """JavaScript rounds integers from here on."""
 
 
@@ -56,7 +56,7 @@ def _stringify_large_integers(value: Any) -> Any:
     """Return a JSON value with large integers as decimal strings, which wallets accept."""
     if isinstance(value, Mapping):
         return {key: _stringify_large_integers(part) for key, part in value.items()}
-    return str(value) if isinstance(value, int) and value >= _MAX_EXACT else value
+    return str(value) if isinstance(value, int) and value >= _MAX_EXACT_INTEGER else value
 
 
 async def _collect(
@@ -65,7 +65,7 @@ async def _collect(
     signatures: list[tuple[bytes, bytes]] = []
     signed = trio.Event()
 
-    def take(query: str) -> Response:
+    def receive_signature(query: str) -> Response:
         fields = parse_qs(query)
         try:
             signature = bytes.fromhex(fields["signature"][0].removeprefix("0x"))
@@ -84,7 +84,7 @@ async def _collect(
         "/page.css": page_file("page.css", "text/css"),
         "/wallet.css": page_file("wallet.css", "text/css"),
         "/sign.json": lambda _: Response(json.dumps(data).encode()),
-        "/signed": take,
+        "/signed": receive_signature,
     }
     async with trio.open_nursery() as nursery:
         await nursery.start(Server("127.0.0.1", port, routes).run)

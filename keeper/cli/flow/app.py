@@ -51,7 +51,7 @@ from keeper.contracts.records.escrow import (
 )
 from keeper.flows.certified_state import CertifiedState, load_state, open_archive
 from keeper.flows.payments import payments
-from keeper.flows.terms import MAX_WAIT_S, flow_to_json, make_flow, read_flow, read_legs
+from keeper.flows.terms import MAX_LEGS, MAX_WAIT_S, flow_to_json, make_flow, read_flow, read_legs
 from keeper.settings import config, network
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
@@ -68,6 +68,7 @@ app.command("check")(check.check)
 
 File = Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")]
 OUTCOMES = ("waiting", "commit", "abort")
+"""The names of the escrow's outcome codes 0, 1 and 2."""
 ESCROWED_STAGES = (STAGE_PLEDGED, STAGE_LOCKED)
 
 
@@ -162,6 +163,7 @@ def _pledge_or_lock(settings: config.Config, flow: Flow, secret: bytes, function
         enter = encode_call("Escrow", function, *flow.entry(index))
         calls = [BatchCall(leg.escrow, enter)]
         if due:
+            # DevToken supplies the ERC-20 ABI; the call goes to the leg's token.
             approve = encode_call("DevToken", "approve", leg.escrow, due)
             calls.insert(0, BatchCall(leg.token, approve))
         sent += send(settings, leg.chain, secret, calls)
@@ -191,7 +193,7 @@ def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
 
 def effect(leg: FlowLeg) -> str:
     """Describe the effect of a leg on commit."""
-    if leg.trades:
+    if leg.trades:  # it changes a position instead of paying tokens
         action = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
         return f"{action} {symbol_text(leg.market)} of account {leg.account}"
     if leg.vault == ZERO_ADDRESS:
@@ -200,7 +202,7 @@ def effect(leg: FlowLeg) -> str:
 
 
 def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
-    """Return every flow of the certified tables, sorted by id."""
+    """Return every flow in the contract records of the latest cut, sorted by id."""
     rows = {row.flow: row for row in FlowState.decode(state.agreed.rules["flow"]).rows}
     flows: dict[bytes, dict[str, Any]] = {}
     for spec in state.spec.chains:
@@ -208,7 +210,7 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
         if records is None:
             continue
         for lock in escrow.escrowed_legs(spec, records):
-            outcome, late = escrow.outcome(spec, records, lock.flow)
+            outcome, late = escrow.outcome(spec, records, lock.flow)  # `late` has a bit per leg
             start = {"flow": lock.flow, "outcome": 0, "late": 0}
             start |= {"arm_by": lock.terms.arm_by, "lock_by": lock.terms.lock_by, "legs": []}
             flow = flows.setdefault(lock.flow, start)
@@ -218,7 +220,7 @@ def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
             flow["legs"].append(_leg(lock, outcome, late))
     for flow in flows.values():
         flow["outcome"] = OUTCOMES[flow["outcome"]]
-        flow["late"] = [index for index in range(16) if flow["late"] >> index & 1]
+        flow["late"] = [index for index in range(MAX_LEGS) if flow["late"] >> index & 1]
         flow["legs"].sort(key=lambda leg: leg["index"])
     return [flow for _, flow in sorted(flows.items())]
 

@@ -7,7 +7,8 @@
 A payer runs this on files from another party. The lane state comes from this node.
 
 A maker pays on one chain and is paid on another, and a lane is one maker's offer for an asset
-between two chains.
+between two chains. The bound is a proven maximum of what any route delivers, and the gap is the
+plan's distance from it.
 """
 
 from pathlib import Path
@@ -51,8 +52,8 @@ def check(
     flow = read_flow(state.spec, read_json(file), str(file))
     planned = read_planned(read_json(plan), str(plan))
     maker_offers = read_offers(read_json(offers), str(offers))
-    place = planned.plan.request.destination
-    lanes = flow_plan.lane_states(state, settings, maker_offers, place, deposit_ppm, flow)
+    destination = planned.plan.request.destination
+    lanes = flow_plan.lane_states(state, settings, maker_offers, destination, deposit_ppm, flow)
     seconds = flow_plan.safe_seconds(state, planned.account)
     result = check_plan(
         state.spec,

@@ -8,6 +8,7 @@ Other payers verify the plan with `keeper flow check`.
 
 A maker pays on one chain and is paid on another, and a lane is one maker's offer for an asset
 between two chains. `Leg` is a balance, debt or position of the account, and not a flow's payment.
+A place is (chain, asset). A deposit is the stake that a payer forfeits if it fails to lock its leg.
 """
 
 import json
@@ -135,7 +136,7 @@ def _amount_and_deadline(
         amount = token_amount_for(shortfall, price.price_e8, asset.decimals, asset.haircut_ppm)
     if not amount:
         raise ConfigError("the account already has that health factor", where="--health")
-    seconds = _seconds(state, legs, margin)
+    seconds = _seconds_until_liquidatable(state, legs, margin)
     if not seconds:
         raise ConfigError(
             "the account may be liquidated before anything arrives",
@@ -165,10 +166,12 @@ def _legs_at_risk(
 def safe_seconds(state: CertifiedState, account: bytes) -> int | None:
     """Return the seconds for which an account is sure to stay healthy; None if not at risk."""
     exposed = _legs_at_risk(state, account)
-    return None if exposed is None else _seconds(state, *exposed)
+    return None if exposed is None else _seconds_until_liquidatable(state, *exposed)
 
 
-def _seconds(state: CertifiedState, legs: tuple[Leg, ...], margin: AccountMargin) -> int:
+def _seconds_until_liquidatable(
+    state: CertifiedState, legs: tuple[Leg, ...], margin: AccountMargin
+) -> int:
     return seconds_above(state.parameters.margin, state.prices, legs, margin, PPM)
 
 
@@ -188,7 +191,7 @@ def lane_states(
             f"{symbol_text(place.asset)} has no agreed price, so a lane's limit is not known",
             where="--to",
         )
-    if state.differing:
+    if state.differing:  # the chains whose logs do not match the agreed roots
         raise ConfigError(
             "the endpoint's data differs from the certified state",
             where=f"chain {state.differing[0]}",
@@ -200,7 +203,9 @@ def lane_states(
         raise ConfigError(
             f"offers for chain {min(unknown)}, which the network does not have", where="OFFERS"
         )
-    limit = token_amount_for(parameters.breakers.lane_capacity, price.price_e8, asset.decimals, 0)
+    limit = token_amount_for(
+        parameters.breakers.lane_capacity, price.price_e8, asset.decimals, haircut_ppm=0
+    )
     obligations = open_obligations(state.spec, state.tables, () if flow is None else (flow.id,))
     deliveries_by_offer = recent_deliveries(settings, state, offers)
     lanes = {}
@@ -240,6 +245,7 @@ def _escrowed_amount(
 
 
 def _stopped(state: CertifiedState, settings: config.Config, offer: MakerOffer) -> bool:
+    """Return whether a circuit breaker at either end stops the offer's lane."""
     for chain in (offer.origin, offer.destination):
         breaker = state.spec.chain(chain).contract("Breaker")
         if breaker is not None:

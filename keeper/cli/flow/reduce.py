@@ -44,13 +44,13 @@ def reduce(
     state = load_state(home)
     settings = config.load(home.resolve())
     try:
-        address, only = read_address(owner), {symbol(text) for text in market or ()}
+        address, markets = read_address(owner), {symbol(text) for text in market or ()}
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
     account = state.spec.account(address, index)
     legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     positions = [
-        leg for leg in reducible_positions(state.spec, legs) if not only or leg.market in only
+        leg for leg in reducible_positions(state.spec, legs) if not markets or leg.market in markets
     ]
     if not 0 < len(positions) <= MAX_LEGS:
         raise ConfigError(
@@ -77,7 +77,7 @@ def reduce(
         )
     if not reduction.closes:
         raise ConfigError("the account already has that health factor", where="--health")
-    limit = state.parameters.liquidation.window_value
+    limit = state.parameters.liquidation.window_value  # µUSD per market and time window
     for (chain, name), value in reduction.values(engine).items():
         if value > limit:
             raise ConfigError(

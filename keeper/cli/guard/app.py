@@ -94,19 +94,20 @@ def add(
         list[str] | None,
         typer.Option("--from", help="CHAIN:ASSET that may be bridged; repeat it. Default: all."),
     ] = None,
-    most: DailyLimit = DEFAULT_DAILY_LIMIT,
+    daily_limit: DailyLimit = DEFAULT_DAILY_LIMIT,
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
     """Guard an account, or change its options. A running keeper applies the change."""
 
     def given(name: str, value: str) -> str | None:
+        """Return None for an option that was not typed, so that its stored value stays."""
         source = context.get_parameter_source(name)
         return None if source is not None and source.name == "DEFAULT" else value
 
     guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
-    exchange = guard.is_exchange(venue)
-    name = margin.account_venue(guard, owner, venue) if exchange else guard.propose_venue(venue)
+    is_exchange = guard.is_exchange(venue)
+    name = margin.account_venue(guard, owner, venue) if is_exchange else guard.propose_venue(venue)
     with guard.open_database() as store:
         stored = next(
             (
@@ -117,21 +118,21 @@ def add(
             None,
         )
     settings = settings_of(
-        given("floor", floor), given("target", target), given("most", most),
-        stored.settings if stored else margin.DEFAULTS if exchange else None,
+        given("floor", floor), given("target", target), given("daily_limit", daily_limit),
+        stored.settings if stored else margin.DEFAULTS if is_exchange else None,
     )  # fmt: skip
-    places = stored.sources if stored else ()
+    funding_sources = stored.sources if stored else ()
     if sources:
         everything = [text.lower() for text in sources] == ["all"]
-        places = () if everything else tuple(map(parse_source, sources))
-        if not exchange:
-            places = guard.bridged_sources(places)
-    account = GuardedAccount(owner, name, settings, places)
+        funding_sources = () if everything else tuple(map(parse_source, sources))
+        if not is_exchange:
+            funding_sources = guard.bridged_sources(funding_sources)
+    account = GuardedAccount(owner, name, settings, funding_sources)
 
     async def explain_new(running: Guard) -> report.Rows:
         status = read_status(running, account)
         margin.check_account(status)
-        _check_change(status, stored, exchange=exchange)
+        _check_change(status, stored, is_exchange=is_exchange)
         return report.explanation(running, status, running=is_running(guard.settings.home))
 
     guard.check_endpoints()
@@ -142,11 +143,13 @@ def add(
     _print_report(rows, as_json)
 
 
-def _check_change(status: AccountStatus, stored: GuardedAccount | None, *, exchange: bool) -> None:
+def _check_change(
+    status: AccountStatus, stored: GuardedAccount | None, *, is_exchange: bool
+) -> None:
     """Refuse a likely mistake: a new account without debt, or a floor above its health factor."""
     assert status.planned is not None
     account, health = status.account, status.planned.state.health_ppm
-    if stored is None and health >= NO_DEBT and not exchange:
+    if stored is None and health >= NO_DEBT and not is_exchange:
         raise ConfigError(
             f"{to_checksum_address(account.owner)} owes nothing at {account.venue}",
             where="ADDRESS",
@@ -238,6 +241,7 @@ def rehearse(
     assert status.decision is not None
     state = status.planned.state
     failed = any(result.error and not result.source.unusable for result in results)
+    # The largest price fall that the available funds offset.
     covered = covered_fall(state, 0 if failed else status.decision.available)
     ok = bool(results) and not any(result.error for result in results)
     if as_json:
@@ -265,8 +269,10 @@ def rehearse(
             )
             for result in results
         ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
-        without = percent(covered_fall(state, 0))
-        rows.append(("covered", f"a price fall of {percent(covered)}; {without} without the guard"))
+        unguarded = percent(covered_fall(state, 0))
+        rows.append(
+            ("covered", f"a price fall of {percent(covered)}; {unguarded} without the guard")
+        )
         print_rows(f"Rehearsal for {to_checksum_address(account.owner)}", rows)
     raise typer.Exit(0 if ok else 1)
 

@@ -1,8 +1,8 @@
 """`keeper guard backtest`: simulate the guard on historical prices.
 
 The trigger is the health factor below which the guard acts; it is higher for funds that take longer
-to arrive. A pair is two perpetual positions (legs) that hedge each other. A record is a file of
-recorded market data.
+to arrive, and never below the owner's floor. A pair is two perpetual positions (legs) that hedge
+each other. A record is a file of recorded market data.
 """
 
 import random
@@ -83,7 +83,7 @@ def backtest(
     skip_bad: SkipBad = False,
     floor: Floor = DEFAULT_FLOOR,
     target: Target = DEFAULT_TARGET,
-    most: DailyLimit = DEFAULT_DAILY_LIMIT,
+    daily_limit: DailyLimit = DEFAULT_DAILY_LIMIT,
     health: Annotated[
         str,
         typer.Option(
@@ -115,7 +115,7 @@ def backtest(
     source = source_of(record, scenario)
     for_loans = {
         "--accounts": accounts, "--floor": floor != DEFAULT_FLOOR,
-        "--target": target != DEFAULT_TARGET, "--max": most != DEFAULT_DAILY_LIMIT,
+        "--target": target != DEFAULT_TARGET, "--max": daily_limit != DEFAULT_DAILY_LIMIT,
         "--health": health, "--block-time": block_time != BLOCK_S,
     }  # fmt: skip
     for_pairs = {
@@ -128,24 +128,20 @@ def backtest(
             remedy="a pair is described by --leverage and --reserve" if pair else "add --pair",
         )
     if pair:
-        read_options, terms = (
-            read_options_of(market, decimal, dates, skip_bad),
-            pair_backtest.terms_of(leverage, reserve),
-        )
-        opening = Opening(1, step_s=TICK_S)
+        read_options = read_options_of(market, decimal, dates, skip_bad)
+        terms = pair_backtest.terms_of(leverage, reserve)
+        opening = Opening(accounts=1, step_s=TICK_S)
         with (
             user_errors(),
-            as_record(source, read_options, opening, data, 0) as record_file,
+            as_record(source, read_options, opening, data, accounts=0) as record_file,
         ):
-            outcomes, notes = (
-                replay_pairs(prices_in(record_file, market), terms, positions),
-                notes_in(record_file),
-            )
+            outcomes = replay_pairs(prices_in(record_file, market), terms, positions)
+            notes = notes_in(record_file)
         if seed != DEFAULT_SEED:
             notes = (*notes, "--seed has no effect: a backtest of pairs draws nothing at random.")
         pair_backtest.show(outcomes, Path(source).name, notes, as_json=as_json)
         return
-    settings = settings_of(floor, target, most)
+    settings = settings_of(floor, target, daily_limit)
     lowest = highest_trigger(settings, block_time) + MARGIN_PPM
     lowest = parse_millionths(health, "--health", "1.01", "10") if health else lowest
     if lowest < settings.floor_ppm:
@@ -156,7 +152,7 @@ def backtest(
         )
     read_options, rng = read_options_of(market, decimal, dates, skip_bad), random.Random(seed)
     cases = [random_loan(rng, lowest / PPM, lowest / PPM + SPREAD) for _ in range(positions)]
-    opening = Opening(1, step_s=block_time)
+    opening = Opening(accounts=1, step_s=block_time)
     with (
         user_errors(),
         as_record(source, read_options, opening, data, accounts or 0) as record_file,
@@ -165,7 +161,7 @@ def backtest(
             cases = loans_of(load(record_file)[0], market, rng)
             lowest = min(case.health_ppm for case in cases)
         guarded = replay(cases, settings, prices_in(record_file, market), block_time)
-        baseline = GuardSettings(PPM, AUTO, settings.daily_limit)
+        baseline = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=settings.daily_limit)
         fixed = replay(cases, baseline, prices_in(record_file, market), block_time, FIXED_RULE)
         notes = notes_in(record_file)
     if as_json:
@@ -224,7 +220,7 @@ def loans_of(start: MarketView, market: str, rng: random.Random) -> list[ModelLo
                 price = prices[leg.market]
                 collateral_value += sizing.value_floor(leg.size, price.price, price.decimals)
         if debt and collateral_value:
-            case = random_loan(rng, 1, 2)
+            case = random_loan(rng, 1, 2)  # its health factor is replaced below
             local_funds, remote_funds = (
                 part * debt // case.debt for part in (case.local_funds, case.remote_funds)
             )

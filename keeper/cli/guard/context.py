@@ -1,7 +1,7 @@
 """Open the guard's settings and database for `keeper guard`. It reads chains and sends nothing.
 
 A home is a keeper's directory of settings, keys and databases. A section is a table of
-`keeper.toml`.
+`keeper.toml`. A crossing is one direction of a bridge for one asset.
 """
 
 import re
@@ -46,7 +46,7 @@ from keeper.venues.deployments import (
 T = TypeVar("T")
 MORPHO = "morpho_blue"
 GUARDED_KINDS = ("aave_v3", MORPHO)
-IS_ID = re.compile("0x[0-9a-f]{64}").fullmatch
+IS_MARKET_ID = re.compile("0x[0-9a-f]{64}").fullmatch
 
 
 class GuardContext:
@@ -55,7 +55,7 @@ class GuardContext:
     def __init__(self, home: Path) -> None:
         self.settings = config.load(home.expanduser().resolve())
         self.where = str(self.settings.home / "keeper.toml")
-        self._proposed = ""
+        self._proposed_section = ""
 
     def is_exchange(self, venue: str) -> bool:
         """Return whether a venue has margin accounts and not loans."""
@@ -71,7 +71,7 @@ class GuardContext:
 
     def section(self, name: str) -> str:
         """Return the name of a venue's section, followed by its market if one is given."""
-        if exchange := self._exchange_name(name):
+        if exchange := self._exchange_name(name):  # the cross-margin account has no suffix
             return "/".join((exchange, *name.split("/")[1:])).removesuffix("/cross")
         place, slash, market = self._normalize_case(name).partition("/")
         return section_name(place, self.settings.venues) + slash + market.lower()
@@ -104,7 +104,7 @@ class GuardContext:
                 where=self.where,
                 remedy=f"name a venue of kind {' or '.join(GUARDED_KINDS)}",
             )
-        if kind == MORPHO and not IS_ID(market):
+        if kind == MORPHO and not IS_MARKET_ID(market):
             problem = (
                 f"{market!r} is not a market id"
                 if market
@@ -168,11 +168,11 @@ class GuardContext:
         place = self._normalize_case(name).partition("/")[0]
         if "@" in place and section_name(place, self.settings.venues) not in self.settings.venues:
             section = place.partition("@")[2]
-            self._proposed = (
+            self._proposed_section = (
                 qualified_section_name(place) if section in self.settings.venues else section
             )
             row = section_of(place) | {"liquidate": False}
-            venues = {**self.settings.venues, self._proposed: row}
+            venues = {**self.settings.venues, self._proposed_section: row}
             self.settings = msgspec.structs.replace(self.settings, venues=venues)
         section = self.section(name)
         self.venue(section)
@@ -180,10 +180,10 @@ class GuardContext:
 
     def write_venue(self) -> None:
         """Append the section that `propose_venue` added to `keeper.toml`."""
-        if self._proposed:
-            row, file = self.settings.venues[self._proposed], Path(self.where)
+        if self._proposed_section:
+            row, file = self.settings.venues[self._proposed_section], Path(self.where)
             lines = [f"{key} = {value_text(value)}" for key, value in row.items()]
-            header = f"[venues.{self._proposed}]"
+            header = f"[venues.{self._proposed_section}]"
             write_settings(file, "\n".join((read_text(file).rstrip(), "", header, *lines, "")))
             console(err=True).print(f"added {header} to {file}, without a liquidator", markup=False)
 
@@ -261,7 +261,11 @@ class GuardContext:
     def inspect(
         self, work: Callable[[Guard], Awaitable[T]], *changed: GuardedAccount, read: bool = True
     ) -> T:
-        """Read all accounts, with some added or replaced, and return the result of `work`."""
+        """Read all accounts, with some added or replaced, and return the result of `work`.
+
+        With `read=False`, `work` gets a guard that has read no account.
+        """
+        # SETTLEMENT is the role of the account that holds the guard's funds.
         funds = account_of(keys.load_from_config(self.settings), SenderRole.SETTLEMENT)
         with self._user_errors():
             result: T = trio.run(inspect, self.settings, funds, work, changed if read else None)

@@ -47,8 +47,8 @@ from keeper.guard.store import GuardStore
 from keeper.venues.hyperliquid import signing
 from keeper.venues.underlyings import underlying_of
 
-DEFAULTS = GuardSettings(PPM, AUTO, int(DEFAULT_DAILY_LIMIT) * PPM)
-"""A loan's default target of 1.5 would mean a third of the position's value as margin."""
+DEFAULTS = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=int(DEFAULT_DAILY_LIMIT) * PPM)
+"""The target is automatic: a loan's default of 1.5 would hold a third of the value as margin."""
 BAND_DIVISOR = 200
 """The default band is a leg's value divided by this: 0.5 %."""
 AGENT_NAME = "flowkeeper"
@@ -158,6 +158,8 @@ def key(
         if not isinstance(exchange, HyperliquidVenue):
             remedy = "the other exchanges take an API key: see docs/how-to/guard-derivatives.md"
             raise ConfigError(f"{venue} has no agent wallets", remedy=remedy)
+        # The master is the address that approves agent wallets: a sub-account's main account.
+        # The agent wallet's key is derived from a stored salt.
         master, stored = await exchange.master_of(user), exchange.context.store
         salt = dict(stored.agents(venue).values()).get(master)
         salt = secrets.token_bytes(32) if salt is None or renew else salt
@@ -276,12 +278,12 @@ def pair(
         raise ConfigError(
             f"{sizes} do not hedge each other", remedy="name a long and a short in one asset"
         )
-    tolerated = (
+    band_uusd = (
         parse_millionths(band, "--band", "1", "1000000000")
         if band
         else micro(long.size * price) // BAND_DIVISOR
     )
-    declared = Pair(secrets.token_bytes(8), underlying, (long, short), tolerated, micro(limit))
+    declared = Pair(secrets.token_bytes(8), underlying, (long, short), band_uusd, micro(limit))
     keys = {long.account, short.account}
     with guard.open_database() as store:
         drop_pairs(
@@ -299,7 +301,7 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
     """List the hedged pairs with their open deltas."""
 
     async def rows_of(running: Guard) -> list[dict[str, Any]]:
-        def unread(pair: Pair) -> str:
+        def read_errors(pair: Pair) -> str:
             statuses = (running.status_of(leg.account) for leg in pair.legs)
             return "; ".join(status.error for status in statuses if status and status.error)
 
@@ -311,10 +313,10 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
                     size_text(leg.size, status.pair.underlying) for leg in status.pair.legs
                 ),
                 "size_ppm": status.pair.matched_ppm,
-                "delta_uusd": None if unread(status.pair) else status.delta,
+                "delta_uusd": None if read_errors(status.pair) else status.delta,
                 "band_uusd": status.pair.band,
                 "max_reduce_ppm": status.pair.max_reduce_ppm,
-                "state": unread(status.pair)
+                "state": read_errors(status.pair)
                 or status.text
                 or status.cannot_reduce_reason
                 or "matched",

@@ -65,7 +65,9 @@ def settings_of(
     """
     if stored is None:
         stored = GuardSettings(
-            PPM, int(Decimal(DEFAULT_TARGET) * PPM), int(DEFAULT_DAILY_LIMIT) * PPM
+            floor_ppm=PPM,
+            target_ppm=int(Decimal(DEFAULT_TARGET) * PPM),
+            daily_limit=int(DEFAULT_DAILY_LIMIT) * PPM,
         )
     floor_ppm = stored.floor_ppm if floor is None else parse_millionths(floor, "--floor", "1", "10")
     target_ppm = stored.target_ppm
@@ -84,7 +86,7 @@ def settings_of(
             where="--max",
             remedy=f"write {limit.replace('.', '')}, or at most two decimals",
         )
-    dollars = (
+    limit_uusd = (
         stored.daily_limit if limit is None else parse_millionths(limit, "--max", "1", "1000000000")
     )
-    return GuardSettings(floor_ppm, target_ppm, dollars)
+    return GuardSettings(floor_ppm, target_ppm, limit_uusd)

@@ -1,7 +1,8 @@
 """`keeper guard order` and `deploy-helper`: unwind orders and the guard's helper contracts.
 
 To unwind is to repay a loan by selling its own collateral. An unwind order is the owner's signed
-permission for that, with limits that a helper contract enforces.
+permission for that, with limits that a helper contract enforces. A hedge order sells collateral at
+any health factor, so that the guard can reduce a long together with the short that hedges it.
 """
 
 import json
@@ -116,24 +117,29 @@ def order(
     account, previous = _account(guard, address, venue)
     pool, position = guard.pool(account.venue), guard.position(account)
     chain = ChainId(int(guard.venue(account.venue)["chain"]))
+    # SETTLEMENT is the role of the guard account, which alone may execute the order.
     sender = account_of(keys.load_from_config(guard.settings), SenderRole.SETTLEMENT)
     inputs: SigningInputs = _on_chain(
         guard, chain, lambda client: read_signing_inputs(client, pool, position, collateral, debt)
     )
     automatic = below.strip() == "auto" or (browser and "below" not in explicit)
     unwind_order = UnwindOrder(
-        account.owner, inputs.collateral.token, inputs.debt.token,
-        RECOMMENDED_BELOW_PPM if automatic else parse_millionths(below, "--below", "1.001", "2"),
-        parse_millionths(above, "--above", "1.01", "20"),
-        parse_millionths(slip, "--slip", "0", "10") // 10_000,
-        until or int(time.time()) + days * 86_400,
-    )  # fmt: skip
+        account.owner,
+        inputs.collateral.token,
+        inputs.debt.token,
+        below_ppm=RECOMMENDED_BELOW_PPM
+        if automatic
+        else parse_millionths(below, "--below", "1.001", "2"),
+        above_ppm=parse_millionths(above, "--above", "1.01", "20"),
+        slip_bps=parse_millionths(slip, "--slip", "0", "10") // 10_000,
+        until=until or int(time.time()) + days * 86_400,
+    )
     draft = guard.settings.home / DRAFT.format(owner=account.owner.hex())
     if inputs.version == CURRENT_VERSION:
         drafted = _read_draft(draft, unwind_order.until)
         unwind_order = _with_limits(unwind_order, inputs, previous, drafted, max_amount)
         unwind_order = replace(unwind_order, allow_full=allow_full or hedge, executor=sender)
-        if hedge:
+        if hedge:  # NO_DEBT is the highest health factor, so it lifts both limits
             max_sold = drafted.get("max_sold") or _with_interest(inputs.collateral.amount)
             unwind_order = replace(
                 unwind_order, below_ppm=NO_DEBT, above_ppm=NO_DEBT, max_sold=max_sold
@@ -143,7 +149,7 @@ def order(
     if signature:
         signatures = _hex(signature, "--signature"), _hex(permit, "--permit")
     elif browser:
-        signatures = sign_order_in_browser(_page(unwind_order, inputs), port)
+        signatures = sign_order_in_browser(_signing_page(unwind_order, inputs), port)
     else:
         row = {
             "until": unwind_order.until,
@@ -214,7 +220,7 @@ def _with_limits(
 
 
 def _with_interest(units: int) -> int:
-    """Return an amount with a 1 % margin for interest, rounded up to two digits."""
+    """Return an amount with a 1 % margin for interest, rounded up to two significant digits."""
     grown = units * 101 // 100
     step: int = 10 ** max(len(str(grown)) - 2, 0)
     return ceil_div(grown, step) * step
@@ -248,7 +254,7 @@ def _print_unsigned(unwind_order: UnwindOrder, inputs: SigningInputs) -> None:
     print_json(value)
 
 
-def _page(unwind_order: UnwindOrder, inputs: SigningInputs) -> dict[str, Any]:
+def _signing_page(unwind_order: UnwindOrder, inputs: SigningInputs) -> dict[str, Any]:
     """Return the summary and the wallet requests for the signing page."""
     limit = f"{amount_text(unwind_order.max_amount, inputs.debt.decimals)} {inputs.debt.symbol}"
     bounds = [
@@ -347,6 +353,7 @@ def deploy_helper(
     if row.get("kind") != "morpho_blue":
         row = guard.venue(name)
     chain = ChainId(int(row["chain"]))
+    # label → (a call that returns data only if the helper exists, its deployment calldata)
     helpers = {
         "repayment helper": (repay_helper.deployed_read(), repay_helper.deploy_call(chain).data)
     }
@@ -356,15 +363,15 @@ def deploy_helper(
             "address": (Call(helper_of(pool), calldata("pool()")), helper_data(pool))
         } | helpers
     own_keys = keys.load_from_config(guard.settings)
-    roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)
+    roles = (SenderRole.URGENT, SenderRole.SETTLEMENT)  # the operator and guard accounts
 
-    async def look(client: EvmChain) -> tuple[Any, Any]:
+    async def read_state(client: EvmChain) -> tuple[Any, Any]:
         probe_outputs = await outputs(
             client, [read for read, _ in helpers.values()], (await client.head()).ref
         )
         return probe_outputs, await client.balances([account_of(own_keys, role) for role in roles])
 
-    probe_outputs, balances = _on_chain(guard, chain, look)
+    probe_outputs, balances = _on_chain(guard, chain, read_state)
     calls = [
         BatchCall(CREATE2_DEPLOYER, data)
         for (_, data), output in zip(helpers.values(), probe_outputs, strict=True)

@@ -1,7 +1,8 @@
 """The reports of `keeper guard add`, `explain` and `rehearse`, as (name, text) rows.
 
 A rescue is one action of the guard. It draws on a funding source: local funds, a bridge transfer,
-or an unwind, which sells the loan's own collateral.
+or an unwind, which sells the loan's own collateral. A source's reserve is the balance that it spends.
+The rows' names are released in JSON; `app.py` replaces some of them for display.
 """
 
 import time
@@ -33,7 +34,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     assert decision is not None
     state, protection, limit = planned.state, status.protection, account.settings.daily_limit
     protection = protection if running else while_stopped(protection)
-    holds_s = state.rule.survives_s(state.health_ppm)
+    survives_s = state.rule.survives_s(state.health_ppm)
 
     def holdings(kind: str) -> str:
         legs = [leg for leg in state.legs if leg.kind == kind]
@@ -48,7 +49,10 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         ("liquidation price", state.liquidation_price or "none"),
         ("begins at", ratio(decision.trigger_ppm)),
         ("restores", ratio(decision.target_ppm)),
-        ("holds for", f"{duration(holds_s)} of the worst known crash" if holds_s else "no time"),
+        (
+            "holds for",
+            f"{duration(survives_s)} of the worst known crash" if survives_s else "no time",
+        ),
         (
             "daily limit",
             f"{approx_dollars(max(limit - planned.usage.spent, 0))}"
@@ -62,6 +66,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
             for level in (state.health_ppm, decision.trigger_ppm, state.rule.unwind_below_ppm)
         )
         plan = f"margin is added below {start}, and a pair is reduced below {end}"
+        # These replace the rows "debt" and "collateral".
         rows[3:5] = [("positions", holdings("perp")), ("distance", f"{now} to liquidation; {plan}")]
         swing = f"for a recent price swing of {state.swing:.1%}; a wider swing raises them"
         rows.append(("levels", swing))
@@ -79,7 +84,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         rows.append((name, sudden + choice.why))
     rows.append(("funds at", guard.venues.funding_address))
     rows += [("means", _source_text(guard, source)) for source in planned.sources]
-    steps = _steps(guard, status, running=running)
+    steps = _todo_steps(guard, status, running=running)
     return rows + [("to do", step) for step in steps]
 
 
@@ -95,7 +100,7 @@ def _source_text(guard: Guard, source: FundingSource) -> str:
     return f"{source.name}: {available} within {duration(source.seconds)}"
 
 
-def _steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
+def _todo_steps(guard: Guard, status: AccountStatus, *, running: bool) -> list[str]:
     assert status.planned is not None
     steps, venue = [status.planned.state.advice], guard.venues.for_account(status.account)
     if isinstance(venue, LendingChain):
@@ -137,15 +142,15 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulati
     assert status.planned is not None
     assert status.decision is not None
     venue, simulations = guard.venues.for_account(account), []
-    left = max(account.settings.daily_limit - status.planned.usage.spent, 0)
+    limit_left = max(account.settings.daily_limit - status.planned.usage.spent, 0)
     for source in status.planned.sources:
         reserve = guard.reserves().get(source.reserve)
         if reserve is not None and reserve.value < USD:
             continue
         amount, error = min(status.decision.full_rescue, _available(guard, source)), source.unusable
         if source.method is not RescueMethod.UNWIND:
-            amount = min(amount, left)
-            error = error or ("" if left >= USD else "the daily limit is used up")
+            amount = min(amount, limit_left)
+            error = error or ("" if limit_left >= USD else "the daily limit is used up")
         if not error:
             error = await venue.rehearse(draft_of(status, Action(source, amount), int(time.time())))
         simulations.append(SourceSimulation(source, amount, error))

@@ -158,7 +158,7 @@ def _unconfirmed_order(
 ) -> OnchainOrder | None:
     """Return this order with its deadline if an earlier attempt left it unconfirmed."""
     for to, data in pending_transactions_of(settings).calls():
-        deadline = int.from_bytes(data[36:68], "big")
+        deadline = int.from_bytes(data[36:68], "big")  # after the selector and the struct's offset
         onchain_order = OnchainOrder(deadline, order.encode())
         if to == settler and now < deadline < 1 << 32 and data == _open_calldata(onchain_order):
             return onchain_order
@@ -171,6 +171,7 @@ def _open_calldata(onchain_order: OnchainOrder) -> bytes:
 
 
 def _calls(settler: bytes, order: OrderTerms, onchain_order: OnchainOrder) -> list[BatchCall]:
+    """Return the approval and the `open` call. DevToken supplies the ERC-20 ABI."""
     return [
         BatchCall(
             order.input_token,
@@ -181,7 +182,7 @@ def _calls(settler: bytes, order: OrderTerms, onchain_order: OnchainOrder) -> li
 
 
 def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
-    """Return every order of the certified tables, by origin and id."""
+    """Return every order in the contract records of the latest cut, by origin and id."""
     delivered = {
         spec.id: fills(spec, state.tables[spec.id])
         for spec in state.spec.chains

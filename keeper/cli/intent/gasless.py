@@ -33,8 +33,8 @@ from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
 from keeper.transactions.batch_sender import BatchCall
 
-_NUMBERS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
-_BYTES = ("origin_settler", "user", "order_data", "order_data_type")
+_INTEGER_FIELDS = ("nonce", "origin_chain", "open_deadline", "fill_deadline")
+_BYTES_FIELDS = ("origin_settler", "user", "order_data", "order_data_type")
 
 
 def sign(
@@ -75,8 +75,8 @@ def sign(
 
 def signed_order_to_json(order: GaslessOrder, signature: bytes) -> dict[str, Any]:
     """Return the JSON object that `parse_signed_order` parses."""
-    numbers = {name: getattr(order, name) for name in _NUMBERS}
-    texts = {name: "0x" + getattr(order, name).hex() for name in _BYTES}
+    numbers = {name: getattr(order, name) for name in _INTEGER_FIELDS}
+    texts = {name: "0x" + getattr(order, name).hex() for name in _BYTES_FIELDS}
     return numbers | texts | {"signature": "0x" + signature.hex()}
 
 
@@ -87,10 +87,10 @@ def parse_signed_order(row: dict[str, Any], where: str) -> tuple[GaslessOrder, b
         ConfigError: a field is missing or invalid, or the user did not sign it.
     """
     try:
-        fields: dict[str, Any] = {name: row[name] for name in _NUMBERS}
+        fields: dict[str, Any] = {name: row[name] for name in _INTEGER_FIELDS}
         if any(type(value) is not int or value < 0 for value in fields.values()):
             raise ValueError("nonce, chain and deadlines are non-negative integers")
-        fields |= {name: bytes.fromhex(row[name].removeprefix("0x")) for name in _BYTES}
+        fields |= {name: bytes.fromhex(row[name].removeprefix("0x")) for name in _BYTES_FIELDS}
         signature = bytes.fromhex(row["signature"].removeprefix("0x"))
         order = GaslessOrder(**fields)
         decode_order(order.order_data)
@@ -120,7 +120,7 @@ def open_for(
         raise ConfigError("the order's settler does not belong to this network", where=str(file))
     inner = decode_order(order.order_data)
     (allowance,) = call_view(
-        *(settings, origin.id, inner.input_token, "DevToken", "allowance"),
+        *(settings, origin.id, inner.input_token, "DevToken", "allowance"),  # the ERC-20 ABI
         *(order.user, order.origin_settler),
     )
     if allowance < inner.input_amount:

@@ -2,7 +2,7 @@
 
 The file describes a cross-chain order (ERC-7683) for `keeper intent open` and `sign`. A chain's
 settler is its `Intents` contract. With `health_ppm`, the deadline is the time until which the
-receiving margin account's health factor is sure to stay above that floor.
+receiving margin account's health factor is sure to stay above that value.
 """
 
 import difflib
@@ -82,6 +82,7 @@ def _settler_chain(spec: NetworkSpec, value: object) -> ChainSpec:
 
 
 def _recipient(chain: ChainSpec, value: object) -> bytes:
+    """Return a margin account's id (32 bytes) or an address (20 bytes)."""
     try:
         account = read_bytes(value, 32)
     except ValueError:
@@ -108,8 +109,8 @@ def _check_names(row: Mapping[str, Any], where: str) -> None:
     listing = f"the fields are {', '.join(REQUIRED)}, and optionally {' or '.join(OPTIONAL)}"
     for name in row:
         if name not in fields:
-            close = difflib.get_close_matches(name[:80].lower(), fields, n=1)
-            remedy = f"did you mean {close[0]!r}?" if close else listing
+            similar = difflib.get_close_matches(name[:80].lower(), fields, n=1)
+            remedy = f"did you mean {similar[0]!r}?" if similar else listing
             raise ConfigError(f"unknown field {name[:80]!r}", where=where, remedy=remedy)
     if missing := [name for name in REQUIRED if name not in row]:
         raise ConfigError(
@@ -162,11 +163,11 @@ def order_with_deadline(
     """
     if "health_ppm" not in row:
         return OnchainOrder(now + within_s(row), order.encode())
-    need = _required_deposit(order, int(row["health_ppm"]))
-    seconds = _safe_seconds(home, need)
+    deposit = _required_deposit(order, int(row["health_ppm"]))
+    seconds = _safe_seconds(home, deposit)
     if "fill_within_s" in row:
         seconds = min(seconds, within_s(row))
-    return make_order(need, order.input_token, order.input_amount, now, seconds)
+    return make_order(deposit, order.input_token, order.input_amount, now, seconds)
 
 
 def _required_deposit(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
@@ -186,19 +187,19 @@ def _required_deposit(order: OrderTerms, health_ppm: int) -> RequiredDeposit:
     )
 
 
-def _safe_seconds(home: Path, need: RequiredDeposit) -> int:
-    """Return the seconds for which an account's health factor is sure to stay above its floor.
+def _safe_seconds(home: Path, deposit: RequiredDeposit) -> int:
+    """Return the seconds for which an account's health factor is sure to stay above the minimum.
 
     Raises:
         ConfigError: no time is left, or the account or its health factor is unknown.
     """
     state = load_state(home)
-    legs = accounts(state.spec, state.tables, state.agreed.rules).get(need.account, ())
+    legs = accounts(state.spec, state.tables, state.agreed.rules).get(deposit.account, ())
     margin = state.margin(legs)
     seconds = 0
     if legs and margin is not None:
         seconds = seconds_above(
-            state.parameters.margin, state.prices, legs, margin, need.health_ppm
+            state.parameters.margin, state.prices, legs, margin, deposit.health_ppm
         )
     if seconds == 0:
         raise ConfigError(

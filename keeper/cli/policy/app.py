@@ -54,12 +54,12 @@ app = typer.Typer(
 
 
 def views_for(
-    record: Path | None, data: Path | str = "", how: ReadOptions | None = None
+    record: Path | None, data: Path | str = "", read_options: ReadOptions | None = None
 ) -> list[MarketView]:
     """Return views to check a policy on: a node's, a converted record's, or a built-in crash."""
     if record is None:
         return sample_views.crash_views()
-    with as_record(str(record), how, data=data) as path:
+    with as_record(str(record), read_options, data=data) as path:
         from_node = is_recorded(path)
         stride = 1 if from_node else max(1, backtests.count_ticks(path) // 100)
         views = list(islice(views_in(path), 0, 200 if from_node else None, stride))

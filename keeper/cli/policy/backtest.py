@@ -1,10 +1,11 @@
 """`keeper policy backtest | sweep | days | rivals`: simulate policies on historical data.
 
 A record is a file of market states, written by a node or converted from prices. A rival is a
-simulated competing keeper, a close is one liquidation, and a tick is one time step of the record.
+simulated competing keeper, and a tick is one time step of the record.
 `desk` names a venue, and `closer` is a built-in liquidation policy.
 """
 
+import errno
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -33,7 +34,7 @@ from policies.backtest import sweep as search
 from policies.backtest.costs import CHAINS, GWEI
 from policies.backtest.notebook import run
 from policies.backtest.trial import Settings
-from policies.data import datasets as named
+from policies.data import datasets
 from policies.data import export as tabular
 from policies.sandbox.discovery import spec_of
 
@@ -116,7 +117,9 @@ def backtest(
         int,
         typer.Option(min=0, max=1_000_000, help="Share of the profit that the rival bids, in ppm."),
     ] = 500_000,
-    others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "one",
+    rival_source: Annotated[
+        str, typer.Option("--rivals", help="one, crowd, or a JSON file.")
+    ] = "one",
     no_show_ppm: Annotated[
         int,
         typer.Option(
@@ -157,11 +160,11 @@ def backtest(
         if export is not None:
             tabular.check_path(export)
         outputs = (html, export, export and _decisions_path(export))
-        protect_inputs(outputs, (record, accounts, config, others))
+        protect_inputs(outputs, (record, accounts, config, rival_source))
         if html is not None and not html.parent.is_dir():
-            raise FileNotFoundError(2, "there is no such folder", str(html.parent))
+            raise FileNotFoundError(errno.ENOENT, "there is no such folder", str(html.parent))
         if html is not None and html.is_dir():
-            raise IsADirectoryError(21, "the report needs the name of a file", str(html))
+            raise IsADirectoryError(errno.EISDIR, "the report needs the name of a file", str(html))
         specs = [spec_of(policy, read_config(config)), *(spec_of(name) for name in versus or ())]
         result = with_progress(
             None,
@@ -169,7 +172,7 @@ def backtest(
             lambda step: run(
                 source_of(record, scenario),
                 *specs,
-                rivals=others,
+                rivals=rival_source,
                 seeds=seeds,
                 settings=_with_chain_costs(settings, chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
@@ -190,14 +193,16 @@ def backtest(
     if as_json:
         print_json(result.as_json())
         return
-    firsts = [score[0] for score in result.scores]
-    title = f"{result.source}: {report.benchmark_text(firsts[0], result.settings)}; money in USD"
+    first_runs = [runs[0] for runs in result.scores]  # each policy has one run per seed
+    title = (
+        f"{result.source}: {report.benchmark_text(first_runs[0], result.settings)}; money in USD"
+    )
     print_table(
-        ("", *(first.policy for first in firsts)),
+        ("", *(first.policy for first in first_runs)),
         report.rows(result.scores, result.settings),
         title,
     )
-    for first in firsts:
+    for first in first_runs:
         console().print(
             f"{first.policy} decided in {first.decide_p50_us} µs (p50),"
             f" {first.decide_p99_us} µs (p99)"
@@ -234,11 +239,11 @@ def sweep(
     gas_gwei: GasOption = 0,
     crash_gas_gwei: CrashGasOption = 0,
     path: PathOption = CandlePath.FIXED,
-    draw: Annotated[
+    sample_count: Annotated[
         int, typer.Option("--random", min=0, help="Sample this many combinations; 0 tries all.")
     ] = 0,
     seeds: Annotated[int, typer.Option(min=1, help="Runs per combination.")] = 1,
-    stretches: Annotated[
+    walk_forward_parts: Annotated[
         int,
         typer.Option(
             "--walk-forward",
@@ -246,11 +251,13 @@ def sweep(
             help="Parts of the record: the best on one is tried on the next.",
         ),
     ] = 1,
-    others: Annotated[str, typer.Option("--rivals", help="one, crowd, or a JSON file.")] = "crowd",
+    rival_source: Annotated[
+        str, typer.Option("--rivals", help="one, crowd, or a JSON file.")
+    ] = "crowd",
     seed: Annotated[
         int, typer.Option(help="Seed of the random combinations, the path and the first run.")
     ] = 1,
-    at_once: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one per core.")] = 0,
+    jobs: Annotated[int, typer.Option("--jobs", min=0, help="Processes; 0: one per core.")] = 0,
     on: ClusterOption = "",
     out: Annotated[
         Path | None,
@@ -261,7 +268,7 @@ def sweep(
 ) -> None:
     """Backtest many settings of a policy on all cores or a cluster, and show the best."""
     with user_errors():
-        protect_inputs((out,), (record, accounts, others))
+        protect_inputs((out,), (record, accounts, rival_source))
         result = with_progress(
             None,
             as_json,
@@ -269,10 +276,10 @@ def sweep(
                 source_of(record, scenario),
                 policy,
                 [search.parse_range(choice) for choice in choices],
-                draw=draw,
+                draw=sample_count,
                 seeds=seeds,
-                stretches=stretches,
-                rivals=others,
+                stretches=walk_forward_parts,
+                rivals=rival_source,
                 settings=_with_chain_costs(Settings(seed=seed), chain, gas_gwei, crash_gas_gwei),
                 random_path=path is CandlePath.RANDOM,
                 how=read_options_of(market, decimal, dates, skip_bad),
@@ -280,11 +287,12 @@ def sweep(
                 accounts=accounts,
                 out=out,
                 on=on,
-                at_once=at_once,
+                at_once=jobs,
                 progress=lambda done, total: step("runs", done, total),
             ),
         )
-    best, forward = result.best()[:top], result.forward()
+    best = result.best()[:top]
+    forward = result.forward()  # the walk-forward results; a "stretch" is a part of the record
     if as_json:
         remarks = {"assumptions": result.assumptions, "notes": result.notes}
         print_json({"runs": len(result.rows), "best": best, "forward": forward, **remarks})
@@ -333,11 +341,11 @@ def days(
     """List the historical days for `--scenario`, or write the prices of one."""
     if save:
         with user_errors():
-            named.save_day(save, out, data)
+            datasets.save_day(save, out, data)
         facts: dict[str, Any] = {"scenario": save, "prices": str(out)}
         print_json(facts) if as_json else print_rows("written", list(facts.items()))
         return
-    rows = [(name, day.about) for name, day in named.DAYS.items()]
+    rows = [(name, day.about) for name, day in datasets.DAYS.items()]
     if as_json:
         print_json([{"name": name, "about": about} for name, about in rows])
     else:

@@ -28,16 +28,16 @@ _MODE = re.compile(r"""^(\s*mode\s*=\s*)("[^"]*"|'[^']*')""", re.MULTILINE)
 
 
 def promote_home(
-    home: Path, kind: str, policy: str, to: str, fault: Callable[[], str]
+    home: Path, kind: str, policy: str, to: str, failed_check: Callable[[], str]
 ) -> dict[str, str]:
     """Set a home's policy of one kind and its mode. Return the old and the new state.
 
     Args:
-        home: the node's home.
+        home: the node's directory, which holds `keeper.toml`.
         kind: the kind of policy.
         policy: its name as the node will resolve it.
         to: the new mode.
-        fault: returns the check that the policy fails, if any; called only for dry and live.
+        failed_check: returns the check that the policy fails, if any; called only for dry and live.
 
     Raises:
         ConfigError: the kind or mode is unknown, a mode would be skipped, or a check fails.
@@ -66,7 +66,7 @@ def promote_home(
             where=str(home),
             remedy=f"promote it to {MODES[old_rank + 1]} first and look at what it does",
         )
-    if new_rank > MODES.index("shadow") and (failure := fault()):
+    if new_rank > MODES.index("shadow") and (failure := failed_check()):
         raise ConfigError(
             f"{policy} does not pass its checks with this keeper's settings: {failure}",
             where="keeper policy check",
@@ -74,21 +74,21 @@ def promote_home(
         )
     path = home / "keeper.toml"
     modes = _modes(before, kind, to)
-    node = max(before.node.mode, to, key=MODES.index)
+    node_mode = max(before.node.mode, to, key=MODES.index)
     text = read_text(path).rstrip() + "\n"
-    if node != before.node.mode:
-        text = _MODE.sub(rf'\g<1>"{node}"', text, count=1)
+    if node_mode != before.node.mode:
+        text = _MODE.sub(rf'\g<1>"{node_mode}"', text, count=1)
     text = _with_line(text, "policies", kind, policy)
     for name, mode in modes.items():
         text = _with_line(text, "modes", name, mode)
     after = _parse_settings(home, text)
     policy_modes = {**before.policy_modes, kind: {"policy": policy, "mode": to}}
-    if after is None or (after.node.mode, after.policy_modes) != (node, policy_modes):
+    if after is None or (after.node.mode, after.policy_modes) != (node_mode, policy_modes):
         lines = "".join(f', {name} = "{mode}" into [modes]' for name, mode in modes.items())
         raise ConfigError(
             "the file's layout does not allow an automatic change; it was left unchanged",
             where=str(path),
-            remedy=f'write mode = "{node}" into [node], {kind} = "{policy}" into [policies]{lines}',
+            remedy=f'write mode = "{node_mode}" into [node], {kind} = "{policy}" into [policies]{lines}',
         )
     write_settings(path, text)
     previous = before.policy_modes.get(kind, {}).get("policy", policy)
@@ -98,7 +98,7 @@ def promote_home(
         **({"replaces": previous} if previous != policy else {}),
         "was": old_mode,
         "mode": to,
-        "node": node,
+        "node": node_mode,
         "next": "restart the keeper to apply the change",
     }
 

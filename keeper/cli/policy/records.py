@@ -282,6 +282,7 @@ def explain(
 
 
 def _replay_text(policy: str | None, history: replay.TaskHistory, replayed: replay.Replay) -> str:
+    # The fallback is the built-in policy that decides when the configured one fails.
     if all(entry.source == "fallback" for entry, _ in history.decisions):
         return f"{policy} was not asked again: only the safe built-in had decided on it."
     if not replayed.changes:
@@ -345,7 +346,7 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
             f" certified: {lost.cause}"
         )
     for award in history.awards:
-        winner = award.ranks[0].hex() if award.ranks else "nobody"
+        winner = award.ranks[0].hex() if award.ranks else "nobody"  # bidders, best first
         yield f"View {award.view}: awarded to {winner} for {report.format_usd(award.price)} USD"
     for sent in history.sent:
         yield f"Sent {sent.step} on chain {sent.chain}: 0x{sent.hash.hex()}"

@@ -2,7 +2,8 @@
 
 The graph's nodes are places (chain, asset). Its edges are swap pools and lanes. A lane is one
 direction of a bridge between two chains. A verifier is the party that secures a bridge. The bound
-is a proven maximum of what any route delivers, and the gap is a plan's distance from it.
+is a proven maximum of what any route delivers, and the gap is a plan's distance from it. A quote
+is the solver's result, and a plan is its portable form. An edge's `way` is its pool or lane.
 """
 
 from pathlib import Path
@@ -23,8 +24,11 @@ app.command("lanes")(lanes.lanes)
 app.command("pools")(pools.pools)
 app.command("check")(check.check)
 app.command("rebalance")(rebalance.plan)
-app.command("shipments")(shipments.shipments)
+app.command("shipments")(shipments.shipments)  # the keeper's own bridge transfers
 app.command("forget")(shipments.forget)
+
+_ANY_GAP_PPB = 10**9
+"""A gap of 100 %: `explain` verifies the bound, and reports the gap without limiting it."""
 
 GraphFile = Annotated[Path, typer.Option("--graph", help="The lanes and pools, as JSON.")]
 Origin = Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")]
@@ -89,16 +93,16 @@ def explain(
 ) -> None:
     """Draw the plan, list the excluded edges with reasons, and verify its bound as a peer would."""
     route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit)
-    fault = check_quote(route_graph, best.request, best, 10**9)
+    error = check_quote(route_graph, best.request, best, allowed_ppb=_ANY_GAP_PPB)
     if as_json:
-        print_json({**_quote_json(route_graph, best), "check": fault or "ok"})
+        print_json({**_quote_json(route_graph, best), "check": error or "ok"})
         return
     for line in tree_lines(best):
         console().print(line, markup=False)
     if best.left_out:
         print_table(("left out", "why"), best.left_out)
     _print_summary(best)
-    console().print(f"peer's check: {fault or 'ok'}", markup=False)
+    console().print(f"peer's check: {error or 'ok'}", markup=False)
 
 
 def _quote_json(graph: Graph, best: Quote) -> dict[str, Any]:
@@ -117,7 +121,7 @@ def tree_lines(best: Quote) -> list[str]:
     """Return the plan as a tree of lines from the origin to the destination."""
     lines = [f"{place_text(best.request.origin)}  {best.sent}"]
 
-    def grow(place: Place, indent: str) -> None:
+    def draw_from(place: Place, indent: str) -> None:
         hops = [hop for hop in best.hops if hop.edge.origin == place]
         for index, hop in enumerate(hops):
             last = index == len(hops) - 1
@@ -130,9 +134,9 @@ def tree_lines(best: Quote) -> list[str]:
                 other for other in best.hops if other.edge.destination == hop.edge.destination
             )
             if first is hop:  # a place that several hops reach is drawn once
-                grow(hop.edge.destination, indent + ("   " if last else "│  "))
+                draw_from(hop.edge.destination, indent + ("   " if last else "│  "))
 
-    grow(best.request.origin, "")
+    draw_from(best.request.origin, "")
     return lines
 
 

@@ -1,6 +1,7 @@
 """`keeper route check`: verify another party's plan, and its gap to the optimum.
 
 A plan is a route over swap pools and lanes. A lane is one direction of a bridge between two chains.
+The bound is a proven maximum of what any route delivers, and the gap is a plan's distance from it.
 """
 
 from pathlib import Path
@@ -19,7 +20,7 @@ from keeper.route.quote import check_quote
 def check(
     plan: Annotated[Path, typer.Argument(help="A plan, as `keeper route quote --json` writes it.")],
     graph: Annotated[Path, typer.Option(help="Your own view of lanes and pools.")],
-    most_gap: Annotated[
+    max_gap_ppb: Annotated[
         int, typer.Option("--gap", min=0, help="Maximum gap to the bound, in ppb.")
     ] = 1_000_000,
     as_json: JsonFlag = False,
@@ -40,7 +41,7 @@ def check(
             remedy="check that the graph has the plan's lanes and pools",
         )
     certificate, request = recomputed.certificate, plan_to_json(claimed)["request"]
-    fault = check_quote(own_graph, recomputed.request, recomputed, most_gap)
+    fault = check_quote(own_graph, recomputed.request, recomputed, max_gap_ppb)
     if as_json:
         print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": request})
     else:

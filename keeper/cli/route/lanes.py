@@ -1,6 +1,7 @@
 """`keeper route lanes`: the current on-chain state of the configured bridges' lanes.
 
-A lane is one direction of a bridge between two chains.
+A lane is one direction of a bridge between two chains. A `Crossing` identifies it, `LaneTerms` are
+its fees and limits on chain, and `Lane` is the resulting edge of the routing graph.
 """
 
 from pathlib import Path
@@ -76,7 +77,8 @@ def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:
     capacity = "no limit" if lane.available >= UNBOUNDED else lane.available
     fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed}"
     state = f"faulty: {terms.fault}" if terms.fault else "ok"
+    native_fee_wei = terms.value
     return (
-        symbol_text(lane.asset), lane.origin, lane.destination, fee, terms.value, capacity,
+        symbol_text(lane.asset), lane.origin, lane.destination, fee, native_fee_wei, capacity,
         f"{lane.p95_ms / 1000:g} s", state,
     )  # fmt: skip

@@ -1,6 +1,7 @@
 """`keeper route pools`: read Uniswap v3 pools as rows of a graph file.
 
-A graph file lists the swap pools and bridges that `keeper route quote` may use.
+A graph file lists the swap pools and bridges that `keeper route quote` may use. A swap's `venue`
+is its pool's address, and its `book` is the pool's liquidity by tick.
 """
 
 from collections.abc import Mapping, Sequence
@@ -66,9 +67,9 @@ def pools(
 
 
 def _parse_pool(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[ChainSpec, bytes]:
-    chain, _, venue = text.partition(":")
+    chain, _, pool = text.partition(":")
     try:
-        location = spec.chain(ChainId(int(chain))), read_address(venue)
+        location = spec.chain(ChainId(int(chain))), read_address(pool)
     except (KeyError, ValueError) as error:
         raise ConfigError(
             f"{text!r} is not a pool on a chain of this network",
@@ -85,8 +86,8 @@ def _parse_pool(text: str, spec: NetworkSpec, settings: config.Config) -> tuple[
 async def _read(
     settings: config.Config, pool_addresses: Sequence[tuple[ChainSpec, bytes]], latency_ms: int
 ) -> tuple[TickSwap, ...]:
-    names = {spec.id for spec, _ in pool_addresses}
-    endpoints = {name: settings.endpoints[name] for name in sorted(names)}
+    chain_ids = {spec.id for spec, _ in pool_addresses}
+    endpoints = {chain: settings.endpoints[chain] for chain in sorted(chain_ids)}
     return await with_chains(
         endpoints, lambda chains: read_pools(chains, pool_addresses, latency_ms)
     )
@@ -104,32 +105,32 @@ async def read_pools(
         RemoteFault: a chain cannot be read, or the address is not a Uniswap v3 pool.
     """
     final_blocks: dict[ChainId, BlockRef] = {}
-    for name, chain in chains.items():
-        final_blocks[name] = (await chain.head(Level.FINAL)).ref
+    for chain_id, chain in chains.items():
+        final_blocks[chain_id] = (await chain.head(Level.FINAL)).ref
     swaps = []
-    for spec, venue in pool_addresses:
+    for spec, pool in pool_addresses:
         chain, block = chains[spec.id], final_blocks[spec.id]
-        ticks = await read_ticks(chain, venue, block)
+        ticks = await read_ticks(chain, pool, block)
         first, second = [
-            await _asset(chain, spec, venue, name, block) for name in ("token0", "token1")
+            await _asset(chain, spec, pool, name, block) for name in ("token0", "token1")
         ]
-        swaps.append(TickSwap(spec.id, venue, (first, second), ticks, latency_ms))
+        swaps.append(TickSwap(spec.id, pool, (first, second), ticks, latency_ms))
     return tuple(swaps)
 
 
-async def _asset(chain: Chain, spec: ChainSpec, venue: bytes, name: str, at: BlockRef) -> bytes:
-    raw = await chain.call(venue, calldata(f"{name}()"), at)
+async def _asset(chain: Chain, spec: ChainSpec, pool: bytes, name: str, at: BlockRef) -> bytes:
+    raw = await chain.call(pool, calldata(f"{name}()"), at)
     try:
         (text,) = decode_output(("address",), raw)
     except ValueError as error:
-        where = f"0x{venue.hex()} on chain {chain.id}"
+        where = f"0x{pool.hex()} on chain {chain.id}"
         raise RemoteFault(where, Reason.REVERTED, f"it names no {name}") from error
     token = bytes.fromhex(text.removeprefix("0x"))
     for network_token in spec.tokens:
         if network_token.address == token:
             return network_token.asset
     raise ConfigError(
-        f"pool 0x{venue.hex()} trades {text}, no token of chain {spec.id}",
+        f"pool 0x{pool.hex()} trades {text}, no token of chain {spec.id}",
         where="network.json",
         remedy="routes can use only the network's tokens",
     )

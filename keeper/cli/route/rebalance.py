@@ -77,14 +77,14 @@ def plan(
         deadline * 1000,
         _amounts(gas or ()),
         exposure,
-        scenarios(hazards_of(lanes)),
+        scenarios(hazards_of(lanes)),  # the combinations of failed verifiers, with probabilities
         alpha_ppm,
         cvar_limit,
     )
     solution = rebalance(lanes, problem)
-    tail = cvar(exposure_of(solution.moves), problem.cases, problem.alpha_ppm)
+    tail_loss = cvar(exposure_of(solution.moves), problem.cases, problem.alpha_ppm)
     if as_json:
-        print_json({**_rebalance_json(solution, tail), "netted": sum(netted)})
+        print_json({**_rebalance_json(solution, tail_loss), "netted": sum(netted)})
         return
     rows = [
         (_path_text(move), move.amount, move.arrives, _latency_text(move))
@@ -96,7 +96,7 @@ def plan(
         facts += [
             ("cost", solution.cost),
             ("no plan costs less than", solution.bound),
-            (f"tail's mean loss, {alpha_ppm / 10_000:g} %", tail),
+            (f"tail's mean loss, {alpha_ppm / 10_000:g} %", tail_loss),
         ]
     print_rows("", facts)
 
@@ -117,8 +117,8 @@ def _amounts(texts: Sequence[str]) -> Amounts:
 
 
 def _intent(text: str) -> TransferRequest:
-    way, _, amount = text.partition("=")
-    origin, _, destination = way.partition(":")
+    ends, _, amount = text.partition("=")
+    origin, _, destination = ends.partition(":")
     try:
         move = TransferRequest(ChainId(int(origin)), ChainId(int(destination)), int(amount))
     except ValueError as error:
@@ -155,12 +155,12 @@ def _latency_text(move: Move) -> str:
     return f"{move.latency_ms / 1000:g} s"
 
 
-def _rebalance_json(solution: Rebalance, tail: int) -> dict[str, Any]:
+def _rebalance_json(solution: Rebalance, tail_loss: int) -> dict[str, Any]:
     return {
         "status": solution.status,
         "cost": solution.cost,
         "bound": solution.bound,
-        "cvar": tail,
+        "cvar": tail_loss,
         "moves": [
             {
                 "bridges": ["0x" + lane.bridge.hex() for lane in move.path],

@@ -1,6 +1,7 @@
 """`keeper route shipments | forget`: the routing policy's bridge transfers and their states.
 
-A shipment is a transfer of the keeper's own inventory over a bridge.
+A shipment is a transfer of the keeper's own inventory over a bridge. It is `open` while in transit,
+and `warned` once the keeper has reported it as late. A verifier is the party that secures a bridge.
 """
 
 from contextlib import closing, suppress
@@ -23,7 +24,7 @@ from keeper.settings import config, network
 
 def shipments(
     home: Home = Path(),
-    going: Annotated[bool, typer.Option("--open", help="Only transfers in transit.")] = False,
+    only_open: Annotated[bool, typer.Option("--open", help="Only transfers in transit.")] = False,
     as_json: JsonFlag = False,
 ) -> None:
     """List this keeper's own bridge transfers, newest first.
@@ -31,7 +32,7 @@ def shipments(
     A "late" transfer is long overdue or inconsistent; `keeper status` shows which. Its bridge is
     not used until the transfer ends.
     """
-    selected = [shipment for shipment in reversed(_read(home)) if shipment.open or not going]
+    selected = [shipment for shipment in reversed(_read(home)) if shipment.open or not only_open]
     rows = [_shipment_json(shipment) for shipment in selected]
     if as_json:
         print_json(rows)

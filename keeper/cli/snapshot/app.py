@@ -1,7 +1,8 @@
 """`keeper snapshot`: inspect certified views, create and verify proofs, and relay decisions.
 
 A view is certified when the committee has agreed on it. The archive is a keeper's store of such
-views.
+views. The group key is the committee's threshold public key. A `SealedFact` is a leaf with its
+Merkle proof and seal.
 """
 
 from itertools import starmap
@@ -151,14 +152,16 @@ def verify(
     file has several proofs, all must be valid, and the first is shown.
     """
     try:
-        given = None if group_key is None else int(group_key, 16)
+        trusted_key = None if group_key is None else int(group_key, 16)
     except ValueError as error:
         raise ConfigError("the key is not hexadecimal", where="--group-key") from error
 
     def check(proof: SealedFact) -> str | None:
         try:
             key = (
-                key_on_hub(descriptor, rpc, proof.network, proof.epoch) if given is None else given
+                key_on_hub(descriptor, rpc, proof.network, proof.epoch)
+                if trusted_key is None
+                else trusted_key
             )
         except NoActiveKeyError as error:
             return str(error)

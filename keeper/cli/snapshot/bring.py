@@ -1,4 +1,4 @@
-"""`keeper snapshot bring`: relay a sealed decision, with its seal and proof, to its contract.
+"""`keeper snapshot relay` (or `bring`): send a decision, its seal and its proof to its contract.
 
 Committee members relay decisions automatically. Any account can use this command if they do not, or
 are too slow. For some decisions a contract requires the members' individual votes.
@@ -83,9 +83,9 @@ def bring(
     calls = [BatchCall(call.to, call.data)]
     snapshots = spec.chain(call.chain).contract("Snapshots")
     if view.votes is not None and snapshots is not None and not needs_votes(spec, decision):
-        store = BatchCall(snapshots, encode_call("Snapshots", "ensure_votes", *view.votes))
+        store_root = BatchCall(snapshots, encode_call("Snapshots", "ensure_votes", *view.votes))
         with suppress(LocalError):  # it reverts if a member has already stored the root
-            send(settings, call.chain, read_secret(key), [store])
+            send(settings, call.chain, read_secret(key), [store_root])
     sent = send(settings, call.chain, read_secret(key), calls)
     if as_json:
         print_json({"leaf": decision.leaf, "transactions": sent})
@@ -100,7 +100,7 @@ def _view(
     if votes or needs_votes(spec, decision):
         log = StoreLog(Store(settings.store_file, read_only=True))
         return voted_view(spec.id, archive, log, decision.leaf)
-    archived = archive.find_leaf(decision.leaf, 0)
+    archived = archive.find_leaf(decision.leaf, from_view=0)
     return None if archived is None else SealedView(spec.id, archived)
 
 
@@ -110,7 +110,7 @@ def _show(archive: Archive, decisions: list[Decision], as_json: bool) -> None:
             "leaf": decision.leaf,
             "kind": decision.kind,
             "chain": decision.chain,
-            "sealed": archive.find_leaf(decision.leaf, 0) is not None,
+            "sealed": archive.find_leaf(decision.leaf, from_view=0) is not None,
             **expiry_field(decision.expiry),
         }
         for decision in decisions

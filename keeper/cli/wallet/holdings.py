@@ -40,7 +40,7 @@ ROLE_BY_ACCOUNT_NAME = {name: role for role, name in ACCOUNT_NAMES.items()}
 RESERVE_ACTIONS = 10
 """The recommended gas balance pays for this many of an account's most expensive actions,
 above the balance at which the keeper raises an alert."""
-_MONITORED = ("rescues", "sending funds over a bridge", "network duties", "liquidations")
+_MONITORED_PURPOSES = ("rescues", "sending funds over a bridge", "network duties", "liquidations")
 """The purposes for which a running keeper raises an alert about low gas."""
 
 
@@ -118,8 +118,8 @@ def account_name(text: str) -> str:
 def evm_chains(settings: Config) -> list[ChainId]:
     """Return the home's chains without those of the Bitcoin family."""
     specs = network.load(settings.network_file).chains if settings.network_file.exists() else ()
-    ledgers = {spec.id for spec in specs if spec.ledger}
-    return [chain for chain in settings.endpoints if chain not in ledgers]
+    bitcoin_chains = {spec.id for spec in specs if spec.ledger}
+    return [chain for chain in settings.endpoints if chain not in bitcoin_chains]
 
 
 def read_holdings(
@@ -210,7 +210,7 @@ async def _venue_tokens(
         with suppress(ValueError):  # `keeper doctor` reports a malformed section
             if row.get("chain") == client.id and "pool" in row:
                 pools.append(Call(read_address(str(row["pool"])), calldata("getReservesList()")))
-            elif row.get("chain") == client.id and "blue" in row:
+            elif row.get("chain") == client.id and "blue" in row:  # Morpho Blue's address
                 blue = read_address(str(row["blue"]))
                 ids = [venue[-64:] for venue in guarded if venue.startswith(f"{name}/")]
                 markets += [
@@ -218,6 +218,7 @@ async def _venue_tokens(
                     for id_ in ids
                 ]
     replies = await outputs(client, [*pools, *markets], at) if pools or markets else []
+    # The first word of a market's parameters is its loan token.
     tokens = [reply[12:32] for reply in replies[len(pools) :] if reply]
     for reply in replies[: len(pools)]:
         with suppress(ValueError):
@@ -250,14 +251,14 @@ async def _read_chain(
                     (WalletToken(token, name, min(decimals, 255)), balance)
                 )
     natives, fees = await client.balances(list(accounts.values())), await client.fees()
-    estimates.observe(client.id, fees.amsterdam)
+    estimates.observe(client.id, fees.amsterdam)  # whether the Amsterdam fork's gas costs apply
     holdings = []
     for (name, account), native in zip(accounts.items(), natives, strict=True):
         holding = AccountBalances(name, account, client.id, native, tuple(token_balances[name]))
         holding = replace(holding, incoming=incoming if name == "guard" else 0)
         purpose, gas, actions = _gas_need(settings, holding, guarded, estimates)
-        wei = actions * (gas * (fees.base + fees.tip) + fees.data)
-        if purpose in _MONITORED:
+        wei = actions * (gas * (fees.base + fees.tip) + fees.data)  # data: a rollup's L1 fee
+        if purpose in _MONITORED_PURPOSES:
             wei += (
                 gas_balance.MIN_TRANSACTIONS
                 * estimates.largest(client.id)

@@ -85,13 +85,13 @@ def withdraw(
     own_account = next((name for name, at in accounts.items() if at == recipient), "")
     accounts.pop(own_account, None)
     if not accounts:
-        raise _own_address(own_account)
+        raise _own_address_error(own_account)
     holdings = read_holdings(settings, accounts, chains, extra)
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
         console(err=True).print(unread_text(chain_id, error), markup=False, soft_wrap=True)
-    awaited = [holding for holding in holdings if holding.incoming]
-    for holding in awaited:
+    with_incoming = [holding for holding in holdings if holding.incoming]
+    for holding in with_incoming:
         gas_note = (
             "" if token else " That gas is not withdrawn now; repeat this command afterwards."
         )
@@ -120,17 +120,17 @@ def withdraw(
         print_json(rows)
     else:
         print_table(tuple(rows[0]), [tuple(row.values()) for row in rows], "Withdrawals")
-    if unread or (awaited and not token) or any(row["error"] for row in rows):
+    if unread or (with_incoming and not token) or any(row["error"] for row in rows):
         raise typer.Exit(1)
 
 
 def plan(
-    holdings: Sequence[AccountBalances], token: str, amount: str, own: str = ""
+    holdings: Sequence[AccountBalances], token: str, amount: str, own_account: str = ""
 ) -> list[WalletTransfer]:
     """Return the selected transfers; an account's native token comes last, because it pays the gas.
 
-    Gas that has to deliver a transfer stays, unless `token` selects it. `own` names the
-    keeper's account that is the recipient, if it is one.
+    The gas that must still deliver a bridge transfer stays, unless `token` selects it.
+    `own_account` names the keeper's account that is the recipient, if it is one.
 
     Raises:
         ConfigError: nothing matches, or an amount does not fit exactly one balance.
@@ -143,8 +143,8 @@ def plan(
         if units and (not selector or selector in _names(wallet_token, holding.chain))
         if selector or wallet_token is not NATIVE or not holding.incoming
     ]
-    if not transfers and own:
-        raise _own_address(own)
+    if not transfers and own_account:
+        raise _own_address_error(own_account)
     if not transfers:
         raise ConfigError(
             f"the selected accounts hold no {token or 'funds'}",
@@ -178,7 +178,7 @@ def _names(token: WalletToken, chain: ChainId) -> tuple[str, str]:
     return token.symbol.lower(), other.lower()
 
 
-def _own_address(name: str) -> ConfigError:
+def _own_address_error(name: str) -> ConfigError:
     return ConfigError(
         f"the recipient is this keeper's own {name} account,"
         " and no other selected account has funds to send to it",
@@ -202,7 +202,7 @@ def _send_all(
     planned: Sequence[WalletTransfer],
     recipient: bytes,
 ) -> list[dict[str, Any]]:
-    """Send each transfer; a failure keeps its account's gas there and stops nothing else."""
+    """Send each transfer; after a failure the account keeps its gas, and the others continue."""
     rows, failed = [], set()
     for transfer in planned:
         holding = transfer.holding
@@ -242,7 +242,7 @@ async def _call(
     schedule, market = fees.Schedule(), fees.cautious_fees(await client.fees(), head.base_fee)
     fee = (
         ppm_ceil(result.gas, schedule.gas_ppm) * fees.first_offer(schedule, market).max_fee
-        + market.data
+        + market.data  # a rollup's L1 fee
     )
     (balance,) = await client.balances([sender])
     if transfer.token is NATIVE and transfer.everything:
