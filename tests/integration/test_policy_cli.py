@@ -199,7 +199,7 @@ def test_a_records_tasks_are_listed_and_described(
     output = CliRunner().invoke(app, ["explain", act.task.hex(), str(path)]).stdout
     flattened = " ".join(output.split())
     assert f"View 1: liquidation bid {act.price / 10**6:,.2f} USD: {act.why}" in flattened
-    assert "went through with 9 gas" in flattened
+    assert "succeeded with 9 gas" in flattened
     for arguments in (["tasks"], ["explain", "0"], ["replay"], ["shadow", "liquidation"]):
         done = CliRunner().invoke(app, [*arguments, str(record)])
         assert "holds prices, not a node's decisions" in str(done.exception)

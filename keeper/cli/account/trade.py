@@ -58,7 +58,7 @@ def deposit(
 
 def credit(
     context: typer.Context,
-    amount: Annotated[str, typer.Argument(help="The new limit in dollars; 0 gives it back.")],
+    amount: Annotated[str, typer.Argument(help="The new limit in dollars; 0 releases the credit.")],
     chain: VenueChain = None,
     network: Network = None,
     key: KeyFile = None,
@@ -108,7 +108,7 @@ def order(
 ) -> None:
     """Trade at the next oracle price, and request the credit that the order needs.
 
-    An order cannot be withdrawn.
+    An order cannot be cancelled.
     """
     network = named_network(context, network)
     client = open_client(

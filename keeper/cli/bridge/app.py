@@ -42,13 +42,13 @@ def add(
     chain: Annotated[
         list[str] | None,
         typer.Option(
-            help="A chain to join, by ID or name; repeatable. By default all of the home."
+            help="A chain to connect, by ID or name; repeatable. Default: all configured chains."
         ),
     ] = None,
     fee_ppm: Annotated[
         int | None, typer.Option(min=0, help="The fee ceiling, in millionths of the amount.")
     ] = None,
-    service: Annotated[str, typer.Option(help="Another URL for the bridge's service.")] = "",
+    service: Annotated[str, typer.Option(help="Another URL for the bridge's HTTP API.")] = "",
     api_key: Annotated[str, typer.Option(help="Across's API key, for fee quotes.")] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,
@@ -71,7 +71,7 @@ def add(
         | {key: value for key, value in overrides.items() if value not in (None, "")}
         | {"chains": row["chains"] | existing.get("chains", {})}
     )
-    no_verifier = bytes(32)  # only the committee's own bridge uses the verifier id
+    no_verifier = bytes(32)  # the id of the keepers' committee, which these checks do not need
     bridges_of(settings.bridges | {name: row}, no_verifier, str(path))  # validates all sections
     _check_contracts(settings, bridges_of({name: row}, no_verifier, str(path))[0])
     write_settings(path, _with_section(read_text(path), name, row))

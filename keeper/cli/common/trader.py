@@ -51,9 +51,9 @@ Browser = Annotated[
         help="Send from this address with a browser wallet instead of a key.",
     ),
 ]
-Timeout = Annotated[str, typer.Option(help="Limit of each wait, such as 10m.")]
+Timeout = Annotated[str, typer.Option(help="Timeout of each wait, such as 10m.")]
 Check = Annotated[
-    bool, typer.Option(help="Refuse at once what the estimated margin does not allow.")
+    bool, typer.Option(help="Estimate the margin first, and send nothing if it is too low.")
 ]
 TokenName = Annotated[str, typer.Argument(help="Symbol or address of the token.")]
 BROWSER_PORT = 8547

@@ -90,7 +90,7 @@ def draft(
     ] = 900,
     deposits_s: Annotated[
         int,
-        typer.Option("--deposits-within", min=1, help="Seconds expiry_field deposits are placed."),
+        typer.Option("--deposits-within", min=1, help="Seconds allowed for placing deposits."),
     ] = 300,
     number: Annotated[int, typer.Option(help="Distinguishes flows with identical legs.")] = 0,
     as_json: JsonFlag = False,
@@ -137,7 +137,7 @@ def lock(
             raise ConfigError(
                 f"the deposit of leg {index} is not placed",
                 where=f"chain {leg.chain}",
-                remedy="wait for its payer; after arm_by the flow ends and deposits come back",
+                remedy="wait for its payer; after the deposit deadline, deposits are returned",
             )
     _print_flow(flow, _pledge_or_lock(settings, flow, read_secret(key), "prepare"), as_json)
 
@@ -187,7 +187,7 @@ def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
         (leg.index, leg.chain, "0x" + leg.payer.hex(), leg.amount, leg.deposit, effect(leg))
         for leg in flow.legs
     ]
-    print_table(("leg", "chain", "payer", "amount", "deposit", "does"), cells, "Legs")
+    print_table(("leg", "chain", "payer", "amount", "deposit", "effect"), cells, "Legs")
     print_sent(sent)
 
 
@@ -277,7 +277,7 @@ def status(
         for flow in flows
         for leg in flow["legs"]
     ]
-    columns = ("flow", "outcome", "leg", "chain", "amount", "does", "on its chain", "leg state")
+    columns = ("flow", "outcome", "leg", "chain", "amount", "effect", "on its chain", "leg state")
     print_table(columns, cells, "Flows")
 
 

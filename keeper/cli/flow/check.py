@@ -82,23 +82,23 @@ def check(
         "within_s": seconds or 0,
         "beyond": extra_legs,
     }
-    print_json(value) if as_json else _show(value, extra_legs)
+    print_json(value) if as_json else _show(value, extra_legs, seconds)
     if faults:
         raise typer.Exit(1)
 
 
-def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]]) -> None:
+def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]], seconds: int | None) -> None:
     names = ("flow", "payer", "account")
     rows = [(name, "0x" + value[name].hex()) for name in names]
     rows += [(name, str(value[name])) for name in ("sent", "delivered", "bound")]
-    rows += [("account holds for", f"{value['within_s']} s" if value["within_s"] else "long")]
+    rows += [("account is safe for", flow_plan.safe_time_text(seconds))]
     print_rows("Plan", rows)
     if extra_legs:
         cells = [
             (leg["index"], leg["chain"], leg["payer"], leg["amount"], _describe_leg(leg))
             for leg in extra_legs
         ]
-        columns = ("leg", "chain", "payer", "amount", "does")
+        columns = ("leg", "chain", "payer", "amount", "effect")
         print_table(columns, cells, "Legs outside the plan")
     for fault in value["faults"]:
         console().print(f"[red]wrong[/]: {fault}", soft_wrap=True)

@@ -72,8 +72,8 @@ def plan(
     """Find the best route for collateral, and write its legs for `keeper flow draft`.
 
     An offer has maker, origin, destination, asset, fee_ppm, p50_ms, p95_ms and optionally
-    fee_fixed.
-    Once the escrows show enough deliveries by a maker, its observed fee and times are used instead.
+    fee_fixed. Once the escrows show enough deliveries by a maker, its observed fee and times are
+    used instead.
     """
     state = load_state(home)
     settings = config.load(home.resolve())
@@ -167,6 +167,11 @@ def safe_seconds(state: CertifiedState, account: bytes) -> int | None:
     """Return the seconds for which an account is sure to stay healthy; None if not at risk."""
     exposed = _legs_at_risk(state, account)
     return None if exposed is None else _seconds_until_liquidatable(state, *exposed)
+
+
+def safe_time_text(seconds: int | None) -> str:
+    """Format a result of `safe_seconds`."""
+    return "any time: it has no position at risk" if seconds is None else f"{seconds} s"
 
 
 def _seconds_until_liquidatable(
@@ -270,7 +275,7 @@ def _show(quote: Quote, seconds: int, legs: list[dict[str, Any]], as_json: bool)
         print_json(value)
         return
     rows = [(name, value[name]) for name in ("sent", "delivered", "bound", "latency_ms")]
-    print_rows("Route", [*rows, ("account holds for", f"{seconds} s" if seconds else "long")])
+    print_rows("Route", [*rows, ("account is safe for", safe_time_text(seconds or None))])
     hops = [
         (name_of(hop.edge.way), hop.edge.origin.chain, hop.amount, hop.min_out)
         for hop in quote.hops

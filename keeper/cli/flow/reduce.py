@@ -71,9 +71,9 @@ def reduce(
         ) from error
     if reduction is None:
         raise ConfigError(
-            f"closing all of it does not bring the health to {health_ppm} ppm",
+            f"closing these positions does not raise the health factor to {health_ppm} ppm",
             where="--health",
-            remedy="bring collateral: keeper flow plan",
+            remedy="add collateral: keeper flow plan",
         )
     if not reduction.closes:
         raise ConfigError("the account already has that health factor", where="--health")

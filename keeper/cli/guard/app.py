@@ -52,8 +52,8 @@ VenueName = Annotated[
     str,
     typer.Option(
         "--venue",
-        help="A deployment such as aave_v3@base or a section of [venues], at Morpho with /MARKET;"
-        " or an exchange such as hyperliquid, with /SYMBOL for an isolated position.",
+        help="A deployment such as aave_v3@base, a section of [venues], or an exchange such as"
+        " hyperliquid. Append /MARKET at Morpho, and /SYMBOL for an isolated position.",
     ),
 ]
 OneVenue = Annotated[str, typer.Option("--venue", help="The venue, if it is guarded at several.")]
@@ -241,7 +241,7 @@ def rehearse(
     assert status.decision is not None
     state = status.planned.state
     failed = any(result.error and not result.source.unusable for result in results)
-    # The largest price fall that the available funds offset.
+    # The gradual price fall that the account survives with the available funds.
     covered = covered_fall(state, 0 if failed else status.decision.available)
     ok = bool(results) and not any(result.error for result in results)
     if as_json:

@@ -179,7 +179,7 @@ def backtest(
         f" {guarded.unguarded_lost} are liquidated without any protection."
     )
     if not guarded.unguarded_lost:
-        console().print("These prices threaten no loan: try a lower --floor and --health.")
+        console().print("These prices threaten no loan: lower --health, and --floor if it is set.")
     for note in notes:
         console().print(note, markup=False)
 

@@ -117,7 +117,7 @@ class GuardContext:
             )
         if kind != MORPHO and market:
             raise ConfigError(
-                f"{section} is one market: {market!r} names nothing there",
+                f"{section} is a single market, so it has no market {market!r}",
                 where="--venue",
                 remedy=f"--venue {section}",
             )
@@ -152,7 +152,7 @@ class GuardContext:
         row = self.venue(name)
         if "pool" not in row:
             raise ConfigError(
-                f"collateral at {name} is not sold by order: Morpho Blue would require an"
+                f"unwind orders are not supported at {name}: Morpho Blue would require an"
                 " authorization for all of the owner's positions",
                 where=self.where,
                 remedy="the guard repays from its own funds there; unwind at a pool of Aave v3",
@@ -210,7 +210,7 @@ class GuardContext:
             name = symbol_text(asset)
             if chain not in self.settings.endpoints:
                 raise ConfigError(
-                    f"{name} is to come from chain {chain}, and this home has no endpoint of it",
+                    f"{name} cannot come from chain {chain}, for which this home has no endpoint",
                     where="--from",
                     remedy=f"add [chains.{chain}] with rpc, and then run `keeper bridge add`",
                 )

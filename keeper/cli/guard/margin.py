@@ -116,7 +116,7 @@ def check_account(status: AccountStatus) -> None:
             raise ConfigError(
                 f"no route takes these funds from chain {chain} to {status.account.venue}",
                 where="--from",
-                remedy="Hyperliquid's first dex takes USDC from a CCTP chain that has an endpoint",
+                remedy="Hyperliquid's main perp DEX takes USDC from a CCTP chain with an endpoint",
             )
 
 
@@ -252,10 +252,10 @@ def pair(
     first: LegArgument,
     second: LegArgument,
     reduce_at_most: Annotated[
-        str, typer.Option(help="The part of the pair that the guard may close in all.")
+        str, typer.Option(help="The share of the pair that the guard may close in total.")
     ] = "100%",
     band: Annotated[
-        str, typer.Option(help="Dollars of open delta that are tolerated. Default: 0.5% of a leg.")
+        str, typer.Option(help="Tolerated net exposure in dollars. Default: 0.5% of a leg.")
     ] = "",
     home: Home = Path(),
     as_json: JsonFlag = False,
@@ -298,7 +298,7 @@ def pair(
 
 
 def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """List the hedged pairs with their open deltas."""
+    """List the hedged pairs with their net exposure (open delta)."""
 
     async def rows_of(running: Guard) -> list[dict[str, Any]]:
         def read_errors(pair: Pair) -> str:

@@ -18,8 +18,8 @@ from keeper.guard.rescue import AUTO, GuardSettings
 Floor = Annotated[
     str,
     typer.Option(
-        help="The minimum for the trigger, the health factor below which the guard acts. The guard's"
-        " own level applies if it is higher: usually 1.12, or up to 1.25 for slow bridges."
+        help="The minimum for the trigger, the health factor below which the guard acts. The"
+        " guard's own level applies if it is higher: usually 1.12, or up to 1.25 for slow bridges."
     ),
 ]
 Target = Annotated[

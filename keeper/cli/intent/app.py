@@ -317,7 +317,7 @@ def status(
     if as_json:
         print_json(matching)
         return
-    columns = ("order", "from", "to", "gives", "for", "fill until", "state")
+    columns = ("order", "from", "to", "input", "output", "fill deadline", "state")
     names = ("origin", "destination", "input_amount", "output_amount", "fill_deadline", "state")
     cells = [(row["order"].hex()[:16], *(row[name] for name in names)) for row in matching]
     print_table(columns, cells, "Orders")

@@ -203,7 +203,7 @@ def _safe_seconds(home: Path, deposit: RequiredDeposit) -> int:
         )
     if seconds == 0:
         raise ConfigError(
-            "the account's health may fall below the floor at any time",
+            "the account's health factor may fall below health_ppm at any time",
             where="health_ppm",
             remedy="reduce the position, or give fill_within_s",
         )

@@ -164,9 +164,12 @@ def hold(
 
 def protect(
     context: typer.Context,
-    health: Annotated[str, typer.Argument(help="The level, such as 1.5. Liquidation starts at 1.")],
+    health: Annotated[
+        str, typer.Argument(help="The minimum health factor, such as 1.5. Liquidation starts at 1.")
+    ],
     target: Annotated[
-        str | None, typer.Option(help="The health to restore; 20 % above the level by default.")
+        str | None,
+        typer.Option(help="The health factor to restore; by default 20 % above the minimum."),
     ] = None,
     budget: Annotated[
         str, typer.Option(help="Dollars that may be deposited from the wallet.")
@@ -186,7 +189,7 @@ def protect(
     timeout: Timeout = "5m",
     as_json: JsonFlag = False,
 ) -> None:
-    """Keep your account's health above a level for as long as this command runs."""
+    """Keep your account's health factor above a minimum for as long as this command runs."""
     client = open_client(
         named_network(context, network), home, rpc, key, browser, index=index, timeout=timeout
     )

@@ -39,6 +39,7 @@ from policies.data import export as tabular
 from policies.sandbox.discovery import spec_of
 
 UUSD_PER_USD = 1_000_000
+_RIVALS_HELP = "The competing bidders: one (a fixed bid), crowd (three that vary), or a JSON file."
 ClusterOption = Annotated[
     str,
     typer.Option("--on", help="Ray cluster to run on, ray://HOST:10001; `ray` starts one here."),
@@ -112,14 +113,12 @@ def backtest(
     gas_gwei: GasOption = 0,
     crash_gas_gwei: CrashGasOption = 0,
     path: PathOption = CandlePath.FIXED,
-    delay: Annotated[int, typer.Option(min=1, help="Ticks from a bid to its execution.")] = 2,
+    delay: Annotated[int, typer.Option(min=1, help="Time steps from a bid to its execution.")] = 2,
     rival_ppm: Annotated[
         int,
         typer.Option(min=0, max=1_000_000, help="Share of the profit that the rival bids, in ppm."),
     ] = 500_000,
-    rival_source: Annotated[
-        str, typer.Option("--rivals", help="one, crowd, or a JSON file.")
-    ] = "one",
+    rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "one",
     no_show_ppm: Annotated[
         int,
         typer.Option(
@@ -212,7 +211,7 @@ def backtest(
     if html is not None:
         console().print(f"report: {html}")
     if export is not None:
-        console().print(f"closes: {export}, decisions: {_decisions_path(export)}")
+        console().print(f"liquidations: {export}, decisions: {_decisions_path(export)}")
 
 
 def _decisions_path(export: Path) -> Path:
@@ -248,12 +247,10 @@ def sweep(
         typer.Option(
             "--walk-forward",
             min=1,
-            help="Parts of the record: the best on one is tried on the next.",
+            help="Split the record into parts, and test each part's best settings on the next.",
         ),
     ] = 1,
-    rival_source: Annotated[
-        str, typer.Option("--rivals", help="one, crowd, or a JSON file.")
-    ] = "crowd",
+    rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "crowd",
     seed: Annotated[
         int, typer.Option(help="Seed of the random combinations, the path and the first run.")
     ] = 1,
@@ -368,7 +365,7 @@ def rivals_of(
         print_json(rivals.to_json(fitted))
         return
     print_table(
-        ("rival", "bids", "spread", "max delay", "misses"),
+        ("rival", "share of profit bid", "spread", "max delay", "tasks missed"),
         [
             (
                 rival.name,

@@ -88,7 +88,8 @@ def promote_home(
         raise ConfigError(
             "the file's layout does not allow an automatic change; it was left unchanged",
             where=str(path),
-            remedy=f'write mode = "{node_mode}" into [node], {kind} = "{policy}" into [policies]{lines}',
+            remedy=f'write mode = "{node_mode}" into [node],'
+            f' {kind} = "{policy}" into [policies]{lines}',
         )
     write_settings(path, text)
     previous = before.policy_modes.get(kind, {}).get("policy", policy)

@@ -119,7 +119,7 @@ def drill(
         list[str] | None, typer.Option(help="SYMBOL=ADDRESS of a reserve; repeat.")
     ] = None,
     falls: Annotated[str, typer.Option(help="Symbol of the collateral whose price falls.")] = "",
-    from_block: Annotated[int, typer.Option(help="Look for borrowers from here.")] = 0,
+    from_block: Annotated[int, typer.Option(help="First block to search for borrowers.")] = 0,
     cache: Annotated[Path, typer.Option(help="Where the local chain's binary is kept.")] = Path(
         ".cache/anvil"
     ),
@@ -155,7 +155,7 @@ def drill(
             )
             for line in result.lines
         ]
-        print_table(("account", "liquidated", "closes", "realised USD", "why"), rows)
+        print_table(("account", "liquidated", "liquidations", "realised USD", "why"), rows)
         console().print(f"{result.liquidated} of {result.accounts} accounts liquidated")
     if not result.complete:
         raise typer.Exit(1)
@@ -201,7 +201,7 @@ def replay_(
     ] = "",
     as_json: JsonFlag = False,
 ) -> None:
-    """Show a policy the views of a record again, and compare its decisions with the recorded ones.
+    """Run a policy on a record's market states, and compare its decisions with the recorded ones.
 
     Exits with status 1 if a decision differs. The wording of a reason is not compared.
     """
@@ -250,7 +250,9 @@ def explain(
     record: Annotated[
         Path, typer.Argument(help="Record of the keeper that decided, or its folder.")
     ],
-    policy: Annotated[str | None, typer.Option(help="Ask this policy again and compare.")] = None,
+    policy: Annotated[
+        str | None, typer.Option(help="Replay the task with this policy, and compare.")
+    ] = None,
     config: ConfigFile = None,
     as_json: JsonFlag = False,
 ) -> None:
@@ -284,12 +286,11 @@ def explain(
 def _replay_text(policy: str | None, history: replay.TaskHistory, replayed: replay.Replay) -> str:
     # The fallback is the built-in policy that decides when the configured one fails.
     if all(entry.source == "fallback" for entry, _ in history.decisions):
-        return f"{policy} was not asked again: only the safe built-in had decided on it."
+        return f"{policy} was not replayed: only the built-in fallback policy decided on this task."
     if not replayed.changes:
-        return f"Asked again, {policy} says the same."
-    return (
-        f"Asked again, {policy} says at view {replayed.changes[0].view}: {replayed.changes[0].now}"
-    )
+        return f"In a replay, {policy} makes the same decisions."
+    change = replayed.changes[0]
+    return f"In a replay, {policy} decides differently at view {change.view}: {change.now}"
 
 
 def _history_json(history: replay.TaskHistory, replayed: replay.Replay | None) -> dict[str, Any]:
@@ -351,7 +352,7 @@ def _history_lines(history: replay.TaskHistory) -> Iterator[str]:
     for sent in history.sent:
         yield f"Sent {sent.step} on chain {sent.chain}: 0x{sent.hash.hex()}"
     for receipt in history.received:
-        outcome = "went through" if receipt.status else "failed"
+        outcome = "succeeded" if receipt.status else "failed"
         yield (
             f"{receipt.step} {outcome} with {receipt.gas_used:,} gas; predicted"
             f" {report.format_usd(receipt.predicted)} USD,"
@@ -402,10 +403,12 @@ def view(
     decimal: DecimalOption = None,
     dates: DatesOption = None,
     skip_bad: SkipBad = False,
-    number: Annotated[int, typer.Option(min=0, help="Which view; 0: the first with a task.")] = 0,
+    number: Annotated[
+        int, typer.Option(min=0, help="The number of the view; 0: the first with a task.")
+    ] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Print one view as a policy receives it."""
+    """Print one view (market state) as a policy receives it."""
     read_options = read_options_of(market, decimal, dates, skip_bad)
     with user_errors(), as_record(str(record), read_options, data=data) as path:
         selected = next(

@@ -33,7 +33,9 @@ _ANY_GAP_PPB = 10**9
 GraphFile = Annotated[Path, typer.Option("--graph", help="The lanes and pools, as JSON.")]
 Origin = Annotated[str, typer.Option("--from", help="Where the funds are, as chain:SYMBOL.")]
 Target = Annotated[str, typer.Option("--to", help="Where they are wanted, as chain:SYMBOL.")]
-Amount = Annotated[int, typer.Option(min=1, help="In the asset's smallest unit.")]
+Amount = Annotated[
+    int, typer.Option(min=1, help="The amount to send, in the asset's smallest unit.")
+]
 Deadline = Annotated[int, typer.Option(min=0, help="Seconds until delivery; 0: none.")]
 Limits = Annotated[
     list[str] | None, typer.Option("--limit", help="Maximum exposure to a verifier: 0x…=amount.")
@@ -46,7 +48,7 @@ def _load_and_quote(
     graph = read_graph(path)
     start, end = parse_place(origin), parse_place(target)
     if start == end:
-        raise ConfigError(f"{origin} is both ends of the route")
+        raise ConfigError(f"--from and --to are both {origin}")
     exposure = tuple(map(rebalance.parse_limit, limits or ()))
     return graph, quote(graph, RouteRequest(start, end, amount, deadline * 1000, exposure))
 
@@ -77,7 +79,7 @@ def quote_(
         )
         for hop in best.hops
     ]
-    print_table(("through", "from", "amount", "to", "at least", "by"), rows, "Route")
+    print_table(("through", "from", "amount", "to", "min received", "arrives after"), rows, "Route")
     _print_summary(best)
 
 
@@ -91,7 +93,7 @@ def explain(
     limit: Limits = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Draw the plan, list the excluded edges with reasons, and verify its bound as a peer would."""
+    """Draw the plan, list the excluded edges with reasons, and verify its optimality bound."""
     route_graph, best = _load_and_quote(graph, origin, target, amount, deadline, limit)
     error = check_quote(route_graph, best.request, best, allowed_ppb=_ANY_GAP_PPB)
     if as_json:
@@ -102,7 +104,7 @@ def explain(
     if best.left_out:
         print_table(("left out", "why"), best.left_out)
     _print_summary(best)
-    console().print(f"peer's check: {error or 'ok'}", markup=False)
+    console().print(f"independent check: {error or 'ok'}", markup=False)
 
 
 def _quote_json(graph: Graph, best: Quote) -> dict[str, Any]:
@@ -147,9 +149,9 @@ def _print_summary(best: Quote) -> None:
         [
             ("sent", best.sent),
             ("delivered, at least", best.delivered),
-            ("no plan delivers over", certificate.bound),
+            ("upper bound for any plan", certificate.bound),
             ("gap", f"{certificate.gap_ppb} ppb"),
             ("latency (p95)", f"{best.latency_ms / 1000:g} s"),
-            ("router", best.solver),
+            ("solver", best.solver),
         ],
     )

@@ -19,7 +19,7 @@ from keeper.route.quote import check_quote
 
 def check(
     plan: Annotated[Path, typer.Argument(help="A plan, as `keeper route quote --json` writes it.")],
-    graph: Annotated[Path, typer.Option(help="Your own view of lanes and pools.")],
+    graph: Annotated[Path, typer.Option(help="Your own graph file of lanes and pools.")],
     max_gap_ppb: Annotated[
         int, typer.Option("--gap", min=0, help="Maximum gap to the bound, in ppb.")
     ] = 1_000_000,
@@ -46,17 +46,17 @@ def check(
         print_json({"check": fault or "ok", "gap_ppb": certificate.gap_ppb, "request": request})
     else:
         ends = f"{request['from']} to {request['to']}"
-        rows: list[tuple[str, object]] = [("asked", f"{request['amount']} from {ends}")]
+        rows: list[tuple[str, object]] = [("requested", f"{request['amount']} from {ends}")]
         rows += [("within", f"{request['deadline_ms']} ms")] if request["deadline_ms"] else []
         rows += [
-            ("at most", f"{maximum} behind {verifier}")
+            ("max exposure", f"{maximum} to verifier {verifier}")
             for verifier, maximum in request["limits"].items()
         ]
-        rows += [("not over", bridge) for bridge in request["exclude"]]
+        rows += [("excluded bridge", bridge) for bridge in request["exclude"]]
         rows += [("sent", recomputed.sent)]
         rows += [
             ("delivered, at least", recomputed.delivered),
-            ("no plan delivers over", certificate.bound),
+            ("upper bound for any plan", certificate.bound),
         ]
         rows += [("gap", f"{certificate.gap_ppb} ppb"), ("check", fault or "ok")]
         print_rows("Plan", rows)

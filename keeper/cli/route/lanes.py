@@ -60,7 +60,7 @@ def lanes(
         "fee",
         "native fee (wei)",
         "capacity",
-        "p95",
+        "p95 latency",
         "state",
     )
     print_table(columns, rows, "Lanes")
@@ -75,7 +75,7 @@ async def _read(
 
 def _row(lane: Lane, terms: LaneTerms) -> tuple[str | int, ...]:
     capacity = "no limit" if lane.available >= UNBOUNDED else lane.available
-    fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed}"
+    fee = f"{lane.fee_ppm} ppm + {lane.fee_fixed} base units"
     state = f"faulty: {terms.fault}" if terms.fault else "ok"
     native_fee_wei = terms.value
     return (

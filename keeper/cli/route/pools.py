@@ -124,7 +124,7 @@ async def _asset(chain: Chain, spec: ChainSpec, pool: bytes, name: str, at: Bloc
         (text,) = decode_output(("address",), raw)
     except ValueError as error:
         where = f"0x{pool.hex()} on chain {chain.id}"
-        raise RemoteFault(where, Reason.REVERTED, f"it names no {name}") from error
+        raise RemoteFault(where, Reason.REVERTED, f"it does not answer {name}()") from error
     token = bytes.fromhex(text.removeprefix("0x"))
     for network_token in spec.tokens:
         if network_token.address == token:

@@ -90,13 +90,13 @@ def plan(
         (_path_text(move), move.amount, move.arrives, _latency_text(move))
         for move in solution.moves
     ]
-    print_table(("over", "amount", "arrives", "by"), rows, "Moves")
+    print_table(("through", "amount", "received", "arrives after"), rows, "Moves")
     facts: list[tuple[str, object]] = [("netted", sum(netted)), ("result", solution.status)]
     if solution.moves:
         facts += [
             ("cost", solution.cost),
             ("no plan costs less than", solution.bound),
-            (f"tail's mean loss, {alpha_ppm / 10_000:g} %", tail_loss),
+            (f"mean tail loss (CVaR), {alpha_ppm / 10_000:g} %", tail_loss),
         ]
     print_rows("", facts)
 
@@ -126,7 +126,7 @@ def _intent(text: str) -> TransferRequest:
             f"{text!r} is not an intent; write FROM:TO=AMOUNT, as 1:10=500"
         ) from error
     if move.amount <= 0 or move.origin == move.destination:
-        raise ConfigError(f"{text!r} moves nothing")
+        raise ConfigError(f"{text!r} needs a positive amount and two different chains")
     return move
 
 

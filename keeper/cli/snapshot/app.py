@@ -102,7 +102,7 @@ def prove(
     texts = ask_keeper(settings, f"/proof?id={name}")
     if not texts:
         raise ConfigError(
-            f"the newest sealed snapshot does not know account {account}",
+            f"the newest sealed snapshot has no account {account}",
             where=f"http://{settings.http.host}:{settings.http.port}",
             remedy="check the id, and whether the keeper is a member: `keeper status`",
         )

@@ -68,8 +68,8 @@ def bring(
     if not prefix or len(matching) != 1:
         raise ConfigError(
             f"{len(matching)} pending decisions begin with {name!r}",
-            where="LEAF",
-            remedy="keeper snapshot bring, without a key, lists them",
+            where="NAME",
+            remedy="keeper snapshot relay, without a key, lists them",
         )
     (decision,) = matching
     view = _view(settings, spec, archive, decision, votes)

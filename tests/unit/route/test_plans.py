@@ -75,7 +75,7 @@ def test_a_sound_plan_passes(tmp_path: Path) -> None:
     plan = sample_plan()
     done = check(tmp_path, plan, small_graph(), "--json")
     assert (done.exit_code, json.loads(done.stdout)["check"]) == (0, "ok")
-    assert "no plan delivers over" in check(tmp_path, plan, small_graph()).output
+    assert "upper bound for any plan" in check(tmp_path, plan, small_graph()).output
 
 
 def bound(plan: Plan, by: int, of: int) -> None:
@@ -90,7 +90,7 @@ def test_the_exclusions_of_a_request_are_shown(tmp_path: Path) -> None:
     )
     plan = plan_to_json(plan_of(graph, without))
     output = " ".join(check(tmp_path, plan, graph).output.split())
-    for expected in ("ok", "not over 0x0202", "600000 ms", "5 behind 0x0707"):
+    for expected in ("ok", "excluded bridge 0x0202", "600000 ms", "5 to verifier 0x0707"):
         assert expected in output
     assert json.loads(check(tmp_path, plan, graph, "--json").output)["request"] == plan["request"]
 

@@ -48,7 +48,7 @@ def test_quote_and_explain(tmp_path: Path) -> None:
     assert "999500000" in run(tmp_path, "quote")
     drawn = run(tmp_path, "explain")
     assert "└─ 1000000000 ─▶" in drawn
-    assert "peer's check: ok" in drawn
+    assert "independent check: ok" in drawn
     assert (
         json.loads(run(tmp_path, "quote", "--deadline", "59", "--json"))["plan"]["delivered"] == 0
     )

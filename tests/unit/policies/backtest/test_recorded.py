@@ -224,11 +224,12 @@ def test_explain_replays_the_task_even_if_other_decisions_differ(tmp_path: Path)
     path = decided(tmp_path / "a.fkrec", "aave", *views)
     arguments = ["explain", views[-1].tasks[-1].task.hex(), str(path), "--policy"]
     assert (
-        "observer says at view 3: skipped"
+        "observer decides differently at view 3: skipped"
         in CliRunner().invoke(app, [*arguments, "observer"]).stdout
     )
     assert (
-        "liquidation says the same" in CliRunner().invoke(app, [*arguments, "liquidation"]).stdout
+        "liquidation makes the same decisions"
+        in CliRunner().invoke(app, [*arguments, "liquidation"]).stdout
     )
 
 
