@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from typer.testing import CliRunner
@@ -12,6 +13,7 @@ from keeper.cli.flow import app as cli_flow
 from keeper.cli.intent import app as cli_intent
 from keeper.cli.intent import gasless
 from keeper.cli.main import app
+from keeper.cli.snapshot import bring
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
@@ -70,7 +72,9 @@ def test_anyone_can_submit_a_certified_decision(home: Home) -> None:
 
 
 @pytest.mark.parametrize("signers", [3, 2], ids=["a quorum", "too few"])
-def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> None:
+def test_votes_relay_a_decision_that_has_no_seal(
+    home: Home, signers: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     home.draft()
     prepare(home)
     home.net.mine(LAG)
@@ -89,7 +93,10 @@ def test_votes_relay_a_decision_that_has_no_seal(home: Home, signers: int) -> No
         [block, Certificate(EPOCH, Kind.FINALIZE, view, digest_of(block), 2**signers - 1, votes)]
     )
     assert "no seal or votes" in refused(home, *arguments)
+    read_secret = Mock(wraps=bring.read_secret)
+    monkeypatch.setattr(bring, "read_secret", read_secret)
     home.run(*arguments, "--votes")
+    assert read_secret.call_count == 2, "once in each of the two runs: a password is piped once"
     del home.sent[2:]  # `run` repeats the command without --json
     if signers < 3:
         with pytest.raises(Reverted):

@@ -80,13 +80,13 @@ def bring(
             remedy="wait for it: keeper status",
         )
     call = build_decision_call(spec, decision, view)
-    calls = [BatchCall(call.to, call.data)]
+    calls, secret = [BatchCall(call.to, call.data)], read_secret(key)
     snapshots = spec.chain(call.chain).contract("Snapshots")
     if view.votes is not None and snapshots is not None and not needs_votes(spec, decision):
         store_root = BatchCall(snapshots, encode_call("Snapshots", "ensure_votes", *view.votes))
         with suppress(LocalError):  # it reverts if a member has already stored the root
-            send(settings, call.chain, read_secret(key), [store_root])
-    sent = send(settings, call.chain, read_secret(key), calls)
+            send(settings, call.chain, secret, [store_root])
+    sent = send(settings, call.chain, secret, calls)
     if as_json:
         print_json({"leaf": decision.leaf, "transactions": sent})
         return
