@@ -141,6 +141,7 @@ async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: P
         with chromium(tmp_path) as browser:
             browser.open(url)
             expect(browser, ranked[:6], "1 to 6 of 20")
+            assert browser.text(".position figcaption .floor") == "liquidation 1.00"
             change(ranked[6:])  # every account on screen is liquidated
             expect(browser, ranked[6:12], "1 to 6 of 14")
             assert "14 accounts" in browser.text("#positions .say")
