@@ -469,7 +469,7 @@ def test_positions_at_two_venues_are_reduced_by_one_flow(home: Home) -> None:
         give_credit(net.envs[at], "alice", 100_000 * USD)
         net.trade(at, "alice", size)
     home.view()
-    assert "does not bring the health" in refused()  # it has no collateral: the fees are a debt
+    assert "does not raise the health" in refused()  # it has no collateral: the fees are a debt
     net.close(1, "alice", 4 * E8)
     for env in net.envs:
         set_price(env, "ETH", 2_200)

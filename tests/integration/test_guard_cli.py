@@ -97,7 +97,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             ((*add, "wrong"), "does not answer as an Aave v3 pool"),
             ((*add, "away"), "which this home has no endpoint for"),
             (("add", swapped, "--venue", "aave"), "has a typo"),
-            ((*add, "aave/0x12"), "aave is one market"),
+            ((*add, "aave/0x12"), "aave is a single market"),
             ((*add, "blue/0x12"), "'0x12' is not a market id of blue"),
             ((*add, "blue"), "a position is in one of the markets of blue"),
             ((*add, "blue/0x" + "ab" * 32), "is not a market of Morpho Blue"),
@@ -106,7 +106,7 @@ async def test_an_account_is_guarded_and_explained(anvil_binary: Path, tmp_path:
             ((*add, "aave", "--floor", "1.4"), "already below the floor 1.400"),
             ((*add, "aave", "--floor", "1.3", "--target", "1.2"), "is not above the floor"),
             ((*add, "aave", "--from", "USDC"), "is not CHAIN:ASSET"),
-            ((*add, "aave", "--from", "42161:USDC"), "this home has no endpoint of it"),
+            ((*add, "aave", "--from", "42161:USDC"), "for which this home has no endpoint"),
             ((*add, "aave", "--max", "much"), "is not a number in range"),
             (("explain", owner), "is not under guard"),
         ):
