@@ -132,6 +132,8 @@ class Deleverage:
                     chain=leg.chain,
                     kind="reduce",
                     venue=leg.venue,
+                    # `numbers` and `blobs` are named integer and byte arguments. `Wide` is 128
+                    # bits.
                     numbers=(("size", Wide(size)),),
                     blobs=(("account", account.account), ("market", leg.market)),
                 )

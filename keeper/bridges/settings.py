@@ -166,6 +166,7 @@ def _across(section: AcrossSection) -> Across:
     key = section.api_key.strip()
     if not (key.isascii() and key.isprintable()):
         raise ValueError("api_key contains characters that an HTTP header cannot carry")
+    # `patience_s` is the time after which an unfilled deposit expires and is refunded.
     return Across(
         symbol(section.asset), deployments, section.fee_fixed, section.fee_ppm, section.patience_s,
         verifier=keccak(b"across"), timing=_timing(section),

@@ -156,6 +156,7 @@ def execute(
     return Call(decision.chain, decision.contract, _call_data(AWARD_LEAF.call, types, values))
 
 
+# `index` selects one of the sender's margin accounts, and `limit` is the worst accepted price.
 _IMMEDIATE_STEPS: dict[StepKind, tuple[str, tuple[tuple[str, str], ...]]] = {
     StepKind.OPEN: (
         "increase",

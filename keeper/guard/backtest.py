@@ -30,6 +30,7 @@ BRIDGE_S, LATE_S = 30, 900
 """The time that the guard expects a transfer to take at most, and the time of a late one."""
 UNWIND_COST_PPM = 3_500
 FIXED_RULE = TriggerRule(
+    # A level is (the most seconds that the funds need, trigger). The target is a step above it.
     levels=((DAY_S, 1_100_000),),
     step_ppm=100_000,
     unwind_below_ppm=1_030_000,

@@ -69,7 +69,10 @@ class LendingMarket(Protocol):
     def repay(
         self, owner: bytes, debt: TokenPosition, units: int, below_ppm: int | None
     ) -> BridgeCall:
-        """Return the call that repays at most `units`; conditional if `below_ppm` is given."""
+        """Return the call that repays at most `units`, only below health `below_ppm` if given.
+
+        A `BridgeCall` is any unsigned transaction; no bridge is involved.
+        """
         ...
 
     def liquidated(self, log: Log) -> bytes:

@@ -3,8 +3,8 @@
 `keeper guard explain`, `keeper doctor`, the dashboard, the metrics and the notifications all show
 this one result.
 
-A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
-trigger is the health factor below which the guard acts.
+A rescue is one action of the guard, such as a repayment, a transfer or an unwind, which sells
+collateral or reduces a position. A trigger is the health factor below which the guard acts.
 """
 
 from collections.abc import Mapping

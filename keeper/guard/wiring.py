@@ -136,5 +136,6 @@ def build_guard(
     bridges, store = bridges_of_home(config), open_store(config)
     lending = LendingVenues(chains, Markets(config, chains).get, bridges, executor, account, store)
     live = executor.mode is Mode.LIVE
+    # `AllVenues` adds the margin accounts at exchanges to the lending markets.
     venues = AllVenues(config, lending, MarginStore(store.database), live=live)
     return Guard(store, venues, executor.mode, metrics)

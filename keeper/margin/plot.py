@@ -28,6 +28,7 @@ def percent(ppm: int) -> str:
 
 def svg(report: Report) -> str:
     """Return the plot of a report."""
+    # `points` has one entry per price fall, and `rising` one per price rise, of size `fall_ppm`.
     top = max([p.liquidated for p in (*report.points, *report.rising)] + [10 * PPM])
     decades = len(str(top // PPM))
     widest = max(p.fall_ppm for p in report.points)
@@ -54,6 +55,7 @@ def svg(report: Report) -> str:
     chart.curve([(x(move), y(p.bad_debt)) for move, p in moves], DARK)
     chart.text(LEFT, HEIGHT - 6, "liquidated", fill=RED)
     chart.text(LEFT + 80, HEIGHT - 6, "bad debt", fill=DARK)
+    # The cascade multiplier is the largest further fall that liquidations cause, per unit of fall.
     note = f"move of all but stables; cascade multiplier {report.multiplier_ppm / PPM:.2f}"
     chart.text(WIDTH - RIGHT, HEIGHT - 6, note, "end")
     return chart.svg()

@@ -173,6 +173,7 @@ class DeleverageRunner(PolicyLoop):
             fills_immediately = await fill_fee(chain, leg.venue) is None
             call = step_call(reduction.step(), immediate=fills_immediately)
             head = await chain.head()
+            # An intent is the executor's request to send one transaction.
             intent = DELEVERAGE_PROFILE.intent(
                 key, call, head.timestamp + DELEVERAGE_PROFILE.lifetime_s, act.why
             )
@@ -203,6 +204,7 @@ def deleverage_runner(
     """
     if KIND not in config.policies:
         return None
+    # Each sender role has its own account. `URGENT` is the operator's own.
     owner = role_address(node.keys.operator, SenderRole.URGENT)
     account_id = node.network.account(owner)
 

@@ -55,7 +55,10 @@ class SwapPool:
 
 @dataclass(frozen=True, slots=True)
 class TickSwap:
-    """A Uniswap v3 pool at the address `venue`; `assets` are in the order of its tokens."""
+    """A Uniswap v3 pool at the address `venue`; `assets` are in the order of its tokens.
+
+    `book` holds its price and the liquidity of each price range (tick).
+    """
 
     chain: ChainId
     venue: bytes
@@ -185,6 +188,7 @@ def output_for(edge: Edge, amount: int) -> int:
         return max(out, 0)
     input_index = 0 if edge.origin.asset == way.assets[0] else 1
     if isinstance(way, TickSwap):
+        # Selling token 0 moves the pool's price down.
         return sell(way.book, amount, down=input_index == 0).amount_out
     reserve_in, reserve_out = way.reserves[input_index], way.reserves[1 - input_index]
     input_after_fee = amount * (PPM - way.fee_ppm)

@@ -36,6 +36,8 @@ from keeper.snapshot.decisions import Context
 GRADED_TOPIC = type_hash("Graded(bytes32,uint8,uint8,uint64,uint64)")
 PAUSE_CHANGED_TOPIC = type_hash("PauseChanged(bytes32,bool,uint64)")
 _LEVELS = frozenset(BreakerLevel)
+# The levels during a pause by governance, and during the grace period after it, which lasts until
+# `liquidate_at`.
 _PAUSED, _GRACE = dict(LEVELS_BY_RULE[TripRule.PAUSE]), dict(GRACE_LEVELS)
 
 

@@ -335,6 +335,7 @@ def _context(
     if setting.rule_set >= 2:
         sources = replace(
             sources,
+            # Corrections undo forged transfers, and `dust` leaves out accounts with tiny balances.
             corrections=collateral_corrections(network, at_cut, forged, before),
             dust=dust.advance(before.get(dust.STATE_KEY, b""), parameters, prices),
         )

@@ -113,6 +113,7 @@ class GroupCommit:
             and not task.open
             and self._clock() - task.updated_at >= LOOKUP_INTERVAL_S
         ):
+            # `intent` is the request that created the task.
             await self.write(NewTask(task.intent))  # for a known key, this only records the lookup
         return task
 

@@ -234,6 +234,7 @@ class IndexedVenue(ABC):
     def _rescore(self) -> HealthScores:
         self._scores = self._score(self._unit_values())
         health = self._scores.health
+        # `WATCH_PPM` is the health factor below which a position is near liquidation.
         self.near_count = int(np.count_nonzero(health < WATCH_PPM / PPM))
         self.debtor_count = int(np.count_nonzero(health != np.inf))
         for key in [key for key in self._open_task_keys if not self._is_liquidatable(key)]:

@@ -2,7 +2,8 @@
 
 A flight record logs every input of the consensus state machine (the core), so that a run can be
 replayed. In its header, `me` is this member's index and `epoch_start` is the view and tick (time
-step) at which the previous epoch ended. `p2p.consensus.inputs` describes the inputs.
+step) at which the previous epoch ended. `p2p.consensus.inputs` describes the inputs: `Jump`
+skips ahead to a peer's final blocks, and `Shown` sets the chain heads that heartbeats report.
 
     file    = entry …            entry = length (4) ‖ crc32 (4) ‖ msgpack
     header  ["flowkeeper-record", 1, committee, me, timing, epoch_start]

@@ -101,6 +101,7 @@ class RivalBidders:
             self._plans[task.task] = plans
         bids = [(max_profit * share // PPM, name) for start, share, name in plans if start <= tick]
         best = max(bids, default=None)
+        # `reserve` is the task's minimum bid.
         return best if best is not None and max_profit > 0 and best[0] >= task.reserve else None
 
     def forget(self, task: bytes) -> None:

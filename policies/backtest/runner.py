@@ -156,6 +156,7 @@ async def _receive_score(
                 rows.decisions.extend(frame.decisions)
                 progress(frame.ticks)
             case TrialFinished():
+                # `closes` are the liquidations, and `said` the decisions with their reasons.
                 frame.score.closes, frame.score.said = rows.closes, rows.decisions
                 return frame.score
             case api.Fault(cause="record"):

@@ -3,6 +3,9 @@
 A reading costs one call per account, `getUserAccountData`, and a few per reserve in use. The tokens
 that an account holds are cached. They are loaded again every hour, and as soon as they no longer
 add up to the totals that the pool reports.
+
+A `BridgeCall` is any unsigned transaction. With `below_ppm`, a helper contract repays only while
+the health factor is below that value. Below `unwind_below_ppm`, the guard may sell collateral.
 """
 
 from collections.abc import Mapping, Sequence

@@ -4,6 +4,9 @@ Each position has one debt and one collateral. Dollar prices come from the oracl
 settings, or from Uniswap for a loan token that this oracle does not list.
 Morpho rejects a repayment above the debt, so a whole debt is repaid by its shares.
 Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
+
+A `BridgeCall` is any unsigned transaction. With `below_ppm`, a helper contract repays only while
+the health factor is below that value.
 """
 
 from collections.abc import Sequence

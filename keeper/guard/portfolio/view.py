@@ -31,6 +31,7 @@ def move_text(move: Decimal) -> str:
 
 def after_move(account: MarginAccount, move: Decimal) -> tuple[Decimal, Decimal]:
     """Return (equity, missing margin) after every underlying has moved by the same fraction."""
+    # `adverse_directions` has a key per underlying. The surplus is equity less maintenance margin.
     moved = account.moved(dict.fromkeys(account.adverse_directions, move))
     return moved.equity, max(-moved.surplus({}), Decimal(0)) * account.can_be_liquidated
 
@@ -99,6 +100,8 @@ def _account_json(account: MarginAccount, moves: Sequence[Decimal]) -> dict[str,
         "account": account.name,
         "equity_uusd": micro(account.equity),
         "maintenance_uusd": -micro(-account.maintenance),  # rounded up
+        # `distance` is the adverse price move that liquidates the account. `mismatch` says how our
+        # liquidation price differed from the venue's, and `unsupported` why the guard does not act.
         "distance_ppm": None if account.distance is None else micro(account.distance),
         "mismatch": account.mismatch or None,
         "unsupported": account.unsupported or None,

@@ -89,6 +89,7 @@ class NetworkDashboard:
             for chain, watcher in parts.watchers.items()
             if not parts.network.chain(chain).ledger  # set only for Bitcoin-family chains
         }
+        # Each sender role, such as liquidating or relaying, has its own account that needs gas.
         roles = SenderRole if config.node.mode == "live" else ()
         senders = {role.value: account_of(parts.keys, role) for role in roles}
         self._gas_balances = GasBalanceMonitor(
@@ -132,6 +133,7 @@ class NetworkDashboard:
     def _marks(self) -> Marks | None:
         """Return the prices and funding indices of the latest risk report."""
         work = self._epochs.work
+        # `tick` holds the positions and market data from which that report was computed.
         tick = work.risk.tick if isinstance(work, MemberWork) else None
         return None if tick is None else tick.marks
 

@@ -306,6 +306,7 @@ async def fetch_committee(
     """
     for peer in peers:
         record = await _ask_record(peer, epoch.number, network)
+        # `hosts` are the peer ids of the ceremony's participants.
         peer_ids = () if record is None else record.terms.hosts
         if len(peer_ids) == len(epoch.members):
             members = tuple(map(Member, epoch.members, peer_ids))

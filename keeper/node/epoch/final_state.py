@@ -9,6 +9,7 @@ state. Members and followers both use this module.
 
 A block here is a consensus block, and its state is what the next snapshot builds on. To
 adopt a block is to derive its snapshot locally. A follower is a keeper outside the committee.
+A tick is the fixed time step of consensus.
 """
 
 import math
@@ -42,8 +43,8 @@ MAX_BACKOFF_FACTOR = 8
 timeout a busy peer would encode answer after answer, and each would arrive too late."""
 DIGEST_BYTES = 32
 PART_BYTES = 1 << 20
-"""The maximum bytes of a state in one response. The state's registry lists every account that ever
-existed, so it exceeds one response at 14,000 accounts.
+"""The maximum bytes of a state in one response. The state's registry lists every account (under
+rule set 1, every one that ever existed), so it exceeds one response at 14,000 accounts.
 """
 MAX_PARTS = 64
 """The parts of one state: 900,000 accounts. This bounds the memory that a Byzantine peer can use.
@@ -149,6 +150,7 @@ class FinalState:
             self.application.restore(digest, snapshot)
             self._advance_to(snapshot)
         elif is_closed(epoch - 1, snapshot.state):
+            # An epoch's first block names the committee's hash, `config`, as its parent.
             self.application.restore(self.application.setting.config, snapshot)
             self.view = snapshot.header.view
 

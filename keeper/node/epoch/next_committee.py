@@ -4,8 +4,8 @@
                                        or a peer's record ─┘                      in observations
 
 Both current members and followers can be selected, and the consensus state decides when the
-ceremony ends. A keeper whose software lacks the next epoch's rule set does not take part and gets
-no seat.
+ceremony ends. A keeper whose software lacks the next epoch's rule set does not take part and does
+not become a member.
 
 The ceremony is the distributed key generation, and a peer's record of it restores this keeper's
 share. Observations are the signed reports that members send to consensus. A follower is a keeper

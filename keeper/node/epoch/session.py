@@ -192,6 +192,7 @@ class Session:
         self._journal.store_committee(committee)
         inner = (committee, index, signer, self.application, self._log, timing)
         start = self.start = epoch_start(parts.archive, committee.epoch)
+        # A flight recorder logs every input of consensus, so that `keeper replay` can repeat it.
         if parts.record is None:
             self.core = Consensus(*inner, start)
         else:
@@ -274,6 +275,7 @@ class Session:
         if not missing and not late:
             return {}
         peers = {row.peer for row in self.parts.p2p.peers() if row.reachable}
+        # A seat is a member's index in the committee.
         unreachable = {seat for seat in late if self.committee.members[seat].peer_id not in peers}
         return {
             seat: missing_vote_text(

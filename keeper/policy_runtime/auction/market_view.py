@@ -183,6 +183,7 @@ def market_view(
     """
     estimates = estimates or GasEstimates()
     parameters = snapshot.parameters(setting)
+    # `bond_per_unit` is the amount of the bond's token that is worth 1 µUSD.
     margin, per_unit = parameters.margin, parameters.competition.bond_per_unit
     decimals = {market.symbol: market.decimals for market in margin.markets}
     decimals |= {asset.symbol: asset.decimals for asset in margin.assets}
@@ -192,6 +193,7 @@ def market_view(
     accounts |= {margin_account, *watched, *near_limit(parameters, snapshot.margins)}
     return api.MarketView(
         view=snapshot.header.view,
+        # A tick is the fixed time step of consensus.
         now_ms=setting.network.genesis_time_ms + snapshot.header.tick * setting.network.tick_ms,
         seed=int.from_bytes(keccak(snapshot.root)[:8], "big"),
         accounts=tuple(
@@ -244,6 +246,7 @@ def _breakers(snapshot: Snapshot) -> tuple[api.Breaker, ...]:
     raw = snapshot.state.rules.get("breakers")
     if raw is None:
         return ()
+    # The board lists the tripped breakers. `grades` holds the level of each restricted action.
     board = breakers.decode(raw).board
     return tuple(
         api.Breaker(trip.scope, int(action), int(level))
@@ -265,6 +268,7 @@ def _task(
         market=target.market,
         max_size=api.Wide(task.size),
         terms=(api.Term(target.market, bonuses.get(place, task.bonus_ppm)),),
+        # `reserve` is the minimum bid, and `lock` is the part of the bond that a winner risks.
         reserve=task.reserve,
         lock=task.lock // bond_per_unit,
         gas_units=gas_units,

@@ -161,6 +161,7 @@ class Hedger(PolicyLoop):
             deadline = head.timestamp + HEDGE_PROFILE.lifetime_s
             call = ContractCall(chain, perps, data)
             await self._executor.submit(
+                # An intent is the executor's request to send one transaction.
                 HEDGE_PROFILE.intent(key, call, deadline, "renew the credit for hedging"),
                 wait_for_finality=False,
             )
@@ -314,6 +315,7 @@ def build_hedger(
         )
         return None
     settings = config.settings_of(KIND)
+    # Each sender role has its own account: `URGENT` trades, and `SETTLEMENT` holds the tokens.
     owner = role_address(node.keys.operator, SenderRole.URGENT)
     watched = {node.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
     watched |= {

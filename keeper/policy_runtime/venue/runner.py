@@ -77,6 +77,7 @@ class VenueRunner:
             KIND, name, policy, services.home, services.store, services.record, services.metrics
         )
         self.borrowers = BorrowerSet(services.store, name, first_block)
+        # The scoreboard compares the liquidations on the chain with this keeper's decisions.
         self.scoreboard = None
         if self._indexed is not None:
             scores = ScoreboardStore(services.store, name)
@@ -209,7 +210,7 @@ class VenueRunner:
             "acts": dict(self.ended),
             "predicted_uusd": self.predicted,
             "realised_uusd": self.realised,
-            "kept_uusd": self.acts.kept,
+            "kept_uusd": self.acts.kept,  # the profit of acts whose collateral is not sold yet
             "policy_faults": dict(self.policy.host.faults),
             "policy_fault": self.policy.host.last_fault,
             **({} if self.oracle_bidder is None else {"auction": self.oracle_bidder.status()}),
@@ -224,7 +225,7 @@ class VenueRunner:
             row |= {
                 "with_debt": self._indexed.debtor_count,
                 "unread": self.indexer.backlog,
-                "repaired": self.indexer.repaired,
+                "repaired": self.indexer.repaired,  # positions that a re-read found to be wrong
                 "skipped": dict(islice(skipped.items(), MAX_SKIPPED)),
                 "skipped_count": len(skipped),
                 "scoreboard": self.scoreboard.summary,

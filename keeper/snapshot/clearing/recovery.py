@@ -27,6 +27,8 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.forgery import Forgery
 
 
+# The ledger is the agreed record of settled profits and losses. Its `Key` is (chain, venue,
+# account).
 def recovery_entries(context: Context) -> tuple[tuple[Key, int], ...]:
     """Return the ledger entries for the forgeries that this view sees first; they sum to zero."""
     moved = [

@@ -105,6 +105,7 @@ def reserve_capacity(context: Context, windows: Windows, legs: Iterable[FlowLeg]
 
 
 def _window_number(context: Context, chain: ChainId) -> int:
+    # A chain's clock is its timestamp at the cut, or its block number before `GENERATION_2`.
     now = context.clocks.get(chain)
     blocks = context.parameters.liquidation.window_blocks
     return -1 if now is None else now // blocks

@@ -102,7 +102,7 @@ class TaskBuilder:
             market=debt.asset,
             max_size=Wide(flash_loan * PPM // (PPM + INTEREST_BUFFER_PPM) if uses_loan else 2**100),
             terms=tuple(terms),
-            reserve=0,
+            reserve=0,  # the minimum bid, not an Aave reserve
             gas_units=self.gas_units if uses_loan else self.separate_gas_units or TWO_STEP_GAS,
             min_left=Wide(self._min_leftover(debt)),
             loan=Wide(flash_loan),
@@ -131,8 +131,8 @@ class TaskBuilder:
             threshold,
             reserve.fee_ppm,
             min_leftover,
-            room=Wide(available),
-            cover=Wide(cover),
+            room=Wide(available),  # the most collateral that the pool can pay out
+            cover=Wide(cover),  # the most debt that one call may repay against it
         )
 
     def _min_leftover(self, reserve: AaveReserve) -> int:

@@ -7,6 +7,10 @@ funds and no flash loan. It does need the keeper's helper contract, Close.vy.
 
 The book holds all borrowers' balances in memory, and a view is the market data of one block that
 the policy receives.
+
+A market that cannot be read safely is quarantined (skipped), and its `problem` gives the reason.
+`contracts.coin` is the wrapped native token, and `contracts.factory` creates pre-liquidation
+contracts. `WATCH_PPM` is the health factor below which a position is near liquidation.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
