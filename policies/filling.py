@@ -201,6 +201,7 @@ class Filling:
         if order.origin == order.destination:
             return 0
         given_price = next(row for row in view.prices if row.market == order.given)
+        # `coin_cost` is a lane's gas and native fee, in units of the asset.
         fees = [
             ceil_div(income * lane.fee_ppm, PPM)
             + sizing.value_ceil(

@@ -140,6 +140,7 @@ class Routing:
     def _levels(self, key: Key, demand: Demand, in_use: bool, view: MarketView) -> Levels:
         lanes = [lane for lane in self._lanes(view) if (lane.destination, lane.asset) == key]
         lead_ms = min((lane.p95_ms for lane in lanes), default=0)
+        # `coin_cost` is a lane's gas and native fee, in units of the asset.
         fixed_cost = min((lane.fee_fixed + lane.coin_cost for lane in lanes), default=0)
         base_levels = levels(demand, lead_ms, fixed_cost, self.config.holding_ppm_per_day)
         lift = max(self.config.floor - base_levels.low, 0)

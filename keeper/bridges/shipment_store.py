@@ -3,6 +3,10 @@
 Open shipments are always kept. Ended ones are kept while they count toward the spending limit
 (`[routing] window_s`). So are the newest `RETAINED_SHIPMENTS`, which provide the latency statistics
 of each lane (one direction of a bridge). Each row's body is a msgpack list.
+
+A shipment's `crossing` is its asset, origin and destination, `task` is the policy's id for it, and
+`verifier` is the party that secures its bridge. `quoted_out` should arrive, and no delivery can be
+before the destination's `first_block`. `left_ms` is when its transaction was first seen mined.
 """
 
 import sqlite3

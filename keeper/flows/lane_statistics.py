@@ -197,6 +197,7 @@ def _observed_fee_ppm(
     net_by_chain: dict[ChainId, int] = {}
     for leg in legs:
         pays = leg.payer == offer.maker
+        # A leg that names a vault pays into a margin account, and not to an address.
         receives = leg.vault == ZERO_ADDRESS and leg.receiver == word(offer.maker)
         if pays == receives or (leg.chain, leg.token) not in tokens:
             continue

@@ -103,6 +103,7 @@ def open_obligations(
         assets = {token.address: token.asset for token in spec.tokens}
         for escrowed in escrowed_legs(spec, records, ignored_flows):
             asset = assets.get(escrowed.leg.token)
+            # A leg that `trades` changes a position and pays nothing. The outcome 0 is undecided.
             is_open = (
                 escrowed.stage == STAGE_PLEDGED
                 and not escrowed.paid_out

@@ -11,7 +11,8 @@ A rescue is one action of the guard: a repayment, a bridge transfer, or an unwin
 loan's own collateral). The executor sends the keeper's transactions, and the ledger is its durable
 list of them. An attestation is a bridge's signed proof that a transfer left its origin. Only a
 transfer has a `crossing` (its origin, destination and asset) and a `departure` (the hash of its
-origin transaction, once that is final).
+origin transaction, once that is final). A rescue's `sends` are its transactions, of which the last
+moves the money, and `key(index)` is the idempotency key of one of them or of a later delivery.
 """
 
 from collections.abc import Callable, Sequence
@@ -287,6 +288,7 @@ class RescueTracker:
             state.stage, state.stage_since_block = stage, funds.number
         if stage is Stage.ARRIVED and not rescue.delivered:
             balance = funds.tokens.get(bridge.tokens(crossing)[1], transfer.amount)
+            # A delivery should raise the balance, unless it repays the debt directly.
             expected = state.arrival_was_polled and not rescue.repays_on_arrival
             rescue = rescue.changed(
                 delivered=True,

@@ -81,6 +81,7 @@ def evaluate_book(book: Positions, marks: Marks, engine: str = NUMPY) -> Margins
         from keeper.margin import numba_engine
 
         run = numba_engine.margins
+    # `outside_guards` marks the accounts that could overflow 64 bits.
     margins, outside_guards = run(book, book_columns(book, marks))
     return _with_reference(book, marks, margins, [int(i) for i in np.flatnonzero(outside_guards)])
 

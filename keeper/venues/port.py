@@ -157,7 +157,8 @@ class Venue(Protocol):
 class OpenTasks:
     """Task ids: one per user, stable from the block in which the user became liquidatable.
 
-    The executor's ledger recognises an act by this id, so a task gets a new one after each act.
+    The executor, which sends transactions, recognises an act by this id, so a task gets a new one
+    after each act. `place` identifies the market, so that the ids of two markets differ.
     """
 
     def __init__(self, place: bytes) -> None:

@@ -85,6 +85,7 @@ class _Run:
     answers: tuple[api.Answer, ...]
     times_us: tuple[int, ...]
     boot_ms: float
+    # The child's first message, with the policy's kind and time budget.
     ready: api.Ready | None
     prints: str
 

@@ -123,6 +123,7 @@ class MarketConditions:
             for curve in self._start.depth
         )
 
+    # A point is (size sold, price impact in ppm), and `Wide` is a 128-bit integer.
     def _points(self, curve: Depth) -> tuple[tuple[Wide, int], ...]:
         share_ppm, sold = PPM - self.stress_ppm // 2, self._sold.get(curve.market, 0)
         thinned = [(size * share_ppm // PPM, impact) for size, impact in curve.points]

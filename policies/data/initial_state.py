@@ -168,6 +168,7 @@ def name_of(account: bytes) -> str:
 
 
 def _perp_template(market: bytes) -> Task:
+    # For a perpetual, the threshold is the maintenance margin rate.
     term = Term(market, bonus_ppm=20_000, threshold_ppm=50_000)
     return Task(
         task=b"", account=b"", chain=CHAIN, venue=PERPS, market=market, max_size=Wide(2**100),

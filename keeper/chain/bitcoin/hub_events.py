@@ -66,6 +66,7 @@ class HubEvents:
         contracts = [at for name, at in self.spec.contracts if name in ("Vault", "Committee")]
         topics = (WITHDRAW_REQUESTED_TOPIC, EPOCH_INSTALLED)
         while self.first <= final.ref.number and not self._is_past(time):
+            # `span` returns the logs that fit into one response, and the last block they cover.
             until, logs = await self.hub.span(contracts, self.first, final.ref, topics)
             events = [(log.block.number, event) for log in logs if (event := self._decode(log))]
             numbers = sorted({number for number, _ in events})
@@ -90,6 +91,7 @@ class HubEvents:
         if token == EXIT_KEY_TOKEN:
             return NewOwner(account, amount.to_bytes(32, "big"))
         if token == self.token:
+            # The last two arguments are the receiver's key hash and the request's nonce.
             return WithdrawalRequest(
                 account, amount, address_at(log.data, 1), unsigned(log.data, 2)
             )

@@ -193,6 +193,7 @@ class HyperliquidVenue(base.MarginVenue):
                 perps = (
                     decimal_of(state.dexes[""]["withdrawable"]) if mode in STANDARD_MODES else ZERO
                 )
+                # `micro` converts dollars to µUSD.
                 self._balances = {"": micro(perps), SPOT: micro(state.balance(USDC)[1])}
             self._balance_at, self._balance_error = self.clock(), ""
         except RemoteFault as fault:
@@ -208,7 +209,7 @@ class HyperliquidVenue(base.MarginVenue):
         for account in accounts:
             by_user[_user(account)].append(account)
         errors: dict[str, str] = {}
-        if self._outcomes.take_settled():
+        if self._outcomes.take_settled():  # a transfer has ended, so the balances have changed
             self._balance_at = float("-inf")
 
         async def read_one(user: str, mode: str, dexes: list[str]) -> None:
@@ -291,11 +292,14 @@ class HyperliquidVenue(base.MarginVenue):
         margin = user.accounts.get(name, MarginAccount(self.name, name, (), ZERO, isolated=True))
         margin = cross_account if name.endswith("cross") else margin
         agent_problem = f"{approval.text}; run `{approval.remedy}`" if approval.remedy else ""
+        # The text is advice for the owner. A `mismatch` is a difference between the liquidation
+        # price that the guard computes and the venue's.
         state = self.observe(margin, margin.unsupported or margin.mismatch or agent_problem)
         blocked = agent_problem if approval.fatal else ""
         unusable = margin.unsupported or (blocked if margin.isolated else "")
         if markets.collateral[dex] != USDC:
             unusable = f"the margin of the dex {dex} is not USDC"
+        # REPAY adds margin directly. TRANSFER only brings funds, which a later action adds.
         method = RescueMethod.TRANSFER if margin.isolated else RescueMethod.REPAY
         remote = (
             "" if self._keeper_key().address == self._keeper else "its key is in a remote signer"
@@ -357,7 +361,7 @@ class HyperliquidVenue(base.MarginVenue):
             sourceDex=origin,
             destinationDex=dex,
             token=await self._users.usdc(),
-            amount=wire(Decimal(amount).scaleb(-6)),
+            amount=wire(Decimal(amount).scaleb(-6)),  # `wire` formats a number for the API
             fromSubAccount="",
             nonce=self._next_nonce(),
         )
@@ -374,6 +378,7 @@ class HyperliquidVenue(base.MarginVenue):
             "standard": standard,
         }
         if operation == "deposit":
+            # `at_stake` estimates what a liquidation of the account would cost.
             rescue = self._deposits.prepare(draft, account.owner, state.at_stake)
             return base.with_action(rescue, details, repays_on_arrival=not state.account.isolated)
         if operation == "send":
@@ -434,7 +439,7 @@ class HyperliquidVenue(base.MarginVenue):
         return key.sign(action, [address.lower() for address in move_profit.destinations.values()])
 
     async def execute(self, rescue: Rescue) -> None:
-        """Send a stored request or deposit."""
+        """Send a stored request or deposit. Only a deposit has `sends`, its EVM transactions."""
         await (self._deposits.execute(rescue) if rescue.sends else super().execute(rescue))
 
     async def send(self, action: SignedAction) -> str:

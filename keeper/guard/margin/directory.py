@@ -2,6 +2,7 @@
 
 A package adds a kind with an entry point in the group `keeper.guarded_venues`. It names a callable
 that takes a `VenueContext` and returns a `GuardedVenue`, usually a subclass of `MarginVenue`.
+A venue's name may end in `/ACCOUNT`, which selects one of the owner's accounts at an exchange.
 """
 
 import time

@@ -3,6 +3,7 @@
 A hedged pair is a long and a short (its legs) in one asset. If one leg shrinks, the guard reduces
 the other to match it, by the rules in `pairs.py`. The open delta is the value by which the legs
 differ. An account's `Protection` is the status that commands, metrics and alerts show for it.
+`reserves` are the keeper's balances that several accounts may draw on.
 """
 
 from collections.abc import Mapping

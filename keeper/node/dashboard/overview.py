@@ -150,7 +150,7 @@ class Overview:
         resolved = isinstance(change, AlertResolved)
         state = Urgency.INFO if resolved or alert.kind == "starting" else alert.definition.urgency
         text = alert.definition.resolved if resolved else alert.definition.title.removesuffix(".")
-        about = alert.about
+        about = alert.about  # the chain, account or keeper that it concerns; may be empty
         if alert.kind == "breaker":
             about = subject_text(about)
         elif about.isdigit():

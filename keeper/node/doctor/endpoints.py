@@ -180,7 +180,7 @@ async def check_finality_and_forks(
     findings = []
     for endpoint in responding:
         name = redact_url(endpoint.url)
-        findings += await check_pinned_call(chain, endpoint.url, rpc)
+        findings += await check_pinned_call(chain, endpoint.url, rpc)  # `eth_call` at a block hash
         final = await rpc(endpoint.url, "eth_getBlockByNumber", ("finalized", False))
         if final is None:
             text = f"{name} reports no finalized block"

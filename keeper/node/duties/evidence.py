@@ -24,6 +24,7 @@ async def submit_evidence(
     """Return the outcome of the call, or None if no attempt reached the contract.
 
     The executor sends the transaction, and the chain's watcher supplies the latest block time.
+    An intent is a request to the executor, and `MODE_OFF` means that the keeper is not live.
     """
     for delay_s in (0, *RETRY_DELAYS_S):
         await trio.sleep(delay_s)

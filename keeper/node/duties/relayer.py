@@ -80,7 +80,8 @@ RELAYED_KINDS = frozenset(
     }
 )
 """The relayed kinds of decision. Awards are executed by their winners
-(keeper/node/duties/awards.py).
+(keeper/node/duties/awards.py). `Filled` and `Unfilled` attest to a cross-chain order's outcome,
+`Stop` vetoes a forged decision, and `Stay` challenges a withdrawal that bypasses the keepers.
 """
 
 
@@ -187,6 +188,7 @@ class DecisionRelayer:
         begun = (
             award for award in awards if award.task.id == decision.key and award.start <= now_s
         )
+        # `step` is the length of a runner-up's window.
         return next((award.step for award in begun), 0.0)
 
     def on_seal(self, view: int) -> None:
@@ -256,6 +258,7 @@ class DecisionRelayer:
     def _log_refusal(self, item: _PendingDecision, outcome: TaskOutcome) -> None:
         """Log a cause for which a decision failed twice in a row, once per chain and kind."""
         decision, before = item.decision, item.refusal
+        # `MODE_OFF` means that the keeper is not live, and so sends nothing.
         failed = outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF
         item.refusal = (outcome.detail or outcome.reason or outcome.status) if failed else ""
         if not failed or item.refusal != before or item.refusal.endswith(ALREADY_DONE):

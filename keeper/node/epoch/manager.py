@@ -109,6 +109,7 @@ class EpochManager:
             else []
         )
 
+    # A wait describes one thing that the keeper waits for. A link is a connection to a peer.
     def _committee_waits(self) -> list[waits.Wait]:
         parts, tables = self.parts, self.registry.tables()
         if parts.network.hub not in tables:
@@ -127,6 +128,7 @@ class EpochManager:
         if (newest := self.work.snapshots.newest) is None:
             return start
         setting = (self.work.session if isinstance(self.work, MemberWork) else self.work).setting
+        # A seat is a place in the committee; these waits concern the next committee change.
         seat = waits.SeatWaits(setting, newest, tables, parts.keys.address)
         return start + seat.all(self.keygen.missing(), links)
 
@@ -234,7 +236,7 @@ class EpochManager:
             hub = self.parts.watchers[self.parts.network.hub]
             while self.registry.newest() is None:
                 with trio.move_on_after(POLL_S):
-                    await hub.moved.wait()
+                    await hub.moved.wait()  # until the index of the hub's events changes
             nursery.cancel_scope.cancel()
 
     def _on_ceremony_start(self, ceremony: KeyCeremony) -> None:

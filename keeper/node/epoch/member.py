@@ -149,6 +149,7 @@ class MemberWork:
             ),
         )
         self.state = self.session.state
+        # A false head is a block that a member signed as final, but that its chain lacks.
         self.false_heads = FalseHeadReporter(
             parts.network, parts.executor, parts.watchers, self.session.me
         )
@@ -175,7 +176,7 @@ class MemberWork:
         self._build_hedger()
         self.bridge_relayers = BridgeRelayers(parts, config)
         reserved_tokens = dict if self.filler is None else self.filler.reserved_tokens
-        traffic = self.bridge_relayers.traffic
+        traffic = self.bridge_relayers.traffic  # the latencies of other senders' transfers
         self.routing = build_routing_runner(
             parts, config, setting, self.auction.costs, reserved_tokens, traffic
         )
@@ -192,6 +193,7 @@ class MemberWork:
             parts.metrics,
             headers=HeaderLog(parts.store),
         )
+        # This executes traders' pending orders at the network's own venues, for a fee.
         self.trades = TradeFiller(
             parts.network,
             parts.watchers,
@@ -202,9 +204,11 @@ class MemberWork:
             parts.metrics,
             earned=partial(EventLog(parts.store).record_earning, kind=EarningKind.FILL_FEES),
         )
+        # This activates the next committee on every chain after its timelock.
         self.activator = Activator(
             parts.network, parts.watchers, parts.executor, self.session.me, committee.size
         )
+        # This finishes the vaults' queued decisions, and moves balances to a replacement vault.
         self.vault_upkeep = VaultUpkeep(
             parts.network,
             parts.parameters,
@@ -213,6 +217,7 @@ class MemberWork:
             self.session.me,
             committee.size,
         )
+        # This splits the auction prices that a venue has collected.
         self.fees = FeeDistributor(setting, parts.watchers, parts.executor, self.session.me)
         self.award_runner = AwardRunner(
             parts.network,
@@ -256,7 +261,7 @@ class MemberWork:
             nursery.start_soon(self._catch_up.cancel_when_left_behind, nursery.cancel_scope)
             await self.session.run()
             nursery.cancel_scope.cancel()
-        return self.state.last is not None
+        return self.state.last is not None  # `last` is the epoch's last snapshot
 
     def _build_deleverage(self) -> None:
         setting, costs = self.session.setting, self.auction.costs

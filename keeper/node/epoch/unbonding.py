@@ -30,7 +30,7 @@ class UnbondingEnd:
     async def run(self) -> None:
         """Follow the bond until cancelled."""
         while True:
-            new_block = self._hub.moved
+            new_block = self._hub.moved  # an event that is set when the index changes
             if self._status() is not BondStatus.LEAVING:
                 self.until = None
             elif self.until is None:

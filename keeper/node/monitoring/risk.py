@@ -89,6 +89,7 @@ class RiskReporter:
             else:
                 log.info("parameters_in_force", digest=digest, view=snapshot.header.view)
 
+    # A table holds one chain's indexed contract events as of a block.
     def _tables(self, snapshot: Snapshot) -> dict[ChainId, Table] | None:
         """Return the tables at the snapshot's cut, or None where an index no longer holds one."""
         tables = {}
@@ -120,6 +121,7 @@ def tick_of(parts: NodeComponents, snapshot: Snapshot, tables: Mapping[ChainId, 
     network = parts.network
     state = snapshot.state.rules.get(governance.STATE_KEY, b"")
     parameters = governance.in_force(parts.parameters, state)
+    # `header.tick` counts the fixed time steps of consensus since the network began.
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
     marks = marks_of(
         network, parameters.margin, snapshot.state.prices, tables, snapshot.cut, now_ms

@@ -60,6 +60,7 @@ class ShipmentDeliveries:
         head = await self._chains[call.chain].head()
         deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
         key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
+        # An intent is a request to the executor, which sends the transaction.
         request = BRIDGE_DELIVERY_PROFILE.intent(
             key, call, deadline, "deliver an own transfer", value=call.value, bridge=shipment.bridge
         )

@@ -4,7 +4,7 @@
 
 Borrowers that are already liquidatable are left to the venue runner. A bid cannot be simulated,
 because its price is not on the chain yet. `Close` enforces its profit, and a bundle that fails is
-not mined and costs nothing. Shadow and dry mode only count the bids. An error is shown in the
+not mined and costs nothing. Outside live mode, bids are only counted. An error is shown in the
 status and never stops the runner.
 
 An oracle auction (OEV) sells the right to backrun a price update, and the bid is a tip that the
@@ -170,6 +170,7 @@ class OracleAuctionBidder:
 
     async def _follow_feeds(self) -> None:
         while True:
+            # The forecast needs to know which prices are derived from which feeds.
             await self._catch_errors("feeds", self._venue.read_base_feeds)
             await trio.sleep(POLL_S)
 

@@ -96,6 +96,7 @@ class CreditRule(DecisionRule):
                 for leg in legs
                 if _is_counted(context, leg, increase_stopped(request.chain, leg.market))
             ]
+            # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
             free = free_collateral(engine, reliable_legs(context, engine, counted), account_limits)
             if (
                 free is None
@@ -188,7 +189,7 @@ def _insolvent(context: Context, account: bytes) -> bool:
 
 
 def _extra_collateral(context: Context, request: CreditRequest) -> int:
-    """Return the additional free collateral required while increases are slowed, µUSD."""
+    """Return the additional free collateral required while a breaker slows increases, µUSD."""
     slow = slowed(context, RestrictedAction.INCREASE, request.chain)
     return (
         ceil_div(request.limit * context.parameters.breakers.slow_initial_ppm, PPM) if slow else 0
@@ -254,5 +255,5 @@ def _decision(context: Context, request: CreditRequest) -> Decision:
         key=request.chain.to_bytes(8, "big") + request.account,
         fields=(request.account, request.limit, request.nonce, expiry),
         expiry=expiry,
-        holds=((request.account, request.limit),),
+        holds=((request.account, request.limit),),  # counted against the account while in flight
     )

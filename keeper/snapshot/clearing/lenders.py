@@ -90,6 +90,7 @@ class Lenders:
         if must_wait or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
             return ledger, value
         debts = Counter[bytes]()
+        # Requests made before the time `answered` have been served.
         due = self._due(spec, records, before.answered)
         defers_pricing, is_solvent = (
             self.context.rule_set >= 2,
@@ -116,6 +117,7 @@ class Lenders:
                 shares, value = _apply_request(shares, value, request)
         answered = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=answered, committed=tuple(committed))
+        # With `small_first`, small claims are paid in full if too little is free for all.
         shares, paid = shares.pay_queue(value.low, value.low - needed, small_first=defers_pricing)
         debts.subtract(paid)
         ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
@@ -161,6 +163,7 @@ class Lenders:
         limits = self._limits.get(account, {})
         if not any(limits.values()) and not any(leg.size for leg in perp_legs):
             return True
+        # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
         free = free_collateral(
             self.context.engine, reliable_legs(self.context, self.context.engine, legs), limits
         )

@@ -131,7 +131,11 @@ def _add_position(holdings: PoolHoldings, engine: Engine, leg: Leg) -> None:
 
 
 def pool_value(holdings: PoolHoldings, ledger: LossLedger, pool: bytes) -> PoolValue:
-    """Return a pool's value at the prices of its holdings."""
+    """Return a pool's value at the prices of its holdings.
+
+    `ledger` tracks the settlement of profits and losses, and `pool` is the pool's account. Unpriced
+    deposits are loans to the pool for which the lenders have no shares yet.
+    """
     own = (
         holdings.assets
         - holdings.unrealised_gain

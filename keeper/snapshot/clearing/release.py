@@ -167,6 +167,7 @@ def _allowed(
             remaining, held_back = _discount_stale_legs(context, engine, request.chain, remaining)
         except Unpriced:
             return False
+    # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
     free = free_collateral(engine, reliable_legs(context, engine, remaining), account_limits)
     return free is not None and free >= held_back
 

@@ -55,6 +55,7 @@ class VetoRule(DecisionRule):
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the known legitimate leaves and this view's vetoes."""
         legitimate = frozenset(_CODEC.decode(state))
+        # The number of outstanding decisions is limited, per kind and in total.
         capacity = free_slots(context, "Stop", MAX_PER_VIEW)
         vetoes: list[Decision] = []
         waiting: set[bytes] = set()

@@ -53,7 +53,11 @@ def free_bonds_of(
     charges: Iterable[Charge],
     order_locks: Mapping[bytes, int],
 ) -> FreeBonds:
-    """Return every bonded keeper's free bond. `charges` are penalties not yet sealed."""
+    """Return every bonded keeper's free bond.
+
+    `charges` are penalties not yet sealed, and `order_locks` is the bond per keeper that is locked
+    for cross-chain orders.
+    """
     hub = context.network.hub
     records = context.tables.get(hub)
     bond_records: dict[bytes, BondRecord] = {}

@@ -72,6 +72,7 @@ class RebatePayer:
         return [
             balance
             for balance in self._balances.spendable(account, self.context.network.hub)
+            # The settlement assets have the lowest ranks.
             if balance.rank < settlement and not finality_broken(self.context, balance.chain)
         ]
 
@@ -85,6 +86,7 @@ class RebatePayer:
         )
         if not is_fresh(context, legs):
             return None
+        # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
         counted = reliable_legs(context, context.engine, legs)
         return free_collateral(context.engine, counted, self._limits.get(account, {}))
 
@@ -112,6 +114,7 @@ class RebatePayer:
         source = min(
             sources,
             key=lambda balance: (
+                # Prefer a payment that is worth its fee, and then the order's origin chain.
                 _tokens(balance, value) < balance.minimum,
                 balance.chain != rebate.origin,
             ),

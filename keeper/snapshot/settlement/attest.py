@@ -49,6 +49,7 @@ class AttestationRule(DecisionRule):
 
     def derive(self, context: Context, state: bytes) -> tuple[bytes, tuple[Decision, ...]]:
         """Return the attestations of this view."""
+        # Outstanding decisions are neither executed nor expired, and each takes a limited slot.
         in_flight = {decision.leaf for decision in context.outstanding}
         slots = {kind: free_slots(context, kind, MAX_PER_VIEW) for kind in ("Filled", "Unfilled")}
         decisions: list[Decision] = []
@@ -67,6 +68,7 @@ def _due(context: Context) -> Iterator[Decision]:
     for spec in context.network.chains:
         halted = finality_broken(context, spec.id)
         if spec.id in context.tables and spec.id in context.cut and not halted:
+            # A chain's table holds its contract events at the cut.
             delivered[spec.id] = fills(spec, context.tables[spec.id])
     waiting = [
         order
