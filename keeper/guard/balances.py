@@ -1,7 +1,8 @@
 """Read the token and gas balances of the guard's account on every chain, and the gas prices.
 
 On a chain with guarded accounts, the balances are part of the call that reads the positions. A
-chain that only holds funds is read every `IDLE_S`, which is 576 calls a day.
+chain that only holds funds is read every `IDLE_S`, which is 576 calls a day. A rescue is one action
+of the guard, such as a repayment.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -77,6 +77,7 @@ class SourceFinder:
 
     def sources_for(self, account: GuardedAccount, position: Position) -> list[FundingSource]:
         """Return the keeper's funds that could repay a position's debts."""
+        # `account.sources` are the (chain, asset) pairs that may be bridged; empty allows all.
         sources, origins = [], set()
         for debt in position.debts:
             key = debt.token, debt.blocked_reason
@@ -158,6 +159,7 @@ class SourceFinder:
         fixed = debt.value_of(terms.fee_fixed)
         bridge = route.bridge.address(crossing)
         send_gas = balances.gas.with_approval(crossing.origin, CallKind.BRIDGE_SEND, bridge)
+        # `terms.value` is the bridge's fee in the native token.
         fixed += balances.gas_cost(crossing.origin, send_gas, terms.value)
         delivery_gas = balances.gas.units(self._chain, CallKind.BRIDGE_DELIVERY, bridge)
         fixed += 0 if repays else balances.gas_cost(self._chain, delivery_gas)

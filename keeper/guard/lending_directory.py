@@ -92,6 +92,7 @@ class LendingVenues:
 
     def for_rescue(self, rescue: Rescue) -> LendingChain | None:
         """Return the chain on which a rescue takes effect."""
+        # A bridge transfer has a `crossing`: its asset, origin and destination.
         if rescue.crossing is not None:
             return self.chains.get(rescue.crossing.destination)
         return self.chains.get(rescue.sends[-1].chain) if rescue.sends else None

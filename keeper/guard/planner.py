@@ -10,6 +10,9 @@ A trigger is the health factor below which the guard acts, and a target is the o
 A reserve is a balance of the keeper that several accounts may draw on. A funding source is one way
 to help an account: funds at the venue, a bridge transfer, or an unwind (a sale of the position's
 own collateral). A rescue is one use of a source.
+
+An account's `rule.level(seconds)` is the trigger for funds that take that long, and `step_ppm` is
+the default distance from trigger to target. `NO_DEBT` is the health factor without debt.
 """
 
 from collections import defaultdict
@@ -188,6 +191,7 @@ ANY_OWN_FUNDS = FundingSource(RescueMethod.REPAY, "", "", capacity=NO_DEBT, seco
 def _full_rescue(draft: _PlanInProgress) -> int:
     state = draft.account.state
     if draft.trigger < state.health_ppm < NO_DEBT:
+        # Assume the price fall that brings the account down to its trigger.
         state = state.shocked(PPM - draft.trigger * PPM // state.health_ppm)
     return state.needs(ANY_OWN_FUNDS, draft.target)
 

@@ -110,6 +110,7 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     added = -(-added // CONCENTRATION_UNIT)
     keep = np.maximum(field[col.MAINTENANCE], field[col.MAINTENANCE_FLOOR] + added)
     open_ = np.maximum(field[col.INITIAL], field[col.INITIAL_FLOOR] + added)
+    # LATENCY is a surcharge for the time that it takes to reach funds on the leg's chain.
     keep, open_ = keep + field[col.LATENCY], open_ + field[col.LATENCY]
     live = perp & (size != 0)  # open positions
     wrong |= live & ((keep >= col.RATIO_LIMIT) | (open_ >= col.RATIO_LIMIT))
@@ -161,7 +162,11 @@ def _hedges(
     count: int,
     table: BookColumns,
 ) -> tuple[Ints, Ints]:
-    """Return each account's maintenance and initial requirement, netted per underlying."""
+    """Return each account's maintenance and initial requirement, netted per underlying.
+
+    The hedged part needs margin for the assumed price gap between venues (`basis`). A hedge across
+    several chains adds the highest surcharge of their bridges (`classes`).
+    """
     width = max(1, len(table.basis))
     at = (owner * width + field[col.UNDERLYING])[live]
     long, short, max_keep, max_open, chains = (np.zeros(count * width, np.int64) for _ in range(5))

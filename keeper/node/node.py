@@ -5,7 +5,9 @@ start ─▶ chains respond, indexes start ─▶ p2p ─▶ EpochManager: the f
 
 The home is the keeper's data directory. A watcher keeps the index of one chain's contract events. A
 keeper outside the committee is a follower, and does not vote. The executor signs and sends
-transactions, and the guard protects the owner's positions from liquidation.
+transactions, and the guard protects the owner's positions from liquidation. The archive stores the
+final snapshots, and the recorder logs what the policies saw and decided. The restarter runs a
+component again after an unexpected exception.
 """
 
 from collections.abc import Callable, Iterable
@@ -118,6 +120,7 @@ class Node(BaseNode):
         self.p2p = Libp2pNetwork(
             keys.identity,
             config.p2p.listen,
+            # A card is the signed file with which an operator joins a key generation.
             (*config.p2p.bootstrap, *card_addresses(config.keys)),
             metrics=self.metrics,
             score_store=StoredScores(self.store),

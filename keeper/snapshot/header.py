@@ -10,7 +10,8 @@ The seal signs the decision root below.
 The hash is the keccak of the ABI encoding, so a contract can verify a header too.
 
 `imr` and `mmr` are the initial and maintenance margin requirements. `book_hash` is the state hash
-above, and `tick` numbers the network's fixed time steps.
+above, and `tick` numbers the network's fixed time steps. `previous` is the hash of the previous
+header, and `parameters` a hash that identifies the network's parameters in force.
 """
 
 from dataclasses import dataclass

@@ -73,7 +73,7 @@ class Executor:
         self._urgent = schedules.get(SenderRole.URGENT, FEE_SCHEDULES[SenderRole.URGENT])
         self.gas = ledger.gas
         self._capabilities = capabilities_for(mode, keys)
-        self._journal = GroupCommit(ledger, clock)
+        self._journal = GroupCommit(ledger, clock)  # the ledger's only writer
         sender_metrics = SenderMetrics(metrics or Metrics())
         self._workers = {
             (chain, role): SenderWorker(
@@ -206,9 +206,10 @@ class Executor:
         for index, (submitted, task) in enumerate(zip(intents, stored, strict=True)):
             if task is None or task.open:
                 schedule = self._urgent if submitted.urgent else worker.schedule
-                if submitted.exclusive:  # no other keeper competes for it
+                if submitted.exclusive:  # no other keeper competes, so it needs no high tip
                     schedule = replace(schedule, races=False)
                 gas = dependent_gas(schedule, prepared.sequence_gas if prepared else 0)
+                # Hints are not stored. `after` is the task that must be mined first.
                 worker.hints[submitted.key] = (
                     Hints(schedule, after=intents[index - 1].key, gas=gas)
                     if index

@@ -96,7 +96,7 @@ LIQUIDATION_PROFILE = TransactionProfile(
 )
 """Liquidates. An award expires with its window instead, and then passes to another keeper."""
 ACTIVATION_PROFILE = TransactionProfile(SenderRole.SETTLEMENT, lifetime_s=600, cap_usd=300)
-"""Activates a new committee after its timelock, which writes every member's seat."""
+"""Activates a new committee after its timelock, which stores every member's address."""
 SLASHING_PROFILE = TransactionProfile(SenderRole.URGENT, lifetime_s=3_600, cap_usd=150)
 """Reports misbehaviour. The reward is a tenth of the bond, and the evidence stays valid."""
 BRIDGE_DELIVERY_PROFILE = TransactionProfile(

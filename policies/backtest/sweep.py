@@ -4,8 +4,9 @@ A sweep runs one backtest for each combination of settings, period and seed. It 
 to OUT.part, so that an interrupted sweep resumes, and finally writes the output file OUT in the
 order of the runs. OUT has the same bytes whether one machine or a cluster wrote it.
 
-A record is a file of market data. A walk-forward test splits it into periods (`stretches`), and
-scores the best settings of each period on the next. Rivals are simulated competing bidders.
+A record is a file of market data, and a tick is one of its price updates. A walk-forward test
+splits the record into periods (`stretches`), and scores the best settings of each period on the
+next. Rivals are simulated competing bidders.
 """
 
 import hashlib
@@ -276,7 +277,7 @@ def sweep(
                     ticks_per_period,
                     save_score,
                     max_processes=at_once,
-                    closes=False,
+                    closes=False,  # keep only the score, not each liquidation
                 )
             )
     rows = tuple(saved.rows[at] for at in range(len(plans)))

@@ -11,6 +11,7 @@ The liquidation policies bid on the best offer. A depth curve gives a sale's pri
 `Term` holds a venue's parameters for one collateral or market: its bonus and threshold, its dust
 limit (`min_left`), the most that one call may repay (`cover`) and the collateral that the venue can
 pay out (`room`). A task's `loan` is the available flash loan, and `close_ppm` its close factor.
+`loan_ppm` is that loan's fee, and a term's `fee_ppm` is the protocol's share of the bonus.
 """
 
 from collections.abc import Sequence

@@ -252,6 +252,7 @@ class Watcher:
         if cut is None:
             return
         table = self._store.table(cut.number)
+        # `account_root` is the agreed hash of the events up to that block.
         if table.root == cut.account_root:
             self._store.advance_to(cut.number, cut.hash)
             self._begin(self.index, cut, table)

@@ -81,7 +81,11 @@ class _Quote:
 
 
 class HookDeposits:
-    """The deposit routes from all chains that have an endpoint."""
+    """The deposit routes from all chains that have an endpoint.
+
+    `service` is the URL of Circle's API. `evm` is the guard's part for loans, whose balances and
+    transaction tracker the deposits share.
+    """
 
     def __init__(
         self,
@@ -145,6 +149,7 @@ class HookDeposits:
         """Return the routes that an account may use; `direct` if a deposit adds to its margin."""
         sources, balances = [], self._evm.balances
         for chain, quote in self._quotes.items():
+            # `account.sources` are the (chain, asset) pairs that it may use; empty allows all.
             if account.sources and (chain, symbol("USDC")) not in account.sources:
                 continue
             funds, chain_name = balances.funds[chain], known.chain_name(chain)

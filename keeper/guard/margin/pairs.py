@@ -12,6 +12,10 @@ is within its *band*, the tolerance.
 
 A leg that is a loan is reduced by an unwind: a sale of its collateral under an order that the owner
 signed. A hedge order is such an order that may also sell beyond the debt.
+
+A source is one way to help an account, and a rescue is one use of it. `micro` converts dollars to
+µUSD, or a fraction to ppm. An unwind applies only below the health factor `below_ppm`, which is
+`NO_DEBT`, the highest value, if its order has no such limit.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -347,6 +351,8 @@ def _move_profit(
     pending = [action for decision in decisions.values() for action in decision.actions]
     spent += sum(action.amount for action in pending if action.source.id == offer.source.id)
     state = account.state
+    # `level` is the health factor below which the guard acts if funds take this long to arrive.
+    # It then restores `step_ppm` more than that.
     level = state.rule.level(offer.source.seconds)
     needed = (
         state.needs(ANY_OWN_FUNDS, level + state.rule.step_ppm) - decisions[loser.account].available

@@ -7,6 +7,7 @@ The guard gets the health factor 1 / (1 − distance to liquidation). At 10 time
 The swing is a measure of recent volatility; see `trigger.py`. A trigger is the health factor below
 which the guard acts. A source is one way to help the account: added margin, or a reduction of a
 position (`UNWIND`). An account's surplus is its equity minus its maintenance margin.
+`micro` converts dollars to µUSD, and `NO_DEBT` is the highest health factor.
 """
 
 from dataclasses import dataclass, replace
@@ -55,6 +56,7 @@ class MarginState:
     @cached_property
     def rule(self) -> TriggerRule:
         """The levels for its swing and for the maintenance rates of its markets."""
+        # `tiers[0][0]` is the maintenance rate of a market's first size tier.
         weighted = sum(
             (abs(holding.value) * holding.tiers[0][0] for holding in self.account.holdings), ZERO
         )
@@ -97,6 +99,7 @@ class MarginState:
 
     def spare_margin(self) -> int:
         """Return what can leave the account without bringing it near any trigger."""
+        # Keep the highest trigger, plus the step by which a rescue exceeds its trigger.
         keep = distance_at(self.rule.levels[-1][1] + self.rule.step_ppm)
         surplus = self.account.surplus(self.account.adverse_moves(keep))
         return max(micro(min(surplus, self.account.withdrawable)), 0)

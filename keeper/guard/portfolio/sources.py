@@ -75,6 +75,7 @@ def _catalogue(options: PortfolioOptions) -> dict[str, Section]:
     }
     catalogue |= {kind: {"kind": kind} for kind in ("flowkeeper", *exchanges.EXCHANGE_KINDS)}
     for name, section in options.sections.items():
+        # A given section replaces the built-in one with the same Aave `pool` or Morpho `blue`.
         identity = [section.get(key) for key in ("kind", "chain", "pool", "blue")]
         catalogue = {
             other: row

@@ -56,6 +56,7 @@ class OwnerKeyStore:
             " number INTEGER NOT NULL)",
             "CREATE TABLE account_owner_seen (vault BLOB PRIMARY KEY, block INTEGER NOT NULL)",
         )
+        # `number` is the index of the account among its owner's margin accounts.
         self.owners = {
             account: AccountOwner(key, number)
             for account, key, number in store.read("SELECT account, key, number FROM account_owner")

@@ -3,7 +3,7 @@
 Among its keys, "desks" are the liquidators, and "lanes" the sending accounts. Within "routing", a
 lane is one direction of a bridge, and a shipment is one transfer of the keeper's own funds.
 "trouble" is a current error, "guards" are the guarded accounts, and "filling" describes the policy
-that fills cross-chain orders.
+that fills cross-chain orders. A guarded account's "says" explains the guard's decision.
 """
 
 from collections.abc import Iterator, Mapping

@@ -19,6 +19,7 @@ CONNECT_TIMEOUT_S = 10.0
 """Time to connect to a bootstrap keeper: a name lookup and a few dials."""
 _REMEDIES = {
     Reach.UNKNOWN: "start another keeper, and name it in p2p.bootstrap",
+    # MOVED: peers reached this keeper only at an address that it does not announce.
     Reach.MOVED: "set p2p.announce to the new address, or to a DNS name that follows it",
     Reach.UNREACHABLE: "open the port in the firewall, or forward it at the router",
 }

@@ -118,6 +118,7 @@ class Activator:
         deadline = self._watchers[spec.id].time + ACTIVATION_PROFILE.lifetime_s
         salt = spec.id.to_bytes(8, "big") + deadline.to_bytes(8, "big")
         call = Call(spec.id, contract, encode_call("Committee", "activate", members))
+        # `change.config` is the hash that identifies the next committee.
         idempotency_key = keccak(b"activate" + salt + change.config)
         request = ACTIVATION_PROFILE.intent(
             idempotency_key, call, deadline, f"activate epoch {rotation.epoch + 1}"

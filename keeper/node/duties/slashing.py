@@ -61,6 +61,7 @@ class Slasher:
         call = Call(self._network.hub, bonds, data)
         description = f"member {evidence.culprit} equivocated in view {evidence.view}"
         outcome = await submit_evidence(self._executor, self._hub, call, description)
+        # None means that no attempt reached the contract, so the member may be reported again.
         if outcome is None:
             self._reported.discard((evidence.config, evidence.culprit))
         elif outcome.succeeded:

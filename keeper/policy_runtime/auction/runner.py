@@ -9,6 +9,8 @@ filler's bids for orders share the commitment, because a keeper may make only on
 
 An act is the policy's decision to bid. Bids are first published as a hash, the commitment, and are
 revealed once consensus has included (certified) it. The filler delivers cross-chain orders.
+A subject is the id of the position or order that a bid is for, and a vector is all of a keeper's
+bids in one round. The modes are, from the lowest: off, shadow (log only), dry (simulate) and live.
 """
 
 from collections import deque
@@ -176,6 +178,7 @@ class AuctionRunner:
         self._report_uncertified(state)
         self._on_state(state)
         self._newest = snapshot
+        # `collecting` is the round that accepts commitments, or 0 if there is none.
         self._collecting_round = state.collecting
         self._tasks = {task.target.subject: task for task in self._biddable_tasks(snapshot, state)}
         self._near_liquidation = frozenset(self._tasks) - {
@@ -190,6 +193,7 @@ class AuctionRunner:
     def _report_uncertified(self, state: AwardState) -> None:
         """Count, log and record every published commitment that missed its round."""
         for certification in self.bidder.certifications(state):
+            # Only a vector with bids for orders has a `payee`.
             if not self._publishes_bids and certification.vector.payee is None:
                 continue
             self.recent.append(not certification.refused)

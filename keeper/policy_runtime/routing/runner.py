@@ -9,7 +9,8 @@ last, so that a decision reflects all earlier ones.
 
 A lane is one bridge for one asset in one direction, and a shipment is one transfer over it. An act
 is a policy's decision, and `approve_shipment` checks it against the operator's limits. The
-settlement account is one of the keeper's sending addresses.
+settlement account is one of the keeper's sending addresses. The mode is off, shadow (log only),
+dry (simulate) or live. The filler is the component that delivers cross-chain orders.
 """
 
 import time
@@ -68,7 +69,7 @@ MAX_ACTS = 32
 class RoutingRunner(PolicyLoop):
     """Moves one keeper's funds as its policy decides, within the operator's limits."""
 
-    POLLS = True
+    POLLS = True  # `_poll` runs after each pause in which no snapshot has arrived
 
     def __init__(
         self,
@@ -152,7 +153,7 @@ class RoutingRunner(PolicyLoop):
         base_view = self._build_view(snapshot)
         prices = self._prices(base_view)
         quotes = await self._quotes(base_view, prices, poll, now_ms)
-        stopped = inventory.stop_predicate(base_view)
+        stopped = inventory.stop_predicate(base_view)  # whether a circuit breaker stops a lane
         state = self._routing_state(prices, quotes, poll, stopped, now_ms)
         view = self._view(base_view, state, poll)
         self.quotes = view.bridges
@@ -262,7 +263,7 @@ class RoutingRunner(PolicyLoop):
             quotes,
             prices,
             shipments,
-            busy_chains(shipments, poll.observations),
+            busy_chains(shipments, poll.observations),  # those that a shipment is about to leave
             stopped,
             {chain: ref.number for chain, ref in poll.finals.items()},
         )

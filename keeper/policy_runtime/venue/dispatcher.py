@@ -5,7 +5,8 @@ and the approvals that they need, hold the chain's lock, because all venues shar
 
 An act is a policy's decision to liquidate one position, with the sale of its collateral. Its view
 is the market data of the block on which the policy decided, and `view.view` is that block's number.
-In the names of metrics and log events, `desk` means the liquidator of one venue.
+In the names of metrics and log events, `desk` means the liquidator of one venue. Only live mode
+sends transactions: shadow mode logs them, and dry mode simulates them.
 """
 
 from collections import Counter
@@ -64,7 +65,7 @@ class ActDispatcher:
         name, venue: the venue.
         services: shared by all venues.
         report: called with a subject and an error, or with an empty text when the error is over.
-        scoreboard: records the decisions, if the venue has one.
+        scoreboard: compares the decisions with the liquidations on chain, if the venue has one.
     """
 
     def __init__(
@@ -94,6 +95,7 @@ class ActDispatcher:
         self.predicted = self.realised = self.kept = 0
         """`kept` is the profit of acts whose seized collateral the keeper holds unsold."""
         self.caveat = ""
+        """Why the last act's predicted profit could not be simulated, or an empty text."""
         self._acts_total = services.metrics.counter(
             "keeper_desk_acts_total",
             "Liquidations on third-party venues, by outcome.",
@@ -149,6 +151,7 @@ class ActDispatcher:
             if act.task in outdated:
                 continue
             task = tasks[act.task]
+            # `task.loan` is the largest available flash loan.
             uses_flash_loan = task.loan >= act.size or not self._live
             if not self._is_new(act, task.account) or not (uses_flash_loan or can_spend):
                 continue

@@ -6,6 +6,10 @@
 Perps is the venue's contract. Each venue has its own pool, so a wrong price at one venue costs the
 lenders of another nothing. A credit lasts an hour, is renewed at half time, and is replaced at once
 when the pool's value falls.
+
+The ledger tracks settled profits and losses, and the lenders' shares of each pool. Records are a
+chain's newest contract events. `held_back` is, per market, the amount to withhold from the credit
+if its price is stale, and `has_unpriced` means that a position has no price at all.
 """
 
 from collections.abc import Mapping, Sequence
@@ -117,6 +121,8 @@ def _credits(context: Context, spec: ChainSpec, records: Records) -> list[Credit
     """Return a pool's current credit, and newer ones that have not reached the venue yet."""
     pool = pool_account(context.network, spec.id)
     granted = perps.credit_limit(spec, records, pool)
+    # `outstanding` decisions are sealed but not executed. Their fields are (account, limit,
+    # nonce, expiry).
     in_flight = (
         CreditLimit(
             spec.id, decision.contract, pool, *(field_int(decision, at) for at in (1, 2, 3))
@@ -159,6 +165,6 @@ def _renewal(
             key=spec.id.to_bytes(8, "big") + newest.account,
             fields=(newest.account, limit, newest.nonce + 1, expiry),
             expiry=expiry,
-            holds=((newest.account, limit),),
+            holds=((newest.account, limit),),  # counts against the pool while it is in flight
         )
     ]

@@ -38,6 +38,7 @@ def carried_over(context: Context, before: AwardState) -> AwardState:
         )
     excused = tuple(replace(award, liable=False) for award in before.orders.awards)
     orders = replace(before.orders, awards=excused)
+    # `collecting`, `late` and `revealing` are the bid rounds in progress.
     return replace(before, collecting=0, late=(), revealing=(), awards=tuple(awards), orders=orders)
 
 

@@ -60,7 +60,7 @@ class MissedTurns:
         """Return the unix second at which the keeper's cooldown ends.
 
         Args:
-            doublings: how many times the cooldown can double (`jail_after`).
+            doublings: how many times the cooldown can double, a governed parameter (`jail_after`).
         """
         if not self.count:
             return 0

@@ -89,4 +89,5 @@ def _task(
     reserve = ceil_div(bonus * parameters.competition.reserve_ppm, PPM)
     if size:
         lock = bond_lock(value, reserve, parameters)  # the part of its bond that a winner risks
+        # The third field, the view in which the task opened, is 0 because it is not open.
         yield LiquidationTask(target.subject, target, 0, size, value, bonus, reserve, lock)

@@ -120,6 +120,7 @@ class _LedgerPayments:
 
     def _new_payments(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""
+        # `outstanding` decisions are sealed but not executed, and `leaf` is a decision's hash.
         for decision in sorted(self.context.outstanding, key=lambda decision: decision.order):
             if decision.chain == self.spec.id and decision.leaf not in served:
                 yield from self._payments_for(decision)
@@ -134,6 +135,8 @@ class _LedgerPayments:
 
     def _payments_for(self, decision: Decision) -> Iterator[BitcoinPayment]:
         """Yield a payment for each committee's coins: the first that suffices is taken."""
+        # A Release's fields begin with (account, token, amount, to, nonce), and a Transfer's with
+        # (from, to, token, amount).
         account = field_bytes(decision, 0)
         if decision.kind == "Release":
             amount, to = field_int(decision, 2), pay_to_key_hash(field_bytes(decision, 3))

@@ -50,6 +50,7 @@ class DeferredSales:
             and state.value(asset, cash) < MIN_LEFTOVER  # below Aave's dust limit
             for asset in borrower.collateral_terms
         ]
+        # `state.funds` are the keeper's own balances.
         has_funds = any(
             leg.kind is LegKind.DEBT and state.funds.get(leg.market) for leg in borrower.legs
         )

@@ -213,6 +213,7 @@ class MarketTable:
         )
         for index, market in enumerate(markets):
             market.totals = totals[index]
+            # `params.rates` is the address of the interest rate model, or zero for none.
             market.rate = outputs[index] if any(market.params.rates) else bytes(32)
             if not market.watched:  # a watched market may already have the price of a later block
                 market.price = outputs[len(markets) + index]
@@ -294,6 +295,7 @@ class MarketTable:
             if market is None or market.problem:
                 continue
             pool, unit = market.pool, self.debt_usd(market, 1)
+            # A pre-liquidation's incentive rises with the LTV, up to `incentives[1]`.
             bonus = (
                 market.pre.incentives[1] / WAD - 1 if market.pre else market.params.bonus_ppm / PPM
             )

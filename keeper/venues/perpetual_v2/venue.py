@@ -55,6 +55,7 @@ class PerpVenue:
         self._tasks = OpenTasks(market.clearing + market.base)
         self._native_price = 0
         self.near: tuple[Near, ...] = ()
+        # `shadow` is whether nothing is sent, and `lacks` what must be set up before sending.
         self.shadow, self.lacks = False, ""
         self.refused = ""
         """Why a trader of the last view could not be read or liquidated."""
