@@ -12,7 +12,7 @@ def short(identity: bytes) -> str:
 
 
 def keeper_name(address: bytes) -> str:
-    """Return a keeper's name. Unlike its member number, it is the same in every epoch."""
+    """Return a keeper's name. Unlike its index in the committee, it is the same in every epoch."""
     return f"Keeper {short(address)}"
 
 

@@ -6,7 +6,8 @@ unspent. A rescue whose progress is unknown counts as pending.
 A rescue is one action of the guard: a repayment, a bridge transfer, or an unwind (a sale of the
 position's own collateral). Its phase is APPLIED or REVERTED until finality, then DONE or FAILED.
 A `missing` one left the keeper and did not show at its destination, an `outgoing` one withdraws an
-account's profit, and a RECORDED one was only logged, outside live mode.
+account's profit, and a RECORDED one was only logged, outside live mode. A rescue's `seconds` is its
+expected duration, and its `venue` is the exchange that carries it out, if any.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

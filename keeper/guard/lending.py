@@ -6,7 +6,9 @@ transfer, all at the same block.
 A rescue is a repayment, a bridge transfer, or an unwind (a sale of the loan's own collateral). A
 draft is a rescue that the planner has decided and that has no transactions yet. A reserve is a
 balance of the keeper, not an Aave reserve. The ledger is the keeper's list of its transactions.
-A rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED.
+A rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED. A crossing is a
+transfer's asset with its origin and destination chains. An order is the owner's signed permission
+for an unwind; with `max_sold` it may also sell beyond the debt.
 """
 
 from collections import defaultdict, deque

@@ -2,7 +2,8 @@
 
 An unwind repays a loan by selling its own collateral, under an order that the owner signed.
 A hedge order is an unwind order that may also sell beyond the debt, to keep a hedge matched.
-A trigger is the health factor below which the guard acts.
+A trigger is the health factor below which the guard acts, and a rescue is one such action. A
+quote's `reason` is why its route or order is unusable, or empty.
 
 The guard's planner uses the cached results, so an action does not wait for them. They are renewed
 rarely while all accounts are far from their triggers, and often when one is near.
@@ -170,6 +171,7 @@ class OrderQuotes:
         order = self._orders.get(key)
         if order is None or order.signed != signed:
             order = self._orders[key] = _Order(signed, market, position)
+        # `withdraw_first` names collateral that Aave requires to be withdrawn before any other.
         if position.withdraw_first != order.position.withdraw_first:
             order.quote = None
         order.position = position
@@ -218,6 +220,7 @@ class OrderQuotes:
         is_hedge_order = order.signed.order.max_sold > 0
         if is_hedge_order and moved > order.quoted_collateral * tolerated:
             return age >= ORDER_RETRY_S
+        # An unwind starts below `unwind_below_ppm`, and restores `unwind_to_ppm`.
         if position.health_ppm < rule.unwind_below_ppm and faulty:
             return age >= ORDER_RETRY_S
         if position.health_ppm < rule.unwind_to_ppm:

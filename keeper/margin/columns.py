@@ -38,6 +38,7 @@ CONCENTRATION_LIMIT = 2**30
 CHAINS_LIMIT = 60
 
 # The columns of `BookColumns.rates`: the fields of `Rate`, the size's scale and the chain's index.
+# A balance of a token with many decimals is stored as size · scale + quote; other scales are 1.
 
 (
     KIND,

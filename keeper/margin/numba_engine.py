@@ -101,7 +101,7 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
     local,  # per venue, the share of its maintenance margin that must be held there
     scalars,
     outside_guards,
-    out,
+    out,  # one row per integer field of `Margins`, and one column per account
     meets_local,
 ):
     cost, positive_pnl_ppm, scenario_ppm = scalars[0], scalars[1], scalars[2]
@@ -167,6 +167,8 @@ def _run(  # type: ignore[no-untyped-def]  # numba compiles it
                     added = np.int64(0)
                     if rates[k, _CONCENTRATION] != 0:
                         added = -((-rates[k, _CONCENTRATION] * _sqrt_ceil(abs(s))) // _CONC_UNIT)
+                    # `added` is the surcharge on a large position. `_LATENCY` is one for the time
+                    # that it takes to reach funds on its chain.
                     keep = (
                         max(rates[k, _MAINTENANCE], rates[k, _MAINTENANCE_FLOOR] + added)
                         + rates[k, _LATENCY]

@@ -6,7 +6,8 @@ A tick is one fixed time step of consensus. The book holds all accounts' balance
 positions (legs), and the marks are the agreed prices. The watch threshold is the health factor
 below which an account counts as near liquidation. IMR and MMR are the initial and maintenance
 margin requirements, and R is the MMR after hedges are netted. A bridge class is the trust model of
-a chain's bridge.
+a chain's bridge. A key is a leg's (kind, chain, venue, market), and its rate holds the price and
+risk parameters that value it.
 
 Every engine gives the same Tick. The Python engine first screens each account with an upper bound
 on its requirement, computed from sums that it needs anyway:
@@ -192,6 +193,7 @@ def _screen_rate(rate: Rate, scale: int) -> _ScreenRate:
     headroom = min(rate.maintenance - rate.maintenance_floor, rate.initial - rate.initial_floor)
     root = headroom * CONCENTRATION_UNIT // max(1, rate.concentration)
     flat_size = root * root if rate.concentration else NO_SIZE_LIMIT
+    # `latency` is a surcharge for the time that it takes to reach funds on the leg's chain.
     maintenance, initial = rate.maintenance + rate.latency, rate.initial + rate.latency
     return _ScreenRate(
         rate.kind,
@@ -218,6 +220,7 @@ def _screened(
     """Return totals and watched accounts of the Python engine."""
     parameters, engine = marks.parameters, Engine(marks)
     rates = [marks.rate_of(key) for key in book.keys]
+    # `local_ppm` is the share of a venue's MMR that an account must hold at that venue.
     needs_full_model = parameters.local_ppm > 0 or any(v.local_ppm > 0 for v in parameters.venues)
     oversized = {owner(book, leg) for leg in book.wide}
     screen = MarginScreen(rates, book.scales, parameters)

@@ -59,7 +59,7 @@ def create(
         network_file: the descriptor of the network to join; None for a standalone keeper.
         endpoints: RPC URLs by chain.
         password: encrypts the keys.
-        mode: the execution mode: off, shadow, dry or live.
+        mode: transactions are refused (off), logged (shadow), simulated (dry) or sent (live).
         p2p_port: the port for peer connections; None for a standalone keeper.
         http_port: the port for health checks and status.
         bootstrap: the addresses of bootstrap peers.

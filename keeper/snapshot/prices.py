@@ -1,4 +1,4 @@
-"""Agree on each market's price: the lower median of the members' fresh answers.
+"""Agree on each market's price: the lower median of the committee members' fresh answers.
 
 An answer is an oracle price as one member reports it. The tick is the time step of the view.
 
@@ -39,7 +39,10 @@ def agree_prices(
     quorum: int,
     now_ms: int,
 ) -> dict[bytes, AgreedPrice]:
-    """Return one price per market of `ages_ms`; a market never priced is absent."""
+    """Return one price per market of `ages_ms`; a market never priced is absent.
+
+    `parent` holds the prices of the previous snapshot.
+    """
     answers = fresh_answers(ages_ms, observed, now_ms=now_ms)
     agreed: dict[bytes, AgreedPrice] = {}
     for market in sorted(ages_ms):

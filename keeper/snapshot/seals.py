@@ -1,4 +1,4 @@
-"""Prove a decision to a contract: a seal or the members' votes, plus the leaf's Merkle proof.
+"""Prove a decision to a contract: a seal or the committee's votes, plus the leaf's Merkle proof.
 
 A seal is the committee's threshold signature of the Merkle root over one view's decisions.
 It is a Schnorr signature with the nonce point (rx, ry) and the scalar s.
@@ -135,7 +135,7 @@ def voted_view(
 
 
 def is_sealed(fact: SealedFact) -> bool:
-    """Return whether the seal of a fact is a BIP340 signature by its group key."""
+    """Return whether the seal of a fact (a proven leaf) is a BIP340 signature by its group key."""
     message = seal_message(fact.network, fact.epoch, fact.view, fact.root)
     try:
         signature = fact.rx.to_bytes(32, "big") + fact.s.to_bytes(32, "big")

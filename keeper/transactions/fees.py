@@ -39,7 +39,7 @@ class Schedule:
             seconds have passed.
         gas_ppm: gas limit as a share of the estimate.
         races: whether the position within a block matters. If not, a tip above the median is
-            offered only while blocks are full. On a quiet chain the median is another member's tip,
+            offered only while blocks are full. On a quiet chain the median is another keeper's tip,
             and outbidding it would double it every few blocks until it exceeds the fee cap.
     """
 

@@ -1,9 +1,10 @@
 """One sender: an account on one chain, with the only code that assigns its nonces.
 
 A task is one request to send a transaction (an intent), as stored in the ledger, a database. The
-preflight simulates it and reads the fees and the nonce. Logs and metrics call a sender's role
-`lane`. A task's attempts are the transactions signed for it. If a private relay holds the newest
-and it would now revert, the task is released: the next task may use its nonce.
+preflight simulates it and reads the fees and the nonce. A sender's role is the kind of work that
+its account does. Logs and metrics call the role `lane`. A task's attempts are the transactions
+signed for it. If a private relay holds the newest and it would now revert, the task is released:
+the next task may use its nonce.
 
     planned task ─▶ preflight ─▶ sign ─▶ ledger ─▶ broadcast
     signed task  ─▶ receipts and nonce (`observer.py`) ─▶ `lifecycle.decide` ─▶ ledger ─▶ broadcast
@@ -103,7 +104,7 @@ class SenderWorker:
     """Signs, sends and tracks the transactions of one account on one chain.
 
     An idle worker makes no RPC calls. `poll_s` is the shortest time between rounds that nothing
-    has woken.
+    has woken. `journal` writes to the ledger, and commits concurrent changes together.
     """
 
     def __init__(
@@ -510,6 +511,7 @@ def _closing_change(
         fault = preflight and preflight.simulation
         detail = f"the simulation failed: {fault}" if isinstance(fault, RemoteFault) else ""
         return StateChange(intent.key, TaskState.DROPPED, reason, detail)
+    # `done` means that a view call shows the intent as already executed.
     if preflight is not None and preflight.done:
         detail = "the effect is there already"
         return StateChange(intent.key, TaskState.SUPERSEDED, Reason.DUPLICATE, detail)

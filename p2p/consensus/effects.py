@@ -6,7 +6,7 @@ Finalized, Jumped, Equivocated   results for the node
 Refused, Noted                   rejected messages, and events for `keeper explain`
 
 The driver is the loop that does the I/O for the pure core. A tick is a fixed time step, and an
-observation is a member's signed report for one tick.
+observation is a committee member's signed report of chain heads and prices for one tick.
 """
 
 from dataclasses import dataclass

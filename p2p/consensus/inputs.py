@@ -15,7 +15,7 @@ class Started:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A member's message arrived over its authenticated stream."""
+    """A committee member's message arrived over its authenticated stream."""
 
     member: int
     message: Message

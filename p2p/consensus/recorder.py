@@ -1,7 +1,8 @@
 """Record the consensus state machine's inputs and the results of its queries, for replay.
 
 A driver feeds the state machine (the core) inputs and performs the effects that it returns. The
-core queries its log, its signer and the application, which builds and validates payloads.
+core queries its log, its signer and the application, which builds and validates payloads. `me` is
+this keeper's index in the committee.
 
     driver ─► RecordedConsensus ─► core ─► Recording{Application, Log, Signer} ─► the real ones
                     └─ inputs, effects ──► Recorder ◄── answers ──┘

@@ -193,7 +193,7 @@ class Participant:
         return digest.digest()
 
     def own_share(self) -> Secret:
-        """Return f(i) for this participant, which the public record also holds encrypted."""
+        """Return this participant's own share f(i). The ceremony also broadcasts it encrypted."""
         return self.suite.group.polynomial(self._coefficients, self.identifier)
 
     def finalize(self, shares: Mapping[Identifier, Secret]) -> KeyShare | Blame:

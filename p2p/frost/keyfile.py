@@ -1,4 +1,4 @@
-"""Store a member's FROST key share in a passphrase-encrypted file with mode 0600.
+"""Store a committee member's FROST key share in a passphrase-encrypted file with mode 0600.
 
     ┌ header: label, version, argon2id cost, salt, nonce, group digest   (authenticated, readable)
     └ XChaCha20-Poly1305(key = argon2id(passphrase, salt), [identifier, signing share, group key])

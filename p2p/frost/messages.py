@@ -1,8 +1,8 @@
 """The messages of threshold signing and their strict, canonical msgpack encoding.
 
-The members produce a view's seal with FROST, and one of them coordinates. "Points" are nonce
-commitments: each pair is published in advance and used for one signature. `boot` numbers a signer's
-process starts.
+The committee's members produce a view's seal with FROST, and one of them coordinates. "Points" are
+nonce commitments: each pair is published in advance and used for one signature. `boot` numbers a
+signer's process starts.
 
     frame = [version, tag, field, …]    tags are 32 to 47, above those of consensus messages
 

@@ -1,6 +1,7 @@
 """The sign lock: durably bind each view to one digest before a signature share is sent.
 
-The lock keeps a member from helping to seal two different roots for one view, even after a crash.
+The lock keeps a committee member from helping to seal two different roots for one view, even after
+a crash.
 
     acquire(epoch, view, digest)    none yet → write, sync     same → nothing     other → refuse
 

@@ -66,6 +66,7 @@ class GmxVenue(MarginVenue):
             for account in owner_accounts:
                 name = account_name(account)
                 state = self.observe(by_name.get(name, MarginAccount(self.name, name, (), ZERO)))
+                # `reductions` lists the orders that would reduce a position, here all as unusable.
                 readings[account.key] = AccountReading(
                     state, (manual_top_up,), state.reductions(gmx.READ_ONLY)
                 )

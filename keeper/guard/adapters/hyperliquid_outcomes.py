@@ -5,7 +5,9 @@ is marked as missing, so it still counts against the daily limit.
 
 A rescue is one action of the guard, such as a deposit or an order. A deposit over CCTP begins with
 a burn of USDC on its origin chain. Headroom is unused capacity in the venue's rate limit. The
-ledger is Hyperliquid's history of an account's deposits, transfers and withdrawals.
+ledger is Hyperliquid's history of an account's deposits, transfers and withdrawals. Amounts are
+µUSD, and `micro` converts dollars to them. `debited` means that the paying balance no longer
+includes a rescue's amount.
 """
 
 from collections import deque

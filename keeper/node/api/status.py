@@ -27,7 +27,7 @@ from keeper.node.api.snapshots import SnapshotRoutes
 from keeper.web.server import Response, Route
 
 STALE_VIEWS_S = 10.0
-"""A member is not ready after this long without a finalized or sealed view: many view timeouts."""
+"""A node is not ready after this long without a finalized or sealed view: many view timeouts."""
 NOT_YET = "since this keeper's start or the committee change"
 """Ends the reason of a keeper that has seen no view since its start or the committee change."""
 
@@ -58,7 +58,7 @@ class StatusRoutes:
     """The routes of one keeper.
 
     Args:
-        mode: off, shadow, dry or live.
+        mode: transactions are refused (off), logged (shadow), simulated (dry) or sent (live).
         metrics: the metrics registry.
         health: returns the readiness.
         parts: functions that return each component's fields of /status; later ones take priority.
@@ -166,7 +166,7 @@ def readiness(
         now: this node's clock.
         final_at: when the latest view was finalized; None before the first.
         sealed_at: when the latest seal arrived; None before the first.
-        peers_connected: links to other members.
+        peers_connected: links to other committee members.
         peers_needed: the number of other members needed for a quorum.
         blocked_by: why this keeper cannot or must not take part now; empty if it can.
     """

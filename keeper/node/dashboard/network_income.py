@@ -1,7 +1,8 @@
 """Record a network keeper's payouts from the reward pools, and the cost of its RPC calls.
 
-The pools are the system accounts that pay members' rewards, award rewards and gas refunds. A payout
-is a `Transfer` decision with the fields (source account, recipient, token, amount, …).
+The pools are the system accounts that pay committee members' rewards, award rewards and gas
+refunds. A payout is a `Transfer` decision with the fields (source account, recipient, token,
+amount, …).
 """
 
 from collections.abc import Callable

@@ -96,7 +96,7 @@ class StandaloneDashboard:
         ]
 
     def on_record_entry(self, entry: Entry) -> None:
-        """Log a record entry if it is a receipt, and record its earnings."""
+        """Log an entry of the node's policy record if it is a receipt, and record its earnings."""
         if isinstance(entry, ReceiptEntry):
             record_receipt(self._event_log, entry)
             record_liquidation(self._event_log, entry)
@@ -113,7 +113,7 @@ class StandaloneDashboard:
         unsent = sum(
             venue_status.get("acts", {}).get(outcome, 0)
             for venue_status in venue_statuses
-            for outcome in NOT_SENT  # the outcomes in shadow and dry mode
+            for outcome in NOT_SENT  # the outcomes in shadow and dry mode, which send nothing
         )
         if unsent:
             mode = self._config.mode_of("liquidation")

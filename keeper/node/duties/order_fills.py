@@ -5,9 +5,9 @@
                                                           └ no: no price yet, check again
 
 An order executes at an oracle price that was unknown when it was placed and cannot be chosen later.
-Any account may fill it. Members fill promptly, because an order that cannot execute must end before
-its stale price becomes a free option. An order that pays less than the full fee, such as a tiny
-close, is left to its owner.
+Any account may fill it. Committee members fill promptly, because an order that cannot execute must
+end before its stale price becomes a free option. An order that pays less than the full fee, such as
+a tiny close, is left to its owner.
 
 The reference venues are the network's own perpetual futures contracts (Perps.vy).
 """

@@ -5,7 +5,7 @@
                                                      └ a payment is pending or requested: later
 
 A balance worth less than a transfer is left to its owner or to `keeper vault move`. Otherwise an
-attacker could make members pay gas for a thousand accounts of one cent.
+attacker could make committee members pay gas for a thousand accounts of one cent.
 
 A vault is the contract that holds the collateral on one chain. `finish` pays a withdrawal that
 waited in its delay queue, and `move` transfers a balance to the vault that replaces it.

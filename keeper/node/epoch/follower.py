@@ -10,7 +10,8 @@ chain has registered.
 
 A history is a run of finalized consensus blocks that a peer supplies, and a frame is one
 peer-to-peer message. The filler bids for cross-chain orders, and the routing runner moves the
-keeper's own funds over bridges.
+keeper's own funds over bridges. A ceremony is the next committee's distributed key generation.
+`parts.restarter` keeps a bug in one component from ending the others.
 """
 
 from typing import Any

@@ -1,4 +1,7 @@
-"""Check that this release supports the network's active and announced rule sets."""
+"""Check that this release supports the network's active and announced rule sets.
+
+Governance announces the next rule set with a due date. A seat is a place in the committee.
+"""
 
 from datetime import UTC, datetime
 

@@ -178,7 +178,7 @@ class SeatWaits:
         members = self._setting.members
         if self._me in members or any(member.address == self._me for member in state.selected):
             return None
-        bonds = bonded(self._network, self._tables)
+        bonds = bonded(self._network, self._tables)  # address → (stake, peer id)
         if self._me not in bonds:
             hub = self._network.chain(self._network.hub)
             own = bond_records(hub, self._tables[hub.id]).get(self._me)

@@ -19,7 +19,7 @@ from keeper.node.monitoring.alerts import Alert, Remedy
 NETWORK_POLL_S = 60.0
 """The poll interval of a network keeper: 1,440 billed calls a day on each chain."""
 LIQUIDATOR_POLL_S = 15.0
-"""The interval of a live standalone liquidator: 5,760 of its 150,000 calls a day."""
+"""The interval of a live standalone liquidator: 5,760 calls a day, of a goal of at most 150,000."""
 CLOCK_POLL_S = 900.0
 """The interval of a standalone keeper that sends nothing, and so only checks its clock."""
 ALERT_POLL_S = 5.0

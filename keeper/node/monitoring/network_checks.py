@@ -121,6 +121,7 @@ class NetworkAlerts:
 
     def _conservation(self) -> Iterator[Alert]:
         work = self._epochs.work
+        # Only a committee member checks that the snapshot conserves every token.
         if isinstance(work, MemberWork) and work.risk.imbalances:
             step = Remedy(
                 "Warn the other operators and governance. Rule out a faulty endpoint with:",
@@ -130,6 +131,7 @@ class NetworkAlerts:
 
     def _seat(self) -> Iterator[Alert]:
         for wait in self._epochs.waits():
+            # A keeper that missed a ceremony is barred from a seat, a place in the committee.
             if wait.code == "barred" or (wait.code == "ceremony" and wait.unlinked):
                 step = Remedy("See which links are missing:", "keeper peers")
                 yield Alert(wait.code, "", wait.text[:400], (step,))

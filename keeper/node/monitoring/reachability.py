@@ -18,7 +18,8 @@ log = structlog.get_logger(__name__)
 PEERS_ASKED = 3
 """Peers asked to dial back. Two of them must agree before a new address is announced."""
 CHECK_S, RECHECK_S, FIRST_CHECK_S = 300.0, 15.0, 2.0
-"""Time between checks: normally, while a member has no link, and until a peer has answered."""
+"""Time between checks: normally, while a committee member has no link, and until a peer has
+answered."""
 
 
 class Reach(StrEnum):
@@ -90,6 +91,7 @@ class ReachabilityMonitor:
         due = 0.0
         while self._announced:
             await trio.sleep(FIRST_CHECK_S if not due else RECHECK_S)
+            # A follower is a peer without a bond.
             keepers = [row for row in self._host.peers() if row.role is not Role.FOLLOWER]
             linked = [row.peer for row in keepers if row.connected]
             missing = any(row.role is Role.COMMITTEE and not row.connected for row in keepers)

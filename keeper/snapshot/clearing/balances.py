@@ -105,7 +105,7 @@ class VaultBalances:
 
 
 def min_transfer(context: Context, chain: ChainId) -> int:
-    """Return the smallest transfer that members deliver to a chain's vault, µUSD."""
+    """Return the smallest transfer that committee members deliver to a chain's vault, µUSD."""
     if context.rule_set < 2:
         return 0
     chain_parameters = context.parameters.margin.chain_of.get(chain)

@@ -124,6 +124,7 @@ def active_limits(context: Context, decisions: Iterable[Decision]) -> dict[bytes
         context.incremental.cached("limits", cache_key, lambda: _limits_in_force(context))
     )
     for decision in decisions:
+        # Field 0 of a credit is its account, and field 1 its limit.
         if decision.kind == "Credit":
             account, place = field_bytes(decision, 0), (decision.chain, decision.contract)
             account_limits = limits.get(account, {})
@@ -219,6 +220,7 @@ def free_collateral(engine: Engine, legs: Sequence[Leg], limits: Mapping[Place, 
         worst = worst_requirement(engine, legs, limits)
     except Unpriced:
         return None
+    # `initial_equity` counts an unrealised profit only at its weight for initial margin.
     return margin.initial_equity - max(margin.initial_requirement, worst)
 
 

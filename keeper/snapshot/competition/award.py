@@ -1,7 +1,8 @@
 """Award liquidation tasks to keepers by auction, inside the agreed payload.
 
 A task is a position that must be reduced. An award gives the highest bidders exclusive time
-windows, in rank order, to execute it; rank 0 is the winner. At most f members are Byzantine.
+windows, in rank order, to execute it; rank 0 is the winner. At most f committee members are
+Byzantine.
 
     view v     unhealthy in the snapshot ─▶ task, round v opened         bidders commit
     view v+1   commitments with f + 1 reports ─▶ frozen                  bidders reveal
@@ -68,7 +69,7 @@ from keeper.snapshot.competition.task import LiquidationTask, bond_lock, make_ta
 from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 COMMIT_VIEWS = 3
-"""Views in which a round can be frozen, so that a bidder that lags by a tick still competes."""
+"""Views in which a round can be frozen, so that a bidder one time step behind still competes."""
 REVEAL_VIEWS = 4
 """Views in which a frozen commitment may be opened; more than one only when reveals are delayed."""
 MAX_REVEALING = REVEAL_VIEWS + 1
@@ -129,6 +130,7 @@ class CompetitionStep:
     """
 
     def __init__(self, context: Context, before: AwardState) -> None:
+        # In the first view of an epoch, `carried_over` ends the rounds of the previous committee.
         self.context, self.before = context, carried_over(context, before)
         before = self.before
         self.rules = context.parameters.competition
@@ -137,6 +139,8 @@ class CompetitionStep:
         self.in_flight, expired = self._follow_penalties()
         self.penalties: list[Charge] = [*expired, *before.charges]
         charged = (*(decision.charge for decision in self.in_flight), *self.penalties)
+        # A member is charged if it signed a final block that its chain does not have. `excused`
+        # lists the blocks for which none is charged, as after a finality failure.
         accused, self.excused = accusations(context, charged, before.excused)
         self.penalties += accused
         self.now_s = context.now_ms // 1000

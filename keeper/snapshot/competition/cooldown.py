@@ -46,6 +46,7 @@ def cooldown_of(
         return None
     initial = Parameters.decode(network.parameters)
     rules = governance.in_force(initial, agreed.rules.get(governance.STATE_KEY, b"")).competition
+    # Each repeated miss doubles the cooldown, at most `jail_after` times.
     until = record.cooldown_end(doublings=rules.jail_after)
     if now >= until:
         return None

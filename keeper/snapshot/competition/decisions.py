@@ -27,6 +27,8 @@ def _contract(context: Context, chain: ChainId, name: str) -> bytes:
 
 def award_decision(context: Context, award: OpenAward) -> Decision:
     """Return the leaf that lets the ranked bidders execute in turn, until `award.last`."""
+    # The winner's turn begins at `start` and lasts `exclusive`. Each later turn lasts `step`, and
+    # the last ends at `open_at`. `lock` is the part of the winner's bond that is at stake.
     target, windows = award.task.target, (award.start, award.exclusive, award.step, award.open_at)
     position = (award.task.id, target.account, target.venue, target.market, award.task.size)
     names_bonus = context.network.generation == GENERATION_2  # the current contract version

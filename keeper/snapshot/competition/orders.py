@@ -211,6 +211,7 @@ class OrderStep:
     # --- windows
 
     def _window_length(self, chain: ChainId) -> int:
+        # Despite their names, `exclusive_blocks` and `start_blocks` are seconds here.
         return CALLS_PER_FILL * max(
             self._rules.exclusive_blocks, clock.min_turn(self.context, chain)
         )
@@ -312,6 +313,7 @@ class OrderStep:
                     payee,
                 )
         id_ = keccak(b"order" + task.order + self.context.view.to_bytes(8, "big"))
+        # `settle` runs one second-price auction. Each rank wins it among the remaining bidders.
         ranks: list[Rank] = []
         while len(ranks) < self._rules.ranks and (
             outcome := settle(id_, list(offers.values()), reserve=0, recent=(), rules=self._rules)

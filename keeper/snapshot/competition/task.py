@@ -48,7 +48,7 @@ _Amount = Annotated[BigInt, Grouped("amounts")]
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The object of a task or a standing bid: one account's position at one venue."""
+    """The object of a task or of a bid in advance: one account's position at one venue."""
 
     chain: ChainId
     account: bytes
@@ -291,6 +291,7 @@ def _size(
     )
     if close.value == 0:
         return 0, 0, 0
+    # SMALL means that the remainder would be dust, and WHOLE that the target needs all of it.
     if close.value >= notional or close.bound in (Bound.SMALL, Bound.WHOLE):
         return notional, abs(leg.size), close.bonus_ppm
     size = min(abs(leg.size), ceil_div(close.value * rate.divisor, rate.price))

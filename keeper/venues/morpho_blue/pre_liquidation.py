@@ -1,7 +1,8 @@
 """The terms of a Morpho PreLiquidation contract.
 
-A borrower who authorizes such a contract can be partly liquidated above its own, lower LTV limit.
-Close factor and incentive rise linearly from that limit to the market's liquidation LTV (`lltv`).
+A borrower who authorizes such a contract can be partly liquidated above its own, lower LTV limit
+(`lltv`). Close factor and incentive rise linearly from that limit to the market's liquidation LTV
+(`market_lltv`).
 Source: PreLiquidation.sol of github.com/morpho-org/pre-liquidation at 9e8b7f4.
 """
 
