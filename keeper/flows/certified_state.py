@@ -171,7 +171,7 @@ async def _rebuild_table(
 async def _extend(
     rpc: Endpoints, chain: ChainSpec, ref: CutBlock, table: Table, first_block: int
 ) -> Table:
-    """Apply the logs from block `first` to the cut."""
+    """Apply the logs from `first_block` to the cut."""
     # Successors are the vaults that replaced the first one in migrations.
     successors = [vault.vault for vault in vaults(chain, table)[1:]]
     contracts = (*(address for _, address in chain.contracts), *successors)

@@ -171,6 +171,7 @@ def overdraft_faults(graph: Graph, plan: ClaimedPlan) -> list[str]:
         capacity[key] = max(capacity.get(key, 0), lane.available)
     amounts_by_maker: dict[tuple[bytes, Place], list[int]] = {}
     for step in plan.steps:
+        # A step is one hop. Its ends are its maker (a lane's `bridge`), origin and destination.
         maker, _, place = step.ends
         amounts_by_maker.setdefault((maker, place), []).append(step.amount)
     return [

@@ -3,6 +3,7 @@
 The guard repays through it where it is deployed.
 The contract has the same address on every chain, derived from its code (EIP-1014). The payer
 approves that address. A call that is no longer needed reverts with `NOT_NEEDED` and moves nothing.
+A `BridgeCall` is any unsigned transaction; no bridge is involved here.
 """
 
 from functools import cache

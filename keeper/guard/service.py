@@ -6,7 +6,9 @@ is sent, and the guard records what it would have done once each time an account
 A rescue is one action of the guard: a repayment, a transfer, or an unwind (a sale of the position's
 own collateral). A trigger is the health factor below which the guard acts. A reserve is a balance
 of the keeper that several accounts may draw on. A reading is the result of one poll of a venue. A
-rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED.
+rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED. A source is one way
+to improve an account, and a route is a source that transfers funds. A rescue is `debited` once the
+reported reserve no longer includes its amount.
 """
 
 import time
@@ -318,6 +320,7 @@ class Guard:
                 sources.append(
                     source if same else replace(source, unusable=reason, seconds=seconds)
                 )
+            # The usage is what the account's earlier rescues have spent or still have under way.
             usage, readings[key] = usage_of(account_rescues, self.progress, now_s), record.reading
             inputs[key] = PlannedAccount(
                 record.account.settings, record.reading.state, sources, usage

@@ -58,6 +58,7 @@ def status_row(status: AccountStatus, pending: Sequence[str] = ()) -> dict[str, 
 
     Of the released keys, `begins_at` is the trigger, `holds_s` is how long the account survives the
     worst recorded price fall, `says` is the planner's explanation, and `trouble` is a read error.
+    `open_delta_uusd` is the unmatched value of a hedged pair that the account is one side of.
     """
     planned, decision, protection = status.planned, status.decision, status.protection
     state = planned.state if planned else None

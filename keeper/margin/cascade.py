@@ -97,6 +97,7 @@ def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
     ]
     if all(-HEALTH_LIMIT <= value <= HEALTH_LIMIT for row in rows for value in row):  # fits int64
         values = np.array(rows, np.int64).reshape(count, 9).T
+        # `healthy_local`: each venue holds the share of its own margin that must be held there.
         local = np.array([margin.healthy_local for margin, _, _ in accounts], np.bool_)
         return Margins.of(np.ascontiguousarray(values), local)
     out = Margins.empty(count)

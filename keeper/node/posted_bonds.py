@@ -14,7 +14,7 @@ Bonds = Mapping[bytes, tuple[int, bytes]]
 
 
 async def posted_bonds(client: EvmChain, spec: NetworkSpec) -> Bonds:
-    """Return the keepers whose bond is at stake at the hub's head."""
+    """Return the keepers whose bond is neither unbonding nor tombstoned at the hub's head."""
     hub = spec.chain(spec.hub)
     contract, head = hub.contract("Bonds") or b"", (await client.head()).ref
     logs = await client.history([contract], BlockNumber(hub.start_block), head, [PEER_TOPIC])

@@ -3,8 +3,8 @@
 A decision is in flight from the view that makes it until its contract executes it or it expires.
 
 Each kind has its own limit in `MAX_IN_FLIGHT`, so requests of one kind cannot starve another, and
-the limits sum to less than the agreed state can hold. Untrusted requests are ordered by a hash of
-the view, so no account can choose to be first.
+the limits sum to no more than the agreed state can hold. Untrusted requests are ordered by a hash
+of the view, so no account can choose to be first.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -34,6 +34,7 @@ def summary(archived: ArchivedView) -> dict[str, Any]:
     return {
         "epoch": header.epoch,
         "view": header.view,
+        # A tick is the network's fixed time step.
         "tick": header.tick,
         "root": archived.root,
         "sealed": archived.seal is not None,
@@ -61,6 +62,7 @@ def account_of(snapshot: Snapshot, account: bytes) -> dict[str, Any] | None:
     value: dict[str, Any] = {
         "account": account,
         "index": entry.index,
+        # The sequence number counts the changes to the account's legs.
         "sequence": entry.sequence,
         "legs_hash": entry.legs_hash,
         "legs": [

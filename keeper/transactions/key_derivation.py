@@ -1,6 +1,7 @@
 """Derive each sender role's key from the operator's key, so that one backup covers all.
 
-A keeper has three accounts, one per role. "Lane" is the name of a role in the derivation label.
+A keeper has three accounts, one per role, so that a stuck transaction delays only its role.
+"Lane" is the name of a role in the derivation label.
 
 urgent        the operator's own account, which awards refer to
 settlement    keccak("flowkeeper lane settlement" ‖ operator secret)

@@ -1,7 +1,8 @@
 """Decide the next step of one signed task from what the chain shows. This module is pure.
 
 A task is one request to send a transaction. Its attempts are the transactions signed for it, which
-share a nonce, and an offer is an attempt's fees.
+share a nonce, and an offer is an attempt's fees. The intent is the request itself, the ledger is
+the database of tasks, and the schedule holds the sender's fee settings.
 
                           a receipt              that is final
     signed/sent ────────────────────────▶ mined ─┬────────────▶ final         of the action

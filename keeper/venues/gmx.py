@@ -144,6 +144,7 @@ async def read_positions(
             raise ValueError(f"GMX's oracle service has no price of {missing[0]}")
         key = keccak(encode(("address", "address", "address", "bool"), (*addresses, long)))
         prices = tuple(tokens[token.lower()].prices for token in market[1:])
+        # The flags apply the minimum collateral in USD, and select the rules for a liquidation.
         rows.append((gmx.referrals, key, market, prices, True, True))
     return [
         _account(venue, position, market, decode_output(IS_LIQUIDATABLE_OUTPUT, output)[2], tokens)

@@ -47,6 +47,7 @@ def _account(venue: str, row: Any) -> MarginAccount:
     equity, margin = (Decimal(row[key]).scaleb(-6) for key in ("equity_uusd", "mmr_uusd"))
     exposure = sum(abs(size * price) for _, underlying, size, price, _ in legs if underlying)
     rate = margin / exposure if exposure else ZERO
+    # A tier is (maintenance rate, deduction). A dollar stablecoin has no underlying and no margin.
     holdings = tuple(MarginHolding(*leg, tiers=((rate if leg[1] else ZERO, ZERO),)) for leg in legs)
     at_risk = any(holding.kind != "collateral" for holding in holdings)
     return MarginAccount(

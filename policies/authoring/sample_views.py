@@ -4,6 +4,9 @@ Falling prices create tasks. The keeper's funds run low on `CHAIN` and are spare
 lanes (one-way bridge routes) between them. Orders open and close, and a token accumulates that two
 venues can hedge. All of it is generated from a seed, identically on every machine, so no recorded
 data is needed.
+
+A venue's `room` is the notional that the keeper may still open there. A lane's `security` is its
+trust model: 0 is a canonical bridge, and 1 an optimistic one.
 """
 
 import hashlib

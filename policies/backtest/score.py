@@ -130,6 +130,7 @@ class Score:
     said: list[ReportedDecision] = field(default_factory=list)
     """Every decision with its reason, if the backtest was asked to keep them."""
     prints: str = ""
+    """The last output that the policy printed."""
     _peak: int = 0
 
     def table(self) -> dict[str, Any]:

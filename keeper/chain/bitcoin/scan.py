@@ -7,7 +7,8 @@ A restart replays the rows, which is cheap for blocks without activity. The reco
 be recomputed in this way, so they are not stored.
 
 The vault is the set of addresses at which the committee holds deposits. Records are the event logs
-that `ledger.py` derives in place of a `Vault` contract.
+that `ledger.py` derives in place of a `Vault` contract. The hub's events install a committee's key
+(`NewKey`), register an account's exit key (`NewOwner`), or request a withdrawal.
 """
 
 from collections import OrderedDict

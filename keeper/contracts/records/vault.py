@@ -10,7 +10,7 @@ returns one ChainSpec per vault, and a reader of a single vault reads the one th
 
 The vault is the contract that holds a chain's collateral. A record is the newest contract event of
 one kind and key. Large payments wait in the vault's queue. An exit is a delayed withdrawal without
-keepers.
+keepers. A piece is an immutable chunk of one event's records, so results are cached per piece.
 """
 
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence

@@ -258,6 +258,7 @@ class ExchangeVenue(base.MarginVenue):
                 return RescueProgress(
                     done, Phase.DONE, debited=True, detail=f"order {order['id']} filled {filled}"
                 )
+        # `delivered` is set below once the exchange has accepted a withdrawal.
         elif response is not None or rescue.delivered:
             if rescue.outgoing:
                 return base.withdrawn(rescue.changed(delivered=True), now, "accepted")

@@ -39,6 +39,8 @@ async def check_approval(
     """
     expiries_ms: list[int | None] = []
     users.unapproved.discard(master)
+    # `APPROVAL_S` and `MISSING_APPROVAL_S` are the cache lifetimes of a present and a missing
+    # approval. Addresses without an approval take turns, to stay within the rate limit.
     recheck_s = MISSING_APPROVAL_S * (len(users.unapproved) + 1)
     for max_age_s in (MISSING_APPROVAL_S,) if needed else (APPROVAL_S, recheck_s):
         listed = await users.cached("extraAgents", max_age_s, master, needed=needed)

@@ -51,6 +51,7 @@ def _rule(swing: float, scale: float) -> TriggerRule:
         for seconds, lowest, lead in TOP_UP_LEVELS
     )
     step = health_at(float(distance_at(levels[0][1])) + TOP_UP_STEP) - levels[0][1]
+    # The fields are the top-up levels, the gain of a top-up, and where reducing starts and ends.
     return TriggerRule(levels, step, health_at(reduce), health_at(reduce + REDUCE_STEP))
 
 

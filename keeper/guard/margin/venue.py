@@ -9,7 +9,9 @@ a reading always includes the effect of the rescues that it reports as done.
 
 A rescue is one action of the guard, such as a deposit or an order. A draft is a rescue that is not
 signed yet. A reserve is a balance of the keeper that several accounts may draw on. The swing is
-a market's recent volatility (`trigger.py`).
+a market's recent volatility (`trigger.py`). A source is one way to improve an account, and a
+capacity of `NO_DEBT` is unlimited. `mismatch` says how our liquidation price differs from the
+venue's.
 """
 
 import json

@@ -36,6 +36,7 @@ def loan_account(
         size, rate = (
             (-size, ZERO) if kind == "debt" else (size, ONE - Decimal(part.threshold_ppm) / PPM)
         )
+        # The last field holds the margin tiers, each as (maintenance rate, deduction).
         return MarginHolding(
             part.symbol, underlying_of(part.symbol)[0], size, price, kind, ((rate, ZERO),)
         )

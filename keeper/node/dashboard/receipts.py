@@ -31,6 +31,7 @@ def record_liquidation(event_log: EventLog, entry: ReceiptEntry) -> None:
     if not entry.predicted and not entry.realised:
         return
     where = chain_name(entry.chain)
+    # The urgency `FINE` reports a success, and `SOON` is a warning.
     if entry.status:
         urgency, text = Urgency.FINE, f"Your keeper liquidated a borrower on {where}"
         explanation = "It repaid a debt at a venue, and took collateral for it."

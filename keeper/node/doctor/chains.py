@@ -111,6 +111,7 @@ async def _check_chain(
         if keys is not None:
             estimates = stored_gas_estimates(settings.store_file)
             estimates.observe(chain.id, codec.is_amsterdam(head))  # that fork changes gas costs
+            # A keeper has one account per role. A standalone one uses only some of the roles.
             findings.findings += await check_accounts(
                 chain,
                 keys,

@@ -22,6 +22,7 @@ from keeper.transactions.accounts import account_of
 from keeper.transactions.request import SenderRole
 
 _TOLERABLE = (ProtectionState.DEGRADED, ProtectionState.RESCUING)
+"""The account is protected with a weakness, such as low funds, or the guard is acting on it."""
 
 
 async def examine(config: Config, keys: Keys | None, running: bool) -> list[Finding]:

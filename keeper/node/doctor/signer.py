@@ -17,6 +17,7 @@ async def check_signer(section: SignerSection) -> list[Finding]:
         ConfigError: the signer's URL is invalid.
     """
     findings = []
+    # A keeper sends from one account per role: urgent, settlement or housekeeping.
     for role, address in section.accounts.items():
         check, began = f"signer_{role}", trio.current_time()
         try:

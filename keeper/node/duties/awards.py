@@ -180,6 +180,7 @@ class AwardRunner:
             window_end(award, rank),
             f"execute award of rank {rank}",
         )
+        # A chain that does not accept the seal first needs the root, proven by the view's votes.
         await self._authorizations.store_root_if_needed(proven.decision, view, intent.deadline)
         # `exclusive`: other keepers wait for their windows, so the place in the block is irrelevant
         return await self._executor.submit(replace(intent, exclusive=True), wait_for_finality=False)

@@ -68,6 +68,7 @@ class BridgeRelayers:
         """
         config_path = str(config.home / "keeper.toml")
         bridges = bridges_of(config.bridges, parts.network.id, config_path)
+        # A crossing is an asset with its origin and destination chains.
         _require_network_chains(
             [lane.origin for bridge in bridges for lane in bridge.crossings()],
             parts,
@@ -78,6 +79,7 @@ class BridgeRelayers:
             skipped = f"this keeper signs for {len(bridges) - len(not_signing)} of {len(bridges)}"
             log.warning("bridge", skipped=skipped, where=config_path)
         self.traffic = LaneTraffic()
+        # An origin is this keeper's signing state for the bridge messages that leave one chain.
         self._relayer = BridgeRelayer(
             origins_of(bridges, parts.keys.operator),
             {chain: watcher.chain for chain, watcher in parts.watchers.items()},

@@ -33,6 +33,7 @@ class StorageOutage:
         self._home, self._file, self._name = config.home, config.store_file, name
         self._notifier = Notifier(config.notify, Metrics())
         steps = (Remedy(f"{error.remedy[:1].upper()}{error.remedy[1:]}."),) if error.remedy else ()
+        # The kind "unwritten" reports failed database writes, and "disk" a nearly full disk.
         self._alert = Alert("unwritten", "", error.what, steps)
         self._tracker = AlertTracker(self._announced_alerts(), trio.current_time())
         self._new: list[Alert] = []

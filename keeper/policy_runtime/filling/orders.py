@@ -43,6 +43,7 @@ def orders_of(
         turns: by id, the unix milliseconds from which this keeper may fill it without an auction.
         rebates: the highest rebate that this keeper can offer, for the orders that it bids for.
     """
+    # A tick is the network's fixed time step.
     now_ms = network.genesis_time_ms + snapshot.header.tick * network.tick_ms
     prices = {market: price.price_e8 for market, price in snapshot.state.prices.items()}
     decimals = {token.asset: token.decimals for spec in network.chains for token in spec.tokens}
@@ -83,6 +84,7 @@ def needed_ms(
     now_ms: int,
 ) -> int:
     """Return until when the account that this delivery would save stays healthy, or 0."""
+    # An order is a margin deposit if it names a vault. Its recipient is then a margin account.
     account = deliverable.order.recipient
     margin, legs = snapshot.margins.get(account), snapshot.legs.get(account, ())
     asset = parameters.margin.asset_of.get(deliverable.output_asset)

@@ -13,7 +13,8 @@ next may try after each `TURN_MS`. A second delivery fails in its simulation and
 
 To deliver (fill) a cross-chain order is to pay its output on the destination chain. A bid is a
 rebate that the filler offers, and an `Act` is the policy's decision to take an order. The
-settlement account is one of the keeper's sending addresses.
+settlement account is one of the keeper's sending addresses. A bid's subject is its order's id,
+and an intent is a request to the transaction executor. `_newest` is the latest finalized snapshot.
 """
 
 from collections import Counter

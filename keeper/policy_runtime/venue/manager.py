@@ -74,6 +74,7 @@ class VenueManager:
                     remedy=f"one of {known}",
                 )
         self._chains, self._errors = chains, dict[str, str]()
+        # `KIND` is "liquidation". Its mode is off, shadow (decide), dry (also simulate) or live.
         mode = Mode(config.mode_of(KIND))
         self._specs = tuple(spec for spec in self._specs if spec.liquidate and mode is not Mode.OFF)
         self._policy = None
@@ -112,6 +113,7 @@ class VenueManager:
                 remedy='key = "FILE", with a dedicated account (docs/how-to/add-a-venue.md)',
             )
         path = config.home / Path(auction.key).expanduser()
+        # `URGENT` is the role of an account that sends liquidations.
         account = spec.chain, SenderRole.URGENT
         return bidding_signer(executor, account, lambda: read_secret(path, config.password))
 

@@ -47,6 +47,7 @@ class ExitChallengeRule(DecisionRule):
         if not open_exits:
             return b"", ()
         in_flight = {decision.key for decision in context.outstanding if decision.kind == KIND}
+        # These are each account's credits by (chain, venue), including those in flight.
         limits = active_limits(context, context.outstanding)
         challenges = [
             (ready, _decision(context, spec, account, ready))

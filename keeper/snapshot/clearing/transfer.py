@@ -95,6 +95,7 @@ class TransferRule(DecisionRule):
             return ledger, pool_credit.zero_credits(context)  # balances there are unreliable
         capacity = free_slots(context, "Transfer", MAX_PER_VIEW)
         balances = available_balances(context, reserved_tokens(context, context.outstanding))
+        # A pool's credit is the most that traders may win from it.
         issued, ledger, pool_values = pool_credit.serve_pools(context, ledger, balances)
         venues = [spec for spec, _ in context.chains_at_cut() if spec.contract("Perps") is not None]
         for spec in shuffled(context, venues, lambda spec: spec.id.to_bytes(8, "big")):
@@ -108,6 +109,7 @@ class TransferRule(DecisionRule):
 
 
 def _advanced_ledger(context: Context, state: bytes) -> LossLedger:
+    # Recovery entries make the receivers of forged transfers owe the tokens back.
     return decode(state).advance(context.tables, context.clocks).book(recovery_entries(context))
 
 
@@ -342,7 +344,7 @@ class VenueClearing:
             key=nonce.to_bytes(8, "big"),
             fields=(source.account, movement.to, source.token, movement.amount, nonce, expiry),
             expiry=expiry,
-            holds=((source.account, movement.value),),
+            holds=((source.account, movement.value),),  # counts against the payer while in flight
         )
 
 

@@ -101,6 +101,7 @@ def accusations(
         return [], excused
     spec = context.network.chain(hub)
     at_stake = {keeper: bond.amount for keeper, bond in bonds(spec, records).items()}
+    # A charge's `task` names the offence, which here is the hash of the false head.
     pending = {(charge.keeper, charge.task) for charge in charges}
     charged = {keeper for keeper, head, _, _ in proven if (keeper, head) in pending}
     new_charges = []

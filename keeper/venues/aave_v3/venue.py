@@ -5,7 +5,9 @@ contract, a flash loan, the liquidation and the sale are one call. Without it, t
 from its own funds and sells in a second transaction.
 
 The helper contract is Close.vy. The book holds all borrowers' balances in memory, and a view is the
-market data of one block that the policy receives.
+market data of one block that the policy receives. `shadow` means that nothing is sent, and a
+missing helper is then simulated. Deferred sales wait for a swap route or for a reserve's liquidity.
+The state's values are in 10**-8 USD, so `// 100` gives µUSD. Its `funds` are the keeper's own.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -78,6 +78,7 @@ def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> MarginHolding
     coin, size = position["coin"], decimal_of(position["szi"])  # szi: the signed size
     underlying, multiple = underlying_of(coin)  # kPEPE: 1000
     market = markets.by_coin.get(coin)
+    # `tiers` are the maintenance rates by position size, and `lot` is the step of an order's size.
     return MarginHolding(
         coin, underlying, size * multiple,
         decimal_of(position["positionValue"]) / abs(size) / multiple,

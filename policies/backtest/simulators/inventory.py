@@ -36,6 +36,7 @@ SALE_MS, PAYMENT_MS = 600_000, 600_000
 """The delays from a liquidation to its proceeds, and from a fill to its payment."""
 REBALANCE_FEE_PPM = 500
 ORDER_EVERY_MS = 120_000
+# `security` is a lane's trust model: 0 is a canonical bridge, and 1 an optimistic one.
 LANES = (
     BridgeQuote(
         b"\x0a" * 20, OTHER_CHAIN, CHAIN, USDC, fee_ppm=400, fee_fixed=0, p50_ms=450_000,
@@ -118,7 +119,7 @@ class InventorySimulator:
                         if arrival.chain == chain and arrival.is_own_transfer
                     )
                 ),
-                own=Wide(self._own_inflows[chain]),
+                own=Wide(self._own_inflows[chain]),  # net own transfers since the last view
             )
             for chain, balance in sorted(self._balances.items())
         )
