@@ -170,6 +170,7 @@ def show(
         rows_by_task[task.id.hex()] = _task(task) | {"state": "open"}
     for award in state.awards:
         rows_by_task[award.task.id.hex()] = _award(award) | {"state": "awarded"}
+    # An Attestation voids an award, and a Penalty is a charge against a keeper's bond.
     history = [
         (view.header.view, decision)
         for view in archive.since(0)

@@ -324,8 +324,8 @@ def withdraw(
 def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
     """Unjail the keeper after its jail time.
 
-    Only version 1 contracts jail a keeper, after three awards that it did not execute. A jailed
-    keeper can still bid. It needs this only for hub tasks that are open to all keepers.
+    The hub jails a keeper after three penalties, such as for awards that it did not execute. A
+    jailed keeper can still bid. It needs this only for hub tasks that are open to all keepers.
     """
     bonds = _Bonds(home)
     bonds.existing()

@@ -174,6 +174,7 @@ def ask(
     token = spec.tokens[0].address
     if loaded := _account_state(home, wallet, index, "the account's balance"):
         state, account = loaded
+        # `tables` are each chain's latest contract events in the agreed state.
         available = balance(spec, state.tables[spec.id], account, token)
         if units > available:
             raise ConfigError(

@@ -58,6 +58,7 @@ def show(home: HomeOption = Path(), as_json: JsonFlag = False) -> None:
             market["fee_ppm"],
             market["funding_ppm"],
             market["latency_ms"] // 1000,
+            # This is the net size of the pending orders.
             market["waiting"],
         )
         for market in value["places"]

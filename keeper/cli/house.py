@@ -1,7 +1,7 @@
 """`keeper house show | lend | leave`: deposit into or withdraw from a venue's liquidity pool.
 
 `lend` and `leave` submit a request on the venue's chain. Keepers process it once every chain has
-advanced past its time. `show` reads each pool's value and your share from the latest sealed view.
+advanced past its time. `show` reads each pool's value and your share from the newest final view.
 The code calls a liquidity provider a lender. `index` selects one of an owner's margin accounts, and
 a home is a keeper's directory of settings, keys and databases.
 """
@@ -61,6 +61,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     that it must cover. `leaving` and `joining` are your pending withdrawal and deposit.
     """
     state = load_state(home)
+    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     # The ledger tracks how much of each account's realised profit and loss has been settled.
     ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, clocks={})
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()

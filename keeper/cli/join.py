@@ -277,6 +277,7 @@ def _create_devnet_home(
     address: str,
 ) -> None:
     """Create a home. The given endpoints and bootstrap peers replace the devnet's own."""
+    # `running.coins` are the URLs of the Litecoin daemons, and `CHAIN` is their chain's id.
     defaults: dict[ChainId, tuple[str, ...]] = {
         ChainId(int(chain)): (url,) for chain, url in running.chains.items()
     } | ({CHAIN: running.coins} if running.coins else {})
@@ -318,6 +319,7 @@ async def _fund(running: control.Control, keys: Keys, admin: bytes) -> None:
         if chain.id == spec.hub:
             sends.append(BatchCall(admin, value=SENDER_FUNDS_WEI))
         funder = BatchSender(rpc, chain.id, mnemonic_key(FUNDER))
+        # These calls mint the test tokens with which the keeper fills orders and pays rebates.
         sends += playground.keeper_calls(spec, chain, funder.address, keys.operator)
         try:
             await funder.send(*sends)

@@ -93,6 +93,7 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
     """Return the plan's main values that are not the deployed ones; both have the same chains."""
     contract = spec.chain(spec.hub).contract
     min_bond = (await view(hub.endpoints, "Bonds", contract("Bonds"), "parameters"))[0]
+    # A tick is the network's time step.
     pairs: dict[str, tuple[object, object]] = {
         "hub": (plan.hub, spec.hub),
         "tick_ms": (plan.tick_ms, spec.tick_ms),

@@ -30,6 +30,7 @@ app = typer.Typer(no_args_is_help=True, help="Show and propose governance parame
 
 def pending_proposal(state: CertifiedState) -> dict[str, Any] | None:
     """Return the pending proposal, or None."""
+    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     proposal = governance.proposal(state.spec, state.tables)
     governance_state = governance.decode(state.agreed.rules.get(governance.STATE_KEY, b""))
     # A proposal is (time, encoded parameters). `settled` is the last one adopted or refused.
@@ -40,6 +41,7 @@ def pending_proposal(state: CertifiedState) -> dict[str, Any] | None:
     ):
         return None
     at, raw = proposal
+    # This is the view's time in unix seconds. A tick is the network's time step.
     now = (state.spec.genesis_time_ms + state.view.header.tick * state.spec.tick_ms) // 1000
     left = wait_s(at, now, state.parameters.breakers)
     try:

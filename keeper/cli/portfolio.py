@@ -152,12 +152,14 @@ def _print(result: Portfolio, moves: Sequence[Decimal]) -> None:
             for holding in account.holdings
         ]
         (position, price), *others = positions or [("", "")]
+        # The distance is the adverse price move, as a fraction, that liquidates the account.
         distance = "" if account.distance is None else f"{account.distance:.1%}"
         outcomes = [view.outcome_text(account, move) for move in moves]
         rows.append(
             [name, position, approx_dollars(view.micro(account.equity)), price, distance, *outcomes]
         )
         rows += [["", position, "", price, "", *[""] * len(moves)] for position, price in others]
+        # A mismatch says how the computed liquidation price differs from the venue's own.
         if account.mismatch:
             lines.append(f"warning: {name}: {account.mismatch}; the table follows the venue")
         if account.unpriced:

@@ -133,6 +133,7 @@ def run(
         opener = None if record is None else FlightRecordFiles(record, stack).open
 
         async def run_node(current: config.Config) -> None:
+            # In mode "off" the keeper only follows the chains.
             if follow:
                 current = replace(current, node=replace(current.node, mode="off"))
 

@@ -84,6 +84,7 @@ def _accounts(rows: Sequence[Mapping[str, Any]]) -> RenderableType | None:
     lines = []
     for row in rows:
         lines.append(Text.assemble(mark(row["state"]), f"  {row.get('address') or row['id']}"))
+        # `where` names the account's chains or venue, and `last` is its latest event.
         details = (f"health {health(row['health_ppm'])}", row["where"], row["last"])
         lines.append(Text("   " + "; ".join(filter(None, details))))
     return Group(*lines) if lines else None

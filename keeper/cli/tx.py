@@ -94,6 +94,7 @@ def _json(task: LedgerTask) -> dict[str, Any]:
         "to": intent.to,
         "data": intent.data,
         "value_wei": intent.value,
+        # Despite the key's name, the deadline is a block number or a time in unix seconds.
         "deadline_block": intent.deadline,
         "fee_cap_wei": intent.fee_cap,
         "sender": task.sender,

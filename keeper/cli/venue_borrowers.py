@@ -126,6 +126,7 @@ def import_borrowers(
     contract = _contract(spec)
     try:
         text = read_text(file, borrower_file.MAX_BYTES)
+        # A key is a borrower's address, which at Morpho follows a market's id or a contract.
         keys, origin = borrower_file.parse(text, with_markets=isinstance(spec.parsed, MorphoSpec))
     except (ValueError, OSError) as error:
         raise ConfigError(
@@ -160,6 +161,7 @@ async def _check(
         BorrowerSet(store, spec.name, spec.first_block),
         PositionStore(store, spec.name),
     )
+    # The book holds the venue's positions in memory, and its `changes` are those to be saved.
     head, book = await chain.head(), venue.book
     if complete_to is not None and complete_to > head.ref.number:
         raise ValueError(f"--complete-to {complete_to} is beyond the head, {head.ref.number}")

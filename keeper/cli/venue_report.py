@@ -79,6 +79,8 @@ def report(
 
 
 def _report(store: ScoreboardStore, last: int, price: float) -> dict[str, Any]:
+    # A score compares one real liquidation with this keeper's decision. Its verdict is WON if the
+    # transaction was this keeper's, and its `key` ends with the borrower's address.
     summary, scores = store.summary(), store.scores()
     reasons = Counter(score.reason for score in scores if score.reason)
     return {

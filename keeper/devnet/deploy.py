@@ -355,6 +355,8 @@ def _add_breaker_limits(
             for micro_usd in (limits.lane_capacity, limits.lane_rate, limits.outflow_begin)
         )
         batch.call("Breaker", breaker, "set_lane", scope, False, capacity, rate)
+        # The outflow breaker trips if less than the retained share remains within the window. An
+        # outflow below `begin` never trips it.
         window = (limits.outflow_window_s, limits.outflow_retained_ppm)
         batch.call("Breaker", breaker, "set_outflow", scope, *window, begin, 0)
 

@@ -89,6 +89,8 @@ def with_litecoin_collateral(margin: MarginParameters) -> MarginParameters:
     if LTC in margin.asset_of:
         return margin
     jumps = (30_000, 50_000, 70_000, 90_000, 120_000, 180_000)  # ppm, by growing latency
+    # The sigmas are recent and long-run volatility per √minute. `basis_ppm` is how far opposite
+    # positions may diverge, and `depth` is the market depth in µUSD.
     underlyings = {
         LTC: UnderlyingParameters(
             LTC, RiskGroup.ALT, jumps, sigma_ewma_ppm=700, sigma_long_ppm=1_500, basis_ppm=5_000,

@@ -54,6 +54,7 @@ _START_S, _STOP_S = 30.0, 20.0
 def ledger_spec() -> ChainSpec:
     """Return the ledger's part of a descriptor. Its vault and token are only identifiers."""
     vault, token = (keccak(name)[12:] for name in (b"vault of coins", b"litecoin"))
+    # With `folds`, keepers compact finished entries of their event index into one hash.
     return ChainSpec(CHAIN, (("Vault", vault),), (Token(LTC, token, 8),), folds=True, ledger=LEDGER)
 
 

@@ -89,9 +89,13 @@ def main_set(base: Parameters, timings: Mapping[ChainId, BlockTiming]) -> Parame
             state_hard_age_s=outage,  # older state has no value for initial margin
             negative_gate_blocks=600,  # withdrawals stop this long after uninsured bad debt
         ),
+        # Liquidations are rate-limited per window. Once the keepers have been gone for
+        # `public_after_blocks`, anyone may liquidate.
         liquidation=dataclasses.replace(
             base.liquidation, window_blocks=300, public_after_blocks=outage
         ),
+        # These are the lifetimes of decisions that grant credit, release a withdrawal, or transfer
+        # funds between accounts.
         clearing=dataclasses.replace(
             base.clearing, credit_blocks=lifetime, release_blocks=lifetime, transfer_blocks=lifetime
         ),

@@ -83,6 +83,7 @@ class Rehearsal:
             template: the text that `keeper network new` writes.
             wait_s: the time between payouts, and the timelock of a committee change.
         """
+        # A tick is the time between two views. A payout pays the keepers' rewards.
         text = template.replace("tick_ms = 1000", "tick_ms = 500")
         text = text.replace("# payout_s = 86_400", f"payout_s = {wait_s}")
         text = text.replace("# timelock_s = 172_800", f"timelock_s = {wait_s}")

@@ -95,6 +95,7 @@ async def read_events(rpc: HttpRpc, spec: ChainSpec) -> ChainFacts:
                 row["transactionHash"],
             )
         )
+    # With `folds`, a table compacts its finished entries into one hash.
     before = initial_table(folds=spec.folds)
     facts.table = before.apply(IndexedLog(log.address, log.topics, log.data) for log in facts.logs)
     return facts

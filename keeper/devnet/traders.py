@@ -233,6 +233,7 @@ class TraderActions:
 
         def order(trader: Trader) -> BatchCall:
             size = abs(trader.size) if closes else trader.size
+            # The last argument is the limit price, and 0 accepts any price.
             return BatchCall(perps, bulk_call_data("Perps", "order", 0, market, size, closes, 0))
 
         await self._send_as_traders(

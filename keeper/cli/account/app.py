@@ -202,6 +202,7 @@ def show(
 def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     state = load_state(home)
     account = account_id(state.spec, name, index)
+    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     margin = state.margin(legs)
     value: dict[str, Any] = {

@@ -225,6 +225,7 @@ async def _advance(relay: CliSender, bridge: Bridge, tracked: TrackedTransfer) -
             return str(error)
         return None
 
+    # `advance` fetches the attestation, and with `ready` it also calls `deliver`.
     await tracked.advance(bridge, deliver, ready=False)  # the arrival reads need the attestation
     if tracked.transfer is None or tracked.delay:
         return Stage.SENT

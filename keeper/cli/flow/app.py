@@ -203,6 +203,8 @@ def effect(leg: FlowLeg) -> str:
 
 def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
     """Return every flow in the contract records of the latest cut, sorted by id."""
+    # The rule "flow" stores the outcomes that keepers have decided. `tables` are each chain's
+    # latest contract events.
     rows = {row.flow: row for row in FlowState.decode(state.agreed.rules["flow"]).rows}
     flows: dict[bytes, dict[str, Any]] = {}
     for spec in state.spec.chains:
@@ -265,7 +267,7 @@ def status(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the flows in the latest sealed snapshot."""
+    """Show the flows in the newest final snapshot."""
     state = load_state(home)
     flows = [_find(state, name)] if name else flows_of(state)
     if as_json:

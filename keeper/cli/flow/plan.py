@@ -154,6 +154,7 @@ def _legs_at_risk(
     Raises:
         ConfigError: one of its markets has no agreed price.
     """
+    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     if not legs:
         return None

@@ -48,6 +48,7 @@ def reduce(
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
     account = state.spec.account(address, index)
+    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     positions = [
         leg for leg in reducible_positions(state.spec, legs) if not markets or leg.market in markets

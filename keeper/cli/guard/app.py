@@ -239,6 +239,7 @@ def rehearse(
     status, results = guard.inspect(simulate)
     assert status.planned is not None
     assert status.decision is not None
+    # `planned` is the planner's input, with the position's `state`, and `decision` is its result.
     state = status.planned.state
     failed = any(result.error and not result.source.unusable for result in results)
     # The gradual price fall that the account survives with the available funds.

@@ -309,6 +309,7 @@ def read_status(guard: Guard, account: GuardedAccount) -> AccountStatus:
     """
     status = guard.status_of(account.key)
     assert status is not None
+    # `planned` is the account's data for the planner. It is None until a reading succeeds.
     if status.planned is None:
         raise status.fault or ValueError(status.error)
     return status

@@ -106,6 +106,7 @@ def check_account(status: AccountStatus) -> None:
     Raises:
         ConfigError: its mode is not supported, or `--from` names funds without a route.
     """
+    # `planned` is the planner's input: the account's `state` and its funding `sources`.
     if status.planned is None or not isinstance(status.planned.state, MarginState):
         return
     if reason := status.planned.state.account.unsupported:
@@ -312,6 +313,7 @@ def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 "declared": " / ".join(
                     size_text(leg.size, status.pair.underlying) for leg in status.pair.legs
                 ),
+                # This is the pair's size when its legs last matched, relative to the declared size.
                 "size_ppm": status.pair.matched_ppm,
                 "delta_uusd": None if read_errors(status.pair) else status.delta,
                 "band_uusd": status.pair.band,

@@ -29,6 +29,9 @@ Rows = list[tuple[str, str]]
 
 def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     """Return the protection of an account that was read, and the plan for lower prices."""
+    # `planned` is the planner's input: the position's `state`, its sources and its daily `usage`.
+    # `decision` is the result, with the health factors at which the guard acts (the trigger) and
+    # which it restores (the target).
     planned, decision, account = status.planned, status.decision, status.account
     assert planned is not None
     assert decision is not None
@@ -60,6 +63,8 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         ),
         ("now", decision.why),
     ]
+    # A margin account is on a derivatives exchange. Its distance is the price move that liquidates
+    # it, and a pair is a long and a short that hedge each other.
     if isinstance(state, MarginState):
         now, start, end = (
             f"{distance_at(level):.1%}"

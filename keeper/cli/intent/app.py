@@ -8,7 +8,7 @@ escape, collect                            recover tokens without keepers, or af
 
 An intent is a trader's goal across chains, such as a delivery. The settler is the `Intents`
 contract, which holds an order's input. A filler delivers the output from its own funds and is then
-paid that input. The certified state is the latest sealed snapshot in a keeper's directory (home).
+paid that input. The certified state is the newest final snapshot in a keeper's directory (home).
 """
 
 import os
@@ -183,6 +183,8 @@ def _calls(settler: bytes, order: OrderTerms, onchain_order: OnchainOrder) -> li
 
 def orders_of(state: CertifiedState) -> list[dict[str, Any]]:
     """Return every order in the contract records of the latest cut, by origin and id."""
+    # `tables` are each chain's latest contract events. An `outstanding` decision is not executed
+    # yet: Filled pays the filler, and Unfilled refunds the user.
     delivered = {
         spec.id: fills(spec, state.tables[spec.id])
         for spec in state.spec.chains

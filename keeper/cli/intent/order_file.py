@@ -194,6 +194,7 @@ def _safe_seconds(home: Path, deposit: RequiredDeposit) -> int:
         ConfigError: no time is left, or the account or its health factor is unknown.
     """
     state = load_state(home)
+    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     legs = accounts(state.spec, state.tables, state.agreed.rules).get(deposit.account, ())
     margin = state.margin(legs)
     seconds = 0

@@ -79,6 +79,7 @@ def _holding_json(holding: AccountBalances) -> dict[str, Any]:
             }
             for token, units in holding.tokens
         ],
+        # `purpose` is why the account needs gas, and `incoming` is still in a bridge to this chain.
         "gas_for": holding.purpose,
         "gas_recommended_wei": holding.recommended,
         "gas_missing_wei": holding.shortfall,

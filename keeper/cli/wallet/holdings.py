@@ -187,6 +187,7 @@ def _configured_tokens(settings: Config, chain: ChainId) -> list[bytes]:
         ]
     for row in settings.venues.values():
         venue_tokens = row.get("tokens")
+        # `coin` is the token with the native token's price, and `dollar` is a stablecoin.
         texts = [
             row.get("coin"),
             row.get("dollar"),

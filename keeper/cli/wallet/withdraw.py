@@ -90,6 +90,7 @@ def withdraw(
     unread = {holding.chain: holding.error for holding in holdings if holding.error}
     for chain_id, error in unread.items():
         console(err=True).print(unread_text(chain_id, error), markup=False, soft_wrap=True)
+    # `incoming` is the µUSD that the guard's bridge transfers have not yet delivered there.
     with_incoming = [holding for holding in holdings if holding.incoming]
     for holding in with_incoming:
         gas_note = (

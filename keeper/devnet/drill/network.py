@@ -137,6 +137,7 @@ class DrillSession:
         for _ in range(MAX_VIEWS_PER_PRICE):
             state = await self.committee.view()
             self._update_results(price_ppm)
+            # `follow` returns first the bids that must be revealed now.
             for bid in self.bidder.follow(self.committee.snapshot.header.view, state)[0]:
                 self.committee.revealed_bids[keccak(bid)] = bid
             await self._execute(state)
@@ -174,6 +175,7 @@ class DrillSession:
             self.network.account(self._signer.address),
         )
         outcome = await self.host.outcome(view)
+        # The subject is the hash by which policies and bids name a task's position.
         tasks = {task.target.subject: task for task in state.tasks}
         for decision in outcome.decisions:
             task = tasks.get(decision.task)
@@ -224,6 +226,7 @@ class DrillSession:
         seal, proof = self.committee.seal_and_proof(decision)
         margin_account = self.network.account(self._signer.address)
         call = execute(decision, seal, proof, award.task.size, margin_account)
+        # An intent asks the executor to send one transaction, here within the winner's window.
         return Intent(
             key=award.task.id,
             chain=call.chain,

@@ -79,11 +79,13 @@ class _Scenario:
 
     def __init__(self, cluster: Cluster, feeds: Feeds, announce: Announce) -> None:
         self.cluster, self.feeds, self.announce = cluster, feeds, announce
+        # Only the UTXO chain has a `ledger`, which names its network.
         self.spec = next(chain for chain in cluster.spec.chains if chain.ledger)
         self.vault = self.spec.contract("Vault") or b""
         self.rules, self.daemon = NETWORKS[LEDGER], cluster.litecoin_daemons[0]
         value_uusd = DEPOSIT * FIRST_PRICE // 10**10
         trader = make_trader(cluster, 0, value_uusd, LEVERAGE_PPM, feeds.prices[MARKET])
+        # The trader deposits no tokens on the hub.
         self.trader: Trader = replace(trader, on_hub=0)
         self.exit_key = PrivateKey().public_key.format()[1:]
         """The x coordinate of the key with which the owner could exit without keepers."""

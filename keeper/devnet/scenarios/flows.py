@@ -329,6 +329,7 @@ class _FlowsScenario:
         if set((await self.actors.outcomes(flow)).values()) != {outcome}:
             raise LocalError(f"the flow {played.description} has another outcome")
         facts = await read_chains(self.cluster)
+        # A table holds a chain's latest contract events.
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         await self.actors.call(payments(self.cluster.spec, tables, flow.id), self.twin.owner)
 

@@ -134,6 +134,7 @@ async def _run_concurrently(
 
 
 def _waiting_for(code: str) -> Callable[[KeeperStatuses], bool]:
+    # A keeper's `waits` list what it is waiting for, such as a bond large enough for a seat.
     return lambda seen: all(
         any(wait["code"] == code for wait in value["waits"]) for value in seen.values()
     )
@@ -245,6 +246,7 @@ async def _handover(
     await cluster.wait("the timelock", _waiting_for("timelock"), 180, [fifth])
     await fifth.run(STATUS)
 
+    # `began` is the previous epoch's last view.
     def sealing(seen: KeeperStatuses) -> bool:
         return all(
             (status["phase"], status.get("epoch")) == ("member", 2)

@@ -128,6 +128,8 @@ class GuardStage:
 
     def sections(self) -> str:
         """Return the venue's section of `keeper.toml`."""
+        # `coin` is the reserve that has the native token's price, and `sales = "all"` lets the
+        # keeper sell seized collateral in any Uniswap pool.
         aave, dex = self.aave, self.dex
         return f"""
 [venues.aave{self.domain}]
@@ -246,6 +248,7 @@ async def _keeper(
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
     keeper = KeeperProcess(0, home, free_port(), 0, guard=reaper)
+    # A home is the keeper's directory. `work` is the key derivation cost of its key files.
     keys = home_folder.create(
         home, None,
         {stage.anvil.chain: (url,) for stage, url in zip(stages, urls, strict=True)}, PASSWORD,

@@ -74,6 +74,7 @@ class HedgedOwner:
         return reducible_positions(self._cluster.spec, self._legs(facts))
 
     def _legs(self, facts: Mapping[ChainId, ChainFacts]) -> tuple[Leg, ...]:
+        # A table holds a chain's latest contract events.
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         return accounts(self._cluster.spec, tables)[self.account]
 

@@ -32,6 +32,7 @@ BAND = 18_000
 """In dollars. The policy acts at half the band, which leaves it time to trade."""
 SIZE_PRICE_SCALE = 10**16
 """Sizes and prices have 8 decimals each, so dollars = size · price / this scale."""
+# Hedging starts at the share `start_ppm` of the band, and returns to the share `target_ppm`.
 SECTIONS = f"""
 [policy.hedging]
 band = {BAND * USD}
@@ -171,6 +172,7 @@ async def _report(
     trades = (status.get("hedging") or {}).get("trades", [])
     inside = sampler.inside * PPM // max(1, sampler.samples)
     chains = [await read_events(cluster.chains[venue.id].rpc, venue) for venue in sampler.venues]
+    # `executions` gives each task's liquidation events, whose third topic is the account.
     closed = {logs[0].topics[2] for facts in chains for logs in executions(facts).values()}
     liquidated = [
         name for name, trader in zip(ROLES, traders, strict=True) if trader.account in closed

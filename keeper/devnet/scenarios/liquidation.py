@@ -228,6 +228,8 @@ async def wait_until_idle(
 
     def idle(seen: KeeperStatuses) -> bool:
         nonlocal idle_polls
+        # `outstanding` counts decisions that are not executed yet, and `unsettled` counts closed
+        # positions whose profit or loss is not transferred yet.
         busy = any(
             value.get(name, 1)
             for value in seen.values()

@@ -60,6 +60,8 @@ def unhealthy(
     cluster: Cluster, facts: Mapping[ChainId, ChainFacts], prices: Mapping[bytes, int]
 ) -> frozenset[bytes]:
     """Return the traders' accounts that are unhealthy by the chains' own records."""
+    # A table holds a chain's latest contract events. `Marks` are the prices, funding indices and
+    # state ages at which the margin engine values accounts.
     tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
     marks = Marks(
         prices,
@@ -68,6 +70,7 @@ def unhealthy(
         dict.fromkeys(tables, AGES_S),
     )
     engine = Engine(marks)
+    # System accounts, such as the liquidity pools, belong to no trader and are never liquidated.
     system = system_accounts(cluster.spec)
     liquidatable = set()
     for account, legs in accounts(cluster.spec, tables).items():

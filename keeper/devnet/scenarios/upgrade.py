@@ -150,6 +150,7 @@ async def _view(cluster: Cluster) -> int:
 async def _has_queued_decision(cluster: Cluster) -> bool:
     """Return whether a payment above the hourly limit is queued in the hub's vault."""
     facts = (await read_chains(cluster))[cluster.spec.hub]
+    # The table holds the chain's latest contract events.
     return bool(queued_leaves(facts.table, facts.spec.vault))
 
 
@@ -271,6 +272,7 @@ async def _read_holdings(
     """Read every account's holdings in the vaults, their queues and the owners' wallets."""
     holdings: dict[Place, int] = {}
     vault_balances: dict[tuple[ChainId, bytes], int] = {}
+    # A generation here is one vault per chain: the old ones or the new ones.
     for vaults in generations:
         for chain, amount in (await _vault_balances(cluster, vaults)).items():
             vault_balances[chain, vaults[chain]] = amount

@@ -141,6 +141,7 @@ def check_collateral(connection: Connection, chain: ChainSpec, limit: int) -> No
     Raises:
         RefusedError: by the estimate, the collateral does not cover the credit.
     """
+    # `inputs.credits` are the account's credit limits by (chain, venue address).
     inputs, venue = read_account(connection), (chain.id, connection.address(chain, "Perps"))
     if missing := inputs.shortfall({**inputs.credits, venue: limit}):
         raise RefusedError(

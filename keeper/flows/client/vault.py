@@ -100,6 +100,8 @@ def credits_to_lower(
     Raises:
         RefusedError: with `check`, the positions need the collateral even then.
     """
+    # `inputs.credits` maps (chain, venue) to a credit limit, and `shortfall` returns the µUSD of
+    # collateral that such limits lack.
     inputs = read_account(connection)
     for chain, token, amount in parts:
         vault = largest_balance(connection, chain, token)[1]
