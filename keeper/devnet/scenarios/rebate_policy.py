@@ -35,6 +35,7 @@ class Rebates:
         return [self._bid(view, order) for order in view.orders], state
 
     def _bid(self, view: MarketView, order: Order) -> Decision:
+        # The user pays `order.given` on the origin and wants `order.asked` on the destination.
         price = next((row for row in view.prices if row.market == order.asked), None)
         gas = next((row for row in view.gas if row.chain == order.destination), None)
         if order.given != order.asked or price is None or gas is None:
