@@ -117,6 +117,16 @@ def leg_to_json(leg: FlowLeg) -> dict[str, Any]:
     return row | {"receiver": "0x" + receiver.hex()} | into
 
 
+def describe_leg(leg: FlowLeg) -> str:
+    """Describe the effect of a leg on commit."""
+    if leg.trades:  # it changes a position instead of paying tokens
+        action = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
+        return f"{action} {symbol_text(leg.market)} of account {leg.account}"
+    if leg.vault == ZERO_ADDRESS:
+        return f"pays 0x{leg.receiver[12:].hex()}"
+    return f"pays into account 0x{leg.receiver.hex()}"
+
+
 def read_legs(spec: NetworkSpec, rows: object, source: str) -> tuple[FlowLeg, ...]:
     """Return the legs of a JSON list.
 

@@ -38,20 +38,26 @@ from keeper.cli.common.output import (
 from keeper.cli.flow import check, plan, reduce
 from keeper.common.errors import ConfigError, LocalError
 from keeper.common.files import read_json
-from keeper.common.units import ChainId, symbol_text
+from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.records import escrow
 from keeper.contracts.records.escrow import (
     STAGE_LOCKED,
     STAGE_PLEDGED,
-    ZERO_ADDRESS,
     Flow,
-    FlowLeg,
     FlowTerms,
 )
 from keeper.flows.certified_state import CertifiedState, load_state, open_archive
 from keeper.flows.payments import payments
-from keeper.flows.terms import MAX_LEGS, MAX_WAIT_S, flow_to_json, make_flow, read_flow, read_legs
+from keeper.flows.terms import (
+    MAX_LEGS,
+    MAX_WAIT_S,
+    describe_leg,
+    flow_to_json,
+    make_flow,
+    read_flow,
+    read_legs,
+)
 from keeper.settings import config, network
 from keeper.settings.keys import address_of
 from keeper.settings.network import NetworkSpec
@@ -184,21 +190,11 @@ def _print_flow(flow: Flow, sent: list[str], as_json: bool) -> None:
     rows += [("deposits by", terms.arm_by or "none"), ("locked by", terms.lock_by)]
     print_rows("Flow", rows)
     cells = [
-        (leg.index, leg.chain, "0x" + leg.payer.hex(), leg.amount, leg.deposit, effect(leg))
+        (leg.index, leg.chain, "0x" + leg.payer.hex(), leg.amount, leg.deposit, describe_leg(leg))
         for leg in flow.legs
     ]
     print_table(("leg", "chain", "payer", "amount", "deposit", "effect"), cells, "Legs")
     print_sent(sent)
-
-
-def effect(leg: FlowLeg) -> str:
-    """Describe the effect of a leg on commit."""
-    if leg.trades:  # it changes a position instead of paying tokens
-        action = {1: "opens a long", -1: "opens a short", 0: "reduces"}[leg.opens]
-        return f"{action} {symbol_text(leg.market)} of account {leg.account}"
-    if leg.vault == ZERO_ADDRESS:
-        return f"pays 0x{leg.receiver[12:].hex()}"
-    return f"pays into account 0x{leg.receiver.hex()}"
 
 
 def flows_of(state: CertifiedState) -> list[dict[str, Any]]:
@@ -242,7 +238,7 @@ def _leg(escrowed: escrow.EscrowedLeg, outcome: int, late: int) -> dict[str, Any
         "token": escrowed.leg.token,
         "amount": escrowed.leg.amount,
         "deposit": escrowed.leg.deposit,
-        "does": effect(escrowed.leg),
+        "does": describe_leg(escrowed.leg),
         "settled": OUTCOMES[outcome],
         "state": released_state if escrowed.paid_out else held_state,
     }

@@ -11,6 +11,7 @@ between two chains. The bound is a proven maximum of what any route delivers, an
 plan's distance from it.
 """
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -20,10 +21,11 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.cli.flow import plan as flow_plan
 from keeper.common.files import read_json
 from keeper.common.units import PPM
+from keeper.contracts.records.escrow import FlowLeg
 from keeper.flows.certified_state import load_state
 from keeper.flows.lanes import build_graph, read_offers
 from keeper.flows.plans import check_plan, read_planned
-from keeper.flows.terms import leg_to_json, read_flow
+from keeper.flows.terms import describe_leg, leg_to_json, read_flow
 from keeper.settings import config
 
 
@@ -69,7 +71,6 @@ def check(
         faults.append(f"the plan assumes deposits of {planned.deposit_ppm} ppm, {expected}")
     if seconds == 0:
         faults.append("the account may be liquidated before anything arrives")
-    extra_legs = [{"index": leg.index, **leg_to_json(leg)} for leg in result.extra_legs]
     value = {
         "flow": flow.id,
         "sound": not faults,
@@ -80,14 +81,14 @@ def check(
         "delivered": planned.plan.delivered,
         "bound": planned.plan.bound,
         "within_s": seconds or 0,
-        "beyond": extra_legs,
+        "beyond": [{"index": leg.index, **leg_to_json(leg)} for leg in result.extra_legs],
     }
-    print_json(value) if as_json else _show(value, extra_legs, seconds)
+    print_json(value) if as_json else _show(value, result.extra_legs, seconds)
     if faults:
         raise typer.Exit(1)
 
 
-def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]], seconds: int | None) -> None:
+def _show(value: dict[str, Any], extra_legs: Sequence[FlowLeg], seconds: int | None) -> None:
     names = ("flow", "payer", "account")
     rows = [(name, "0x" + value[name].hex()) for name in names]
     rows += [(name, str(value[name])) for name in ("sent", "delivered", "bound")]
@@ -95,8 +96,7 @@ def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]], seconds: int 
     print_rows("Plan", rows)
     if extra_legs:
         cells = [
-            (leg["index"], leg["chain"], leg["payer"], leg["amount"], _describe_leg(leg))
-            for leg in extra_legs
+            (leg.index, leg.chain, leg.payer, leg.amount, describe_leg(leg)) for leg in extra_legs
         ]
         columns = ("leg", "chain", "payer", "amount", "effect")
         print_table(columns, cells, "Legs outside the plan")
@@ -104,7 +104,3 @@ def _show(value: dict[str, Any], extra_legs: list[dict[str, Any]], seconds: int 
         console().print(f"[red]wrong[/]: {fault}", soft_wrap=True)
     if not value["faults"]:
         console().print("the plan is valid, and the flow implements it")
-
-
-def _describe_leg(leg: dict[str, Any]) -> str:
-    return f"reduces {leg['market']}" if "market" in leg else f"pays {leg['receiver']}"
