@@ -207,6 +207,7 @@ def deleverage_runner(
     # Each sender role has its own account. `URGENT` is the operator's own.
     owner = role_address(node.keys.operator, SenderRole.URGENT)
     account_id = node.network.account(owner)
+    watched = {node.network.account(owner, at) for at in range(OWN_ACCOUNTS)}
 
     def build_view(snapshot: Snapshot) -> api.MarketView:
         return market_view(
@@ -217,6 +218,7 @@ def deleverage_runner(
             bonuses=costs.bonuses,
             bond_free=0,
             margin_account=account_id,
+            watched=watched,
         )
 
     policy = configured_policy(node, config, KIND, label="own")

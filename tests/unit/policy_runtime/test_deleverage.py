@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import trio
 
@@ -13,6 +13,7 @@ from keeper.common.units import ChainId
 from keeper.policy_runtime import deleverage
 from keeper.policy_runtime.deleverage import MAX_TASKS, DeleverageRunner
 from keeper.policy_runtime.orders import OrderOutcome
+from keeper.settings.parameters import Parameters
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.api import Act, PlanStep, Wide
 
@@ -78,3 +79,25 @@ async def test_a_reduction_that_the_venue_cancelled_is_ordered_again_under_a_new
         runner._busy[act.task] = (ChainId(0), 0)
         await runner._act(act, SimpleNamespace(legs={ACCOUNT: (LEG,)}))
     assert (len(set(keys)), runner.reduced) == (2, 0)
+
+
+def test_the_policy_sees_all_own_accounts_above_the_near_threshold(monkeypatch) -> None:
+    monkeypatch.setattr(deleverage, "configured_policy", Mock())
+    network = SimpleNamespace(
+        chains=(), account=lambda _owner, at=0: bytes([at]) * 32, genesis_time_ms=0, tick_ms=1
+    )
+    node = Mock(network=network, keys=Mock(operator=b"\1" * 32), watchers={})
+    config = Mock(policies={"deleverage": "deleverage"}, mode_of=lambda _kind: "shadow")
+    accounts = [bytes([at]) * 32 for at in range(9)]
+    margin = SimpleNamespace(equity=29, imr=20, mmr=10, requirement=10, health_ppm=2_900_000)
+    snapshot = SimpleNamespace(
+        parameters=lambda _setting: Parameters.devnet(),
+        margins=dict.fromkeys(accounts, margin),
+        legs={},
+        root=bytes(32),
+        header=SimpleNamespace(view=1, tick=1, cut=()),
+        state=SimpleNamespace(prices={}, rules={}),
+    )
+    runner = deleverage.deleverage_runner(node, config, Mock(network=network), Mock())
+    assert runner is not None
+    assert [seen.account for seen in runner._build_view(snapshot).accounts] == accounts[:8]
