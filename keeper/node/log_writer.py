@@ -62,11 +62,12 @@ class LogWriter:
     def _write_all(self) -> None:
         reported = 0
         while (text := self._queue.get()) is not None:
-            if self.lost > reported:
-                text = f"{self.lost - reported} log lines were lost here\n{text}"
+            lost = self.lost  # lines dropped during this write are reported with the next one
+            if lost > reported:
+                text = f"{lost - reported} log lines were lost here\n{text}"
             try:
                 self._write_whole(text.encode(errors="backslashreplace"))
-                reported = self.lost
+                reported = lost
             except OSError:
                 self.lost += 1
 

@@ -3,6 +3,7 @@
 import errno
 import os
 import sqlite3
+import threading
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -163,6 +164,24 @@ def test_the_log_reports_lost_lines_once_it_can(tmp_path: Path) -> None:
     written = (tmp_path / "log").read_text().splitlines()
     assert written[:2] == ["2 log lines were lost here", "0"]
     assert written[-1] == str(MAX_QUEUED_LINES - 1)
+
+
+def test_the_log_reports_lines_lost_during_a_blocked_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    lines, overflowed = LogWriter(-1), threading.Event()
+    written: list[bytes] = []
+
+    def write_whole(raw: bytes) -> None:
+        if not written:  # the queue overflows before the first write returns
+            for number in range(MAX_QUEUED_LINES + 2):
+                lines.write(f"{number}\n")
+            overflowed.set()
+        written.append(raw)
+
+    monkeypatch.setattr(lines, "_write_whole", write_whole)
+    with lines:
+        lines.write("first\n")
+        assert overflowed.wait(10)
+    assert written[:3] == [b"first\n", b"2 log lines were lost here\n0\n", b"1\n"]
 
 
 class Endpoint:
