@@ -113,15 +113,18 @@ def _lock(rows: sqlite3.Connection, claim: Claim, unspent: Collection[bytes]) ->
     stored = rows.execute(
         "SELECT what FROM coin_payment WHERE decision = ?", (claim.decision,)
     ).fetchone()
-    if stored is not None and stored[0] != digest:
+    replaces_payment = stored is not None and stored[0] != digest
+    if replaces_payment:
         old = rows.execute("SELECT coin FROM coin_lock WHERE decision = ?", (claim.decision,))
         if all(coin in unspent for (coin,) in old.fetchall()):
             return False
-        rows.execute("DELETE FROM coin_lock WHERE decision = ?", (claim.decision,))
     for coin in claim.coins:
         owner = rows.execute("SELECT decision FROM coin_lock WHERE coin = ?", (coin,)).fetchone()
         if owner is not None and owner[0] != claim.decision:
             return False
+    # A refusal must change nothing: the old locks show whether the first payment can be mined.
+    if replaces_payment:
+        rows.execute("DELETE FROM coin_lock WHERE decision = ?", (claim.decision,))
     rows.executemany(
         "INSERT OR REPLACE INTO coin_lock VALUES (?, ?)",
         [(coin, claim.decision) for coin in claim.coins],

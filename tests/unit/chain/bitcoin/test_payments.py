@@ -192,6 +192,17 @@ def test_a_payment_may_use_other_inputs_once_a_locked_input_is_spent(tmp_path: P
     assert may(lock, OTHER, COINS[3:], b"payout", COINS[3:])
 
 
+def test_a_refused_claim_leaves_the_decision_payable_exactly_once(tmp_path: Path) -> None:
+    lock = lock_of(tmp_path)
+    assert may(lock, LEAF, COINS[:2], b"payout", COINS)
+    assert may(lock, OTHER, COINS[2:3], b"payout", COINS)
+    left = COINS[1:]
+    assert not may(lock, LEAF, COINS[1:3], b"payout", left)  # `OTHER` holds one input
+    assert not may(lock, LEAF, COINS[3:], b"payout", COINS)  # the first payment could be mined
+    assert may(lock, LEAF, COINS[3:], b"payout", left)
+    assert not may(lock_of(tmp_path), LEAF, COINS[1:2], b"payout", left)
+
+
 def test_a_decision_is_free_once_its_payment_can_never_be_mined(tmp_path: Path) -> None:
     """The owner spent one of two inputs unilaterally while the decision was not due."""
     lock = lock_of(tmp_path)
