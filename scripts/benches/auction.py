@@ -21,7 +21,7 @@ from keeper.common.hashing import keccak
 from keeper.common.quantile import P95, quantile
 from keeper.common.store import Store
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
-from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.competition.state import decode
 from keeper.snapshot.derive import Snapshot
@@ -57,7 +57,7 @@ TICK_S = 2.0
 """Seven members in one process share one core with everything else; figures are in ticks."""
 LINK_S = 60.0
 """Seven hosts link up in seconds on a machine that is not busy."""
-PLENTY = Reservation(10**24, 10**15)
+PLENTY = 10**24
 
 
 def falling_env() -> ClearingEnv:

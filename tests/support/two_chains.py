@@ -29,7 +29,7 @@ from keeper.devnet.chains import Anvil
 from keeper.devnet.deploy import NewMarket, account_id, deploy_chain, install_committee
 from keeper.node.epoch.member import rules
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
-from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import Bidder, DesiredBid
 from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
@@ -57,7 +57,7 @@ E8, USD, ETHER = 10**8, 10**6, 10**18
 ETH, USDC = symbol("ETH-USD"), symbol("USDC")
 NETWORK_ID = keccak(b"two chains")
 BOND = 100 * ETHER
-PLENTY = Reservation(BOND, 0)
+PLENTY = BOND
 COINS = hex(1_000 * ETHER)
 START_S = 1_700_000_000
 """The chains' clocks start here and move only on request, so a slow machine misses no window."""

@@ -36,7 +36,7 @@ from keeper.devnet.drill.blocks import execute_in_order
 from keeper.devnet.drill.forks import BOND_WEI, ChainFork, fork_network
 from keeper.devnet.drill.report import AccountRow, Drill, Progress, silent
 from keeper.devnet.drill.solo_committee import SoloCommittee
-from keeper.policy_runtime.auction.bidder import Bidder, Reservation
+from keeper.policy_runtime.auction.bidder import Bidder
 from keeper.policy_runtime.auction.market_view import (
     Place,
     desired_bids_of,
@@ -188,7 +188,7 @@ class DrillSession:
         commit = self.bidder.commit(
             state.collecting,
             desired_bids_of(outcome.decisions, tasks),
-            Reservation(bond=BOND_WEI, capital=0),
+            BOND_WEI,
             keccak(b"salt" + state.collecting.to_bytes(8, "big")),
             self._signer.sign,
         )

@@ -1,10 +1,10 @@
-"""Make one keeper's commitments and reveals in the auction, and reserve funds for its bids.
+"""Make one keeper's commitments and reveals in the auction, and reserve bond for its bids.
 
     the policy's decisions ─▶ commit(view) ─▶ gossip the commitment
     next state: our commitment is frozen ─▶ follow ─▶ gossip the body
     state after that: an award ranks us first ─▶ follow ─▶ won; otherwise release the reservation
 
-Bond and capital are reserved when a bid is made, so two open rounds never count on the same funds.
+Bond is reserved when a bid is made, so two open rounds never count on the same bond.
 Bids for open tasks come first, liquidations before orders, and then the highest profit. A bid that
 does not fit is left out.
 Subjects already bid for in an open round come last, so that overlapping rounds cover more than one
@@ -16,7 +16,7 @@ A body is an encoded vector, which is `opened` once consensus has included it. A
 the bond that a winner risks, and a rebate is what the winner of an order owes its user.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from keeper.settings.parameters import Parameters
@@ -46,7 +46,6 @@ class DesiredBid:
         subject: the id of the position or order.
         price: the bid, µUSD.
         value: the notional that it would close, µUSD. It sets how much bond a win locks.
-        capital: µUSD of own funds that it needs until it is settled.
         profit: the expected µUSD after all costs except the price.
         standing: whether the position is only near liquidation. Open tasks take priority.
         payee: for an order, the address that its fill pays; empty for a liquidation.
@@ -55,21 +54,9 @@ class DesiredBid:
     subject: bytes
     price: int
     value: int
-    capital: int = 0
     profit: int = 0
     standing: bool = False
     payee: bytes = b""
-
-
-@dataclass(frozen=True, slots=True)
-class Reservation:
-    """Bond units and µUSD set aside."""
-
-    bond: int = 0
-    capital: int = 0
-
-    def __add__(self, other: "Reservation") -> "Reservation":
-        return Reservation(self.bond + other.bond, self.capital + other.capital)
 
 
 COMMITMENT_LATE = "the round closed before enough members had received the commitment"
@@ -100,13 +87,13 @@ class Bidder:
     address: bytes
     parameters: Parameters
     vectors: dict[int, BidVector] = field(default_factory=dict)
-    bid_reservations: dict[int, dict[bytes, Reservation]] = field(default_factory=dict)
-    award_reservations: dict[bytes, Reservation] = field(default_factory=dict)
+    bid_reservations: dict[int, dict[bytes, int]] = field(default_factory=dict)
+    award_reservations: dict[bytes, int] = field(default_factory=dict)
     last_view: int = 0
     pending: dict[int, BidVector] = field(default_factory=dict)
     """Commitments whose round has not closed yet; at most `MAX_ROUNDS`."""
     unfunded: list[DesiredBid] = field(default_factory=list)
-    """Bids on open tasks that the latest `commit` left out for lack of bond or capital."""
+    """Bids on open tasks that the latest `commit` left out for lack of bond."""
 
     def restore(self, vector: BidVector) -> None:
         """Restore a vector that an earlier run of this keeper committed to."""
@@ -117,25 +104,22 @@ class Bidder:
         """Return the subjects of all bids that may still win."""
         return {bid.subject for vector in self.vectors.values() for bid in vector.offers}
 
-    def reserved(self) -> Reservation:
-        """Return the funds that open rounds and held awards may need.
+    def reserved(self) -> int:
+        """Return the bond units that open rounds and held awards may need.
 
         Two rounds may bid for the same subject, which can be won only once, so the larger counts.
         """
-        worst: dict[bytes, Reservation] = dict(self.award_reservations)
+        worst: dict[bytes, int] = dict(self.award_reservations)
         for reservations in self.bid_reservations.values():
             for subject, reserve in reservations.items():
-                previous = worst.get(subject, Reservation())
-                worst[subject] = Reservation(
-                    max(previous.bond, reserve.bond), max(previous.capital, reserve.capital)
-                )
-        return sum(worst.values(), Reservation())
+                worst[subject] = max(worst.get(subject, 0), reserve)
+        return sum(worst.values())
 
     def commit(
         self,
         view: int,
         desired_bids: Iterable[DesiredBid],
-        available: Reservation,
+        available: int,
         salt: bytes,
         sign: Callable[[bytes], bytes],
     ) -> Commit | None:
@@ -144,7 +128,7 @@ class Bidder:
         Args:
             view: the round that is collecting commitments.
             desired_bids: the bids that the policy wants.
-            available: bond units and µUSD, before this bidder's reservations.
+            available: bond units, before this bidder's reservations.
             salt: 32 fresh random bytes.
             sign: returns the bidder's 64-byte signature of a digest.
         """
@@ -154,7 +138,7 @@ class Bidder:
         used = self.reserved()
         open_subjects = {subject for round_ in self.bid_reservations.values() for subject in round_}
         bids: list[Bid] = []
-        reservations: dict[bytes, Reservation] = {}
+        reservations: dict[bytes, int] = {}
 
         def rank(desired: DesiredBid) -> tuple[bool, bool, bool, int, bytes]:
             is_repeat = desired.subject in open_subjects
@@ -173,20 +157,14 @@ class Bidder:
             if len(bids) + len(rows) >= MAX_BIDS:
                 continue
             lock = order_lock if desired.payee else bond_lock
-            required = Reservation(
-                lock(desired.value, desired.price, self.parameters), desired.capital
-            )
-            fits = (
-                used.bond + required.bond <= available.bond
-                and used.capital + required.capital <= available.capital
-            )
+            required = lock(desired.value, desired.price, self.parameters)
             if desired.subject in reservations or desired.subject in self.award_reservations:
                 continue
-            if not fits:
+            if used + required > available:
                 if not desired.standing and desired.subject not in open_subjects:
                     self.unfunded.append(desired)
                 continue
-            used = used + required
+            used += required
             bids += [Bid(desired.subject, desired.price), *rows]
             reservations[desired.subject] = required
         if not bids:
@@ -223,14 +201,14 @@ class Bidder:
             if (self.address, vector.commitment) in round_.frozen:
                 reveals.append(vector.encode())
         won = [award for award in state.awards if award.ranks[0] == self.address]
-        self._reserve_for_awards(won)
+        self.award_reservations = {award.task.target.subject: award.lock for award in won}
         orders = state.orders
         locks = [(award.task.order, award.keeper, award.lock) for award in orders.awards]
         locks += [
             (rebate.result.order, rebate.result.keeper, rebate.lock) for rebate in orders.rebates
         ]
         self.award_reservations |= {
-            order: Reservation(lock) for order, keeper, lock in locks if keeper == self.address
+            order: lock for order, keeper, lock in locks if keeper == self.address
         }
         for old in [at for at in self.vectors if at not in running and at < view]:
             self._drop(old)
@@ -252,22 +230,6 @@ class Bidder:
                 certified = (self.address, vector.commitment) in closed[view]
                 results.append(Certification(vector, "" if certified else COMMITMENT_LATE))
         return results
-
-    def _reserve_for_awards(self, won: Sequence[OpenAward]) -> None:
-        """Keep the reservations of held awards, and release those of ended ones."""
-        by_subject = {}
-        for award in won:
-            subject = award.task.target.subject
-            capital = max(
-                [
-                    reservations[subject].capital
-                    for reservations in self.bid_reservations.values()
-                    if subject in reservations
-                ],
-                default=self.award_reservations.get(subject, Reservation()).capital,
-            )
-            by_subject[subject] = Reservation(award.lock, capital)
-        self.award_reservations = by_subject
 
     def _drop(self, view: int) -> None:
         self.vectors.pop(view, None)

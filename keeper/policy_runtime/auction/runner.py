@@ -22,7 +22,7 @@ import trio
 from keeper.common.units import ChainId
 from keeper.contracts.records import bonds
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
-from keeper.policy_runtime.auction.bidder import UNFUNDED_MESSAGE, Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import UNFUNDED_MESSAGE, Bidder, DesiredBid
 from keeper.policy_runtime.auction.market_view import ExecutionCosts, desired_bids_of, market_view
 from keeper.policy_runtime.auction.store import BidStorage
 from keeper.policy_runtime.context import NodeContext
@@ -239,7 +239,7 @@ class AuctionRunner:
 
     def _free_bond(self) -> int:
         bond = self._bonds.get(self._node.keys.address)
-        return 0 if bond is None else max(0, bond.free - self.bidder.reserved().bond)
+        return 0 if bond is None else max(0, bond.free - self.bidder.reserved())
 
     # the policy
 
@@ -299,7 +299,7 @@ class AuctionRunner:
         commit = self.bidder.commit(
             self._collecting_round,
             [*desired_bids, *orders],
-            Reservation(bond=bond.free, capital=0),
+            bond.free,
             self._node.random_bytes(32),
             self._signer.sign,
         )

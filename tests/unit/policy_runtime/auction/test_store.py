@@ -4,7 +4,7 @@ from pathlib import Path
 
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
-from keeper.policy_runtime.auction.bidder import MAX_ROUNDS, Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import MAX_ROUNDS, Bidder, DesiredBid
 from keeper.policy_runtime.auction.store import BidStorage
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import Commit
@@ -12,7 +12,7 @@ from keeper.snapshot.competition.state import AwardState, Round
 from p2p.consensus.signing import EcdsaSigner
 
 SIGNER, CONFIG, NETWORK = EcdsaSigner(keccak(b"bidder")), keccak(b"config"), keccak(b"network")
-PLENTY = Reservation(10**24, 0)
+PLENTY = 10**24
 
 
 def life(book: BidStorage) -> Bidder:

@@ -13,7 +13,7 @@ from keeper.chain.port import Simulation
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.policy_runtime.auction.bid_pool import COMMIT_TAG, REVEAL_TAG
-from keeper.policy_runtime.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid, Reservation
+from keeper.policy_runtime.auction.bidder import ROUND_EXPIRED, Bidder, DesiredBid
 from keeper.policy_runtime.auction.market_view import market_view
 from keeper.policy_runtime.auction.runner import AuctionRunner
 from keeper.policy_runtime.filling.runner import AUCTION_VIEWS, MAX_TRIES, Filler
@@ -89,7 +89,7 @@ class Node:
         self.filler.on_final(env.snapshot)
         await trio.testing.wait_all_tasks_blocked()
         bids, view = self.filler.take_bids(), env.competition.collecting
-        if self.bidder.commit(view, bids, Reservation(BOND), bytes(32), bytes):
+        if self.bidder.commit(view, bids, BOND, bytes(32), bytes):
             env.commit(ME, {bid.subject: bid.price for bid in self.bidder.vectors[view].bids})
         return bids
 
@@ -188,7 +188,7 @@ def test_liquidations_come_before_orders_in_a_full_vector():
     bidder = Node().bidder
     orders = [DesiredBid(bytes([at]) * 32, USD, USD, profit=9, payee=payee(ME)) for at in range(9)]
     tasks = [DesiredBid(bytes([at]) * 32, USD, USD) for at in range(10, 10 + MAX_BIDS - 3)]
-    bidder.commit(1, [*orders, *tasks], Reservation(BOND), bytes(32), bytes)
+    bidder.commit(1, [*orders, *tasks], BOND, bytes(32), bytes)
     vector = bidder.vectors[1]
     assert (len(vector.bids), len(vector.offers)) == (MAX_BIDS, MAX_BIDS - 1)
     assert vector.payee == payee(ME)

@@ -9,7 +9,6 @@ from keeper.policy_runtime.auction.bidder import (
     ROUND_EXPIRED,
     Bidder,
     DesiredBid,
-    Reservation,
 )
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.competition.bids import (
@@ -32,7 +31,7 @@ SIGNER = EcdsaSigner(b"\7" * 32)
 SALT = b"\5" * 32
 PARAMETERS = Parameters.devnet()
 USD = 10**6
-PLENTY = Reservation(10**24, 10**15)
+PLENTY = 10**24
 
 
 def subject(number: int) -> bytes:
@@ -110,8 +109,8 @@ def bidder() -> Bidder:
     return Bidder(NETWORK, 1, CONFIG, SIGNER.address, PARAMETERS)
 
 
-def desired(number: int, price: int = 10 * USD, capital: int = 0) -> DesiredBid:
-    return DesiredBid(subject(number), price, 1_000 * USD, capital, profit=price)
+def desired(number: int, price: int = 10 * USD) -> DesiredBid:
+    return DesiredBid(subject(number), price, 1_000 * USD, profit=price)
 
 
 def test_one_commitment_a_view() -> None:
@@ -124,29 +123,14 @@ def test_one_commitment_a_view() -> None:
     assert book.commit(4, [desired(2)], PLENTY, SALT, SIGNER.sign) is not None
 
 
-def test_bids_beyond_bond_or_capital_are_left_out() -> None:
+def test_bids_beyond_the_bond_are_left_out() -> None:
     book = bidder()
     lock = bond_lock(1_000 * USD, 10 * USD, PARAMETERS)
-    assert (
-        book.commit(3, [desired(1), desired(2)], Reservation(lock - 1, 0), SALT, SIGNER.sign)
-        is None
-    )
-    assert (
-        book.commit(3, [desired(1), desired(2)], Reservation(lock, 0), SALT, SIGNER.sign)
-        is not None
-    )
+    assert book.commit(3, [desired(1), desired(2)], lock - 1, SALT, SIGNER.sign) is None
+    assert book.commit(3, [desired(1), desired(2)], lock, SALT, SIGNER.sign) is not None
     assert len(book.vectors[3].bids) == len(book.unfunded) == 1
-    assert book.reserved() == Reservation(lock, 0)
-    assert book.commit(4, [desired(3)], Reservation(lock, 0), SALT, SIGNER.sign) is None
-    other = bidder()
-    rich = Reservation(lock * 9, 70 * USD)
-    desired_bids = [
-        desired(1, capital=50 * USD),
-        desired(2, capital=50 * USD),
-        desired(3, capital=20 * USD),
-    ]
-    assert other.commit(3, desired_bids, rich, SALT, SIGNER.sign) is not None
-    assert other.reserved().capital == 70 * USD
+    assert book.reserved() == lock
+    assert book.commit(4, [desired(3)], lock, SALT, SIGNER.sign) is None
 
 
 def test_rounds_that_overlap_cover_more_than_one_vector_holds() -> None:
@@ -171,9 +155,9 @@ def test_a_frozen_bid_is_revealed_and_its_reservation_lasts_until_the_award_ends
     award = OpenAward(task, b"l" * 32, (SIGNER.address,), 5, 77, 1, 2, 3, 4, 5)
     _, won = book.follow(5, AwardState(collecting=5, awards=(award,)))
     assert won == [award]
-    assert book.reserved() == Reservation(77, 0)
+    assert book.reserved() == 77
     book.follow(6, AwardState(collecting=6))
-    assert book.reserved() == Reservation()
+    assert book.reserved() == 0
 
 
 def test_a_commitment_that_misses_its_round_is_reported_once_with_the_cause() -> None:
