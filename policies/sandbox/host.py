@@ -209,9 +209,7 @@ class PolicyHost:
 
     async def _open(self, spec: PolicySpec) -> ChildProcess:
         assert self._nursery is not None, "PolicyHost.run is not running"
-        # The child ends itself after this long on one view, even if this process has died.
-        alarm_s = 2 * (spec.budget_ms or 1000) / 1000 + 1
-        child = await ChildProcess.open(spec, alarm_s)
+        child = await ChildProcess.open(spec)
         self._nursery.start_soon(child.drain)
         return child
 

@@ -127,7 +127,7 @@ _BOOT = (
 )
 _POLICY_MAIN = (
     "from policies.sandbox.worker import main;"
-    "main(sys.argv[2],sys.argv[3].encode(),int(sys.argv[4]),float(sys.argv[5]))"
+    "main(sys.argv[2],sys.argv[3].encode(),int(sys.argv[4]),float(sys.argv[5]),int(sys.argv[6]))"
 )
 _BACKTEST_MAIN = "from policies.backtest.worker import main;main()"
 
@@ -171,12 +171,15 @@ class ChildProcess:
         self._stdin_fd, self._stdout_fd = process.stdin.fileno(), process.stdout.fileno()
 
     @classmethod
-    async def open(cls, spec: PolicySpec, alarm_s: float, *, quiet: bool = False) -> "ChildProcess":
+    async def open(
+        cls, spec: PolicySpec, alarm_s: float = 0, *, quiet: bool = False
+    ) -> "ChildProcess":
         """Start a child and wait until its policy is loaded.
 
         Args:
             spec: the policy.
             alarm_s: the time per view after which the child exits, even if this process has died.
+                With 0, the child derives it from the policy's budget.
             quiet: discard its prints; otherwise `drain` must run.
 
         Raises:
@@ -190,6 +193,7 @@ class ChildProcess:
             config,
             str(spec.memory_bytes),
             str(alarm_s),
+            str(spec.budget_ms),
             quiet=quiet,
         )
         try:

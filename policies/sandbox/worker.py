@@ -28,6 +28,9 @@ from policies.sandbox.diagnosis import invalid_field
 from policies.sandbox.kernel import confine
 from policies.sandbox.readable import MODULE_SUFFIXES
 
+MAX_ALARM_S = 86_400
+"""One day. A manifest may declare any budget, and `setitimer` rejects very large times."""
+
 DENIED = (
     ("socket.", "network"),
     ("subprocess.", "process"),
@@ -288,14 +291,18 @@ def _answer(policy: Any, body: bytearray, decode: Any, hook: AuditHook) -> api.R
     return denied_call_fault(hook, view) or reply
 
 
-def main(target: str, config_json: bytes, memory_bytes: int, alarm_s: float) -> None:
+def main(
+    target: str, config_json: bytes, memory_bytes: int, alarm_s: float, budget_ms: int
+) -> None:
     """Serve views until the host closes the pipe.
 
     Args:
         target: `module:Class` or `file.py:Class`.
         config_json: the policy's settings.
         memory_bytes: address space limit.
-        alarm_s: a view that takes longer ends this process even when the host has died.
+        alarm_s: a view that takes longer ends this process even when the host has died. With 0, it
+            is twice the budget plus a second.
+        budget_ms: the operator's budget. With 0, the manifest's applies, but at least a second.
     """
     pipe = Pipe()
     limit(memory_bytes)
@@ -303,6 +310,8 @@ def main(target: str, config_json: bytes, memory_bytes: int, alarm_s: float) -> 
     policy = start(pipe, target, config_json, hook)
     if policy is None:
         return
+    budget_ms = budget_ms or max(policy.manifest.budget_ms, 1000)
+    alarm_s = alarm_s or min(2 * budget_ms / 1000 + 1, MAX_ALARM_S)
     decode = api.decoder(api.Request)
     gc.collect()
     gc.freeze()

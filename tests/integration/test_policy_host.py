@@ -98,6 +98,24 @@ async def test_a_view_that_comes_before_the_host_is_up_waits_for_it() -> None:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize(
+    ("name", "budget_ms", "alarm_s"),
+    [
+        ("LongBudget", 0, 21),
+        ("LongBudget", 2_000, 5),
+        ("ReportsAlarm", 0, 3),
+        ("HugeBudget", 0, 86_400),
+    ],
+)
+async def test_the_alarm_follows_the_budget_of_the_operator_or_else_the_manifest(
+    name: str, budget_ms: int, alarm_s: int
+) -> None:
+    async with running(name, budget_ms=budget_ms) as host:
+        outcome = await host.outcome(market_view())
+    assert outcome.fault == ""
+    assert alarm_s - 1 < float(outcome.state) <= alarm_s
+
+
 async def test_a_killed_policy_leaves_no_process() -> None:
     async with running("Spinning", budget_ms=200) as host:
         child = host.child

@@ -5,6 +5,7 @@ import fcntl
 import json
 import os
 import random
+import signal
 import sys
 import time
 
@@ -232,6 +233,21 @@ class Sleeping(Honest):
     def decide(self, view: MarketView, state: bytes) -> Decided:
         time.sleep(600)
         return bids(view), state
+
+
+class ReportsAlarm(Honest):
+    """Returns the seconds until its process's alarm as its state."""
+
+    def decide(self, view: MarketView, state: bytes) -> Decided:
+        return [], str(signal.getitimer(signal.ITIMER_REAL)[0]).encode()
+
+
+class LongBudget(ReportsAlarm):
+    manifest = Manifest(kind=Kind.LIQUIDATION, config=Config, budget_ms=10_000)
+
+
+class HugeBudget(ReportsAlarm):
+    manifest = Manifest(kind=Kind.LIQUIDATION, config=Config, budget_ms=2**62)
 
 
 class BadLoad(Honest):
