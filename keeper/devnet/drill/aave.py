@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import structlog
 import trio
 
 from keeper.chain.evm.client import EvmChain
@@ -25,7 +26,7 @@ from keeper.chain.port import BlockRef
 from keeper.chain.web3_contracts import call_data
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.store import Store
-from keeper.common.units import PPM, BlockNumber, ChainId, symbol
+from keeper.common.units import PPM, BlockNumber, ChainId, symbol, symbol_text
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, run_anvil
 from keeper.devnet.drill.forks import constant_code
 from keeper.devnet.drill.report import AccountRow, Drill, Progress, silent
@@ -44,10 +45,13 @@ from keeper.transactions.signer import Signer
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.reserves import read_reserves
 from keeper.venues.aave_v3.venue import AaveVenue
+from keeper.venues.deployments import known_deployments
 from keeper.venues.kinds import address_of
 from keeper.venues.port import outputs
 from policies.api import Act, MarketView, Skip
 from policies.sandbox.host import PolicyHost, PolicySpec
+
+log = structlog.get_logger(__name__)
 
 FALL_PPM = 30_000
 """One price step is 3 %, so an account is found just below health 1, as in a real fall."""
@@ -191,13 +195,35 @@ class _Fork:
         return (await self.healths([user]))[user]
 
 
+def _gas_asset(market: aave_v3.AaveDeployment, collateral: bytes) -> bytes:
+    """Return the asset at whose price gas is valued: the wrapped native token, or the collateral.
+
+    The known deployments name a chain's wrapped native token. Other chains are assumed to use WETH.
+    """
+    name, token = "WETH", b""
+    for place, section in known_deployments().items():
+        if place.startswith("aave_v3@") and section["chain"] == market.chain:
+            name = section["coin"]
+            token = address_of(section["tokens"][name])
+    assets = {reserve.token: reserve.asset for reserve in market.reserves}
+    asset = assets.get(token, symbol(name))
+    if asset in assets.values():
+        return asset
+    log.warning(
+        "gas_valued_at_collateral_price",
+        asset=symbol_text(collateral),
+        remedy=f"give the wrapped native token's reserve as --token {name}=ADDRESS",
+    )
+    return collateral
+
+
 class _Session:
     """Runs the policy and the executor for one drill."""
 
     def __init__(self, fork: _Fork, host: PolicyHost, executor: Executor, store: Store) -> None:
         self.fork, self.host, self.executor = fork, host, executor
-        native_token = fork.target.collateral  # gas is valued at this asset's price
-        self.venue = AaveVenue(fork.chain, fork.market, None, fork.keeper, native_token)
+        gas_asset = _gas_asset(fork.market, fork.target.collateral)
+        self.venue = AaveVenue(fork.chain, fork.market, None, fork.keeper, gas_asset)
         self.acts = ActStore(store, "drill")
 
     async def view(self, user: bytes) -> MarketView:
