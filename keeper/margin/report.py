@@ -217,7 +217,7 @@ def export(risk: Report, metrics: Metrics) -> None:
         ("keeper_risk_depth_usd", "Market depth, weighted by open interest.", risk.depth),
         (
             "keeper_risk_probe_bad_debt_usd",
-            "Bad debt after the breaker's test price fall.",
+            "Bad debt after the simulated price fall that tests the insurance fund.",
             risk.probe_bad_debt,
         ),
     ]

@@ -94,7 +94,9 @@ class AwardRunner:
         self._unmined = Counter[ChainId]()
         self._wake = trio.Event()
         self._ended = metrics.counter(
-            "keeper_awards_executed_total", "Awards this keeper tried, by rank.", ("rank", "status")
+            "keeper_awards_executed_total",
+            "Awards this keeper tried to execute; rank 0 is the auction's winner.",
+            ("rank", "status"),
         )
 
     def on_state(self, state: AwardState) -> None:

@@ -111,7 +111,7 @@ class AuctionRunner:
         self.recent = deque[bool](maxlen=RECENT_BIDS)
         """Whether each of the latest commitments was certified."""
         self._uncertified_total = node.metrics.counter(
-            "keeper_bids_uncertified_total", "Bids that missed their auction's consensus round."
+            "keeper_bids_uncertified_total", "Bids that came too late for their auction."
         )
         self.bonded = trio.Event()
         """Set once a final view finds this keeper bonded."""
