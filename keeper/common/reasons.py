@@ -116,7 +116,7 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     ),
     Reason.BAD_SHARE: (
         "bad share",
-        "A member's signature share does not match its nonces and verifying share.",
+        "A member's signature share does not match its nonces and its public key share.",
     ),
     Reason.SPENT_NONCE: (
         "spent nonce",
@@ -130,11 +130,11 @@ TEXTS: dict[Reason, tuple[str, str]] = {
         "too many attempts",
         "A coordinator opened more signing attempts for a view than faulty members could abort.",
     ),
-    Reason.WRONG_CUT: ("wrong cut", "The proposed block references do not follow from the votes."),
+    Reason.WRONG_CUT: ("wrong cut", "The proposed cut does not follow from the observations."),
     Reason.WRONG_PRICES: ("wrong prices", "The proposed prices are not the agreed medians."),
     Reason.WRONG_HEADER: (
         "wrong header",
-        "A header field differs from the value that this node computed.",
+        "A field of the snapshot's header differs from the value that this node computed.",
     ),
     Reason.WRONG_DECISIONS: ("wrong decisions", "The decisions do not follow from the rules."),
     Reason.WRONG_OBSERVATIONS: (
@@ -145,7 +145,7 @@ TEXTS: dict[Reason, tuple[str, str]] = {
         "missing block",
         "This node has not yet read a block that the committee agreed on.",
     ),
-    Reason.MISSING_PARENT: ("missing parent", "The state of the parent is not known here yet."),
+    Reason.MISSING_PARENT: ("missing parent", "The parent block's snapshot is not known yet."),
     Reason.MISSING_BODY: (
         "missing body",
         "Data that is known only by its hash has not arrived yet.",
@@ -169,7 +169,7 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     ),
     Reason.WRONG_COMMITTEE: (
         "wrong committee",
-        "The source returned a sync committee that differs from the one already proven.",
+        "The beacon node returned a sync committee that differs from the one already proven.",
     ),
     Reason.STALLED: (
         "stalled",
@@ -177,13 +177,13 @@ TEXTS: dict[Reason, tuple[str, str]] = {
     ),
     Reason.UNTRUSTED_ROOT: (
         "untrusted root",
-        "The bootstrap does not match the trusted block root; check the root with other sources.",
+        "The light client's initial data does not match the trusted block root; check that root.",
     ),
     Reason.TRUST_EXPIRED: (
         "trust expired",
         "The newest proven header is older than the trusting period; set a recent trusted root.",
     ),
-    Reason.MODE_OFF: ("not live", "The execution mode does not send transactions."),
+    Reason.MODE_OFF: ("not live", "The keeper sends transactions only in live mode."),
     Reason.PAST_DEADLINE: ("past deadline", "The transaction was not mined by its deadline."),
     Reason.OVER_CAP: ("over cap", "The fee needed now is more than the task allows."),
     Reason.NONCE_TAKEN: (
