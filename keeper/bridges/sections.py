@@ -51,7 +51,7 @@ class HyperlaneChain(Section, frozen=True, kw_only=True):
 
 
 class HyperlaneSection(BridgeSection, frozen=True, kw_only=True):
-    """A Hyperlane token bridge (warp route). Keeper-run routes share validators and contracts."""
+    """A Hyperlane token bridge (warp route). Keeper-signed routes share signers and contracts."""
 
     validators: Annotated[
         tuple[str, ...] | None,

@@ -322,7 +322,7 @@ def withdraw(
 
 @app.command()
 def unjail(admin_key: AdminKey, home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """Unjail the keeper after its jail time.
+    """End the jail that three penalties caused, once its time has passed.
 
     The hub jails a keeper after three penalties, such as for awards that it did not execute. A
     jailed keeper can still bid. It needs this only for hub tasks that are open to all keepers.

@@ -56,7 +56,7 @@ def list_(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """List the circuit breakers that have tripped."""
+    """List the circuit breakers that have tripped. TICK is the state file HOME/tick."""
     insurance_uusd = None if insurance is None else insurance * PPM
     board = evaluate_breakers(dump.read(tick), depth, insurance_uusd)
     if as_json:

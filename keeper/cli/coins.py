@@ -124,7 +124,7 @@ def address(
     chain: UtxoChain = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the deposit address, and the descriptor that `exit` needs.
+    """Show the deposit address, and the output descriptor that `exit` takes as LINE.
 
     Both change with each committee: run this before every deposit, and keep every descriptor.
     """

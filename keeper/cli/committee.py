@@ -52,7 +52,10 @@ Out = Annotated[Path, typer.Option(help="File to write; it must not exist.")]
 
 
 ConfigHash = Annotated[
-    str, typer.Option("--config", help="The config hash that all operators compared.")
+    str,
+    typer.Option(
+        "--config", help="The committee file's config hash, which all operators compared."
+    ),
 ]
 Wait = Annotated[float, typer.Option(help="Seconds to wait for the other operators.")]
 Linger = Annotated[float, typer.Option(help="Seconds to keep answering unfinished members.")]

@@ -122,7 +122,9 @@ def init(
     ] = None,
     operator_key: Annotated[
         Path | None,
-        typer.Option(help="Import the operator key from a keystore or a file with 64 hex digits."),
+        typer.Option(
+            help="Import the keeper's main key from a keystore or a file of 64 hex digits."
+        ),
     ] = None,
     quick_keys: Annotated[
         bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")

@@ -25,7 +25,7 @@ def run(
     view: Annotated[int, typer.Option(help="Show what happened in this view.")] = 0,
     as_json: JsonFlag = False,
 ) -> None:
-    """Replay a recording of consensus, and compare the digest of every effect."""
+    """Replay a recording of consensus, and compare the digest of every output."""
     inputs: Counter[str] = Counter()
     effects_seen: Counter[str] = Counter()
     history: list[tuple[str, str]] = []

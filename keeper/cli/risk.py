@@ -45,7 +45,7 @@ def risk(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the liquidations and the bad debt that falling or rising prices would cause.
+    """Show the liquidations and bad debt that price moves would cause. TICK is the file HOME/tick.
 
     The cascade multiplier is the further liquidations that each liquidated dollar causes by moving
     the price. HHI is the Herfindahl index of the accounts' notional, 10,000 for a single account.

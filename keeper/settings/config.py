@@ -85,8 +85,8 @@ class Config(Section, frozen=True, kw_only=True):
     policies: Annotated[
         dict[str, str],
         msgspec.Meta(
-            description="The policy to run for each kind: the name of an installed policy, or "
-            "path.py:Class."
+            description="The policy to run for each kind, such as liquidation or routing: the name "
+            "of an installed policy, or path.py:Class."
         ),
     ] = msgspec.field(default_factory=dict)
     modes: Annotated[

@@ -82,7 +82,7 @@ class NodeSection(Section, frozen=True):
     mode: Annotated[
         str,
         msgspec.Meta(
-            description="off (follow only), shadow (decide locally), dry (bid and simulate, "
+            description="off (read chains), shadow (decide locally), dry (bid and simulate, "
             "send nothing) or live."
         ),
     ]
@@ -266,8 +266,9 @@ class SignerSection(Section, frozen=True):
     accounts: Annotated[
         dict[str, Address],
         msgspec.Meta(
-            description="The addresses that it signs for, by sender role: urgent, settlement or "
-            'housekeeping, like { settlement = "0x…" }. In a network, urgent must be local: it '
+            description="The addresses that it signs for, by role: urgent (liquidations), "
+            "settlement (the guard, orders, bridging) or housekeeping (unused), "
+            'like { settlement = "0x…" }. In a network, urgent must be local: it '
             "signs votes too."
         ),
     ] = msgspec.field(default_factory=dict)

@@ -25,7 +25,7 @@ class CommonSettings(Section, frozen=True):
     chain: Annotated[int, about("The chain id. It needs a [chains.CHAIN] section.")]
     first_block: Annotated[int, about("The scan for borrowers starts at this block.", ge=0)] = 0
     liquidate: Annotated[
-        bool, about("False leaves the venue to the guard: no liquidator runs.")
+        bool, about("False only guards loans at the venue: no liquidator runs.")
     ] = True
     poll_s: Annotated[
         float,

@@ -92,7 +92,10 @@ def draft(
     out: Annotated[Path, typer.Option(help="Where to write the flow.")],
     home: Home = Path(),
     within_s: Annotated[
-        int, typer.Option("--within", min=1, max=MAX_WAIT_S, help="Seconds allowed for locking.")
+        int,
+        typer.Option(
+            "--within", min=1, max=MAX_WAIT_S, help="Seconds to lock the payments in escrow."
+        ),
     ] = 900,
     deposits_s: Annotated[
         int,

@@ -32,14 +32,14 @@ from keeper.settings import config
 def check(
     file: Annotated[Path, typer.Argument(help="flow.json, the same file for every payer.")],
     plan: Annotated[Path, typer.Option("--plan", help="The planner's plan.json.")],
-    offers: Annotated[Path, typer.Option("--offers", help="JSON list of makers' offers.")],
+    offers: Annotated[Path, typer.Option("--offers", help="JSON list of market makers' offers.")],
     home: Home = Path(),
     gap_ppm: Annotated[
         int,
-        typer.Option("--gap", min=0, max=PPM, help="Allowed gap to the optimal bound, in ppm."),
+        typer.Option("--gap", min=0, max=PPM, help="Allowed gap to the proven optimum, in ppm."),
     ] = 1_000,
     deposit_ppm: Annotated[
-        int, typer.Option("--deposit", min=0, max=PPM, help="Deposit to expect, in ppm.")
+        int, typer.Option("--deposit", min=0, max=PPM, help="Security deposit to expect, in ppm.")
     ] = 10_000,
     as_json: JsonFlag = False,
 ) -> None:

@@ -61,7 +61,7 @@ def plan(
         int, typer.Option("--health", min=0, help="Health to reach, in ppm, instead of an amount.")
     ] = 0,
     deposit_ppm: Annotated[
-        int, typer.Option("--deposit", min=0, max=PPM, help="Deposit of every leg, in ppm.")
+        int, typer.Option("--deposit", min=0, max=PPM, help="Security deposit per leg, in ppm.")
     ] = 10_000,
     plan_out: Annotated[
         Path | None,

@@ -131,7 +131,7 @@ def key(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Create the agent wallet with which the guard reduces positions, and print its approval.
+    """Create the Hyperliquid key (agent wallet) that reduces positions, and print its approval.
 
     Approve its address on Hyperliquid's API page. Or sign the printed data (eth_signTypedData_v4),
     and repeat the command with --nonce and --signature. An agent wallet cannot withdraw.

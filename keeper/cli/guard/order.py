@@ -94,9 +94,9 @@ def order(
         bool, typer.Option("--browser", help="Sign with a browser wallet, in one step.")
     ] = False,
     port: Annotated[int, typer.Option(min=1, max=65_535, help="Port of the signing page.")] = 9643,
-    until: Annotated[int, typer.Option(min=0, help="The `until` of a printed order.")] = 0,
+    until: Annotated[int, typer.Option(min=0, help="The expiry, `until`, of a printed order.")] = 0,
     signature: Annotated[str, typer.Option(help="The wallet's signature of the order.")] = "",
-    permit: Annotated[str, typer.Option(help="The wallet's signature of the permit.")] = "",
+    permit: Annotated[str, typer.Option(help="The wallet's signature of the aToken permit.")] = "",
     home: Home = Path(),
 ) -> None:
     """Let the guard sell an account's collateral as a last resort, within signed limits.
@@ -343,7 +343,7 @@ def deploy_helper(
     ],
     home: Home = Path(),
 ) -> None:
-    """Deploy the repayment and unwind helpers that a venue lacks. They serve every keeper.
+    """Deploy a venue's missing contracts for repayments and collateral sales. All keepers use them.
 
     The operator account pays the gas, or the guard account if it holds more.
     """

@@ -230,7 +230,7 @@ def escape(
     home: Home = Path(),
     as_json: JsonFlag = False,
 ) -> None:
-    """Refund an order's input without keepers. The settler allows it days after the deadline."""
+    """Refund an order's input without keepers. Its contract allows that days after the deadline."""
     state = load_state(home)
     matching = [row for row in orders_of(state) if row["order"].hex().startswith(_prefix(name))]
     if not name or len(matching) != 1:
@@ -249,7 +249,7 @@ def escape(
 @app.command()
 def collect(
     who: Annotated[str, typer.Argument(help="The address that is owed tokens.")],
-    chain: Annotated[int, typer.Option(help="The settler's chain.")],
+    chain: Annotated[int, typer.Option(help="The chain of the order's input.")],
     token: Annotated[str, typer.Option(help="Its symbol or address.")],
     key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
     home: Home = Path(),

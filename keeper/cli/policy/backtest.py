@@ -116,7 +116,9 @@ def backtest(
     delay: Annotated[int, typer.Option(min=1, help="Time steps from a bid to its execution.")] = 2,
     rival_ppm: Annotated[
         int,
-        typer.Option(min=0, max=1_000_000, help="Share of the profit that the rival bids, in ppm."),
+        typer.Option(
+            min=0, max=1_000_000, help="Share of the profit that a competitor bids, in ppm."
+        ),
     ] = 500_000,
     rival_source: Annotated[str, typer.Option("--rivals", help=_RIVALS_HELP)] = "one",
     no_show_ppm: Annotated[
@@ -147,7 +149,7 @@ def backtest(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Backtest policies, and show their liquidations, net profit, remaining bad debt and regret.
+    """Backtest policies, and show liquidations, net profit, bad debt and missed profit (regret).
 
     Regret is the best possible profit less the actual one.
 

@@ -21,7 +21,7 @@ def check(
     plan: Annotated[Path, typer.Argument(help="A plan, as `keeper route quote --json` writes it.")],
     graph: Annotated[Path, typer.Option(help="Your own graph file of lanes and pools.")],
     max_gap_ppb: Annotated[
-        int, typer.Option("--gap", min=0, help="Maximum gap to the bound, in ppb.")
+        int, typer.Option("--gap", min=0, help="Maximum gap to the proven optimum, in ppb.")
     ] = 1_000_000,
     as_json: JsonFlag = False,
 ) -> None:

@@ -46,7 +46,10 @@ def bring(
     name: Annotated[str, typer.Argument(help="A decision's leaf, or a prefix of it.")] = "",
     key: Annotated[Path | None, typer.Option(help="Key file that pays the gas.")] = None,
     votes: Annotated[
-        bool, typer.Option("--votes", help='Submit the members\' votes, after "seal: needs votes".')
+        bool,
+        typer.Option(
+            "--votes", help='Use the members\' votes after the error "seal: needs votes".'
+        ),
     ] = False,
     home: Home = Path(),
     as_json: JsonFlag = False,

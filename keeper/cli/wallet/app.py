@@ -131,7 +131,9 @@ app.command()(withdraw)
 @app.command()
 def export(
     file: Annotated[Path, typer.Argument(help="The keystore to write; it must not exist.")],
-    account: Annotated[str, typer.Option(help="guard, operator or housekeeping.")] = "guard",
+    account: Annotated[
+        str, typer.Option(help="The keeper's account: guard, operator or housekeeping.")
+    ] = "guard",
     password_file: Annotated[
         Path | None, typer.Option(help="File with the keystore's password; otherwise it is asked.")
     ] = None,

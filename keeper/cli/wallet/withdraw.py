@@ -60,7 +60,9 @@ class WalletTransfer:
 def withdraw(
     to: Annotated[str, typer.Argument(help="Address that receives the funds.")],
     chain: Annotated[str, typer.Option(help="Only on this chain: an ID or a name.")] = "",
-    account: Annotated[str, typer.Option(help="Only guard, operator or housekeeping.")] = "",
+    account: Annotated[
+        str, typer.Option(help="Only this account: guard, operator or housekeeping.")
+    ] = "",
     token: Annotated[
         str, typer.Option(help="Only this token: a symbol, an address or native.")
     ] = "",

@@ -72,7 +72,10 @@ class AaveSection(Section, frozen=True):
     quoter: Annotated[str | None, about("Uniswap v3's quoter. Required with `sales`.")] = None
     routes: Annotated[
         dict[str, Any],
-        about("More sale routes. `{ zerox = {} }` adds the 0x API and takes `key_env` and `url`."),
+        about(
+            "More ways to sell collateral. `{ zerox = {} }` adds the 0x API and takes `url` and "
+            "`key_env`, the environment variable with its API key."
+        ),
     ] = msgspec.field(default_factory=dict)
     morpho: Annotated[
         str,

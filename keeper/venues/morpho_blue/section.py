@@ -41,7 +41,7 @@ class MorphoSection(Section, frozen=True):
     coin: Annotated[str, about("The wrapped native token.")]
     router: Annotated[str, about("Uniswap v3's router.")]
     quoter: Annotated[str, about("Uniswap v3's quoter.")]
-    dollar: Annotated[str, about("A stablecoin with deep pools.")] = ""
+    dollar: Annotated[str, about("A stablecoin with deep pools, to route swaps through.")] = ""
     markets: Annotated[str | list[str] | None, about("The ids of the allowed markets.")] = None
     vaults: Annotated[
         str | list[str] | None, about("MetaMorpho vaults whose markets are allowed.")
@@ -51,7 +51,10 @@ class MorphoSection(Section, frozen=True):
     ] = ""
     routes: Annotated[
         dict[str, Any],
-        about("More sale routes. `{ zerox = {} }` adds the 0x API and takes `key_env` and `url`."),
+        about(
+            "More ways to sell collateral. `{ zerox = {} }` adds the 0x API and takes `url` and "
+            "`key_env`, the environment variable with its API key."
+        ),
     ] = msgspec.field(default_factory=dict)
 
 
