@@ -17,8 +17,8 @@ NAME_BY_VERB = {
     "deliver": "BRIDGE_DELIVERY",
     "fill": "ORDER_FILL",
     "trade": "TRADE",
-    "tend": "VAULT_UPKEEP",
-    "ship": "SHIPMENT",
+    "maintain": "VAULT_UPKEEP",
+    "bridge": "SHIPMENT",
     "reduce": "DELEVERAGE",
     "hedge": "HEDGE",
 }
