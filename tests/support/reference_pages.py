@@ -27,7 +27,7 @@ def commands() -> str:
         "",
         "This page is generated from `keeper COMMAND --help`. Every command that prints data takes",
         "`--json`, and `--home` selects the keeper's *home*, the directory with its settings, keys",
-        "and databases. `--help` also describes each command's arguments.",
+        "and databases.",
         "",
         "A *record* is a file of market data, and a *named day* is a day of prices from `keeper",
         "policy days`. A policy's *view* is the market data of one moment. *Certified* means",
@@ -54,7 +54,8 @@ def commands() -> str:
         arguments = [p for p in command.params if p.param_type_name == "argument"]
         shown = " ".join([name, *(_argument(p) for p in arguments)])
         lines += [f"**`{shown}`** — {_line(command.help)}", ""]
-        rows = [row for _, row in options[name] if row not in shared]
+        rows = [f"- `{_argument(p)}` {_line(p.help)}" for p in arguments if p.help]
+        rows += [row for _, row in options[name] if row not in shared]
         if flags := [f"`{flag}`" for flag, row in options[name] if row in shared]:
             rows.append(f"- Shared: {', '.join(flags)}")
         lines += [*rows, ""] if rows else []
@@ -116,7 +117,7 @@ def _option(option: Any) -> str:
 def reasons() -> str:
     """Return docs/reference/reason-codes.md: every code with what it means and what to do."""
     lines = [
-        "# Reasons",
+        "# Reason codes",
         "",
         "This page lists the codes that a keeper reports when it drops a message, rejects an",
         "answer or abandons a transaction: in logs, `/status`, metrics and `keeper explain`.",

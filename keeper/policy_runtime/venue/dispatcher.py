@@ -6,7 +6,7 @@ and the approvals that they need, hold the chain's lock, because all venues shar
 An act is a policy's decision to liquidate one position, with the sale of its collateral. Its view
 is the market data of the block on which the policy decided, and `view.view` is that block's number.
 In the names of metrics and log events, `desk` means the liquidator of one venue. Only live mode
-sends transactions: shadow mode logs them, and dry mode simulates them.
+sends transactions; shadow and dry mode simulate and log them.
 """
 
 from collections import Counter
