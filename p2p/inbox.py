@@ -18,13 +18,13 @@ from p2p.port import Inbound, Limits
 class FairInbox:
     """Implements `p2p.port.Inbox`.
 
-    Invariants: a peer holds at most `inbox_frames` frames and `inbox_bytes` bytes; a peer is in
-    `_round_robin` exactly when it has a frame.
+    Invariants: a peer holds at most `inbox_frames` frames and `inbox_bytes` bytes, except that a
+    single frame may be larger; a peer is in `_round_robin` exactly when it has a frame.
     """
 
-    def __init__(self, limits: Limits, dropped: Callable[[bytes], None]) -> None:
-        """Create an empty inbox; `dropped(peer)` is called for each frame lost to a full queue."""
-        self._limits, self._dropped = limits, dropped
+    def __init__(self, limits: Limits, on_drop: Callable[[bytes], None]) -> None:
+        """Create an empty inbox; `on_drop(peer)` is called for each frame lost to a full queue."""
+        self._limits, self._on_drop = limits, on_drop
         self._queues: dict[bytes, deque[Inbound]] = {}
         self._bytes: dict[bytes, int] = {}
         self._round_robin: deque[bytes] = deque()
@@ -41,7 +41,7 @@ class FairInbox:
             len(queue) > self._limits.inbox_frames or queued_bytes > self._limits.inbox_bytes
         ):
             queued_bytes -= len(queue.popleft().frame)
-            self._dropped(item.peer)
+            self._on_drop(item.peer)
         self._bytes[item.peer] = queued_bytes
         self._waiting.unpark()
 

@@ -4,7 +4,7 @@ The votes are those of the Simplex protocol: notarize (N) accepts a view's block
 the view without a block, and finalize (F) commits a notarized block. A tick is a fixed time step.
 At the start of each, a member signs an observation: the chain heads and prices that it sees.
 
-    Committee ── config ──▶ inside every signature
+    Committee ── config (its digest) ──▶ inside every signature
     SignedObservation ─┐
                        ├─▶ Proposal ──▶ Vote N, Z, F ──▶ Certificate ──▶ final
     Certificate ───────┘
@@ -100,8 +100,8 @@ class SignedObservation:
     """A keeper's observation at the start of a tick: three signed roots and the body.
 
     `heads_root` is the Merkle root of the chain heads, so a contract can check a single one.
-    `rest_root` is the hash of the whole content. The application checks that the body matches the
-    roots.
+    `rest_root` is not a Merkle root but a plain hash of the whole content. The application checks
+    that the body matches all three. `config` is the committee's digest.
     """
 
     epoch: int
@@ -169,7 +169,8 @@ class Proposal:
 class Need:
     """A request for the proposal, certificates and votes of one view.
 
-    The highest view, 2⁶³ − 1, requests the sender's own latest vote, which it may have lost.
+    The highest view, 2⁶³ − 1, asks peers to return the requester's own latest vote, which the
+    requester may have lost.
     """
 
     view: int
@@ -215,7 +216,10 @@ _BLOCK = type_hash(
 def block_digest(
     parent_view: int, parent: bytes, tick: int, body_hash: bytes, root: bytes
 ) -> bytes:
-    """Return the digest that notarize and finalize votes sign. Contracts can compute it too."""
+    """Return the digest that notarize and finalize votes sign. Contracts can compute it too.
+
+    `body_hash` covers the proposal's `payload` and `observations` (`p2p.wire.body_hash`).
+    """
     return keccak(
         _BLOCK + parent_view.to_bytes(32, "big") + parent + tick.to_bytes(32, "big")
         + body_hash + root

@@ -91,7 +91,11 @@ class Account(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Price(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The agreed price of a market or asset, and the age of its oldest accepted source."""
+    """The agreed price of a market or asset, and the age of its oldest accepted source.
+
+    `price` is in 10**-8 USD per whole token or contract. `decimals` belongs to the asset's sizes,
+    so a size is worth `size * price // 10 ** (decimals + 2)` µUSD.
+    """
 
     market: bytes
     price: int

@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 MAX_BATCH = 100
 """The initial batch size, which most providers accept over HTTP."""
 _LEARNED_SIZE_TTL_S = 3600.0
-"""A permanent size limit costs one refused batch in this period."""
+"""How long a learned batch size is kept. A permanent limit costs one refused batch per period."""
 _WARM_UP_S = 300.0
 """No daily figure is reported before this time, because a keeper makes many calls at startup."""
 
@@ -45,7 +45,7 @@ class AdaptiveBatcher:
         self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
         self.limiter = RateLimiter()
         self.is_last_resort: Callable[[], bool] = lambda: False
-        """Returns whether a CLI command has no other endpoint, so that refusals are waited out."""
+        """Returns True if a CLI command has no fallback endpoint; it then waits and retries."""
         self.calls: Counter[str] = Counter()
         """Calls sent, by method."""
         self._since: float | None = None
@@ -141,7 +141,10 @@ class AdaptiveBatcher:
                 failures = failures + 1 if len(refused) == len(sent) else 0
                 max_size = (len(sent) + 1) // 2 if failures else max_size
                 was_paced, last_resort = self.limiter.rate < math.inf, self.is_last_resort()
-                if not self.limiter.refused(last.retry_after_s, failures, last_resort=last_resort):
+                should_retry = self.limiter.refused(
+                    last.retry_after_s, failures, last_resort=last_resort
+                )
+                if not should_retry:
                     raise last
                 if not was_paced and self.limiter.rate < math.inf and not last_resort:
                     log.warning("endpoint_rate_limited", endpoint=self.name)
@@ -166,7 +169,7 @@ def _rate_limited(answer: Any) -> bool:
     return isinstance(answer, RpcError) and answer.refusal is EndpointRefusal.RATE
 
 
-def count_calls(metrics: Metrics, chains: Mapping[ChainId, Chain]) -> None:
+def register_call_metrics(metrics: Metrics, chains: Mapping[ChainId, Chain]) -> None:
     """Export the calls per day of each chain's busiest endpoint."""
     calls = metrics.gauge(
         "keeper_endpoint_calls_a_day",

@@ -73,7 +73,7 @@ class TrioProvider(AsyncJSONBaseProvider):
 
 
 class _RaisingProvider(TrioProvider):
-    """Raises an endpoint's errors as they are, so that a rate limit stays a `RemoteFault`."""
+    """Raises an endpoint's `RpcError`, a kind of `RemoteFault`, so that web3 does not wrap it."""
 
     async def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
         """Return the JSON-RPC response. A revert is its `error`, and other errors are raised."""
@@ -138,9 +138,9 @@ def trio_web3(rpc: Rpc | Endpoints) -> TrioWeb3:
 
 
 def plain_web3(rpc: Rpc | Endpoints) -> TrioWeb3:
-    """Return web3 for commands: an endpoint's failure is raised as a `RemoteFault`.
+    """Return web3 without middleware, which raises an endpoint's failure as a `RemoteFault`.
 
-    It has no middleware, which would add requests for the chain id to every call.
+    Commands use it. Middleware would add requests for the chain id to every call.
     """
     return TrioWeb3(_RaisingProvider(rpc), middleware=[], modules=_modules())
 
@@ -149,11 +149,13 @@ def _modules() -> dict[str, Any]:
     return {**get_async_default_modules(), "eth": TrioEth}
 
 
-async def read_view(w3: TrioWeb3, address: bytes, name: str, *outputs: str) -> Any:
+async def call_getter(w3: TrioWeb3, address: bytes, name: str, *outputs: str) -> Any:
     """Return the result of a function without arguments, or None if the contract lacks it."""
     results = [{"name": "", "type": kind} for kind in outputs]
     abi = [{"type": "function", "name": name, "inputs": [], "outputs": results}]
     try:
         return await w3.eth.contract(to_checksum_address(address), abi=abi).functions[name]().call()
     except (BadFunctionCallOutput, ContractLogicError, Web3RPCError):
-        return None  # a `Web3RPCError` of `plain_web3` is a revert in a node's own wording
+        # Some nodes report a revert as a generic RPC error. With `plain_web3`, no other failure
+        # becomes a `Web3RPCError`.
+        return None

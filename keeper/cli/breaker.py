@@ -1,7 +1,7 @@
-"""`keeper breaker list | explain`: the open circuit breakers, their restrictions and causes.
+"""`keeper breaker list | explain`: the tripped circuit breakers, their restrictions and causes.
 
-`list` reads a tick file: a saved copy of accounts, prices and breakers at one moment. A trip is one
-open breaker, and the board is the list of all trips. A trip's `grades` give the level of its
+`list` reads a state dump (`TickFile`) of accounts, prices and breakers at one moment. A trip is one
+tripped breaker, and a `Board` lists all active trips. A trip's `grades` give the level of its
 restriction for each action. A reading is a measurement that can trip a breaker.
 """
 
@@ -22,14 +22,14 @@ app = typer.Typer(no_args_is_help=True, help="Show the tripped circuit breakers 
 
 
 def evaluate_breakers(tick: dump.TickFile, depth: int | None, insurance: int | None) -> Board:
-    """Return a tick file's recorded breaker trips, plus those that its figures would cause.
+    """Return a state dump's recorded breaker trips, plus those that its figures would cause.
 
     `depth` is the market depth in dollars, and `insurance` is the insurance fund in µUSD.
     """
     limits = tick.parameters.breakers
     report = report_of_tick(tick, depth)
     readings: list[Reading] = [AgeReading(chain, age) for chain, age in report.ages]
-    readings.append(ExposureReading(report.exposure))
+    readings.append(ExposureReading(report.exposure))  # collateral by the trust model of its bridge
     if insurance is not None:
         readings.append(cascade_reading(report, insurance))
     return next_board(tick.board, readings, max((t.since for t in tick.board), default=0), limits)
@@ -58,7 +58,7 @@ def list_(
 ) -> None:
     """List the circuit breakers that have tripped. TICK is the state file HOME/tick."""
     insurance_uusd = None if insurance is None else insurance * PPM
-    board = evaluate_breakers(dump.read(tick), depth, insurance_uusd)
+    active_trips = evaluate_breakers(dump.read(tick), depth, insurance_uusd)
     if as_json:
         rows = [
             {
@@ -68,10 +68,10 @@ def list_(
                 "until": trip.until,
                 "why": trip.why,
             }
-            for trip in board
+            for trip in active_trips
         ]
         print_json(rows)
-    elif not board:
+    elif not active_trips:
         typer.echo("every breaker is closed")
     else:
         cells = [
@@ -81,7 +81,7 @@ def list_(
                 ", ".join(f"{a.name.lower()} {g.name.lower()}" for a, g in trip.grades),
                 trip.why,
             )
-            for trip in board
+            for trip in active_trips
         ]
         print_table(("breaker", "scope", "restricts", "why"), cells)
 

@@ -259,7 +259,7 @@ async def _run_chains(folder: Path, progress: Progress, coins: bool) -> None:
         nursery.start_soon(_stop_on_signal, nursery.cancel_scope)
         progress.announce("starting chains (the first time, anvil is fetched)")
         async with (
-            rehearsal.run_chains(folder, CACHE, coins=coins) as chains,
+            rehearsal.run_chains(folder, CACHE, with_litecoin=coins) as chains,
             mining(chains.litecoin_daemons),
         ):
             chains.write_files(REHEARSAL_WAIT_S)

@@ -19,7 +19,7 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     Raises:
         ConfigError: an address is not a token or not a price feed.
     """
-    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+    from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(client.endpoints)
     feed_rows = [(symbol(token.symbol), token.feed, token.heartbeat_s) for token in plan.tokens]
@@ -27,15 +27,15 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in feed_rows}
     tokens, prices = [], []
     for token in plan.tokens:
-        decimals = await read_view(w3, token.address, "decimals", "uint8")
-        supply = await read_view(w3, token.address, "totalSupply", "uint256")  # a feed has none
+        decimals = await call_getter(w3, token.address, "decimals", "uint8")
+        supply = await call_getter(w3, token.address, "totalSupply", "uint256")  # a feed has none
         if decimals is None or decimals > 36 or supply is None:
             raise ConfigError(
                 f"{token.symbol} at 0x{token.address.hex()} is not an ERC-20 token",
                 where=str(client.id),
             )
-        latest = await read_view(w3, token.feed, "latestRoundData", *ROUND_DATA)
-        scale = await read_view(w3, token.feed, "decimals", "uint8")
+        latest = await call_getter(w3, token.feed, "latestRoundData", *ROUND_DATA)
+        scale = await call_getter(w3, token.feed, "decimals", "uint8")
         if latest is None or scale is None or latest[1] <= 0:
             raise ConfigError(
                 f"0x{token.feed.hex()} is not a price feed for {token.symbol}", where=str(client.id)
@@ -51,12 +51,12 @@ async def checked_tokens(client: EvmChain, plan: ChainPlan, parameters: Paramete
     Raises:
         ConfigError: an address is not a token or not a feed, or a token is another known asset.
     """
-    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+    from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3, parts = plain_web3(client.endpoints), []
     existing = await existing_contracts(client, plan)
     for planned, token in zip(plan.tokens, existing.tokens, strict=True):
-        own_symbol = await read_view(w3, token.address, "symbol", "string")  # optional in ERC-20
+        own_symbol = await call_getter(w3, token.address, "symbol", "string")  # optional in ERC-20
         if wrong := wrong_token(parameters.margin, planned.symbol, own_symbol or ""):
             raise ConfigError(wrong, where=f"chain {plan.id}", remedy="correct its address")
         reported = f"the symbol {own_symbol[:40]!r}" if own_symbol else "no symbol"

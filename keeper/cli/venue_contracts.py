@@ -19,7 +19,7 @@ async def contract_warnings(rpc: Rpc | Endpoints, section: Mapping[str, Any]) ->
     Raises:
         RemoteFault: the chain cannot be read.
     """
-    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+    from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(rpc)
     addresses = {
@@ -34,7 +34,7 @@ async def contract_warnings(rpc: Rpc | Endpoints, section: Mapping[str, Any]) ->
     ]
     if {"router", "quoter"} <= addresses.keys():
         router, quoter = [
-            await read_view(w3, bytes.fromhex(addresses[key][2:]), "factory", "address")
+            await call_getter(w3, bytes.fromhex(addresses[key][2:]), "factory", "address")
             for key in ("router", "quoter")
         ]
         if router and quoter and router != quoter:

@@ -28,7 +28,7 @@ def balance_of(owner: bytes) -> bytes:
 
 
 def word(address: bytes) -> bytes:
-    """Return an address as a 32-byte word: a topic, or an account on another chain."""
+    """Left-pad an address to a 32-byte word, for a log topic or an account on another chain."""
     return address.rjust(32, b"\0")
 
 
@@ -57,10 +57,10 @@ def decode_output(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
 
 
 def address(value: object) -> bytes:
-    """Return the 20 bytes of an address that eth-abi decoded to text."""
+    """Convert an address that eth-abi decoded to hex text into its 20 bytes."""
     return bytes.fromhex(str(value).removeprefix("0x"))
 
 
-def typed_members(members: str) -> list[dict[str, str]]:
-    """Return struct members such as "address owner,uint256 nonce" as EIP-712's JSON lists them."""
+def eip712_fields(members: str) -> list[dict[str, str]]:
+    """Return struct members such as "address owner,uint256 nonce" in EIP-712's JSON format."""
     return [{"name": name, "type": kind} for kind, name in map(str.split, members.split(","))]

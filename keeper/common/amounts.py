@@ -9,12 +9,14 @@ DOLLAR_TOKENS = frozenset({"USDC", "USDT", "DAI"})
 
 
 def without_dollar_sign(text: str, asset: str = "USDC") -> str:
-    """Remove a leading `$` from an amount of dollars or of a dollar token, and from no other."""
+    """Remove a leading `$` from an amount of a dollar token. Other amounts are left unchanged."""
     return text.strip().removeprefix("$") if asset in DOLLAR_TOKENS else text
 
 
 def parse_units(text: str, decimals: int, where: str) -> int:
     """Return a positive decimal amount in a token's smallest unit, without rounding.
+
+    `where` is the option or setting that the error names.
 
     Raises:
         ConfigError: it is not such an amount.

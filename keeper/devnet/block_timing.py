@@ -63,19 +63,19 @@ async def _read_feeds(
     chain: EvmChain, feeds: Sequence[bytes]
 ) -> tuple[dict[bytes, int], dict[bytes, int], dict[bytes, str]]:
     """Return the update times, positive prices and descriptions of the feeds that report them."""
-    from keeper.chain.trio_web3 import plain_web3, read_view  # web3 is slow to import
+    from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(chain.endpoints)
     updated, prices, names = {}, {}, {}
     for feed in dict.fromkeys(feeds):
-        latest = await read_view(w3, feed, "latestRoundData", *_ROUND_TYPES)
+        latest = await call_getter(w3, feed, "latestRoundData", *_ROUND_TYPES)
         if latest is None:
             continue
         _, answer, _, updated[feed], _ = latest
-        decimals = await read_view(w3, feed, "decimals", "uint8")
+        decimals = await call_getter(w3, feed, "decimals", "uint8")
         if decimals is not None and (price := answer * 10**PRICE_DECIMALS // 10**decimals) > 0:
             prices[feed] = price
-        name = await read_view(w3, feed, "description", "bytes")  # it may not be valid UTF-8
+        name = await call_getter(w3, feed, "description", "bytes")  # it may not be valid UTF-8
         if name is not None:
             names[feed] = name[:_MAX_DESCRIPTION_BYTES].decode(errors="replace")
     return updated, prices, names

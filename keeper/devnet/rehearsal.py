@@ -2,7 +2,8 @@
 
 anvils ─▶ USDC and feeds on each ─▶ mine.toml, deployer.key, admin.key, env.sh
 
-A founder is the person who deploys a new network. mine.toml is the plan of that network.
+A founder is the person who deploys a new network. The plan is its deployment configuration,
+in mine.toml because the example network is named "mine".
 """
 
 import shlex
@@ -41,16 +42,17 @@ class Rehearsal:
     Args:
         contracts: each chain's test token and feeds.
         wallets: the owners of the feeds.
-        guard: registers a process that must stop when this one exits.
+        register_child: registers a process that must stop when this one exits.
         host: the address at which the chains listen.
         litecoin_daemons: the daemon of a Litecoin chain, if the network is to have one.
+        price_requested: set it to make the publisher (feeds.py) post the prices now.
     """
 
     folder: Path
     anvils: Sequence[Anvil]
     contracts: Sequence[ChainSpec]
     wallets: dict[ChainId, BatchSender]
-    guard: RegisterChild
+    register_child: RegisterChild
     host: str
     litecoin_daemons: Sequence[Litecoind] = ()
     price_requested: bool = False
@@ -62,7 +64,7 @@ class Rehearsal:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The shell variables of the guides that are the same for all operators."""
+        """The environment variables that all operators share in the tutorials and guides."""
         hub, venue = (f"{chain}={url}" for chain, url in self.urls.items())
         admin = to_checksum_address(address_of(self.anvils[0].key(ADMIN)))
         coins = (
@@ -130,7 +132,7 @@ async def _deploy_assets(wallet: BatchSender, priced: Sequence[str]) -> ChainSpe
 
 @asynccontextmanager
 async def run_chains(
-    folder: Path, cache: Path, host: str = "127.0.0.1", *, coins: bool = False
+    folder: Path, cache: Path, host: str = "127.0.0.1", *, with_litecoin: bool = False
 ) -> AsyncIterator[Rehearsal]:
     """Run the chains inside the context. The caller publishes the prices.
 
@@ -138,23 +140,28 @@ async def run_chains(
         folder: receives the files; it exists.
         cache: where the anvil binary is kept.
         host: another address at which the chains listen besides loopback.
-        coins: also run a Litecoin daemon, with a feed on the hub. The caller mines its blocks.
+        with_litecoin: also run a Litecoin daemon and its feed on the hub. The caller mines blocks.
     """
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
-        guard = await stack.enter_async_context(run_reaper())
+        register_child = await stack.enter_async_context(run_reaper())
         extra = () if host == "127.0.0.1" else ("--host", host)
         specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]
-        anvils = [await stack.enter_async_context(run_anvil(binary, spec, guard)) for spec in specs]
+        anvils = [
+            await stack.enter_async_context(run_anvil(binary, spec, register_child))
+            for spec in specs
+        ]
         wallets = {
             anvil.chain: BatchSender(anvil.rpc, anvil.chain, anvil.key(0)) for anvil in anvils
         }
         daemons = []
-        if coins:
+        if with_litecoin:
             daemons.append(
-                await stack.enter_async_context(run_litecoind(folder / "litecoin-0", guard))
+                await stack.enter_async_context(
+                    run_litecoind(folder / "litecoin-0", register_child)
+                )
             )
-        on_hub = (COIN, COLLATERAL) if coins else (COLLATERAL,)
+        on_hub = (COIN, COLLATERAL) if with_litecoin else (COLLATERAL,)
         priced = zip(wallets.values(), (on_hub, (MARKET, COLLATERAL)), strict=True)
         contracts = await gather([partial(_deploy_assets, *arguments) for arguments in priced])
-        yield Rehearsal(folder, anvils, contracts, wallets, guard, host, daemons)
+        yield Rehearsal(folder, anvils, contracts, wallets, register_child, host, daemons)

@@ -14,7 +14,7 @@ of each version, without an owner, at an address derived from its code.
 from dataclasses import dataclass
 from typing import Any
 
-from keeper.common.abi import calldata, typed_members
+from keeper.common.abi import calldata, eip712_fields
 from keeper.common.units import PPM, ChainId
 from keeper.contracts import deploy_data, encode_call
 from keeper.guard.formatting import NO_DEBT
@@ -129,7 +129,7 @@ def permit_data(
 def _typed_data(
     domain: tuple[Any, ...], kind: str, members: str, values: tuple[Any, ...]
 ) -> dict[str, Any]:
-    types = {"EIP712Domain": typed_members(_DOMAIN), kind: typed_members(members)}
+    types = {"EIP712Domain": eip712_fields(_DOMAIN), kind: eip712_fields(members)}
 
     def named(name: str, row: tuple[Any, ...]) -> dict[str, Any]:
         return dict(zip((member["name"] for member in types[name]), row, strict=True))

@@ -2,11 +2,11 @@
 
     L = age of the chain's agreed block + time to finality + the bridge's p95 latency
         + time to execute, rounded up to one of a few fixed durations (buckets)
-    λ = J(L) + k · max(σ_ewma, 2 σ_long) · √L
+    λ = J(L) + k · max(σ_ewma, 2 σ_long) · √(L / 60 s)
 
 σ_ewma and σ_long are the recent and the long-run volatility per minute, and k is a parameter.
-Scaling by √time alone understates the price jumps of crash days, so J is a static floor per bucket.
-Above the last bucket λ is 100 %: funds that are unreachable for that long count as worthless.
+Scaling by √time alone understates the price jumps of crash days, so J adds a fixed amount per
+bucket. Above the last bucket λ is 100 %: funds unreachable for that long count as worthless.
 """
 
 from bisect import bisect_left
@@ -19,7 +19,7 @@ SECONDS_PER_MINUTE = 60
 
 
 def time_to_act(chain: ChainParameters, age_s: int) -> int:
-    """Return L in seconds.
+    """Return the latency in seconds, before it is rounded up to a bucket.
 
     Raises:
         ValueError: the age is negative.

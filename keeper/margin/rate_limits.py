@@ -1,4 +1,4 @@
-"""Track an asset's net outflow over a time window, for the circuit breaker on withdrawals."""
+"""Track an asset's net outflow per time window, for the breaker's rate limit on withdrawals."""
 
 from dataclasses import dataclass, replace
 

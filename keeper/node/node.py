@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 import structlog
 import trio
 
-from keeper.chain.batching import count_calls
+from keeper.chain.batching import register_call_metrics
 from keeper.chain.index.observation import SeenHead
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.watcher import Watcher
@@ -107,7 +107,7 @@ class Node(BaseNode):
 
             hub = self.chains[network.hub]
             self.chains |= bitcoin_chains(network, config.endpoints, self.store, hub)
-        count_calls(self.metrics, self.chains)
+        register_call_metrics(self.metrics, self.chains)
         self.watchers = {
             chain.id: Watcher(
                 chain,

@@ -21,7 +21,7 @@ import msgspec
 import structlog
 import trio
 
-from keeper.chain.batching import count_calls
+from keeper.chain.batching import register_call_metrics
 from keeper.chain.passive_health import PassiveChainHealth
 from keeper.common import hashing
 from keeper.common.errors import ConfigError
@@ -61,7 +61,7 @@ class StandaloneNode(BaseNode):
     def _compose(self) -> None:
         config, keys = self.config, self.keys
         self.chains = {chain: self._evm_chain(chain, failover=True) for chain in config.endpoints}
-        count_calls(self.metrics, self.chains)
+        register_call_metrics(self.metrics, self.chains)
         ledger = TransactionLedger(self.store)
         self.executor = Executor(
             ledger,

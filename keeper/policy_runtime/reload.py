@@ -2,8 +2,9 @@
 
     [policy.KIND] of keeper.toml ─▶ only updatable fields differ? ─▶ PolicyHost.reload ─▶ swapped
 
-The `PolicyHost` replays recent market data on both processes, and swaps only if the new one
-responds. Otherwise the old one keeps running, and the reason is logged.
+KIND is the policy's kind, as in [policy.liquidation]. The `PolicyHost` replays recent market data
+on both processes, and swaps only if the new one responds. Otherwise the old one keeps running, and
+the reason is logged.
 """
 
 from collections.abc import Mapping
@@ -59,15 +60,17 @@ async def _apply(host: PolicyHost, home: Path, kind: str) -> str:
         updated, current = loaded.settings_of(kind), dict(host.spec.config)
         if updated == current:
             return ""
-        description = await trio.to_thread.run_sync(describe, host.spec.target)
+        import_path = host.spec.target
+        description = await trio.to_thread.run_sync(describe, import_path)
     except (ConfigError, PolicyFault) as fault:
         return str(fault)
-    fixed = non_updatable_changes(description["schema"], current, updated)
-    if fixed:
-        return f"{', '.join(fixed)} cannot change while the node runs"
+    forbidden_changes = non_updatable_changes(description["schema"], current, updated)
+    if forbidden_changes:
+        return f"{', '.join(forbidden_changes)} cannot change while the node runs"
     result = await host.reload(updated)
     if not result.swapped:
         return result.fault
+    # `compared` counts the replayed views, and `differ` those with different decisions.
     log.info(
         "settings_taken", policy=host.spec.name, compared=result.compared, differ=result.differ
     )

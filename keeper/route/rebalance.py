@@ -12,10 +12,11 @@ milp.py solves this mixed-integer programme deterministically: with one thread, 
 clock. moves.py then rounds to integer amounts within every limit. If fixed fees and rounding leave
 a need unmet, the programme is solved again with that need increased.
 
-A lane is one bridge for one asset in one direction, and its verifier is the party that could
-compromise it. A cursed lane is halted. x is the amount on a path, `gain` its output per unit, and u
-is 1 if a lane is used. CVaR is the mean loss in the worst 1 − α of the failure scenarios s, whose
-probabilities are pₛ. t is the value at risk. `task` here is the rebalancing problem.
+A lane is one bridge for one asset in one direction, and its verifier is the validator set that
+attests its transfers. `cursed` marks a halted lane. x is the amount on a path, `gain` its output
+per unit, u is 1 if a lane is used, and `fixed` is the lane's fixed fee. CVaR is the mean loss in
+the worst 1 − α of the failure scenarios s, whose probabilities are pₛ, and `weight` is the price of
+a unit of CVaR. t is the value at risk, and zₛ the loss above t in scenario s.
 
 Source: Rockafellar and Uryasev, "Optimization of Conditional Value-at-Risk", 2000, for the CVaR.
 """
@@ -74,21 +75,21 @@ class Rebalance:
     status: str
 
 
-def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...]:
+def paths_of(lanes: Sequence[Lane], problem: RebalancingProblem) -> tuple[Path, ...]:
     """Return the paths from a surplus to a need that meet the deadline, cheapest first."""
-    gas = dict(task.gas)
+    gas = dict(problem.gas)
     usable = sorted(
         (lane for lane in lanes if not lane.cursed and not fault_of(lane) and fee_ppm(lane) < PPM),
-        key=lambda lane: edges_of(lane)[0].key(),
+        key=lambda lane: edges_of(lane)[0].key(),  # a deterministic order
     )
     outgoing: dict[ChainId, list[Lane]] = {}
     for lane in usable:
         outgoing.setdefault(lane.origin, []).append(lane)
-    need_chains = {chain for chain, amount in task.need if amount > 0}
-    surplus_chains = sorted(chain for chain, amount in task.surplus if amount > 0)
+    need_chains = {chain for chain, amount in problem.need if amount > 0}
+    surplus_chains = sorted(chain for chain, amount in problem.surplus if amount > 0)
     candidates: list[Path] = []
     frontier: list[Path] = [(lane,) for chain in surplus_chains for lane in outgoing.get(chain, ())]
-    frontier = [path for path in frontier if _in_time(path, task)]
+    frontier = [path for path in frontier if _in_time(path, problem)]
     for _ in range(MAX_LANES - 1):
         candidates += frontier
         frontier = [
@@ -96,7 +97,7 @@ def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...
             for path in frontier
             for lane in outgoing.get(path[-1].destination, ())
             if lane.destination not in {path[0].origin, *(lane.destination for lane in path)}
-            and _in_time((*path, lane), task)
+            and _in_time((*path, lane), problem)
         ]
     candidates = [path for path in (*candidates, *frontier) if path[-1].destination in need_chains]
     candidates.sort(key=lambda path: (_rank(path, gas), [edges_of(lane)[0].key() for lane in path]))
@@ -111,8 +112,8 @@ def paths_of(lanes: Sequence[Lane], task: RebalancingProblem) -> tuple[Path, ...
     return tuple(paths)
 
 
-def _in_time(path: Path, task: RebalancingProblem) -> bool:
-    return not task.deadline_ms or sum(lane.p95_ms for lane in path) <= task.deadline_ms
+def _in_time(path: Path, problem: RebalancingProblem) -> bool:
+    return not problem.deadline_ms or sum(lane.p95_ms for lane in path) <= problem.deadline_ms
 
 
 def _rank(path: Path, gas: dict[ChainId, int]) -> tuple[int, int]:
@@ -120,37 +121,47 @@ def _rank(path: Path, gas: dict[ChainId, int]) -> tuple[int, int]:
     return fees, sum(lane.fee_fixed + gas.get(lane.origin, 0) for lane in path)
 
 
-def rebalance(lanes: Sequence[Lane], task: RebalancingProblem, nodes: int = MAX_NODES) -> Rebalance:
-    """Return the cheapest set of moves that meets the task.
+def rebalance(
+    lanes: Sequence[Lane], problem: RebalancingProblem, nodes: int = MAX_NODES
+) -> Rebalance:
+    """Return the cheapest set of moves that solves the problem.
 
-    The same lanes, task and solver version give the same plan, however fast the machine is.
+    The same lanes, problem and solver version give the same plan, however fast the machine is.
 
     Args:
-        lanes: the lanes of one asset; cursed, full and slow ones are left out here.
-        task: the needs, surpluses and limits.
+        lanes: the lanes of one asset; halted, full and slow ones are left out here.
+        problem: the needs, surpluses and limits.
         nodes: the branch-and-bound node limit.
     """
-    if not any(amount > 0 for _, amount in task.need):
+    if not any(amount > 0 for _, amount in problem.need):
         return Rebalance(moves=(), cost=0, bound=0, status="optimal")
-    paths = paths_of(lanes, task)
+    paths = paths_of(lanes, problem)
     if not paths:
         return Rebalance((), 0, 0, "infeasible")
-    solution = search(paths, task, nodes)
-    bound, status, current_task, offered = solution.bound, solution.status, task, paths
+    solution = search(paths, problem, nodes)
+    bound, status, current_problem, candidate_paths = (
+        solution.bound,
+        solution.status,
+        problem,
+        paths,
+    )
     for _ in range(_MAX_ATTEMPTS):
         if not solution.amounts:
             return Rebalance((), 0, 0, solution.status)
-        allocation = round_to_integers(offered, solution.amounts, task)
-        tightened = tightened_task(current_task, allocation, task)
+        allocation = round_to_integers(candidate_paths, solution.amounts, problem)
+        tightened = tightened_task(current_problem, allocation, problem)
         if tightened is None:
             moves = allocation.moves()
-            spent = cost_of(moves, task)
-            # Report the bound of the original task, not of a tightened one.
+            spent = cost_of(moves, problem)
+            # Report the bound of the original problem, not of a tightened one.
             return Rebalance(moves, spent, min(bound, spent), status)
         chosen = {lane for path in allocation.sent for lane in path}
-        current_task, offered = tightened, tuple(path for path in paths if chosen.issuperset(path))
-        solution = search(offered, current_task, nodes)
+        current_problem, candidate_paths = (
+            tightened,
+            tuple(path for path in paths if chosen.issuperset(path)),
+        )
+        solution = search(candidate_paths, current_problem, nodes)
         if not solution.amounts:  # infeasible on the lanes chosen first
-            offered = paths
-            solution = search(offered, current_task, nodes)
+            candidate_paths = paths
+            solution = search(candidate_paths, current_problem, nodes)
     return Rebalance((), 0, 0, "infeasible")

@@ -1,6 +1,7 @@
 """Serve the dashboard's static files.
 
-The content security policy forbids external resources, inline scripts and parsing text as HTML.
+The content security policy forbids external resources, inline scripts and, through Trusted Types,
+assignments to `innerHTML` and similar sinks.
 """
 
 from functools import cache
@@ -16,7 +17,7 @@ CONTENT_SECURITY_POLICY = (
 )
 
 
-def page_file(name: str, content_type: str) -> Route:
+def static_file_route(name: str, content_type: str) -> Route:
     """Return the route of a file in keeper/web/page."""
 
     @cache

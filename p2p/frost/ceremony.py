@@ -53,10 +53,10 @@ from p2p.frost.transcript import (
     MessageKind,
     Recovery,
     confirm_digests,
-    open_share,
     pack,
     pack_messages,
     pack_package,
+    parse_share,
     session_of,
     unpack,
     unpack_confirm,
@@ -457,7 +457,7 @@ class Ceremony:
             except ValueError:
                 bad.append((i - 1, CeremonyFault.BAD_MESSAGE))
                 continue
-            share = open_share(self.terms.suite, boxes.decrypt(box, host, self._seed))
+            share = parse_share(self.terms.suite, boxes.decrypt(box, host, self._seed))
             if share is None:
                 bad_dealers.append(i - 1)
             else:
@@ -613,7 +613,7 @@ class Ceremony:
         box = unpack_deal(self.terms, deal.body)[accuser]
         host = identity.public_key_of(self.terms.hosts[accuser])
         plaintext = boxes.decrypt_revealed(box, host, ephemeral)
-        self._revealed_shares[dealer, accuser] = open_share(self.terms.suite, plaintext)
+        self._revealed_shares[dealer, accuser] = parse_share(self.terms.suite, plaintext)
         return self._settle_complaint(dealer, accuser)
 
     def _settle_complaint(self, dealer: int, accuser: int) -> list[Effect]:

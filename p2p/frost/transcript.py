@@ -1,10 +1,12 @@
-"""The terms, signed messages and recovery record of a key generation ceremony.
+"""The parameters, messages and transcript of FROST distributed key generation (DKG).
 
-`p2p.frost.ceremony` runs the steps: each member sends a Hello, each dealer commits to a polynomial
-and deals one encrypted share (a box) per member, and each member confirms what it saw. A host is a
-member's libp2p peer id, and the host key is the key behind it.
+`p2p.frost.ceremony` runs the steps: each participant sends a Hello, each dealer commits to a
+polynomial and deals one encrypted share (a box) per participant, and each participant confirms what
+it saw. The participants are the committee's members. `hosts` lists their libp2p peer ids, and a
+host key is the key behind such an id. The terms are the ceremony's parameters, and `Recovery` is
+its public transcript.
 
-    Hello = [digest of the terms, nonce], signed first by every operator
+    Hello = [digest of the terms, nonce], signed first by every participant
     session = hash of the terms and all nonces ──▶ inside every later signature, against replay
     CeremonyMessage(kind, body, signature by the host key)
     Recovery = terms + every Hello, Commit, Deal and Confirm: public, useless without a host key
@@ -60,7 +62,7 @@ class MessageKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class CeremonyTerms:
-    """The parameters that every operator agrees to before any secret is generated.
+    """The parameters that every participant agrees to before any secret is generated.
 
     Identifier i belongs to `hosts[i − 1]`, a 38-byte Ed25519 peer id.
     """
@@ -71,7 +73,7 @@ class CeremonyTerms:
     network: bytes
     epoch: int
     config: bytes
-    """The hash of the committee and its parameters, on which the operators also agree."""
+    """The hash of the committee and its parameters, on which the participants also agree."""
     old: GroupKey | None = None
     """The key to reshare, or None to generate a new key."""
     dealers: tuple[int, ...] = ()
@@ -125,7 +127,7 @@ class CeremonyTerms:
         return terms
 
     def digest(self) -> bytes:
-        """Return the hash every operator signs."""
+        """Return the hash that every participant signs."""
         return hashlib.sha256(_DOMAIN + b"/terms" + self.encode()).digest()
 
 
@@ -285,8 +287,8 @@ def confirm_digests(
     return digests
 
 
-def open_share(suite: Suite, plaintext: Secret | None) -> Secret | None:
-    """Return the content of a box as a scalar, or None."""
+def parse_share(suite: Suite, plaintext: Secret | None) -> Secret | None:
+    """Parse a decrypted share as a scalar; return None if it is missing or invalid."""
     if plaintext is None:
         return None
     try:
@@ -300,7 +302,7 @@ _KINDS = (MessageKind.HELLO, MessageKind.COMMIT, MessageKind.DEAL, MessageKind.C
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """The public record of a finished ceremony, from which a host key recovers its share.
+    """The public transcript of a finished ceremony, from which a host key recovers its share.
 
     The lists are in order of the hosts; commits and deals in order of the dealers.
     """
@@ -400,7 +402,7 @@ def recover_share(
         i = terms.identifiers[dealer]
         commitments[i] = unpack_package(suite, i, commit.body).commitment
         box = unpack_deal(terms, deal.body)[index]
-        share = open_share(suite, boxes.decrypt(box, host, host_seed))
+        share = parse_share(suite, boxes.decrypt(box, host, host_seed))
         if share is None:
             raise ValueError(f"the box of participant {i} does not open")
         shares[i] = share

@@ -1,11 +1,11 @@
-"""Defences that make py-libp2p 0.8.1 safe to expose to untrusted peers, one per weakness.
+"""Defences that make py-libp2p 0.8.1 safe to expose to untrusted peers, and other workarounds.
 
     TCP accept ─► HandshakeSlots (bounded) ─► GatedNoise (encrypts, then admits or refuses the peer)
                ─► yamux (the stream muxer) ─► isolate_exceptions (an exception ends one stream)
 
-Each defence has a regression test that shows the upstream library failing without it. A docstring
-that opens with a label, such as "Passive identify:", names a row of the table in
-docs/reference/wire-protocol.md.
+Each defence has a regression test that shows the upstream library failing without it. A table in
+docs/reference/wire-protocol.md lists them. The workarounds reduce the CPU time per message and
+detect a port that is in use.
 """
 
 import errno
@@ -72,9 +72,10 @@ StreamHandler = Callable[[INetStream], Awaitable[None]]
 
 
 class GatedNoise(Noise):
-    """Noise-only admission: check the peer id before a muxer or stream is created.
+    """Allow only Noise, and check the peer id before a muxer or stream is created.
 
     Upstream py-libp2p also offers SECIO and PLAINTEXT, and PLAINTEXT allows impersonation.
+    `Socket` and `Packets` replace its reader and writer, to save system calls and task switches.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ def cache_listen_addresses(host: BasicHost) -> None:
 
 
 class HandshakeSlots:
-    """Handshake slots: a bounded, fair set of connections that are still in their handshake.
+    """A bounded, fair set of connections that are still in their handshake.
 
     Upstream py-libp2p never frees its 250 inbound slots, so 250 connections in total, or 250 idle
     sockets, lock out every peer. Here a slot is held only during the handshake. When all slots are
@@ -138,8 +139,8 @@ class HandshakeSlots:
     def __len__(self) -> int:
         return len(self._open)
 
-    def may_try(self, source: str) -> bool:
-        """Return whether this address may handshake once more now."""
+    def try_acquire(self, source: str) -> bool:
+        """Take a token from this address's handshake rate limit; return whether one was left."""
         bucket = self._rates.pop(source, None) or PeerRateLimiter(
             HANDSHAKES_PER_S, HANDSHAKES_BURST
         )
@@ -181,7 +182,7 @@ class ConnectionWatch(INotifee):
         self._changed(conn.muxed_conn.peer_id.to_bytes())
 
     async def opened_stream(self, network: INetwork, stream: INetStream) -> None:
-        """Low-overhead gossip: remove the lock that py-libp2p takes for each read and write."""
+        """Remove the lock that py-libp2p takes for each read and write, to speed up gossip."""
         setattr(stream, "_state_lock", nullcontext())  # noqa: B010  # no public switch exists
 
     async def closed_stream(self, network: INetwork, stream: INetStream) -> None:
@@ -202,7 +203,7 @@ def limit_inbound_handshakes(
     async def handle(socket_stream: TrioTCPStream, listening: Any) -> None:
         remote = socket_stream.get_remote_address()
         source = remote[0] if remote is not None else ""
-        if not half_open.may_try(source):
+        if not half_open.try_acquire(source):
             on_denied(Reason.RATE_LIMITED)
             await socket_stream.close()
             return
@@ -228,7 +229,10 @@ def limit_inbound_handshakes(
 def install_muxer(
     swarm: Swarm, on_fault: Callable[[bytes, Reason], None], cost: Callable[[bytes], float]
 ) -> None:
-    """Bounded muxer: use our muxer on every connection; py-libp2p ignores the configured class."""
+    """Use our bounded muxer on every connection, because py-libp2p ignores the configured class.
+
+    `cost(peer)` returns the rate limit tokens that each frame or stream of that peer takes.
+    """
     upgrader = swarm.upgrader.muxer_multistream
 
     async def new_conn(conn: ISecureConn, peer_id: ID) -> Muxer:
@@ -239,7 +243,7 @@ def install_muxer(
 
 
 class NoDialler:
-    """No automatic dialling: a no-op replacement for py-libp2p's automatic connector.
+    """A no-op replacement for py-libp2p's automatic connector.
 
     That connector dials any known address while connections are below its target. This includes
     addresses from untrusted peers, and members to which we are already connected.
@@ -267,7 +271,7 @@ def disable_auto_dial(swarm: Swarm) -> None:
 
 
 def make_identify_passive(host: BasicHost) -> None:
-    """Passive identify: answer identify requests, but send none and accept no pushes.
+    """Answer identify requests, but send none and accept no pushes.
 
     Upstream py-libp2p queries every peer in tasks outside any nursery, and lets a peer write
     unbounded data to the address store. Addresses come from signed records instead.
@@ -283,7 +287,7 @@ def make_identify_passive(host: BasicHost) -> None:
 def isolate_exceptions(
     handler: StreamHandler, on_fault: Callable[[bytes, Reason], None]
 ) -> StreamHandler:
-    """Exception isolation: a handler's exception resets the stream and counts against the peer.
+    """Wrap a handler so that its exception resets the stream and counts against the peer.
 
     In upstream py-libp2p it would stop the process. A `LocalError`, such as a failure of the
     database, is this node's own and costs the peer nothing.

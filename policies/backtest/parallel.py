@@ -1,12 +1,12 @@
 """Run many backtests in parallel, on this machine's cores or on a Ray cluster.
 
 Locally there is one process per core. For a cluster, which needs `flowkeeper[cluster]`, Ray sends
-the record and the policy to its workers.
+the market data and the policy to its workers.
 
-A score depends only on the record, the policy and the settings, so it is the same on any machine.
+A score depends only on the market data, policy and settings, so it is the same on any machine.
 
-A record is a file of market data, and a tick is one of its price updates. A trial is one backtest,
-and its score holds its results.
+A record is a file of market data, and a tick is one of its price updates. A `Run` describes one
+backtest, and its score holds the results.
 """
 
 import os
@@ -42,7 +42,7 @@ class Run(msgspec.Struct, frozen=True):
 
 
 def cores() -> int:
-    """Return how many trials this machine can run at once."""
+    """Return how many backtests this machine can run at once."""
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
@@ -63,12 +63,13 @@ async def run_local(
 
     Args:
         runs: the backtests.
-        record: a record converted from prices.
+        record: the market data file.
         ticks: its number of ticks.
         on_score: receives each score when it is ready, in no fixed order.
         max_processes: the number of processes; 0: one per core.
         progress: receives the progress of each run.
-        closes: keep every liquidation and the policy's prints, and report progress.
+        closes: keep the details, which are every liquidation (close) and the policy's prints, and
+            report progress.
         decisions: also keep every decision.
 
     Raises:
@@ -120,7 +121,7 @@ def run_on_cluster(
     ticks: int,
     on_score: Callable[[int, Score], None],
 ) -> None:
-    """Run backtests on the Ray cluster at `address`. The address `ray` starts a local cluster.
+    """Run backtests on the Ray cluster at `address`. Pass "ray" to start a local cluster.
 
     Flowkeeper must be installed there, and installed policies too; a policy given as a file is
     sent along with the Python files beside it.
@@ -146,9 +147,9 @@ def run_on_cluster(
         in_flight: dict[Any, int] = {}
         while waiting or in_flight:
             while waiting and len(in_flight) < max_in_flight:
-                at, run = waiting.pop()
+                run_index, run = waiting.pop()
                 handle = task.remote(record_ref, files[run.policy.target], _encode_run(run), ticks)
-                in_flight[handle] = at
+                in_flight[handle] = run_index
             for done in ray.wait(list(in_flight))[0]:
                 reply = msgspec.msgpack.decode(ray.get(done), type=TrialFinished | api.Fault)
                 if isinstance(reply, api.Fault):

@@ -19,7 +19,7 @@ from policies.api import COLLATERAL, DEBT, PERP
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT, USDC
 from policies.data.json_rows import MAX_JSON
-from policies.data.market_names import DOLLARS, base_of_pair, dollar_market, words_of
+from policies.data.market_names import USD_ASSETS, base_of_pair, dollar_market, words_of
 from policies.data.parsing import DECIMAL_MARKS, decimal_mark, number
 from policies.data.table import TextTable, cell_text, cells_of, check_size
 
@@ -110,7 +110,7 @@ def market_of(text: str) -> bytes:
     """Return the market of an asset or a pair: WETH, ETH/USDT:USDT and ETH-PERP are ETH-USD."""
     pair = _CONTRACT_ENDING.sub("", " ".join(words_of(text.partition(":")[0])))
     name = pair.replace(" ", "")
-    if name in DOLLARS:
+    if name in USD_ASSETS:
         return USDC
     try:
         return symbol(dollar_market(base_of_pair(pair) or name))

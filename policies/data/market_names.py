@@ -1,4 +1,4 @@
-"""Find the market of a price file in its columns, titles or name.
+"""Find the market of a price file in its columns, its name, or the titles above its header row.
 
     BTC/USDT, XBTUSD, WBTC ─▶ BTC-USD      in a column, a title or the file's name
 
@@ -10,16 +10,16 @@ from collections.abc import Sequence
 
 DEFAULT_MARKET = "ETH-USD"
 """The default market of a series."""
-DOLLARS = frozenset(
+USD_ASSETS = frozenset(
     ["USD", "USDC", "USDCE", "USDBC", "USDT", "DAI", "BUSD", "FDUSD", "TUSD", "USDS", "GHO", "USDE",
      "PYUSD", "FRAX", "LUSD", "CRVUSD"]
 )  # fmt: skip
 """The assets that count as one dollar."""
 _USUAL_QUOTES = ("USDT", "USDC", "BUSD", "USD")
 """The quote currencies that are tried, in order, after an unknown asset without a separator."""
-_ENDING_IN_B = frozenset(["SHIB", "TRB", "CKB", "DGB", "OKB"])
-"""Further assets whose pair with USD looks like a pair with BUSD."""
-_WRAPPED = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
+_AMBIGUOUS_WITH_BUSD = frozenset(["SHIB", "TRB", "CKB", "DGB", "OKB"])
+"""Assets besides `_COINS` whose pair with USD ends in BUSD: SHIBUSD is SHIB/USD."""
+_ALIASES = {"WETH": "ETH", "WBTC": "BTC", "XBT": "BTC", "CBBTC": "BTC"}
 _COINS = frozenset(
     [
         "BTC",
@@ -40,7 +40,7 @@ _COINS = frozenset(
         "ATOM",
         "UNI",
         "AAVE",
-        *_WRAPPED,
+        *_ALIASES,
     ]
 )
 _NON_DOLLAR_PAIR = re.compile(
@@ -62,18 +62,20 @@ def base_of_pair(text: str) -> str:
     BNB in USD and not BN in BUSD.
     """
     words = words_of(text)
-    if len(words) > 1 and words[-1] in DOLLARS:
+    if len(words) > 1 and words[-1] in USD_ASSETS:
         return "".join(words[:-1])
     pair = "".join(words)
-    bases = {quote: pair.removesuffix(quote) for quote in sorted(DOLLARS) if pair.endswith(quote)}
-    known = [base for base in bases.values() if base in _COINS or base in _ENDING_IN_B]
+    bases = {
+        quote: pair.removesuffix(quote) for quote in sorted(USD_ASSETS) if pair.endswith(quote)
+    }
+    known = [base for base in bases.values() if base in _COINS or base in _AMBIGUOUS_WITH_BUSD]
     usual = [bases[quote] for quote in _USUAL_QUOTES if quote in bases]
     return next(iter(known + usual), "")
 
 
 def dollar_market(asset: str) -> str:
     """Return the market of an asset. A wrapped token has the market of its underlying asset."""
-    return f"{_WRAPPED.get(asset, asset)}-USD"
+    return f"{_ALIASES.get(asset, asset)}-USD"
 
 
 def normalize_market(text: str) -> str:
@@ -83,7 +85,7 @@ def normalize_market(text: str) -> str:
         ValueError: it is quoted in a currency other than dollars.
     """
     name = "".join(words_of(text))
-    base = name if name in _COINS or name in DOLLARS else base_of_pair(text)
+    base = name if name in _COINS or name in USD_ASSETS else base_of_pair(text)
     if not base and name.endswith("DAI"):  # not a usual quote, because sDAI is an asset
         base = name.removesuffix("DAI")
     if not base or not base.isascii():
@@ -100,8 +102,10 @@ def is_market(name: str) -> bool:
     return match is not None and (name.isupper() or match[1] in _COINS)
 
 
-def market_in(text: str, requested: str) -> str:
+def market_of_row(text: str, requested: str) -> str:
     """Return the market of a row. An unknown name is accepted if it is the requested market.
+
+    If another market was requested, an unknown name is returned unchanged.
 
     Raises:
         ValueError: the name is not a market, and no market was requested.

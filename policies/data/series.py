@@ -29,7 +29,7 @@ import numpy as np
 
 from policies.data import table_reader
 from policies.data.initial_state import PRICE_UNIT
-from policies.data.market_names import guess_market, is_market, market_in, normalize_market
+from policies.data.market_names import guess_market, is_market, market_of_row, normalize_market
 from policies.data.parsing import DECIMAL_MARKS, day_first, decimal_mark, number, parse_time
 
 MAX_PRICE = 900_000
@@ -296,7 +296,7 @@ def _read(path: Path, how: ReadOptions) -> tuple[Series, ...]:
                 if layout.market is not None:
                     text = row[layout.market] if layout.market < len(row) else ""
                     market = market_names.get(text) or market_names.setdefault(
-                        text, market_in(text, how.market)
+                        text, market_of_row(text, how.market)
                     )
                 prices = [_price(names, row, at, layout, mark) for at in price_columns]
                 if layout.ticks:

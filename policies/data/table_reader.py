@@ -4,8 +4,9 @@
                               ├▶ JSON or JSON Lines (json_rows.py)
                               └▶ Parquet or Feather (columnar.py)
 
-The format is detected from the content, not from the file name. Titles above the header, empty
-lines and trailing separators are ignored. The header may span three lines, as yfinance writes it.
+The format is detected from the content, not from the file name. Preamble lines above the header
+are kept apart as `titles`. Empty lines and trailing separators are ignored. The header may span
+three lines, as yfinance writes it.
 """
 
 import bz2
@@ -29,7 +30,7 @@ from policies.data.table import HeaderTest, TextTable, cells_of, check_size, lin
 MAX_BYTES = 256 << 20
 """Size limit of a file and of its decompressed content: about four million candles as CSV."""
 SEPARATORS = ",;\t|"
-MAX_TITLES = 40
+MAX_PREAMBLE_LINES = 40
 """The header must be among this many first lines."""
 _COMPRESSED: tuple[tuple[bytes, Callable[[IO[bytes]], Any]], ...] = (
     (b"\x1f\x8b", gzip.open),
@@ -72,7 +73,7 @@ def read(path: Path, is_header: HeaderTest, content_name: str = "prices") -> Tex
     except ValueError:
         if b"\0" in raw[:4096]:
             raise
-        # A legacy code page differs from UTF-8 only in names and signs, not in digits.
+        # A legacy code page differs from UTF-8 only in letters and symbols, not in digits.
         text = raw.decode("cp1252", "replace")
     del raw
     return (json_rows.read if json_rows.is_json(text) else _csv)(text, is_header, content_name)
@@ -118,8 +119,8 @@ def _zip_member(raw: bytes) -> bytes:
 def _csv(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
     if "\n" not in text:
         text = text.replace("\r", "\n")
-    check_size(rows=text.count("\n") - MAX_TITLES)
-    head = list(islice(lines_of(text), MAX_TITLES))
+    check_size(rows=text.count("\n") - MAX_PREAMBLE_LINES)
+    head = list(islice(lines_of(text), MAX_PREAMBLE_LINES))
     for number, line in enumerate(head, 1):
         for separator in SEPARATORS:
             try:
@@ -146,9 +147,13 @@ def _merge_yfinance_header(table: TextTable) -> TextTable:
 
     If the file has several tickers, each close column is named after its ticker.
     """
-    above = [table.header, *(cells for _, cells in islice(table.rows(), 2))]
-    names = {cells[0].casefold(): cells[1:] for cells in above}
-    if len(above) < 3 or not {"price", "ticker"} < names.keys() or above[2][0][:4] != "Date":
+    header_rows = [table.header, *(cells for _, cells in islice(table.rows(), 2))]
+    names = {cells[0].casefold(): cells[1:] for cells in header_rows}
+    if (
+        len(header_rows) < 3
+        or not {"price", "ticker"} < names.keys()
+        or header_rows[2][0][:4] != "Date"
+    ):
         return table
     prices, tickers = names["price"], names["ticker"]
     if len(set(tickers)) > 1:

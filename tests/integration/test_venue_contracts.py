@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.chain.rpc import RpcError
-from keeper.chain.trio_web3 import plain_web3, read_view
+from keeper.chain.trio_web3 import call_getter, plain_web3
 from keeper.cli.venue_contracts import contract_warnings
 from keeper.common.units import ChainId
 from keeper.devnet.chains import AnvilSpec, run_anvil
@@ -34,9 +34,9 @@ async def test_a_missing_contract_and_a_foreign_quoter_are_reported(anvil_binary
         assert "use both of one deployment" in foreign
 
         token, w3 = await ContractHarness(anvil).token("USDC", 6), plain_web3(anvil.rpc)
-        assert await read_view(w3, token.raw, "decimals", "uint8") == 6
-        assert await read_view(w3, token.raw, "factory", "address") is None
-        assert await read_view(w3, bytes.fromhex(EMPTY[2:]), "decimals", "uint8") is None
+        assert await call_getter(w3, token.raw, "decimals", "uint8") == 6
+        assert await call_getter(w3, token.raw, "factory", "address") is None
+        assert await call_getter(w3, bytes.fromhex(EMPTY[2:]), "decimals", "uint8") is None
 
 
 async def test_a_rate_limit_is_not_mistaken_for_a_missing_function():
@@ -44,4 +44,4 @@ async def test_a_rate_limit_is_not_mistaken_for_a_missing_function():
         raise RpcError("provider", -32005, "too many requests", status=429)
 
     with pytest.raises(RpcError, match="too many requests"):
-        await read_view(plain_web3(SimpleNamespace(call=call)), bytes(20), "decimals", "uint8")
+        await call_getter(plain_web3(SimpleNamespace(call=call)), bytes(20), "decimals", "uint8")

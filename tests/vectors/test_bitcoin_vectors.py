@@ -96,7 +96,7 @@ def test_genesis_block_hashes() -> None:
 
 @pytest.mark.parametrize("network", NETWORKS.values(), ids=NETWORKS)
 def test_the_work_limit_is_the_difficulty_of_the_genesis_block(network) -> None:
-    assert bits_of(network.work_limit) >> 8 == BitcoinHeader.of(network.genesis).bits >> 8
+    assert bits_of(network.pow_limit) >> 8 == BitcoinHeader.of(network.genesis).bits >> 8
 
 
 def test_a_mainnet_block_is_accepted_only_with_its_own_witnesses() -> None:

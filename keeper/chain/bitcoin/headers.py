@@ -1,11 +1,11 @@
-"""Validate Bitcoin headers by proof of work, so that the full node (daemon) need not be trusted.
+"""Validate Bitcoin headers by proof of work, so that a full node (daemon) cannot invent a chain.
 
     trusted header ─▶ parent link ─▶ difficulty ─▶ median time ─▶ proof of work ─▶ next header
 
 The branch with the most work is the chain. Work proves the cost of a branch but not that its blocks
-are valid, which is the job of the operator's own validating daemon. A period is the blocks between
-two difficulty changes. `full_period` marks Litecoin's rule, which measures 2016 intervals instead
-of 2015, and `bip94` the rules of testnet4.
+are valid, so the operator's own daemon is still trusted to validate their transactions. A period is
+the blocks between two difficulty changes. `litecoin_retarget` selects Litecoin's rules for that
+change, and `bip94` the rules of testnet4.
 """
 
 from collections.abc import Sequence
@@ -57,14 +57,14 @@ def retarget(network: BitcoinNetwork, bits: int, elapsed_s: int) -> int:
     elapsed_s = min(max(elapsed_s, period // 4), period * 4)
     old = target_of(bits)
     # Litecoin's daemon halves a large target first and doubles the result, to avoid an overflow.
-    halved = network.full_period and old.bit_length() > network.work_limit.bit_length() - 1
+    halved = network.litecoin_retarget and old.bit_length() > network.pow_limit.bit_length() - 1
     new = (old >> halved) * elapsed_s // period << halved
-    return bits_of(min(new, network.work_limit))
+    return bits_of(min(new, network.pow_limit))
 
 
 @dataclass(frozen=True, slots=True)
 class BitcoinHeader:
-    """An 80-byte block header with its parsed fields."""
+    """An 80-byte block header with its parsed fields. `id` is the block hash."""
 
     raw: bytes
     id: bytes
@@ -73,7 +73,7 @@ class BitcoinHeader:
 
     @classmethod
     def of(cls, raw: bytes) -> "BitcoinHeader":
-        """Return the header of its bytes.
+        """Parse a header from its bytes.
 
         Raises:
             ValueError: these are not 80 bytes.
@@ -85,7 +85,7 @@ class BitcoinHeader:
 
     @property
     def parent(self) -> bytes:
-        """The id of the block before."""
+        """The hash of the previous block."""
         return self.raw[4:36]
 
     @property
@@ -162,8 +162,10 @@ class Branch:
         )
         if (self.height + 1) % RETARGET_BLOCKS or not network.retargets:
             overdue = network.bip94 and time > last.time + 2 * network.spacing_s
-            return bits_of(network.work_limit) if overdue else bits
-        back = RETARGET_BLOCKS - 1 + (network.full_period and self.height + 1 != RETARGET_BLOCKS)
+            return bits_of(network.pow_limit) if overdue else bits
+        back = (
+            RETARGET_BLOCKS - 1 + (network.litecoin_retarget and self.height + 1 != RETARGET_BLOCKS)
+        )
         return retarget(network, bits, last.time - self.at(self.height - back).time)
 
     def add(self, raw: bytes, now: int) -> BitcoinHeader:
@@ -184,8 +186,8 @@ class Branch:
             raise ValueError(
                 f"timestamp {header.time} is outside {earliest} to {now + MAX_FUTURE_TIME_S}"
             )
-        work = int.from_bytes(self.network.work_hash(raw), "little")
-        if work > target_of(header.bits):
+        pow_hash = int.from_bytes(self.network.work_hash(raw), "little")
+        if pow_hash > target_of(header.bits):
             raise ValueError("invalid proof of work: the block hash is above the target")
         self.headers.append(header)
         return header

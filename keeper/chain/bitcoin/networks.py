@@ -29,9 +29,10 @@ class BitcoinNetwork:
         prefix: the human-readable part of its bech32 addresses.
         genesis: the first header, 80 bytes.
         work_hash: the proof-of-work hash of a header.
-        work_limit: the easiest target.
+        pow_limit: the maximum (easiest) target.
         spacing_s: the target block interval.
-        full_period: retargeting measures 2016 intervals (Litecoin) instead of 2015 (Bitcoin).
+        litecoin_retarget: retargeting measures 2016 intervals instead of Bitcoin's 2015, and halves
+            a large target first to avoid an overflow.
         reward, halving: the first block subsidy, and the number of blocks until it halves.
         credit_from: the number of confirmations from which a deposit counts as collateral.
         dust: the smallest taproot output that nodes relay.
@@ -50,9 +51,9 @@ class BitcoinNetwork:
     prefix: str
     genesis: bytes
     work_hash: Callable[[bytes], bytes]
-    work_limit: int
+    pow_limit: int
     spacing_s: int
-    full_period: bool
+    litecoin_retarget: bool
     reward: int
     halving: int
     credit_from: int
@@ -100,7 +101,7 @@ _BITCOIN = BitcoinNetwork(
     sha256d,
     (1 << 224) - 1,
     spacing_s=600,
-    full_period=False,
+    litecoin_retarget=False,
     reward=50 * 10**8,
     halving=210_000,
     credit_from=3,
@@ -116,7 +117,7 @@ _LITECOIN = BitcoinNetwork(
     scrypt,
     (1 << 236) - 1,
     spacing_s=150,
-    full_period=True,
+    litecoin_retarget=True,
     reward=50 * 10**8,
     halving=840_000,
     credit_from=12,
@@ -134,7 +135,7 @@ def _regtest(main: BitcoinNetwork, prefix: str, root: str, nonce: int) -> Bitcoi
         name=f"{main.name}-regtest",
         prefix=prefix,
         genesis=_genesis(root, 1296688602, 0x207FFFFF, nonce),
-        work_limit=(1 << 255) - 1,
+        pow_limit=(1 << 255) - 1,
         halving=150,
         min_step=25 * 10**8,
         retargets=False,
@@ -152,7 +153,7 @@ NETWORKS: Final = {
             name="bitcoin-signet",
             prefix="tb",
             genesis=_genesis(_BITCOIN_ROOT, 1598918400, 0x1E0377AE, 52613770),
-            work_limit=0x0377AE << 216,
+            pow_limit=0x0377AE << 216,
             segwit_height=1,
         ),
         replace(

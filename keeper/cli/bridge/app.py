@@ -1,6 +1,6 @@
 """`keeper bridge`: add a built-in bridge, list the routes with their state, and test one.
 
-A route is a bridge and a crossing: an asset with its origin and destination chains.
+A route is a bridge with one `Crossing`, the triple (asset, origin chain, destination chain).
 """
 
 import re
@@ -61,28 +61,31 @@ def add(
     path, kind, asset = settings.home / "keeper.toml", kind.strip().lower(), asset.strip().upper()
     chosen = [chain_of(text, settings.endpoints, "--chain") for text in chain or ()]
     name = known.section_name(kind, asset)
-    row = known.section(
+    section = known.section(
         kind, asset, _supported_chains(kind, asset, chosen, list(settings.endpoints))
     )
     existing = settings.bridges.get(name, {})
     overrides = {"fee_ppm": fee_ppm, "service": service, "api_key": api_key}
-    row |= (
+    section |= (
         existing
         | {key: value for key, value in overrides.items() if value not in (None, "")}
-        | {"chains": row["chains"] | existing.get("chains", {})}
+        | {"chains": section["chains"] | existing.get("chains", {})}
     )
-    no_verifier = bytes(32)  # the id of the keepers' committee, which these checks do not need
-    bridges_of(settings.bridges | {name: row}, no_verifier, str(path))  # validates all sections
-    _check_contracts(settings, bridges_of({name: row}, no_verifier, str(path))[0])
-    write_settings(path, _with_section(read_text(path), name, row))
+    unused_committee_id = bytes(32)  # these checks do not need the committee's id
+    # This call validates all sections.
+    bridges_of(settings.bridges | {name: section}, unused_committee_id, str(path))
+    _check_contracts(settings, bridges_of({name: section}, unused_committee_id, str(path))[0])
+    write_settings(path, _with_section(read_text(path), name, section))
     outcome = reload.apply(settings)
     if as_json:
-        chains = [int(end) for end in row["chains"]]
+        chains = [int(chain_id) for chain_id in section["chains"]]
         print_json({"section": name, "chains": chains, "restart_needed": outcome == reload.RESTART})
         return
-    joined = ", ".join(known.chain_name(ChainId(int(end))) for end in row["chains"])
+    chain_names = ", ".join(
+        known.chain_name(ChainId(int(chain_id))) for chain_id in section["chains"]
+    )
     console().print(
-        f"Wrote [bridges.{name}] for {joined}, with addresses as of {known.table()['as_of']}."
+        f"Wrote [bridges.{name}] for {chain_names}, with addresses as of {known.table()['as_of']}."
         f" {outcome} `keeper bridge list` checks each route.",
         markup=False,
     )
@@ -98,8 +101,8 @@ def _supported_chains(
             where="keeper bridge add",
             remedy=f"built in are {offered}. docs/how-to/configure-bridges.md describes others",
         )
-    joined = known.supported(kind, asset, set(chosen or configured))
-    if len(joined) < max(2, len(set(chosen))):
+    supported = known.supported(kind, asset, set(chosen or configured))
+    if len(supported) < max(2, len(set(chosen))):
         built_in = known.supported(kind, asset, known.chain_ids().values())
         raise ConfigError(
             f"{kind} joins two or more of {', '.join(map(known.chain_name, built_in))} for {asset},"
@@ -107,7 +110,7 @@ def _supported_chains(
             where="--chain" if chosen else "keeper.toml",
             remedy='add a section [chains.ID] with rpc = ["https://…"], or choose other chains',
         )
-    return joined
+    return supported
 
 
 def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
@@ -121,6 +124,7 @@ def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
         return await read_terms(clients, routes, await read_heads(clients))
 
     endpoints = {crossing.origin: settings.endpoints[crossing.origin] for _, crossing in routes}
+    # `terms` are a route's fees and limits, and `terms.fault` is the reason why it is unusable.
     for (_, crossing), terms in zip(routes, trio.run(with_chains, endpoints, read), strict=True):
         if terms is None or terms.fault:
             raise ConfigError(
@@ -131,7 +135,7 @@ def _check_contracts(settings: config.Config, bridge: Bridge) -> None:
             )
 
 
-def _with_section(text: str, name: str, row: dict[str, Any]) -> str:
+def _with_section(text: str, name: str, section: dict[str, Any]) -> str:
     """Return the file with the section at its end, in place of an earlier one. Comments stay."""
     header, inside, lines = re.compile(rf"\s*\[bridges\.{name}[.\]]"), False, []
     for line in text.splitlines(keepends=True):
@@ -140,10 +144,10 @@ def _with_section(text: str, name: str, row: dict[str, Any]) -> str:
         if not inside or line.lstrip().startswith("#"):
             lines.append(line)
     edited, expected = (
-        "".join(lines).rstrip() + "\n" + known.section_text(name, row),
+        "".join(lines).rstrip() + "\n" + known.section_text(name, section),
         tomllib.loads(text),
     )
-    expected.setdefault("bridges", {})[name] = row
+    expected.setdefault("bridges", {})[name] = section
     with suppress(tomllib.TOMLDecodeError):
         if tomllib.loads(edited) == expected:
             return edited
@@ -199,13 +203,25 @@ def _route_json(name: str, quote: RouteQuote) -> dict[str, Any]:
 
 
 def _cells(row: dict[str, Any]) -> tuple[str, ...]:
-    ends = (row["bridge"], known.chain_name(row["from"]), known.chain_name(row["to"]))
+    leading_cells = (row["bridge"], known.chain_name(row["from"]), known.chain_name(row["to"]))
     balance = f"{amount_text(row['balance'], row['decimals'])} {row['asset']}"
     if row["reason"]:
-        return *ends, balance if row["decimals"] else "", "", "", f"unusable: {row['reason']}"
+        return (
+            *leading_cells,
+            balance if row["decimals"] else "",
+            "",
+            "",
+            f"unusable: {row['reason']}",
+        )
     fixed = f" + {amount_text(row['fee_fixed'], row['decimals'])}" if row["fee_fixed"] else ""
     state = f"usable, but {row['warning']}" if row["warning"] else "usable"
-    return *ends, balance, f"{row['fee_ppm'] / 10_000:g} %{fixed}", f"{row['seconds']} s", state
+    return (
+        *leading_cells,
+        balance,
+        f"{row['fee_ppm'] / 10_000:g} %{fixed}",
+        f"{row['seconds']} s",
+        state,
+    )
 
 
 app.command(name="test")(send_test_transfer)

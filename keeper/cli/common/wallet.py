@@ -10,7 +10,7 @@ import trio
 
 from keeper.cli.common.output import console
 from keeper.common.errors import ConfigError
-from keeper.web.assets import page_file
+from keeper.web.assets import static_file_route
 from keeper.web.server import Response, Server
 
 TIMEOUT_S = 600.0
@@ -79,10 +79,10 @@ async def _collect(
         return Response(b"{}")
 
     routes = {
-        "/": page_file(f"{page}.html", "text/html"),
-        f"/{page}.js": page_file(f"{page}.js", "text/javascript"),
-        "/page.css": page_file("page.css", "text/css"),
-        "/wallet.css": page_file("wallet.css", "text/css"),
+        "/": static_file_route(f"{page}.html", "text/html"),
+        f"/{page}.js": static_file_route(f"{page}.js", "text/javascript"),
+        "/page.css": static_file_route("page.css", "text/css"),
+        "/wallet.css": static_file_route("wallet.css", "text/css"),
         "/sign.json": lambda _: Response(json.dumps(data).encode()),
         "/signed": receive_signature,
     }

@@ -48,10 +48,13 @@ def reduce(
     except ValueError as error:
         raise ConfigError(f"cannot plan: {error}", where="--owner or --market") from error
     account = state.spec.account(address, index)
-    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
-    legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
+    # `tables` are each chain's latest contract events. `agreed.rules` is the data that each
+    # snapshot passes to the next, such as the ledger of profits and losses.
+    account_entries = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     positions = [
-        leg for leg in reducible_positions(state.spec, legs) if not markets or leg.market in markets
+        leg
+        for leg in reducible_positions(state.spec, account_entries)
+        if not markets or leg.market in markets
     ]
     if not 0 < len(positions) <= MAX_LEGS:
         raise ConfigError(
@@ -59,13 +62,13 @@ def reduce(
             where=f"account 0x{account.hex()}",
             remedy=f"1 to {MAX_LEGS}: choose with --market; keeper account show lists them",
         )
-    fees = {}
+    fees = {}  # read with `call_view`, an eth_call of a view function
     for leg in positions:
         (row,) = call_view(settings, leg.chain, leg.venue, "Perps", "market", leg.market)
         fees[leg.chain, leg.market] = int(row[6])  # the market's fee_ppm
     engine = state.engine()
     try:
-        reduction = plan(engine, legs, positions, fees, health_ppm)
+        reduction = plan(engine, account_entries, positions, fees, health_ppm)
     except Unpriced as error:
         raise ConfigError(
             f"cannot compute the margin without a price: {error}", where="--owner"
@@ -78,7 +81,8 @@ def reduce(
         )
     if not reduction.closes:
         raise ConfigError("the account already has that health factor", where="--health")
-    limit = state.parameters.liquidation.window_value  # µUSD per market and time window
+    # The liquidation rate limit: µUSD of notional per market in each `window_blocks` seconds.
+    limit = state.parameters.liquidation.window_value
     for (chain, name), value in reduction.values(engine).items():
         if value > limit:
             raise ConfigError(
@@ -87,7 +91,8 @@ def reduce(
                 where="--health",
                 remedy="choose a lower --health, and repeat after the flow has settled",
             )
-    rows = [leg_to_json(leg) for leg in reduction_legs(state.spec, reduction, address, index)]
+    flow_legs = reduction_legs(state.spec, reduction, address, index)  # each reduces a position
+    rows = [leg_to_json(leg) for leg in flow_legs]
     out.write_text(json.dumps(rows, indent=2) + "\n")
     _show(reduction, rows, as_json)
 

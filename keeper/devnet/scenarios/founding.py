@@ -154,7 +154,14 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
             variables |= {"BOND": str(bond), "MORE": str(MEMBER_BOND - SMALL_BOND)}
             ports = free_port(), free_port()
             operators.append(
-                Operator(at, home, *ports, guard=chains.guard, machine=machine, variables=variables)
+                Operator(
+                    at,
+                    home,
+                    *ports,
+                    guard=chains.register_child,
+                    machine=machine,
+                    variables=variables,
+                )
             )
         try:
             yield FoundingScenario(operators[-1], operators[:-1], chains)

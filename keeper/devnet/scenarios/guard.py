@@ -363,7 +363,7 @@ async def _play(
     events = GuardEvents(loan_stage.aave.pool, _unwind_helper(loan_stage), bridges, guarded, twin)
 
     async def announce_events() -> None:
-        for sentence in await events.new():
+        for sentence in await events.describe_new_events():
             announce(sentence)
 
     announce(_dashboard(keeper))

@@ -33,20 +33,20 @@ class GuardEvents:
 
     Args:
         pool: the Aave pool in which both have borrowed USDC.
-        helper: the contract that unwinds the guarded account.
+        unwind_contract: the contract that unwinds the guarded account.
         bridges: the CCTP contract of each chain.
         guarded: the guarded account's address.
         twin: the address of the same position without a guard.
     """
 
     pool: Contract
-    helper: Contract
+    unwind_contract: Contract
     bridges: Sequence[Contract]
     guarded: str
     twin: str
     _described: set[tuple[str, str]] = field(default_factory=set)
 
-    async def new(self) -> list[str]:
+    async def describe_new_events(self) -> list[str]:
         """Return a sentence for each event since the last call."""
         sentences = []
         for log, text in await self._all():
@@ -67,11 +67,13 @@ class GuardEvents:
                 events += [(log, sentence) for log in await logs_of(bridge, first_topic)]
         # Repayments are read first, so that the unwind of each one is already on the chain.
         repayments = await logs_of(self.pool, REPAY_TOPIC)
-        unwinds = {log["transactionHash"] for log in await logs_of(self.helper, UNWOUND_TOPIC)}
+        unwinds = {
+            log["transactionHash"] for log in await logs_of(self.unwind_contract, UNWOUND_TOPIC)
+        }
         for log in repayments:
             if _is_account(log["topics"][2], self.guarded):
-                source = "by selling collateral" if log["transactionHash"] in unwinds else "of debt"
-                events.append((log, f"rescue: the guard repays {_repaid(log)} {source}"))
+                suffix = "by selling collateral" if log["transactionHash"] in unwinds else "of debt"
+                events.append((log, f"rescue: the guard repays {_repaid(log)} {suffix}"))
         for log in await logs_of(self.pool, LIQUIDATION_CALL):
             for account, name in ((self.guarded, "guarded account"), (self.twin, "unguarded twin")):
                 if _is_account(log["topics"][3], account):

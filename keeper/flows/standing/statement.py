@@ -7,7 +7,7 @@ Claimed figures are round, so that several statements of one owner reveal little
 from dataclasses import dataclass
 from typing import Any
 
-from keeper.common.abi import typed_members
+from keeper.common.abi import eip712_fields
 from keeper.common.hashing import abi_hash, keccak, type_hash
 from keeper.common.units import PPM
 
@@ -125,7 +125,7 @@ def typed_data(statement: Statement, secret: bytes) -> dict[str, Any]:
     """Return the JSON that `eth_signTypedData_v4` takes."""
 
     def fields(struct: str) -> list[dict[str, str]]:
-        return typed_members(struct.partition("(")[2].removesuffix(")"))
+        return eip712_fields(struct.partition("(")[2].removesuffix(")"))
 
     primary = statement.struct.partition("(")[0]
     return {

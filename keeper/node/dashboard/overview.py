@@ -37,7 +37,7 @@ from keeper.node.monitoring.alert_tracker import (
 )
 from keeper.node.monitoring.alerts import Alert, Urgency
 from keeper.node.monitoring.notifier import Notifier
-from keeper.web.assets import page_file
+from keeper.web.assets import static_file_route
 from keeper.web.server import Response, Route, Send, StreamingResponse
 
 log = structlog.get_logger(__name__)
@@ -208,7 +208,7 @@ class Overview:
 
     def routes(self) -> dict[str, Route]:
         """Return the handler of each dashboard path."""
-        return {path: page_file(*file) for path, file in FILES.items()} | {
+        return {path: static_file_route(*file) for path, file in FILES.items()} | {
             "/events": lambda _: StreamingResponse(self._stream_events),
             "/overview": lambda _: Response(_json(self.sections(trio.current_time()))),
             "/positions": self._positions,

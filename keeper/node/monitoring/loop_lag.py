@@ -20,7 +20,7 @@ from keeper.node.monitoring.alerts import Alert
 log = structlog.get_logger(__name__)
 
 SLOW_STEP_S = 0.02
-"""1/25 of the shortest consensus time step. A timer that fires this late has no effect."""
+"""1/25 of the shortest consensus time step. A delay this short is harmless."""
 REPORT_INTERVAL_S = 60.0
 """The time between two warnings."""
 CPU_SAMPLE_S = 1.0
@@ -30,7 +30,7 @@ iteration took a third of an idle keeper's CPU.
 MAX_BLOCKED_SHARE = 0.5
 """The share of a minute that may be blocked without an alert, to tolerate a briefly busy machine.
 """
-WORK, MACHINE = "work", "machine"
+CPU_BOUND, HOST_CONTENTION = "work", "machine"
 
 
 class LoopLagMonitor(trio.abc.Instrument):
@@ -38,12 +38,14 @@ class LoopLagMonitor(trio.abc.Instrument):
 
     def __init__(self, metrics: Metrics) -> None:
         self._step_began = self._batch_began = 0.0
-        self._cpu_s = self._cpu_read_at = self._busy_s = 0.0
-        """This thread's CPU time at the last read, the time of that read, and how long the loop has
-        been busy since then, excluding the current batch of steps.
-        """
+        self._cpu_s = 0.0
+        """This thread's CPU time at the last read."""
+        self._cpu_read_at = 0.0
+        """The time of that read."""
+        self._busy_s = 0.0
+        """How long the loop has been busy since that read, excluding the current batch of steps."""
         self._worst_s, self._worst_task, self._slow_steps = 0.0, "", 0
-        self._blocked_s = {WORK: 0.0, MACHINE: 0.0}
+        self._blocked_s = {CPU_BOUND: 0.0, HOST_CONTENTION: 0.0}
         self._reported_at = time.perf_counter()
         self.overload_cause = ""
         """The cause if the loop was blocked for too much of the last minute; otherwise empty."""
@@ -62,7 +64,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         trio.lowlevel.remove_instrument(self)
 
     def after_io_wait(self, timeout: float) -> None:
-        """Record the start of a batch of steps. Each step ends when the next begins."""
+        """Record the start of a batch. Each step is timed from the end of the previous one."""
         del timeout
         self._busy_s += (
             self._step_began - self._batch_began
@@ -76,11 +78,11 @@ class LoopLagMonitor(trio.abc.Instrument):
         began, now = self._step_began, time.perf_counter()
         self._step_began = now
         if now - began > SLOW_STEP_S:
-            # The cause is WORK if the step certainly used the CPU for over half of its duration.
+            # The step is CPU-bound if it certainly used the CPU for over half of its duration.
             # The earlier steps used at most as much CPU time as wall time.
             cpu_s = time.thread_time() - self._cpu_s
             before = self._busy_s + began - self._batch_began
-            cause = WORK if 2 * (cpu_s - before) > now - began else MACHINE
+            cause = CPU_BOUND if 2 * (cpu_s - before) > now - began else HOST_CONTENTION
             self._batch_began, self._cpu_s, self._busy_s = now, self._cpu_s + cpu_s, 0.0
             self._count(now, now - began, task.name.rpartition(".")[2], cause)
 
@@ -105,8 +107,8 @@ class LoopLagMonitor(trio.abc.Instrument):
                 "loop_held", times=self._slow_steps, worst_ms=worst_ms, task=self._worst_task
             )
         explanations = {
-            WORK: "its own work saturates one CPU core",
-            MACHINE: "other programs or a slow disk delay it",
+            CPU_BOUND: "its own work saturates one CPU core",
+            HOST_CONTENTION: "other programs or a slow disk delay it",
         }
         share = sum(self._blocked_s.values()) / elapsed
         self.overload_cause = (
@@ -117,7 +119,7 @@ class LoopLagMonitor(trio.abc.Instrument):
         self._worst_s, self._worst_task, self._slow_steps, self._reported_at = 0.0, "", 0, now
         self._blocked_s = dict.fromkeys(self._blocked_s, 0.0)
 
-    # dashboard source
+    # The dashboard calls the following methods on each of its data sources.
 
     def poll(self, now: float) -> None:
         """Evaluate the last minute even if no step was slow."""

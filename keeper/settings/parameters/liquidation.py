@@ -7,17 +7,21 @@ from dataclasses import dataclass
 class LiquidationParameters:
     """The close factor, bonus and rate limit of liquidations.
 
+    Ratios are in parts per million (ppm), and values in millionths of a dollar (µUSD). Fields that
+    end in `_blocks` are in seconds, or in blocks for generation 1 contracts.
+
     Args:
         target_health_ppm: the health factor that a partial liquidation restores.
         close_factor_ppm: the largest share closed at once while health is above `full_health_ppm`.
+        full_health_ppm: at or below this health factor, the whole position may be closed.
         full_value: µUSD; a smaller position is closed whole.
         dust_value: µUSD; a smaller remainder is closed too.
         bonus_ppm, bonus_slope_ppm, bonus_max_ppm: the bonus is
             min(bonus_max_ppm, bonus_ppm + bonus_slope_ppm · (1 − health factor)).
-        window_blocks, window_value: per market, µUSD of notional that may be closed per window.
-            Fields that end in `_blocks` are in seconds (blocks in the first release).
-        public_after_blocks: how long the keepers must be gone before anyone may liquidate without
-            an award.
+        window_blocks, window_value: the rate limit. Per market, `window_value` µUSD of notional may
+            be closed in each window of `window_blocks` seconds.
+        public_after_blocks: the seconds for which the keepers must be gone before anyone may
+            liquidate without an award.
     """
 
     target_health_ppm: int

@@ -1,14 +1,15 @@
-"""Serve requests to lend to a venue's liquidity pool and to withdraw from it.
+"""Serve liquidity providers' deposits into a venue's pool and their withdrawals from it.
 
-`Wished` is the event of a request, made at the time `at`. It either lends the amount `lend` or
-redeems the share `part` of the lender's pool shares.
+A lender is a liquidity provider: it holds pool shares, and there is no borrower or interest. The
+contract emits `Wished` for a request made at the time `at`. A request with a nonzero `part`
+withdraws that fraction (ppm) of the lender's shares. Any other request deposits `lend` µUSD.
 
-    Wished(at) ─▶ every chain's cut passes `at` ─┬─ lend:  the lender owes the amount ─▶ committed
-                                                 └─ leave: the shares join the withdrawal queue
+    Wished(at) ─▶ every chain's cut passes `at` ─┬─ deposit: payable to the pool ─▶ committed
+                                                 └─ withdrawal: the shares join the queue
     committed ─▶ every chain's cut passes that moment ─▶ shares at the pool's value then
-    queue ─▶ paid from what open positions and the pool's credit leave free
+    queue ─▶ paid from liquidity that is not reserved for open positions or the pool's credit
 
-Loans and payments are entries in the ledger of profits and losses (`LossLedger`), and the ordinary
+Deposits and payments are entries in the ledger of profits and losses (`LossLedger`), and ordinary
 transfers (transfer.py) move their tokens.
 
 A lender may know of trades that are not final yet, and can void a request by emptying its account
@@ -48,23 +49,23 @@ from keeper.snapshot.dust import DUST_UUSD
 BAD_DEBT_DIVISOR = 100
 """Requests wait while bad debts exceed a hundredth of the pool: insurance may still pay them."""
 BAD_DEBT_WAIT_S = 2 * 3_600
-"""The longest such wait. The debts then count as lost, and loans are refused. Insurance usually
-pays much earlier, once the debtor's credit has expired."""
+"""The longest such wait. The debts then count as lost, and deposits are refused. Insurance
+usually pays much earlier, once the debtor's credit has expired."""
 
 
 class Lenders:
     """Serves the liquidity providers of all pools in one view.
 
-    Invariant: no account lends money that it owes, needs, or lends to another pool.
+    Invariant: no account deposits money that it owes, needs, or deposits into another pool.
     """
 
     def __init__(self, context: Context, balances: VaultBalances) -> None:
         self.context, self.balances = context, balances
         self._lent = Counter[bytes]()
-        """The amount that each account lends in this view."""
+        """The amount that each account deposits in this view."""
 
     def serve(
-        self, spec: ChainSpec, records: Records, ledger: LossLedger, value: PoolValue, needed: int
+        self, spec: ChainSpec, records: Records, ledger: LossLedger, value: PoolValue, reserved: int
     ) -> tuple[LossLedger, PoolValue]:
         """Serve the requests about one pool; return the ledger and the pool's value afterwards.
 
@@ -72,8 +73,9 @@ class Lenders:
             spec: the venue's chain.
             records: that chain's contract events.
             ledger: the ledger before these requests.
-            value: the pool's value before them: `low` without its bad debts, and `high` with them.
-            needed: the part of it that cannot be withdrawn.
+            value: the pool's value before them: `low` with the bad debts owed to it written off,
+                and `high` with them at face value.
+            reserved: the part of it that cannot be withdrawn.
         """
         before = ledger.pool_shares.get(spec.id, PoolShares())
         has_bad_debt = 0 <= value.high < BAD_DEBT_DIVISOR * (value.high - value.low)
@@ -90,7 +92,7 @@ class Lenders:
         if must_wait or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
             return ledger, value
         debts = Counter[bytes]()
-        # Requests made before the time `answered` have been served.
+        # `answered` is a unix time: all requests made before it have been served.
         due = self._due(spec, records, before.answered)
         defers_pricing, is_solvent = (
             self.context.rule_set >= 2,
@@ -115,21 +117,25 @@ class Lenders:
                 committed.append(replace(request, at=clock.now_on(self.context, spec.id)))
             else:
                 shares, value = _apply_request(shares, value, request)
-        answered = due[-1].at + 1 if due else shares.answered
-        shares = replace(shares, answered=answered, committed=tuple(committed))
+        served_until = due[-1].at + 1 if due else shares.answered
+        shares = replace(shares, answered=served_until, committed=tuple(committed))
         # With `small_first`, small claims are paid in full if too little is free for all.
-        shares, paid = shares.pay_queue(value.low, value.low - needed, small_first=defers_pricing)
+        shares, paid = shares.pay_queue(value.low, value.low - reserved, small_first=defers_pricing)
         debts.subtract(paid)
         ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
         return ledger, value.plus(-sum(paid.values()))
 
-    def _due(self, spec: ChainSpec, records: Records, answered: int) -> Sequence[PoolRequest]:
-        """Return the requests that every cut has passed, oldest first and in whole seconds."""
+    def _due(self, spec: ChainSpec, records: Records, served_until: int) -> Sequence[PoolRequest]:
+        """Return the requests that every cut has passed, oldest first.
+
+        A batch never splits requests with the same timestamp. Ties are ordered by account and then
+        by `place`, the request's slot among the account's latest requests.
+        """
         requests = sorted(
             (
                 request
                 for request in pool_requests(spec, records)
-                if answered <= request.at < self._earliest_cut_time
+                if served_until <= request.at < self._earliest_cut_time
             ),
             key=lambda request: (request.at, request.account, request.place),
         )
@@ -148,7 +154,9 @@ class Lenders:
         legs = self.context.legs.get(account, ())
         perp_legs = [leg for leg in legs if leg.kind is LegKind.PERP]
         amount = request.lend + self._lent[account]
-        owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))  # unsettled losses
+        # `quote` is a position's dollar balance. If the position is closed, a negative balance is
+        # an unsettled loss. A source's `rank` is its asset's priority for payments.
+        owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))
         balance = sum(
             paying_value(source)
             for source in self.balances.spendable(account, self.context.network.hub)
@@ -160,24 +168,27 @@ class Lenders:
             return False
         if account in self._with_open_requests or is_exiting(self.context, account):
             return False
-        limits = self._limits.get(account, {})
-        if not any(limits.values()) and not any(leg.size for leg in perp_legs):
+        credit_limits = self._credit_limits.get(account, {})
+        if not any(credit_limits.values()) and not any(leg.size for leg in perp_legs):
             return True
         # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
         free = free_collateral(
-            self.context.engine, reliable_legs(self.context, self.context.engine, legs), limits
+            self.context.engine,
+            reliable_legs(self.context, self.context.engine, legs),
+            credit_limits,
         )
         return free is not None and free >= amount and is_fresh(self.context, legs)
 
     @cached_property
-    def _limits(self) -> Mapping[bytes, Limits]:
+    def _credit_limits(self) -> Mapping[bytes, Limits]:
+        """Each account's active credit limits, by chain and venue."""
         return active_limits(self.context, self.context.outstanding)
 
     @cached_property
     def _with_open_requests(self) -> frozenset[bytes]:
         """The accounts with an open request for a credit or a withdrawal.
 
-        Such a request may be granted in this view, based on legs that do not include the loan yet.
+        Such a request may be granted in this view, based on legs that still omit the deposit.
         """
         accounts = set[bytes]()
         for spec, records in self.context.chains_at_cut():

@@ -48,7 +48,11 @@ from keeper.snapshot.competition.auction import (
 )
 from keeper.snapshot.competition.bids import BidVector, decode_reveal
 from keeper.snapshot.competition.bond import FreeBonds, free_bonds_of
-from keeper.snapshot.competition.decisions import award_decision, healed_decision, penalty_decision
+from keeper.snapshot.competition.decisions import (
+    award_decision,
+    cancellation_decision,
+    penalty_decision,
+)
 from keeper.snapshot.competition.false_heads import accusations
 from keeper.snapshot.competition.handover import carried_over
 from keeper.snapshot.competition.missed_turns import (
@@ -318,7 +322,7 @@ class CompetitionStep:
             until = min(
                 clock.default_expiry(self.context, target.chain, DELIVERY_BLOCKS), award.last
             )
-            self.decisions.append(healed_decision(self.context, award.task, until))
+            self.decisions.append(cancellation_decision(self.context, award.task, until))
             award = replace(award, void_until=until)
         return award
 
@@ -415,7 +419,7 @@ class CompetitionStep:
         return clock.at_cut(self.context, chain) // blocks
 
     def _window_capacity(self) -> dict[tuple[ChainId, bytes], int]:
-        """Return the value per chain and market that this period's liquidation limit has left."""
+        """Return the µUSD per chain and market left under this window's liquidation rate limit."""
         limit = self.context.parameters.liquidation.window_value
         capacity = {}
         for chain in self.context.cut:

@@ -4,8 +4,9 @@ Award        Awards.execute on the target chain, Bonds.lock on the hub
 Attestation  Awards.void: keccak(abi.encode(keccak("Healed(bytes32 task)"), task))
 Penalty      Bonds.penalise on the hub
 
-The right column names the contract functions that accept each leaf. The attestation is a signed
-statement that the account is healthy again, which cancels its award.
+The right column names the contract functions that accept each leaf. An award is cancelled (voided)
+by an attestation, a signed statement that the account is healthy again. A `Charge` is a penalty
+that is due.
 """
 
 from keeper.common.hashing import abi_hash, type_hash
@@ -26,15 +27,18 @@ def _contract(context: Context, chain: ChainId, name: str) -> bytes:
 
 
 def award_decision(context: Context, award: OpenAward) -> Decision:
-    """Return the leaf that lets the ranked bidders execute in turn, until `award.last`."""
+    """Return the leaf that lets the ranked bidders execute in turn until the award expires."""
     # The winner's turn begins at `start` and lasts `exclusive`. Each later turn lasts `step`, and
     # the last ends at `open_at`. `lock` is the part of the winner's bond that is at stake.
+    # `price` is the auction price, the µUSD that the winner pays, and `last` is the expiry.
     target, windows = award.task.target, (award.start, award.exclusive, award.step, award.open_at)
     position = (award.task.id, target.account, target.venue, target.market, award.task.size)
-    names_bonus = context.network.generation == GENERATION_2  # the current contract version
-    bonus = (award.task.bonus_ppm,) if names_bonus else ()
+    # Generation 1 is contract version 1, whose award leaf has no bonus field. Generation 2 covers
+    # all later versions.
+    includes_bonus = context.network.generation == GENERATION_2
+    bonus = (award.task.bonus_ppm,) if includes_bonus else ()
     return context.decide(
-        AWARD_LEAF if names_bonus else AWARD_V1_LEAF,
+        AWARD_LEAF if includes_bonus else AWARD_V1_LEAF,
         target.chain,
         _contract(context, target.chain, "Awards"),
         key=award.task.id,
@@ -43,8 +47,8 @@ def award_decision(context: Context, award: OpenAward) -> Decision:
     )
 
 
-def healed_decision(context: Context, task: LiquidationTask, until: int) -> Decision:
-    """Return the attestation that ends a task without a penalty."""
+def cancellation_decision(context: Context, task: LiquidationTask, until: int) -> Decision:
+    """Return the attestation that cancels a task's award without a penalty."""
     chain = task.target.chain
     contract = _contract(context, chain, "Awards")
     event = abi_hash(("bytes32", "bytes32"), (HEALED_TYPE_HASH, task.id))
@@ -59,7 +63,7 @@ def healed_decision(context: Context, task: LiquidationTask, until: int) -> Deci
     )
 
 
-def penalty_decision(context: Context, charge: Charge, nonce: int, until: int) -> Decision:
+def penalty_decision(context: Context, penalty: Charge, nonce: int, until: int) -> Decision:
     """Return the leaf that slashes part of a bond. It expires at `until` on the hub's clock."""
     hub = context.network.hub
     return context.decide(
@@ -67,6 +71,6 @@ def penalty_decision(context: Context, charge: Charge, nonce: int, until: int) -
         hub,
         _contract(context, hub, "Bonds"),
         key=nonce.to_bytes(8, "big"),
-        fields=(charge.task, charge.keeper, charge.amount, charge.beneficiary, nonce, until),
+        fields=(penalty.task, penalty.keeper, penalty.amount, penalty.beneficiary, nonce, until),
         expiry=until,
     )

@@ -307,8 +307,8 @@ def make_task(context: Context, view: int, part: RequiredClose) -> LiquidationTa
     """
     target, value = part.target, part.value
     min_bonus = value * context.parameters.liquidation.bonus_ppm // PPM
-    names_bonus = context.network.generation == GENERATION_2
-    bonus = value * part.bonus_ppm // PPM if names_bonus else min_bonus
+    includes_bonus = context.network.generation == GENERATION_2
+    bonus = value * part.bonus_ppm // PPM if includes_bonus else min_bonus
     reserve = ceil_div(min_bonus * context.parameters.competition.reserve_ppm, PPM)
     return LiquidationTask(
         id=task_id(context.network.id, context.epoch, view, target.subject),

@@ -14,7 +14,7 @@ import msgpack
 from coincurve import PrivateKey
 
 from keeper.common import ecdsa
-from keeper.common.abi import typed_members
+from keeper.common.abi import eip712_fields
 from keeper.common.hashing import keccak
 from keeper.venues.hyperliquid.markets import wire
 
@@ -80,7 +80,7 @@ def typed_data(action: Mapping[str, Any]) -> dict[str, Any]:
     """Return a user action as the EIP-712 message that a wallet signs."""
     name, fields = _user_type(action)
     return {
-        "types": {"EIP712Domain": typed_members(_DOMAIN), name: typed_members(fields)},
+        "types": {"EIP712Domain": eip712_fields(_DOMAIN), name: eip712_fields(fields)},
         "primaryType": name,
         "domain": {
             "name": _USER_DOMAIN,

@@ -9,6 +9,9 @@ there was to save.
 
 A tick is one price update, and a view is the policy's input at that tick. Regret is the best
 possible result, here zero, less the actual one.
+
+All simulators share the auction's `Score`. Here `lost` counts liquidations, `places` holds one
+subtotal for all own accounts, and an `AwardResult` records a close, with its cost as `price`.
 """
 
 from itertools import islice
@@ -54,7 +57,7 @@ class DeleverageSimulator:
         self.score = Score(name, places={"own accounts": self._market_score})
 
     def view(self, at_ms: int, prices: tuple[tuple[bytes, int], ...]) -> MarketView:
-        """Liquidate accounts that were unhealthy for `delay` ticks, and return the view."""
+        """Advance one tick, liquidate accounts unhealthy for `delay` ticks, and return the view."""
         view = self.simulator.tick(at_ms, prices)
         self.score.ticks += 1
         due = [task for at, task in self._due.values() if at <= self.score.ticks]
@@ -83,8 +86,8 @@ class DeleverageSimulator:
         """Apply the policy's reductions at the prices of its view."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
-                blobs, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
-                account, market = blobs.get("account", b""), blobs.get("market", b"")
+                bytes_args, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
+                account, market = bytes_args.get("account", b""), bytes_args.get("market", b"")
                 if step.kind != "reduce" or account not in self._own or size <= 0:
                     continue
                 closed = self.simulator.reduce(account, step.venue, market, size, COST_PPM)
@@ -113,7 +116,10 @@ class DeleverageSimulator:
         )  # fmt: skip
 
     def sample(self) -> None:
-        """Sample time, price, profit, bad debt, regret and own accounts' equity for the plots."""
+        """Sample time, price, profit, bad debt, regret and own accounts' worth for the plots.
+
+        An account's `worth` is its equity without haircuts.
+        """
         simulator, score = self.simulator, self.score
         price = next(
             (simulator.prices[market] for market in simulator.markets if market != USDC), 0

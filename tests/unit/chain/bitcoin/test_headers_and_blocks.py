@@ -41,7 +41,7 @@ def without_work(raw: bytes) -> bytes:
     nonce = 0
     while True:
         candidate = raw[:76] + struct.pack("<I", nonce)
-        if int.from_bytes(EASY.work_hash(candidate), "little") > EASY.work_limit:
+        if int.from_bytes(EASY.work_hash(candidate), "little") > EASY.pow_limit:
             return candidate
         nonce += 1
 
@@ -111,7 +111,7 @@ def test_the_difficulty_retargets_by_block_timestamps() -> None:
     while branch.height < RETARGET_BLOCKS - 1:
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
     bits = branch.next_bits(branch.tip.time + 1)
-    assert bits == bits_of(EASY.work_limit // 4)  # a period of half an hour: four times as hard
+    assert bits == bits_of(EASY.pow_limit // 4)  # a period of half an hour: four times as hard
     with pytest.raises(ValueError, match="wrong difficulty"):
         branch.add(mined(branch.tip, branch.tip.time + 1), NOW)
     branch.add(mined(branch.tip, branch.tip.time + 1, bits=bits), NOW)

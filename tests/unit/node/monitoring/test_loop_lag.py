@@ -40,7 +40,7 @@ async def test_long_steps_are_counted_by_cause_and_reported(
         async with trio.open_nursery() as nursery:
             for seconds, worked in ((0.01, 0.01), (0.03, 0.03), (0.4, 0.1), (0.5, 0.5)):
                 nursery.start_soon(takes, seconds, worked)
-        assert (count(loop_lag.WORK), count(loop_lag.MACHINE)) == (2, 1)
+        assert (count(loop_lag.CPU_BOUND), count(loop_lag.HOST_CONTENTION)) == (2, 1)
         assert not logs
         assert not list(loop.active_alerts(0.0))
         async with trio.open_nursery() as nursery:

@@ -27,8 +27,8 @@ VARIABLE = {
 }
 SECRET_FUNCTIONS = {
     "Secret", "secret", "random_secret", "multiply_add", "scale", "negate_secret", "reduce_secret",
-    "polynomial", "h3", "take", "reveal", "buffer", "own_share", "open_share", "encrypt", "decrypt",
-    "decrypt_revealed", "round2", "_sum_checked",
+    "polynomial", "h3", "take", "reveal", "buffer", "own_share", "parse_share", "encrypt",
+    "decrypt", "decrypt_revealed", "round2", "_sum_checked",
 }  # fmt: skip
 SECRET_VALUES = {"signing_share", "coefficients", "_coefficients", "host_seed", "_seed"}
 SOURCES = SECRET_FUNCTIONS | SECRET_VALUES
