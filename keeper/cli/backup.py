@@ -37,8 +37,8 @@ def restore(
 ) -> None:
     """Create a home from a backup. Stop the old keeper permanently first.
 
-    In a network, the new keeper observes for a while before it votes. The backup lacks the old
-    keeper's last votes, and a conflicting vote would be slashed.
+    In a network, the new keeper does not vote until consensus has passed every view in which the
+    old one can have voted. The backup lacks those votes, and a conflicting vote would be slashed.
     """
     restore_home(file.expanduser(), home.expanduser())
     value = {"home": str(home), "next": f"keeper doctor --home {home}; keeper run --home {home}"}

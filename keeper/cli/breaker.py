@@ -72,7 +72,7 @@ def list_(
         ]
         print_json(rows)
     elif not active_trips:
-        typer.echo("every breaker is closed")
+        typer.echo("no breaker is tripped")
     else:
         cells = [
             (

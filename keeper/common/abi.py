@@ -52,7 +52,7 @@ def decode_output(types: Sequence[str], data: bytes) -> tuple[Any, ...]:
     try:
         values: tuple[Any, ...] = decode(types, data)
     except Exception as error:
-        raise ValueError(f"an answer of {len(data)} bytes is not {','.join(types)}") from error
+        raise ValueError(f"return data of {len(data)} bytes is not {','.join(types)}") from error
     return values
 
 

@@ -404,7 +404,7 @@ def recover_share(
         box = unpack_deal(terms, deal.body)[index]
         share = parse_share(suite, boxes.decrypt(box, host, host_seed))
         if share is None:
-            raise ValueError(f"the box of participant {i} does not open")
+            raise ValueError(f"the share from participant {i} cannot be decrypted or parsed")
         shares[i] = share
     me = terms.identifiers[index]
     if terms.old is None:
@@ -414,5 +414,5 @@ def recover_share(
             terms.old, me, terms.identifiers, terms.min_signers, commitments, shares
         )
     if isinstance(result, Blame):
-        raise ValueError(f"shares do not fit: {result.faults}")
+        raise ValueError(f"shares fail verification: {result.faults}")
     return result

@@ -138,7 +138,7 @@ def _csv(text: str, is_header: HeaderTest, content_name: str) -> TextTable:
     if first_line is None:
         raise ValueError("the file is empty")
     raise ValueError(
-        f"row {first_line[0]} names no columns of {content_name}: {first_line[1].strip()[:120]!r}"
+        f"row {first_line[0]} has no columns of {content_name}: {first_line[1].strip()[:120]!r}"
     )
 
 

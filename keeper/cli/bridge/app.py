@@ -105,8 +105,9 @@ def _supported_chains(
     if len(supported) < max(2, len(set(chosen))):
         built_in = known.supported(kind, asset, known.chain_ids().values())
         raise ConfigError(
-            f"{kind} joins two or more of {', '.join(map(known.chain_name, built_in))} for {asset},"
-            f" but the chains here are {', '.join(map(known.chain_name, chosen or configured))}",
+            f"{kind} connects two or more of {', '.join(map(known.chain_name, built_in))}"
+            f" for {asset}, but the chains here are"
+            f" {', '.join(map(known.chain_name, chosen or configured))}",
             where="--chain" if chosen else "keeper.toml",
             remedy='add a section [chains.ID] with rpc = ["https://…"], or choose other chains',
         )

@@ -206,7 +206,7 @@ def test_keeper_breaker_lists_and_explains(file: Path, tmp_path: Path) -> None:
     assert "state_age" in table.output
     calm = tmp_path / "calm"
     calm.write_bytes(dump.dump(tick(10)))
-    assert "every breaker is closed" in runner.invoke(breaker_cli.app, ["list", str(calm)]).output
+    assert "no breaker is tripped" in runner.invoke(breaker_cli.app, ["list", str(calm)]).output
     explained = runner.invoke(breaker_cli.app, ["explain", "curse"])
     assert "governance lifts it" in explained.output
     every = json.loads(runner.invoke(breaker_cli.app, ["explain", "--json"]).output)

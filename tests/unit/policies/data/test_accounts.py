@@ -143,7 +143,7 @@ def test_account_names_are_unicode_normalised(tmp_path: Path) -> None:
         ("asset,kind,amount\nETH,deposit,30000000000000000000\n", "smallest unit"),
         ("asset;kind;amount\nETH;debt;1,500\n", "may be thousands or a fraction"),
         ("asset,kind,amount\nETH,debt,0\n", "holds no account"),
-        ("time,price\n2024-01-01,3\n", "row 1 names no columns of assets and amounts"),
+        ("time,price\n2024-01-01,3\n", "row 1 has no columns of assets and amounts"),
     ],
 )
 def test_invalid_holdings_are_refused_with_their_location(

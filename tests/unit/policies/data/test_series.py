@@ -189,7 +189,7 @@ def test_spellings_of_a_market_name_are_normalised(tmp_path: Path) -> None:
         (CLEAN.replace("2990.5\n", "2,990.5\n", 1), "row 2: 7 cells, but the header has 6"),
         ("Date,Price\n01/02/2024,42\n02/02/2024,42\n", "row 2: .* may begin with the day or the"),
         ("Date;Price\n2024-01-01;2,990\n2024-01-02;2,991\n", "row 2: .* thousands or a fraction"),
-        ("a,b\n1,2\n", "row 1 names no columns of prices: 'a,b'"),
+        ("a,b\n1,2\n", "row 1 has no columns of prices: 'a,b'"),
         ("close,volume\n1,2\n", "no column of times among close, volume"),
         ("", "the file is empty"),
         ("[[]]", "name no columns of prices"),
