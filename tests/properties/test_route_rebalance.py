@@ -137,6 +137,6 @@ def test_a_plan_reported_as_optimal_is_optimal(monkeypatch: pytest.MonkeyPatch) 
     """HiGHS uses absolute tolerances, so without scaling its bound exceeds a real plan's cost."""
     plan = rebalance(*lanes(4, 4, seed=11))
     assert plan.status == "optimal"
-    monkeypatch.setattr(milp, "_SCALE", 1.0)
+    monkeypatch.setattr(milp, "_COST_SCALE", 1.0)
     unscaled = rebalance(*lanes(4, 4, seed=11))
     assert unscaled.bound > plan.cost >= plan.bound
