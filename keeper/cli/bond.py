@@ -103,6 +103,7 @@ class _Bonds:
             ConfigError: the keeper has no bond.
         """
         amount, _, until, _, status = self.read("stake", self.keys.address)
+        # A tombstoned keeper is banned permanently for signing conflicting messages.
         if status == BondStatus.NONE or (status == BondStatus.TOMBSTONED and not amount):
             raise ConfigError(
                 "this keeper has no bond: it is already withdrawn or slashed, or was never posted",

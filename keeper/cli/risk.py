@@ -70,6 +70,7 @@ def report_of_tick(tick: dump.TickFile, depth: int | None, engine: str = "") -> 
     """
     try:
         depth_uusd = (depth or 0) * PPM
+        # `breakers`, the circuit breakers' parameters, give the price falls to simulate.
         return report(tick.book, tick.marks, tick.parameters.breakers, depth_uusd, engine=engine)
     except ValueError as error:
         remedy = "repeat the command with a tick file in which every market has a price"

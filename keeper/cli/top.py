@@ -103,6 +103,7 @@ def _members(rows: Sequence[Mapping[str, Any]]) -> Table:
     table = _table("", "keeper", "state", ">round trip", ">votes late")
     for row in rows:
         times = [_ms(row["round_trip_ms"]), _ms(row["late_ms"])]
+        # `standing` is "agrees", "late", "silent", or a restriction on a misbehaving peer.
         table.add_row(mark(row["state"]), row["name"], row["standing"], *times)
     return table
 

@@ -114,11 +114,15 @@ AWARD_V1_LEAF = LeafKind(
 """An award for contract version 1, whose venue pays a fixed bonus."""
 AWARD_LEAF = LeafKind("Award", "execute", AWARD_V1_LEAF.fields + ",uint256 bonusPpm")
 """The right to liquidate. Windows use the target chain's clock. The auction price is in µUSD, and
-the bonus in ppm of the closed notional. `ranks` lists the winner and then the fallback keepers."""
+the bonus in ppm of the closed notional. `ranks` lists the winner and then the fallback keepers. The
+winner alone may execute for `exclusive` seconds from `start`. Then one more fallback may every
+`step` seconds, and any bonded keeper from `openAt`, until `last`. `lock` is the wei of the winner's
+bond at stake."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort. `late` has a bit per leg that failed to lock."""
 ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")
-"""Attests that a quorum saw a contract's event finalized."""
+"""Attests an event by its hash. The contract's `void` takes the event that a task's account is
+healthy again, and cancels the task without a penalty."""
 BREAKER_CHANGE = LeafKind(
     "BreakerChange",
     "change",

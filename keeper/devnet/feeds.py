@@ -35,6 +35,7 @@ class FeedChains(Protocol):
     folder: Path
     wallets: dict[ChainId, BatchSender]
     price_requested: bool
+    """Set after traders send orders, to have the prices published at once."""
 
     @property
     def contracts(self) -> Sequence[ChainSpec]:

@@ -13,7 +13,8 @@ the consensus core asks again when the derivation has finished.
 
 A block here is a consensus block, and to adopt it is to keep its snapshot as a possible parent.
 Observations are the members' signed reports of blocks, prices and bids in one tick, a fixed time
-step. A table holds one chain's latest contract events.
+step. A table holds one chain's latest contract events. A bid reveal is the content of a bid
+that was first announced as a hash. A state's `registry` has one entry for each account.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -118,6 +119,7 @@ class SnapshotApplication:
         decoded = _decode_observation(signed.body)
         if decoded is None or decoded[0].tick != signed.tick:
             return Reason.MALFORMED
+        # The Merkle roots of the observed blocks and prices, and the hash of the whole body.
         if decoded[1] != (signed.heads_root, signed.prices_root, signed.rest_root):
             return Reason.WRONG_OBSERVATIONS
         return None

@@ -9,6 +9,7 @@ account starts as healthy as it was.
 
 A record is the log that a keeper node writes. A view is a policy's input, here the backtest's
 starting state, and a leg is one balance, debt or position of an account.
+Prices are in 10**-8 USD, so two more decimals are dropped to give a value in µUSD.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -168,6 +169,7 @@ def _recorded_holdings(path: Path) -> Iterator[AccountHolding]:
     """Yield the holdings of every account of a record, as they were when first seen with prices."""
     seen: set[bytes] = set()
     for entry in entries_in(path):
+        # These entries hold a view: one that a policy received, or the start of a backtest.
         if not isinstance(entry, Viewed | StartingBook):
             continue
         prices = {price.market: price for price in entry.view.prices if price.price > 0}

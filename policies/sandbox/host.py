@@ -119,6 +119,7 @@ class PolicyHost:
         return self._budget_of(self._child)
 
     def _budget_of(self, child: ChildProcess | None) -> float:
+        # `ready` is the child's message that the policy has loaded, with the budget it declares.
         ready = None if child is None else child.ready
         requested_ms = ready.budget_ms if ready is not None else DEFAULT_BUDGET_MS
         return (self.spec.budget_ms or requested_ms) / 1000

@@ -9,6 +9,7 @@ be recomputed in this way, so they are not stored.
 The vault is the set of addresses at which the committee holds deposits. Records are the event logs
 that `ledger.py` derives in place of a `Vault` contract. The hub's events install a committee's key
 (`NewKey`), register an account's exit key (`NewOwner`), or request a withdrawal.
+With its exit key, an owner can recover a deposit without the committee.
 """
 
 from collections import OrderedDict
@@ -134,7 +135,7 @@ class Scan:
         packed = msgpack.packb(
             [rate, events, [transaction.encode(witness=False) for _, transaction in relevant]]
         )
-        with self._store.cached() as rows:
+        with self._store.cached() as rows:  # a transaction that a power loss may roll back
             rows.execute(
                 "INSERT INTO coin_blocks VALUES (?, ?, ?, ?, ?, ?)",
                 (self._chain, height, block.header.id, block.header.raw, hub_resume_block, packed),

@@ -2,6 +2,7 @@
 
 A route sells collateral. Unless it is a plain Uniswap path, its calls run in a sandbox, a contract
 that holds only that collateral.
+A `Dex` holds the addresses of one Uniswap v3 deployment.
 """
 
 from collections.abc import Sequence
