@@ -287,7 +287,7 @@ def backoff_until(shipments: Iterable[Shipment], crossing: Crossing) -> int:
             dropped = shipment.state in (ShipmentState.DROPPED, ShipmentState.RETURNED)
             failures, backoff_start_ms = (failures + 1, shipment.ended_ms) if dropped else (0, 0)
             if shipment.state is ShipmentState.RETURNED:
-                backoff_start_ms += REFUND_S * 1_000
+                backoff_start_ms += REFUND_S * 1_000  # the time that a refund may take
     return backoff_start_ms + BACKOFF_MS * 2 ** min(failures - 1, MAX_DOUBLINGS) if failures else 0
 
 

@@ -64,6 +64,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
     # The ledger tracks how much of each account's realised profit and loss has been settled.
     ledger = decode(state.agreed.rules.get(LEDGER_STATE, b"")).advance(state.tables, clocks={})
+    # The engine computes margins at the snapshot's prices.
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
     holdings_by_chain = pool_holdings(
         state.spec, state.parameters, IncrementalMargins(engine, legs), engine
@@ -116,6 +117,7 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
 def _provider_share(shares: PoolShares, account: bytes, value: PoolValue | None) -> dict[str, int]:
     """Return the value of a liquidity provider's shares, pending withdrawal and pending deposit."""
     lender = shares.lenders.get(account, Lender(0))
+    # `value.low` is the pool's value if bad debts are never paid.
     low, total = max(0, value.low) if value else 0, max(1, shares.total)
     return {
         "yours_uusd": low * lender.shares // total,

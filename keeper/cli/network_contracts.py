@@ -3,7 +3,7 @@
 The plan is the founder's TOML file, and the descriptor (`spec`) is the JSON file that the
 deployment wrote. A seat is one member's place in the committee; a third of the seats can halt
 consensus. A "ledger" is a Bitcoin-family chain, which has no contracts, and its pin is the id of
-the block from which keepers start.
+the block from which keepers start. A generation is a version of the contracts.
 """
 
 from functools import partial
@@ -104,6 +104,7 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
         pairs["timelock_s"] = plan.timelock_s, timelock
     # `set` names the plan's parameter set. Plans before rule set 2 had no `payout_s`.
+    # `payout_s` and `reward_ticks` are both the time between two payments of keepers' rewards.
     if plan.set == "main" and spec.rule_set >= 2:
         ticks = Parameters.decode(spec.parameters).competition.reward_ticks
         if ticks != 1000 * plan.payout_s // spec.tick_ms:

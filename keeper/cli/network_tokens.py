@@ -22,6 +22,7 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(client.endpoints)
+    # `symbol` pads a name to its 32-byte id.
     feed_rows = [(symbol(token.symbol), token.feed, token.heartbeat_s) for token in plan.tokens]
     feed_rows += [(market.symbol, market.feed, market.heartbeat_s) for market in plan.markets]
     feeds = {market: Feed(market, at, heartbeat) for market, at, heartbeat in feed_rows}

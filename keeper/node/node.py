@@ -7,7 +7,7 @@ The home is the keeper's data directory. A watcher keeps the index of one chain'
 keeper outside the committee is a follower, and does not vote. The executor signs and sends
 transactions, and the guard protects the owner's positions from liquidation. The archive stores the
 final snapshots, and the recorder logs what the policies saw and decided. The restarter runs a
-component again after an unexpected exception.
+component again after an unexpected exception. The registry is the hub's list of keepers.
 """
 
 from collections.abc import Callable, Iterable
@@ -152,6 +152,7 @@ class Node(BaseNode):
             self._record,
             restarter=self.restarter,
         )
+        # Liquidates on the external venues in the settings, such as Aave.
         self.venues = self._venue_manager(config, evm_chains, keys.address)
         self.slasher = Slasher(network, self.executor, self.watchers[network.hub])
         self.epochs = EpochManager(self.parts, config, self._kdf_cost)
@@ -177,6 +178,7 @@ class Node(BaseNode):
             status_sources,
             lambda: self.epochs.snapshots,
         )
+        # Collects the account owners' public keys, for the ring signatures of solvency proofs.
         self.owners = OwnerKeyStore(network, self.store, self.chains, self.watchers)
         self.margins = MarginsRoute(self.owners, lambda: self.epochs.snapshots)
         self.dashboard: NetworkDashboard = NetworkDashboard(

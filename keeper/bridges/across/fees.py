@@ -45,7 +45,11 @@ async def quote(
     with_calls: bool,
     fetch: Fetch,
 ) -> ServiceQuote:
-    """Return the terms and time of a deposit. An amount of 0 quotes the largest instant one."""
+    """Return the terms and time of a deposit. An amount of 0 quotes the largest instant one.
+
+    `seconds` is the route's 95th-percentile latency, and no shorter time is quoted. `with_calls` is
+    whether the fill also calls a contract, for example to repay a loan.
+    """
 
     def unusable(reason: str) -> ServiceQuote:
         return ServiceQuote(replace(ceiling, fault=reason), seconds)

@@ -1,7 +1,9 @@
 """`keeper snapshot relay` (or `bring`): send a decision, its seal and its proof to its contract.
 
 Committee members relay decisions automatically. Any account can use this command if they do not, or
-are too slow. For some decisions a contract requires the members' individual votes.
+are too slow. A contract requires the members' individual votes instead of the seal for a committee
+change or a key's revocation, and after the key is revoked. In the last case, the votes first store
+the view's Merkle root in the `Snapshots` contract.
 """
 
 from contextlib import suppress

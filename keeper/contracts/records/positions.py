@@ -11,6 +11,8 @@ The unsettled leg is a perp leg of size 0 whose quote (dollar balance) is the am
 notional, so it needs no margin and does not depend on a price. A gain is weighted like unrealised
 profit. Its venue is the chain's vault (the collateral contract), so it never shares a key with a
 position. It includes transfers to the account that wait in a vault's queue for large amounts.
+
+An auction price, or task price, is what a keeper pays for a task that it has won.
 """
 
 from collections.abc import Mapping, Sequence
@@ -92,6 +94,7 @@ def accounts(
             no PnL counts as settled.
         all_tables: all records, if `tables` has those of some accounts only.
     """
+    # `advance` settles the transfers executed by the cut. Without clocks, none of them expires.
     ledger = decode((rules or {}).get(LEDGER_STATE, b"")).advance(tables, clocks={})
     by_account: dict[bytes, list[Leg]] = {}
     for spec in network.chains:

@@ -57,6 +57,7 @@ def may_begin(
         if installed(spec, newest.table, epoch) is not None:
             return True
         change = pending(spec, newest.table, epoch)
+        # `clock` selects the block's number or timestamp, whichever the contracts count time in.
         now = network.clock(newest.number, newest.timestamp)
         ready.append(change is not None and now >= change.ready_at)
     return all(ready)
@@ -120,6 +121,7 @@ class Activator:
         call = Call(spec.id, contract, encode_call("Committee", "activate", members))
         # `change.config` is the hash that identifies the next committee.
         idempotency_key = keccak(b"activate" + salt + change.config)
+        # The profile sets the sending account and the fee cap of this transaction request.
         request = ACTIVATION_PROFILE.intent(
             idempotency_key, call, deadline, f"activate epoch {rotation.epoch + 1}"
         )

@@ -9,6 +9,7 @@ refer to subjects, so the policy receives subjects as its task ids.
 
 A market view is the data that a policy decides on, and an act is its decision to bid. A subject is
 the id of the position that a bid is for. Breakers are the network's circuit breakers.
+`api.Wide` is a 128-bit integer, and `api.Term` holds a market's liquidation bonus.
 """
 
 import math
@@ -139,6 +140,7 @@ class ExecutionCosts:
             return
         # `amsterdam` is whether the gas schedule of that Ethereum fork applies.
         self._estimates.observe(chain.id, fees.amsterdam)
+        # `urgent_price` is the base fee plus the tip that a liquidation first offers, wei per gas.
         self._fees[chain.id] = urgent_price(fees), trio.current_time()
 
     def native_price(self, chain: ChainId, snapshot: Snapshot) -> int:
@@ -283,7 +285,7 @@ def _account(snapshot: Snapshot, account: bytes) -> api.Account:
         margin.equity,
         margin.imr,  # initial margin requirement
         margin.mmr,  # maintenance margin requirement
-        margin.requirement,
+        margin.requirement,  # maintenance margin after positions offset each other across venues
         margin.health_ppm,
         b"".join(leg.pack() for leg in legs),
     )

@@ -13,6 +13,10 @@ undelivered. The rule also replaces two kinds of credit by a credit of 0 without
 an insolvent account without positions, and one forged with a stolen committee key. Perps is the
 venue's contract. A decision is in flight until its contract executes it or it expires. See
 docs/explanation/clearing.md.
+
+`Context` holds a view's inputs: `engine` computes margins, `tables` are each chain's latest events,
+and `outstanding` are the decisions in flight. A release is the decision that pays a withdrawal. A
+breaker is a circuit breaker. `credit_blocks` is a credit's lifetime.
 """
 
 from collections import Counter
