@@ -121,8 +121,8 @@ bond at stake."""
 FLOW_OUTCOME = LeafKind("FlowOutcome", "settle", "bytes32 flow,uint8 outcome,uint16 late")
 """The one outcome of a flow: 1 commit, 2 abort. `late` has a bit per leg that failed to lock."""
 ATTESTATION_LEAF = LeafKind("Attestation", "void", "bytes32 eventHash")
-"""Attests an event by its hash. The contract's `void` takes the event that a task's account is
-healthy again, and cancels the task without a penalty."""
+"""Attests an event by its hash, such as a contract's finalized event. One use is the contract
+function `void`, which cancels a task whose account is attested to be healthy again."""
 BREAKER_CHANGE = LeafKind(
     "BreakerChange",
     "change",
