@@ -130,7 +130,7 @@ class PeerView:
     peer: bytes
     role: Role
     connected: bool
-    standing: PeerStanding
+    standing: PeerStanding  # good, muted or banned
     score: float
     round_trip_s: float | None
     lateness_s: float | None

@@ -72,6 +72,7 @@ def _fields(value: Any, count: int) -> list[Any]:
 
 
 def _pack_observation(o: SignedObservation) -> list[Any]:
+    # The Merkle roots of the chain heads and of the prices, and a hash of the whole content.
     roots = [o.heads_root, o.prices_root, o.rest_root]
     return [o.epoch, o.config, o.tick, *roots, o.body, o.signer, o.signature]
 

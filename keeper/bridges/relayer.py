@@ -8,6 +8,9 @@ A frame is a gossip message with one keeper's signature. Each kind of bridge def
 delivery (`origin.py`), and `keeper/common/round_robin.py` defines the order in which keepers try.
 A delivery that the destination rejects is simulated again with backoff, which costs no gas. An
 `Origin` is this keeper's signing state for the messages that leave one chain.
+
+An origin's `watch` holds its log filter, its frame format and its `checks`: contract calls which
+verify that no log is missing.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

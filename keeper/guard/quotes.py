@@ -95,6 +95,7 @@ class RouteQuotes:
         if route.quote.reason and self._inputs(route) != route.inputs:
             return age >= ROUTE_RETRY_S  # for example, the owner has sent the missing gas
         faulty = bool(route.quote.reason and route.quote.balance)
+        # `urgent`: an account was recently near its trigger, or a transfer was leaving.
         if self._balances.urgent:
             return age >= (ROUTE_RETRY_S if faulty else ROUTE_URGENT_S)
         return age >= (ROUTE_FAULTY_S if faulty else ROUTE_IDLE_S)
@@ -114,7 +115,7 @@ class RouteQuotes:
         gas = {
             chain: GasFunds(funds.native, balances.gas_price(chain))
             for chain, funds in balances.funds.items()
-            if funds.number
+            if funds.number  # the block of the last successful read; 0 before the first
         }
         requests = [(route.bridge, route.crossing, amount) for route, amount in amounts]
         quotes = await check_routes(

@@ -45,6 +45,7 @@ class _DumpFile:
     version: int
     parameters: bytes
     prices: Mapping[bytes, int]
+    # `Inline` writes a key's chain, venue and market without a nested list.
     funding: Mapping[Inline[tuple[ChainId, bytes, bytes]], int]
     ages: Mapping[ChainId, int]
     book: bytes

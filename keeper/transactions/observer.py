@@ -1,6 +1,7 @@
 """Read the state of one account's signed transactions with as few calls as possible.
 
-A task is one request to send a transaction, and its attempts are the versions signed for it.
+A task is one request to send a transaction, and its attempts are the versions signed for it. Its
+`intent` holds the call to make and the task's unique key.
 """
 
 import math
@@ -76,6 +77,7 @@ class SenderObserver:
                 for tx_hash, is_known in zip(newest, await chain.known(newest), strict=True)
                 if is_known
             }
+            # The endpoints' suggested fees, with a base fee of at least the head's.
             market = fees.cautious_fees(await chain.fees(), head.base_fee)
         revert_reasons = await self._revert_reasons(pending, nonce, head)
         # A released task would revert, and has offered its nonce to other tasks.

@@ -164,6 +164,7 @@ def run(
     """
     if not 0 < seeds <= MAX_SEEDS:
         raise ValueError(f"the number of seeds must be 1 to {MAX_SEEDS}, not {seeds}")
+    # The default, `closer`, liquidates as much as is profitable and bids nearly the profit.
     requested = policies or ("closer",)
     specs = [policy if isinstance(policy, PolicySpec) else spec_of(policy) for policy in requested]
     specs[0] = replace(specs[0], config={**specs[0].config, **(config or {})})

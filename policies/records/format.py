@@ -168,6 +168,7 @@ Entry = (
 
 
 _ENCODE = encoder().encode
+# A `Term` holds a venue's liquidation terms for one collateral asset or market.
 _REQUIRED_FIELDS = {MarketView: 14, Price: 5, Task: 13, Term: 3}
 """The number of fields that are always written. Later ones are omitted at their default."""
 

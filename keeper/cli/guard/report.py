@@ -35,6 +35,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     planned, decision, account = status.planned, status.decision, status.account
     assert planned is not None
     assert decision is not None
+    # `protection` rates how well the account is protected, and names any shortage.
     state, protection, limit = planned.state, status.protection, account.settings.daily_limit
     protection = protection if running else while_stopped(protection)
     survives_s = state.rule.survives_s(state.health_ppm)
@@ -152,11 +153,13 @@ async def rehearse(guard: Guard, account: GuardedAccount) -> list[SourceSimulati
         reserve = guard.reserves().get(source.reserve)
         if reserve is not None and reserve.value < USD:
             continue
+        # `full_rescue` is the amount that raises the health factor to the target.
         amount, error = min(status.decision.full_rescue, _available(guard, source)), source.unusable
         if source.method is not RescueMethod.UNWIND:
             amount = min(amount, limit_left)
             error = error or ("" if limit_left >= USD else "the daily limit is used up")
         if not error:
+            # `draft_of` builds the rescue's record, to which the venue adds its steps.
             error = await venue.rehearse(draft_of(status, Action(source, amount), int(time.time())))
         simulations.append(SourceSimulation(source, amount, error))
     return simulations

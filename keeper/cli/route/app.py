@@ -111,6 +111,7 @@ def _quote_json(graph: Graph, best: Quote) -> dict[str, Any]:
     """Return the plan for `keeper route check`, with additional details for the reader."""
     return {
         "plan": plan_to_json(plan_of(graph, best)),
+        # A quote's `certificate` holds its bound and gap.
         "gap_ppb": best.certificate.gap_ppb,
         "latency_ms": best.latency_ms,
         "router": best.solver,

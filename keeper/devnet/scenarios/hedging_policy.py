@@ -104,6 +104,7 @@ def _traders(cluster: Cluster) -> list[Trader]:
         owner = BatchSender.account(secret)
         account = cluster.spec.account(owner)
         traders.append(
+            # `on_hub` and `on_venue` are the µUSD to deposit on those chains.
             Trader(secret, owner, account, on_hub=COLLATERAL, on_venue=0, size=0, credit=CREDIT)
         )
     return traders
@@ -113,6 +114,7 @@ async def _play(
     cluster: Cluster, feeds: Feeds, announce: Announce, nursery: trio.Nursery
 ) -> dict[str, Any]:
     await cluster.wait("a sealed view", all_sealed, 60)
+    # `cluster.contracts` lists the chains that have contracts.
     traders, (first, second) = _traders(cluster), cluster.contracts[1:3]
     size_per_dollar = SIZE_PRICE_SCALE // feeds.prices[MARKET]
 

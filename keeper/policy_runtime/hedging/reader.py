@@ -2,6 +2,9 @@
 
 The venue on each chain is the contract `Perps`. The policy receives one `api.Venue` for each
 account, chain and market, with the cost of a trade there and the value that may still be opened.
+
+`base_view` is the policy's input as built from the snapshot, before these rows are added.
+`api.Wide` is a 128-bit integer. A position is in a cooldown for a while after a rejected order.
 """
 
 from collections.abc import Mapping, Sequence

@@ -116,6 +116,7 @@ class BorrowerIndexer:
     async def start(self) -> None:
         """Decide where following begins and the history ends."""
         final = (await self._venue.chain.head(Level.FINAL)).ref
+        # The runner is the caller, which passes each new head to `on_head`.
         assert self.head is not None, "the runner has seen a head"
         synced, newest = self._positions.synced, self.head.ref.number
         resumes = synced is not None and 0 <= newest - synced <= RECENT_BLOCKS
@@ -154,6 +155,7 @@ class BorrowerIndexer:
     async def _scan(self, first: int, last: BlockRef, *, in_order: bool) -> None:
         venue = self._venue
         while first <= last.number:
+            # `span` returns the last block that fitted into one response, and the logs up to it.
             end, logs = await venue.chain.span(venue.addresses, first, last, venue.topics)
             new = self._add_borrowers(logs, end if in_order else None)
             if self._indexed is not None:
@@ -203,6 +205,7 @@ class BorrowerIndexer:
         audited = [
             key for key in book.keys[first : first + AUDITED_POSITIONS] if key not in changed
         ]
+        # `packed` is a position's stored bytes; `book.changes` has the block of each unsaved one.
         before = {key: book.packed(key) for key in audited if key not in self._stale}
         was_reading = self._reads_in_flight
         self._borrowers.discard(await venue.refresh([*changed, *audited], reader, verify=True))

@@ -17,6 +17,9 @@ A venue with an active credit may hold any position within its limit, including 
 hedges another venue, so its limit counts without offsets. At a venue whose credit has expired,
 positions can only shrink, so they keep their offsets. Decisions of one view also count against each
 other: a rule adds those that it has just made to the decisions that it passes here.
+
+`Context` holds the agreed inputs of one view. Its `tables` are each chain's contract records at the
+cut, and its `clocks` the contracts' time there. `engine.rows` pairs legs with their valuation.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -173,6 +176,7 @@ def _largest_positions(engine: Engine, place: Place, limit: int) -> list[Leg]:
 def _opening_requirement(engine: Engine, legs: Iterable[Leg]) -> int:
     """Return the larger of the initial margin before and after hedges are netted."""
     margin = engine.margin(engine.rows(legs))
+    # `imr` is the initial margin before netting.
     return max(margin.imr, margin.initial_requirement)
 
 

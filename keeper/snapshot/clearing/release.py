@@ -11,6 +11,9 @@ expires.
 
 The vault clears a request when it pays it. A nonce is not answered again while a release for it is
 in flight, and after an undelivered one only with a growing delay. See docs/explanation/clearing.md.
+
+`Context` holds the agreed inputs of one view. Its `tables` are each chain's contract records at the
+cut, and `outstanding` the decisions in flight.
 """
 
 from collections import Counter
@@ -196,6 +199,7 @@ def _discount_stale_legs(
             counted.append(without_gain(engine, leg))
             rate = engine.marks.rate(leg)
             value = ceil_div(abs(leg.size) * rate.price, rate.divisor)
+            # `leg.quote` is the µUSD paid or received to open a perp: its entry value.
             held_back += STALE_HOLDBACK_MULTIPLE * max(value, abs(leg.quote))
     return tuple(counted), held_back
 

@@ -10,6 +10,9 @@ orders        stay awarded, but their winners are not liable, because keepers re
 voids         are sealed again
 missed turns  still count until they expire
 charges       (slashing penalties) stay; one whose seal has expired is due again
+
+`Context` holds the agreed inputs of one view. Its `tables` are each chain's contract records at the
+cut, and `outstanding` the decisions that are neither executed nor expired.
 """
 
 from dataclasses import replace
