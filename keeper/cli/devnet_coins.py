@@ -1,4 +1,8 @@
-"""`keeper devnet coins`: the Litecoin wallet of a devnet that was started with `--coins`."""
+"""`keeper devnet coins`: the Litecoin wallet of a devnet that was started with `--coins`.
+
+`control.read(folder).coins` lists the URLs of the running devnet's Litecoin daemons. `LEDGER` is
+the name of their chain, Litecoin's regtest.
+"""
 
 from contextlib import aclosing
 from pathlib import Path

@@ -10,7 +10,8 @@ Keepers follow the migration automatically, and network.json does not change.
 
 A vault is the contract that holds a network's collateral on one chain. The breaker is that chain's
 circuit breaker contract, which limits outflows, and its governor is the account that sets the
-limits. `ledger` is set only for a Bitcoin-family chain, which has no contracts.
+limits. `ledger` is set only for a Bitcoin-family chain, which has no contracts. A home is a
+keeper's directory of settings, keys and databases.
 """
 
 from collections.abc import Mapping
@@ -187,6 +188,7 @@ def new(chain: Chain, key: Key, home: Home = Path(), as_json: JsonFlag = False) 
     """Deploy a vault with the limits of the current one. Nothing changes until members vote."""
     vaults, secret = _ChainVaults(home, chain), read_secret(key)
     old, spec = vaults.current, vaults.spec
+    # The waits of a payment above the hourly limit, and of an exit (a withdrawal without keepers).
     queue_delay, exit_delay = vaults.read(old.vault, "delays")
     (breaker,) = vaults.read(old.vault, "breaker")
     hourly_limits = {  # the contract's getter for a token's hourly limit is named `big`

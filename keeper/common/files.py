@@ -17,7 +17,7 @@ from typing import Any
 from keeper.common.errors import ConfigError
 
 MAX_BYTES = 1 << 21
-"""Default size limit of a file. The largest possible plan is smaller."""
+"""Default size limit of a file. The largest plan (a network's deployment file) is smaller."""
 MAX_DEPTH = 16
 """Nesting limit of lists, objects and dotted keys: several times the depth of a plan.
 

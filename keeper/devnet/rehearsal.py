@@ -102,7 +102,7 @@ class Rehearsal:
             for table, row in rows.items():
                 header = f"[chains.{chain.id}.{table}]\n"
                 text = text.replace(header, f"{header}{row}\n")
-            if COIN in feeds:
+            if COIN in feeds:  # `ledger` names the kind of Bitcoin-family chain
                 text += f'\n[chains.{CHAIN}]\nledger = "{LEDGER}"\nfeed = "{feeds[COIN]}"\n'
         return text
 
@@ -144,6 +144,7 @@ async def run_chains(
     """
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
     async with AsyncExitStack() as stack:
+        # The reaper is a process that stops the registered children if this one dies.
         register_child = await stack.enter_async_context(run_reaper())
         extra = () if host == "127.0.0.1" else ("--host", host)
         specs = [AnvilSpec(ChainId(FIRST_CHAIN + at), extra=extra, accounts=20) for at in (0, 1)]

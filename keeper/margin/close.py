@@ -3,6 +3,8 @@
 Its funding is settled first. A row is (rate, size, quote, funding index at the last settlement).
 The rate holds the market's price and current funding index. The quote is the position's cash
 balance in µUSD, negative for a long. The bonus is the cost of closing, in ppm.
+
+size × price / `rate.divisor` is in µUSD, and so is size × funding index / `FUNDING_UNIT`.
 """
 
 from keeper.common.units import ceil_div, ppm_ceil

@@ -6,7 +6,9 @@ view ─▶ PolicyHost ─▶ Outcome ─▶ caller
    [policy.KIND] of keeper.toml, reloaded
 
 A view here is the market data that the policy decides on. The record is the node's log of these
-views (`Viewed`) and of the decisions (`Decided`).
+views (`Viewed`) and of the decisions (`Decided`). `PolicyHost` manages the policy's
+process. An `Outcome` holds the decisions, the new state, and their `source`: the policy or its
+fallback.
 """
 
 from collections.abc import Callable

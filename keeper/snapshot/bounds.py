@@ -15,12 +15,12 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.state import MAX_OUTSTANDING
 
 MAX_IN_FLIGHT: Mapping[str, int] = {
-    "Transfer": 1_024,  # a venue that settles all its accounts at once
+    "Transfer": 1_024,  # moves collateral between accounts; a venue may settle all at once
     "Release": 512,  # pays a withdrawal
     "Credit": 512,
     "Award": 512,  # several liquidations a second, at a lifetime of a minute or two
     "Attestation": 256,  # cancels an award whose account became healthy
-    "Penalty": 256,
+    "Penalty": 256,  # slashes a keeper's bond
     "FlowOutcome": 256,
     "Filled": 128,  # this and the next attest to the outcome of a cross-chain order
     "Unfilled": 128,

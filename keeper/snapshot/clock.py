@@ -8,6 +8,8 @@ Contracts of the current version (`GENERATION_2`) count seconds. Those of genera
 
 A decision can be dropped once `at_cut` is past its expiry, because the contract rejects it from
 then on, however far the chain lags. In blocks, the current time is an estimate (block_rate.py).
+
+`Context` holds the agreed inputs of one view, which are the same for every keeper.
 """
 
 from keeper.common.units import ChainId, ceil_div

@@ -9,6 +9,7 @@ event of each kind and key (a record). The parent is the previous snapshot.
 
 Corrections undo forged transfers (clearing/recovery.py), and the dust filter drops accounts that
 hold almost nothing (dust.py). The incremental read gives the same legs as a full read.
+A transfer is forged if it was signed with a stolen committee key and not agreed in consensus.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -154,7 +155,11 @@ def _changed_accounts(
 
 
 def _ledger_rows(sources: LegSources) -> set[tuple[Key, int, bool]]:
-    """Return the ledger's settled amounts, and its amounts in transit marked with True."""
+    """Return the ledger's settled amounts, and its amounts in transit marked with True.
+
+    An amount in transit has left its payer and waits in a vault's queue. `advance` settles the
+    transfers that the tables show as executed.
+    """
     ledger = decode(sources.ledger).advance(sources.tables, {})
     settled = {(key, amount, False) for key, amount in ledger.settled.items()}
     return settled | {(key, amount, True) for key, amount in ledger.in_transit().items()}

@@ -9,6 +9,8 @@
 `coincurve._libsecp256k1` is a private API: the release is pinned, only this module touches it, and
 `_self_test` runs at import. The measured run time of `ec_pubkey_tweak_mul` varies 4.5-fold with the
 scalar, so no secret may reach `multiply`. A test checks that on the syntax tree.
+
+A `Secret` holds bytes in a buffer that can be wiped, and is never printed, copied or pickled.
 """
 
 import hmac

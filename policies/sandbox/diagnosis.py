@@ -1,6 +1,7 @@
 """Name the view, task and field of a decision that does not fit the policy API.
 
 A view is here one numbered input of a policy. An act is a decision that lists steps to execute.
+A step's `numbers` are its named integer arguments.
 """
 
 import re
@@ -83,6 +84,7 @@ def _problems(value: object, name: str) -> Iterator[str]:
             api.encoder().encode(value)
         except (TypeError, OverflowError, ValueError) as error:
             if isinstance(value, int) and isinstance(error, OverflowError):
+                # `Wide` marks an integer that is encoded in 16 signed bytes.
                 bits = 128 if isinstance(value, api.Wide) else 64
                 yield f"{name} needs {value.bit_length() + 1} bits, but the field holds {bits}"
             else:

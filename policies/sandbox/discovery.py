@@ -100,6 +100,7 @@ def spec_of(
     """Return the spec of a policy by name or path.
 
     `name@setting=value,other=value` and `name@FILE` supply settings that `config` omits.
+    `budget_ms` limits the time to decide, and `mem_mb` the memory; 0 selects the default.
 
     Raises:
         LookupError: there is no such policy.
@@ -171,7 +172,7 @@ def describe(target: str) -> dict[str, Any]:
 
 
 def isolation() -> Isolation:
-    """Return the isolation that policies get here, by confining a child that runs none.
+    """Return the kernel features that confine policies here, by confining a child that runs none.
 
     Raises:
         PolicyFault: the sandbox cannot be set up.

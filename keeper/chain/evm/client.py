@@ -8,6 +8,9 @@
 A quorum on "latest" would fail whenever heads differ, so a hash is agreed first. The exceptions are
 `aggregate` without a block and a standalone keeper's `preflight`, which trust one endpoint.
 A preflight reads the head, fees, nonce and simulations needed to sign. `Level.UNSAFE` is "latest".
+
+`Chain` is the keeper's interface for reading a chain and sending transactions. The follower polls
+the head, and emits events for new blocks, reorgs, finality and stalls.
 """
 
 from collections.abc import Callable, Iterator, Sequence

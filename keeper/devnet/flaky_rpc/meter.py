@@ -28,6 +28,7 @@ class Meter:
         self.calls: Counter[str] = Counter()
         """Billed calls by method. A call that exceeds the rate limit is not billed."""
         self.units = 0
+        """The total price of the billed calls, in the provider's billing units."""
         self.timeline: deque[ServedRequest] = deque(maxlen=_MAX_REQUESTS)
         self._since: float | None = None
 

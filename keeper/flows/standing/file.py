@@ -48,7 +48,10 @@ WORD_BYTES = 32
 
 @dataclass(frozen=True, slots=True)
 class RingCandidate:
-    """A candidate account, and the index (`place`) of its margin in the tree of margins."""
+    """A candidate account, and the index (`place`) of its margin in the tree of margins.
+
+    `owner` is the owner's public key, and the index of this account among that owner's accounts.
+    """
 
     place: int
     row: MarginRow
@@ -64,6 +67,8 @@ class AccountStatement:
         accounts: how many margins the view sealed.
         candidates: sorted by their index in the tree of margins.
         nodes: the multiproof of their margins.
+        ring: the ring signature: the ECDSA nonce point (`point`), the first challenge (`start`),
+            and one response per key (`answers`).
     """
 
     statement: Statement
@@ -158,7 +163,7 @@ def sealed_at(file: AccountStatement, network: NetworkSpec) -> int:
     """Return the unix time of a verified file's view, by the network's clock.
 
     Raises:
-        ValueError: `network` is not the statement's network.
+        ValueError: `network` (the descriptor, network.json) is not the statement's network.
     """
     if network.id != file.statement.network:
         raise ValueError("the statement is about another network than the descriptor")

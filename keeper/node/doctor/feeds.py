@@ -29,6 +29,8 @@ async def check_feeds(spec: NetworkSpec, chain: ChainSpec, read: ContractRead) -
                     raise
                 answers.append(default)
         (description,), (_, answer, *_), (decimals,) = answers
+        # The margin parameters list the known assets. A feed is wrong if its description names
+        # another of them, or if it prices a dollar token far from $1.
         margin, price = Parameters.decode(spec.parameters).margin, answer * 10**PRICE_DECIMALS
         if text := wrong_feed(margin, symbol_text(feed.market), description, price // 10**decimals):
             remedy = "do not bond or deposit in this network: its margins use a wrong price"

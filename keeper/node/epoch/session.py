@@ -7,6 +7,9 @@ watchers ─▶ observer ─▶ ConsensusService ─ Finalized ─▶ FinalState
 A watcher indexes one chain. An observation is a member's signed report of the blocks, prices and
 bids that it sees in one tick, a fixed time step. A frame is one peer-to-peer message. The journal
 stores consensus events (`Noted`) for `keeper explain`.
+
+The application derives and validates snapshots for consensus, and each decision rule derives one
+family of their decisions. The archive stores finalized views and their seals on disk.
 """
 
 import time
@@ -217,6 +220,7 @@ class Session:
             listeners.bids,
             listeners.key_status,
             self._on_observation,
+            # Announce the newest rule set that this keeper supports, unless it is already in use.
             RULE_SETS[-1] if RULE_SETS[-1] > self.setting.rule_set else 0,
         )
         self._own_sender, self._own_receiver = trio.open_memory_channel[SignedObservation](
@@ -245,6 +249,8 @@ class Session:
             first = leader_of(committee.config, view, size)
             return [(first + turn) % size for turn in range(size)]
 
+        # The lock durably binds each view to one root, so this member never signs two. `boot`
+        # numbers the process starts, so that peers discard the signing nonces of earlier ones.
         lock = SqliteSignLock(parts.store)
         signer = SealSigner(
             SealSignerSetup(share, committee.network, committee.epoch, leaders),
@@ -475,7 +481,7 @@ class Session:
 
 
 def pack_seal(epoch: int, view: int, root: bytes, signature: bytes) -> bytes:
-    """Return the 108-byte seal message for followers: epoch, view, root, BIP340 signature."""
+    """Return the 108-byte seal message for non-members: epoch, view, root, BIP340 signature."""
     return epoch.to_bytes(4, "big") + view.to_bytes(8, "big") + root + signature
 
 

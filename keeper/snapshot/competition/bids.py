@@ -89,7 +89,7 @@ def decode_reveal(raw: bytes) -> BidVector | None:
     return _decoded(raw) if len(raw) <= MAX_REVEAL_BYTES else None
 
 
-@lru_cache(maxsize=64)  # a body is read by the bid pool, by the recorder and by each derivation
+@lru_cache(maxsize=64)  # a body is decoded on arrival, and again to derive each snapshot
 def _decoded(raw: bytes) -> BidVector | None:
     try:
         view, bidder, rows, salt = abi_decode(_TYPES, raw)
