@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping
+from difflib import get_close_matches
 from typing import Annotated, Any, TypeVar, get_args, get_origin
 
 import msgspec
@@ -31,9 +32,7 @@ def section_of(row: Mapping[str, Any], kind: type[S]) -> S:
     try:
         return convert(row, kind)
     except msgspec.ValidationError as error:
-        text = re.sub(
-            r"^unknown section \[(.*)\]$", r"unknown key '\1'", readable_error(str(error))
-        )
+        text = re.sub(r"^unknown section \[(.*)\]", r"unknown key '\1'", readable_error(str(error)))
         raise ValueError(text) from error
 
 
@@ -43,6 +42,41 @@ def convert(row: Mapping[str, Any], kind: type[S], hook: Hook | None = None) -> 
     Raises:
         msgspec.ValidationError: a key is unknown or missing, or a value is invalid.
     """
+    try:
+        return _convert(row, kind, hook)
+    except msgspec.ValidationError as error:
+        message, at, location = str(error).partition(" - at ")
+        hint = _hint(message, *_locate(row, kind, location))
+        raise msgspec.ValidationError(f"{message}{hint}{at}{location}") from error
+
+
+def _locate(value: Any, kind: Any, location: str) -> tuple[Any, Any]:
+    """Return the value and the declared type at an error's location; each is None if unknown."""
+    for name in location.strip("`").split(".")[1:]:
+        value = value.get(name) if isinstance(value, Mapping) else None
+        kind = _subsection_of(kind) or _field_types(kind).get(name)
+    return value, kind
+
+
+def _field_types(kind: Any) -> dict[str, Any]:
+    """Return the type of each key of a section, and nothing for other types."""
+    if get_origin(kind) is Annotated:
+        kind = get_args(kind)[0]
+    if get_origin(kind) or not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
+        return {}
+    return {field.encode_name: field.type for field in msgspec.structs.fields(kind)}
+
+
+def _hint(message: str, value: Any, kind: Any) -> str:
+    """Return the number that is out of range, or a known key that resembles the unknown one."""
+    if re.fullmatch(r"Expected `int` [<>]= \S+", message) and isinstance(value, int):
+        return f", not {value}" if value.bit_length() <= 64 else ""  # str() refuses huge numbers
+    unknown = re.fullmatch(r"Object contains unknown field `(.{1,80})`", message)
+    similar = get_close_matches(unknown[1].lower(), _field_types(kind), 1) if unknown else []
+    return f", did you mean {similar[0]!r}?" if similar else ""
+
+
+def _convert(row: Mapping[str, Any], kind: type[S], hook: Hook | None) -> S:
     for field in msgspec.structs.fields(kind):
         subsection, rows = _subsection_of(field.type), row.get(field.name)
         for name, entry in rows.items() if subsection and isinstance(rows, dict) else ():
@@ -73,9 +107,10 @@ def readable_error(text: str) -> str:
     quoted = re.search(r"`(.*?)`|'(.*?)'", message)
     named = quoted and (quoted[1] or quoted[2])
     if message.startswith("Object contains unknown field"):
-        return (
-            f"unknown key {named!r} in [{location}]" if location else f"unknown section [{named}]"
-        )
+        hint = message.rpartition("`")[2]
+        if location:
+            return f"unknown key {named!r} in [{location}]{hint}"
+        return f"unknown section [{named}]{hint}"
     if message.startswith("Object missing required field"):
         return f"{location + '.' if location else ''}{named} is missing"
     if in_key and location.endswith(".forks"):  # a light client's forks, by beacon chain epoch
@@ -85,8 +120,8 @@ def readable_error(text: str) -> str:
     message = re.sub(
         r"Expected `(?:array|object)` of length >= (\S+)", r"at least \1 is needed", message
     )
-    message = re.sub(r"Expected `int` >= (\S+)", r"at least \1 is needed", message)
-    message = re.sub(r"Expected `int` <= (\S+)", r"at most \1 is allowed", message)
+    message = re.sub(r"Expected `int` >= (-?\d+)", r"at least \1 is needed", message)
+    message = re.sub(r"Expected `int` <= (-?\d+)", r"at most \1 is allowed", message)
     message = message.replace("Expected", "expected").replace("`object`", "`table`")
     message = message.replace(" | null", "")  # TOML has no null
     return f"{location}: {message}" if location else message

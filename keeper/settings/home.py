@@ -18,7 +18,7 @@ from keeper.common.files import read_text
 from keeper.common.units import ChainId
 from keeper.settings import config, keys, network, template
 from keeper.settings.keys import Keys
-from keeper.settings.sections import P2p
+from keeper.settings.sections import ChainSection, P2p
 from p2p.frost.keyfile import PRODUCTION_KDF_COST, KdfCost
 from p2p.transport.multiaddrs import endpoint, read_address
 
@@ -76,10 +76,18 @@ def create(
     home = home.expanduser()
     if not password.strip():
         raise ConfigError("the password is empty", remedy="choose one: it encrypts the keys")
+    if os.path.isfile(home / "keeper.toml"):
+        raise ConfigError(
+            "the home is not empty: a keeper exists there",
+            where=str(home),
+            remedy="keep using it, or create another one with `keeper init DIR` and these options",
+        )
     if home.exists() and (
         not home.is_dir() or any(path.name != "lost+found" for path in home.iterdir())
     ):  # a freshly formatted volume has lost+found
-        raise ConfigError("the home is not empty", where=str(home), remedy="choose another one")
+        raise ConfigError(
+            "the home is not empty", where=str(home), remedy="name a new or empty directory"
+        )
     if network_file is not None:
         spec = network.load(network_file)
         missing = [chain.id for chain in spec.chains if chain.id not in endpoints]
@@ -91,6 +99,13 @@ def create(
             )
     if not endpoints:
         raise ConfigError("no chain was given", where="--rpc", remedy="write CHAIN=URL")
+    for urls in filter(None, endpoints.values()):
+        try:
+            ChainSection(rpc=urls)
+        except ValueError as error:
+            raise ConfigError(
+                str(error), where="--rpc", remedy="for instance, 31501=http://127.0.0.1:8545"
+            ) from error
     if p2p_port is not None and not 1 <= p2p_port <= 65_535:
         raise ConfigError(
             f"{p2p_port} is not a valid port", where="--p2p-port", remedy="1 to 65535"

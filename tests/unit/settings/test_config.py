@@ -50,7 +50,9 @@ def test_commented_out_values_equal_the_defaults(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("old", "new", "message"),
     [
-        ("port = 9640", "port = 96400", "http.port: at most 65535"),
+        ("port = 9640", "port = 96400", "http.port: at most 65535 is allowed, not 96400"),
+        ("port = 9640", "prot = 9640", r"unknown key 'prot' in \[http\], did you mean 'port'\?"),
+        ('["/run/geth"]', "['/run/geth']\ncion = ''", r"\[chains.2\], did you mean 'coin'"),
         ("port = 9640", 'port = "9640"', "http.port: expected `int`, got `str`"),
         ("port = 9640", "", "http.port is missing"),
         ("port = 9640", "port = 1\ntypo = 1", r"unknown key 'typo' in \[http\]"),
@@ -65,7 +67,7 @@ def test_commented_out_values_equal_the_defaults(tmp_path: Path) -> None:
         ('["/run/geth"]', "[\"'http://h/key'\"]", "is not a URL"),
         ('["/run/geth"]', '["ftp://me:pass@h/key"]', "'ftp://h' is not a URL"),
         ("[policies]", "[policies]\nobserver = 'x'", r"unknown key 'observer' in \[policies\]"),
-        ("[policies]", "[polices]", r"unknown section \[polices\]"),
+        ("[policies]", "[polices]", r"unknown section \[polices\], did you mean 'policies'"),
         ("[policies]", "[home]", r"unknown section \[home\]"),
     ],
 )
