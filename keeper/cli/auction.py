@@ -11,6 +11,7 @@ commit-reveal auction: it collects commitments, freezes them, and the bidders th
 bids. A home is the directory with a keeper's settings, keys and databases.
 """
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -21,9 +22,11 @@ from keeper.cli.common.output import (
     JsonFlag,
     format_expiry,
     print_json,
+    print_out,
     print_rows,
     print_table,
 )
+from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
 from keeper.common.units import symbol_text
 from keeper.flows.certified_state import open_archive
@@ -111,8 +114,8 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         f"View {view}",
         [("collecting bids", collecting), ("revealing bids", rounds or "no round")],
     )
-    columns = ("task", "account", "chain", "market", "size", "reserve µUSD", "since view")
-    print_table(
+    columns = ("task", "account", "chain", "market", "size", "minimum price", "since view")
+    _print_list(
         columns,
         [
             (
@@ -121,21 +124,21 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
                 task.target.chain,
                 symbol_text(task.target.market),
                 task.size,
-                task.reserve,
+                dollars(task.reserve),
                 task.view,
             )
             for task in state.tasks
         ],
         "Open tasks",
     )
-    awarded = ("task", "winner", "ranks", "price µUSD", "windows", "state")
-    print_table(awarded, [_award_row(award) for award in state.awards], "Awards")
+    awarded = ("task", "winner", "ranked keepers", "price", "winner only until", "expires", "state")
+    _print_list(awarded, [_award_row(award) for award in state.awards], "Awards")
     if orders := describe(state.orders):
         cells = [
-            (row["order"][2:14], row["state"], row["keeper"] or "", row["rebate_uusd"])
+            (row["order"][2:14], row["state"], row["keeper"] or "", dollars(row["rebate_uusd"]))
             for row in orders
         ]
-        print_table(("order", "state", "keeper", "rebate µUSD"), cells, "Orders")
+        print_table(("order", "state", "keeper", "rebate"), cells, "Orders")
     if state.in_flight:
         due = [
             (
@@ -148,11 +151,18 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
         print_table(("keeper", "wei", "until"), due, "Pending penalties")
 
 
+def _print_list(columns: Sequence[str], rows: Sequence[Sequence[object]], title: str) -> None:
+    if rows:
+        print_table(columns, rows, title)
+    else:
+        print_out(f"{title}: none")
+
+
 def _award_row(award: OpenAward) -> tuple[object, ...]:
-    windows = f"{award.start}…{award.start + award.exclusive}…{award.open_at}…{award.last}"
+    times = format_expiry(award.start + award.exclusive), format_expiry(award.last)
     status = "to be voided" if award.void_until else "open"
-    winner = award.ranks[0]
-    return (award.task.id.hex()[:12], winner, len(award.ranks), award.price, windows, status)
+    winner, price = award.ranks[0], dollars(award.price)
+    return (award.task.id.hex()[:12], winner, len(award.ranks), price, *times, status)
 
 
 @app.command()

@@ -139,10 +139,12 @@ class _Bonds:
                 rows.append((name.removesuffix("_wei"), _tokens(item)))
             elif name.endswith("until"):
                 rows += [(name.replace("_", " "), _date(item))] if item else []
+            elif name == "competes":
+                rows.append(("may bid in auctions", "yes" if item else "no"))
+            elif name == "no_shows":
+                rows.append(("missed awards", item))
             else:
-                rows.append(
-                    (name.replace("_", " "), ("no", "yes")[item] if name == "competes" else item)
-                )
+                rows.append((name.replace("_", " "), item))
         print_rows("Bond, in the hub's native token", rows)
 
     def has_seat(self) -> bool:
@@ -234,7 +236,7 @@ def check_funds(home: Path, bond: str, gas: str) -> None:
 
 
 def fund_senders(home: Path, amount: str) -> None:
-    """Top up the settlement and housekeeping accounts on every chain from the operator's account.
+    """Top up the keeper's other sending accounts on every chain from the operator's account.
 
     These accounts send the keeper's transactions that are not urgent.
     An account that holds at least half of the amount is skipped, so a repeat sends nothing.

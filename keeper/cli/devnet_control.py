@@ -49,7 +49,9 @@ def parse_price_change_ppm(text: str, option: str) -> int:
         percent = -100.0
     if not -99 <= percent <= 1000:
         raise ConfigError(
-            f"{text!r} is not a valid price change", where=option, remedy="use a value like -12%"
+            f"{text!r} is not a valid price change",
+            where=option,
+            remedy="use a value from -99% to 1000%, like -12%",
         )
     return round(percent * PPM / 100)
 
@@ -188,7 +190,13 @@ def fund(
         "tokens_per_chain": amount,
         "gas_coins_per_chain": playground.FAUCET_WEI // 10**18,
     }
-    print_value("Funded", value, as_json=as_json)
+    text = {
+        "address": value["address"],
+        "chains": ", ".join(map(str, chains)),
+        "on each chain": f"{amount:,} test tokens, and {value['gas_coins_per_chain']} native tokens"
+        " for gas",
+    }
+    print_value("Funded", value if as_json else text, as_json=as_json)
 
 
 def advance(

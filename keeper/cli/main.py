@@ -89,11 +89,33 @@ class LazyGroup(TyperGroup):
 def _use_plain_help(command: Any) -> None:
     """Print help as plain text, because Rich's tables truncate option names at 80 columns."""
     command.rich_markup_mode = None
+    for param in command.params:
+        _name_value(param)
     for subcommand in getattr(command, "commands", {}).values():
         # Click shortens a summary that it derives itself to one line, but wraps a given one.
         text = " ".join((subcommand.help or "").split("\n\n")[0].split())
         subcommand.short_help = subcommand.short_help or re.split(r"(?<=\.) ", text)[0]
         _use_plain_help(subcommand)
+
+
+def _name_value(param: Any) -> None:
+    """Show a placeholder instead of a Python type, and no default for a flag that is off."""
+    if param.param_type_name == "argument":
+        param.metavar = param.metavar or param.name.upper()
+        param.display_type_rich = lambda **_: None  # Typer would append the type to the name
+    elif param.is_flag:
+        param.show_default = param.show_default and bool(param.default)
+    elif not _has_choices(param):
+        name = max(param.opts, key=len).lstrip("-").replace("-", "_").upper()
+        param.metavar = param.metavar or name
+        if param.multiple and "repeat" not in (param.help or "").lower():
+            param.help = f"{param.help or ''} Repeatable.".lstrip()
+
+
+def _has_choices(param: Any) -> bool:
+    """Return whether the help lists an option's values. The attribute varies with Typer."""
+    descriptor = getattr(param, "type_descriptor", None)
+    return bool(descriptor.is_choice) if descriptor else hasattr(param.type, "choices")
 
 
 def _hide_completion(command: Any) -> None:

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from keeper.cli.common.output import JsonFlag, print_json, print_rows, print_table
+from keeper.cli.common.output import Home, JsonFlag, print_json, print_rows, print_table
 from keeper.common.errors import LocalError
 from keeper.common.units import PPM
 from keeper.margin import dump
@@ -26,8 +26,13 @@ app = typer.Typer()
 @app.command()
 def risk(
     tick: Annotated[
-        Path, typer.Argument(help="The file HOME/tick, which a keeper in a network writes.")
-    ],
+        Path | None,
+        typer.Argument(
+            help="A file of positions and prices. By default the file `tick` in the home, which a"
+            " keeper in a network writes.",
+        ),
+    ] = None,
+    home: Home = Path(),
     depth: Annotated[
         int | None,
         typer.Option(
@@ -45,7 +50,7 @@ def risk(
     ] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Show the liquidations and bad debt that price moves would cause. TICK is the file HOME/tick.
+    """Show the liquidations and bad debt that price moves would cause.
 
     The cascade multiplier is the further liquidations that each liquidated dollar causes by moving
     the price. HHI is the Herfindahl index of the accounts' notional, 10,000 for a single account.
@@ -53,7 +58,7 @@ def risk(
     """
     if engine and engine not in available_engines():
         raise typer.BadParameter(f"{engine} is not one of {', '.join(available_engines())}")
-    risk_report = report_of_tick(dump.read(tick), depth, engine)
+    risk_report = report_of_tick(dump.read(tick or home / "tick"), depth, engine)
     if plot is not None:
         plot.write_text(svg(risk_report))
     if as_json:

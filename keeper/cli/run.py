@@ -104,7 +104,10 @@ def run(
     log_level: Annotated[str, typer.Option(help="debug, info, warning or error.")] = "info",
     log_json: Annotated[bool, typer.Option(help="Log JSON lines.")] = False,
     follow: Annotated[
-        bool, typer.Option(help="Send no bids and no transactions, whatever the mode is.")
+        bool,
+        typer.Option(
+            help="Run in mode off: only follow the chains, and send no bid or transaction."
+        ),
     ] = False,
     quick_keys: Annotated[
         bool, typer.Option(help="Use weak, fast key encryption. For devnets only.")

@@ -193,7 +193,7 @@ def verify(
     file: File,
     group_key: Annotated[
         str | None,
-        typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits."),
+        typer.Option(help="The committee's public key that you trust, 0x and 64 hex digits."),
     ] = None,
     network: Annotated[
         Path | None, typer.Option(help="The network.json that you trust; it dates the statement.")

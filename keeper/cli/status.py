@@ -4,6 +4,7 @@ A home is a keeper's directory of settings, keys and databases.
 """
 
 import json
+import shlex
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -38,8 +39,16 @@ def dashboard_url(host: str, port: int) -> str:
     return f"http://{f'[{host}]' if ':' in host else host}:{port}/"
 
 
-def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -> Any:
-    """Return the JSON a node serves.
+def start_remedy(home: Path | None) -> str:
+    """Return the advice to start a keeper. Without `--home`, another keeper could start."""
+    option = "" if home is None else f" --home {shlex.quote(str(home))}"
+    return f"start it with `keeper run{option}`"
+
+
+def fetch(
+    host: str, port: int, path: str = "/status", timeout_s: float = 5.0, home: Path | None = None
+) -> Any:
+    """Return the JSON a node serves. An error names `home` in the command that starts the node.
 
     Raises:
         UnreachableError: the node does not answer, or has no such page.
@@ -54,7 +63,7 @@ def fetch(host: str, port: int, path: str = "/status", timeout_s: float = 5.0) -
         raise UnreachableError(
             f"the keeper does not answer: {error.detail}",
             where=url,
-            remedy="start it with `keeper run`",
+            remedy=start_remedy(home),
         ) from error
 
 
@@ -70,7 +79,7 @@ def ask_keeper(settings: Config, path: str = "/status", timeout_s: float = 5.0) 
         UnreachableError: the keeper does not answer, or has no such page.
     """
     host, port = settings.http.host, settings.http.port
-    value = fetch(host, port, path, timeout_s)
+    value = fetch(host, port, path, timeout_s, settings.home)
     if is_running(settings.home) or _is_first_release(settings, timeout_s):
         return value
     raise PortTakenError(
@@ -78,7 +87,7 @@ def ask_keeper(settings: Config, path: str = "/status", timeout_s: float = 5.0) 
         " another home or by another program",
         where=dashboard_url(host, port),
         remedy="select the running keeper with --home, or choose another http.port in this home's"
-        " keeper.toml and start it with `keeper run`",
+        f" keeper.toml and {start_remedy(settings.home)}",
     )
 
 

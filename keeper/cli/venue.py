@@ -91,7 +91,8 @@ def add(
     place: Annotated[
         str,
         typer.Argument(
-            help="A protocol and its deployment, such as aave_v3@base; see `venue list`."
+            metavar="VENUE",
+            help="A protocol and its deployment, such as aave_v3@base; see `venue list`.",
         ),
     ],
     home: Home = Path(),

@@ -14,6 +14,7 @@ import typer
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
 from keeper.cli.common.output import Home, JsonFlag, console, print_value
+from keeper.cli.status import start_remedy
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
 from keeper.common.store import Store
@@ -97,7 +98,7 @@ def export_borrowers(
     spec = spec_of(settings, venue)
     contract = _contract(spec)
     if not settings.store_file.exists():
-        raise ConfigError("this keeper has not run yet", remedy="start it with `keeper run`")
+        raise ConfigError("this keeper has not run yet", remedy=start_remedy(settings.home))
     with closing(Store(settings.store_file, read_only=True)) as store:
         borrowers = BorrowerSet(store, spec.name, spec.first_block)
     try:

@@ -28,8 +28,8 @@ Home = Annotated[Path, typer.Option(help="The keeper's home.")]
 Index = Annotated[int, typer.Option(min=0, help="Index of the owner's margin account.")]
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 MODE_HELP = (
-    "off only follows the chains; shadow decides on live data and sends nothing; dry also"
-    " simulates its transactions; live sends them."
+    "off only follows the chains; shadow decides on live data, simulates liquidations on lending"
+    " markets and sends nothing; dry also simulates all other transactions; live sends them."
 )
 
 

@@ -299,7 +299,7 @@ def pair(
 
 
 def pairs(home: Home = Path(), as_json: JsonFlag = False) -> None:
-    """List the hedged pairs with their net exposure (open delta)."""
+    """List the hedged pairs with their net exposure: the value by which the two sides differ."""
 
     async def rows_of(running: Guard) -> list[dict[str, Any]]:
         def read_errors(pair: Pair) -> str:

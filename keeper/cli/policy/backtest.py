@@ -127,7 +127,9 @@ def backtest(
             min=0, max=1_000_000, help="Share of won auctions that are not executed, in ppm."
         ),
     ] = 0,
-    seed: Annotated[int, typer.Option(help="Seed of rivals, missed awards and a random path.")] = 1,
+    seed: Annotated[
+        int, typer.Option(help="Seed of competitors, missed awards and price paths.")
+    ] = 1,
     seeds: Annotated[
         int, typer.Option(min=1, help="Runs with other seeds; the mean is shown with its error.")
     ] = 1,
@@ -356,7 +358,7 @@ def rivals_of(
     out: Annotated[Path | None, typer.Option(help="Write them for `backtest --rivals`.")] = None,
     as_json: JsonFlag = False,
 ) -> None:
-    """Fit rivals to the bids that a keeper received: their share, delay and frequency."""
+    """Estimate the competing bidders' share, delay and frequency from a keeper's record."""
     with user_errors():
         protect_inputs((out,), (record,))
         fitted = rivals.fit(record, recorded.max_profit_of)

@@ -17,6 +17,7 @@ from keeper.cli.snapshot import bring
 from keeper.cli.status import ask_keeper
 from keeper.common.errors import ConfigError
 from keeper.common.files import parse_json, read_text
+from keeper.common.formatting import truncated_dollars
 from keeper.common.store import Store
 from keeper.common.units import PPM
 from keeper.flows.certified_state import account_id
@@ -30,6 +31,12 @@ app = typer.Typer(no_args_is_help=True, help="Certified margin snapshots.")
 app.command("relay")(bring.bring)
 app.command("bring", help="The same as `relay`.")(bring.bring)
 _DOLLAR_LABELS = {"equity": "equity", "imr": "initial margin", "mmr": "maintenance margin"}
+_LABELS = _DOLLAR_LABELS | {
+    "cut": "agreed blocks",
+    "state_root": "root of all accounts",
+    "watch_root": "root of watched margins",
+    "price_root": "root of prices",
+}
 
 
 @app.command()
@@ -65,13 +72,14 @@ def show(
     )
     kinds = [decision["kind"] for decision in value["decisions"]]
     counted = ", ".join(f"{kinds.count(kind)} {kind}" for kind in sorted(set(kinds))) or "none"
-    print_rows(
-        "Snapshot", starmap(_with_unit, (value | {"cut": cut, "decisions": counted}).items())
-    )
+    texts = {name: truncated_dollars(value[name]) for name in value if name.endswith("_uusd")}
+    texts |= {"sealed": "yes" if value["sealed"] else "no", "cut": cut, "decisions": counted}
+    rows = (value | texts).items()
+    print_rows("Snapshot", [(_LABELS.get(name.removesuffix("_uusd"), name), v) for name, v in rows])
 
 
 def _with_unit(name: str, value: Any) -> tuple[str, object]:
-    """Return the label and the exact text of a field of a snapshot or a proof."""
+    """Return the label and the exact text of a field of a proof."""
     if label := _DOLLAR_LABELS.get(name.removesuffix("_uusd")):
         return label, f"{_millionths(value)} USD"
     return ("health", _millionths(value)) if name == "healthPpm" else (name, value)
@@ -95,7 +103,8 @@ def prove(
 ) -> None:
     """Write proofs of an account's state in the latest sealed snapshot. The keeper must be running.
 
-    Writes ACCOUNT.state.proof.json, and ACCOUNT.watch.proof.json for an account near liquidation.
+    ACCOUNT.state.proof.json proves the hash of its balances and positions. An account near
+    liquidation is watched, and ACCOUNT.watch.proof.json then proves its equity, margin and health.
     """
     settings = config.load(home.resolve())
     name = account_id(network.load(settings.network_file), account, 0).hex()
@@ -129,7 +138,11 @@ def _read_proofs(file: Path) -> list[SealedFact]:
             raise ValueError("the list is empty: the keeper had no sealed proof for the query")
         return [loads(item) for item in texts]
     except (OSError, ValueError) as error:
-        raise ConfigError(f"cannot read the proof: {error}", where=str(file)) from error
+        raise ConfigError(
+            f"cannot read the proof: {error}",
+            where=str(file),
+            remedy="give a complete, unedited file that `keeper snapshot prove` wrote",
+        ) from error
 
 
 @app.command()
@@ -137,7 +150,7 @@ def verify(
     file: Annotated[Path, typer.Argument(help="A proof file, or a saved response of /proof.")],
     group_key: Annotated[
         str | None,
-        typer.Option(help="The committee's x-only key that you trust, 0x and 64 hex digits."),
+        typer.Option(help="The committee's public key that you trust, 0x and 64 hex digits."),
     ] = None,
     descriptor: Annotated[
         Path | None,
@@ -156,7 +169,8 @@ def verify(
     except ValueError as error:
         raise ConfigError("the key is not hexadecimal", where="--group-key") from error
 
-    def check(proof: SealedFact) -> str | None:
+    def check(proof: SealedFact) -> tuple[str, str] | None:
+        """Return the fault of an invalid proof, and details for the text output."""
         try:
             key = (
                 key_on_hub(descriptor, rpc, proof.network, proof.epoch)
@@ -164,12 +178,20 @@ def verify(
                 else trusted_key
             )
         except NoActiveKeyError as error:
-            return str(error)
-        other_key = "it is sealed by another key than the one you trust"
-        return fault(proof, is_sealed) or (other_key if proof.group_key != key else None)
+            return str(error), ""
+        if found := fault(proof, is_sealed):
+            return found, ""
+        if proof.group_key == key:
+            return None
+        return (
+            "it is sealed by another key than the one you trust",
+            f": the seal of epoch {proof.epoch} has the key 0x{proof.group_key:064x}, and you trust"
+            f" 0x{key:064x}; `keeper committee status` shows the keys by epoch",
+        )
 
     facts = _read_proofs(file)
-    fact, failure = facts[0], next(filter(None, map(check, facts)), None)
+    fact = facts[0]
+    failure, details = next(filter(None, map(check, facts)), (None, ""))
     names = [] if failure is not None else [name for _, name in fact.fact.fields()]
     values = dict(zip(names, fact.fact.values, strict=False))
     if as_json:
@@ -177,6 +199,6 @@ def verify(
     elif failure is None:
         print_rows(f"proven in view {fact.view}", starmap(_with_unit, values.items()))
     else:
-        console(err=True).print(f"[red]not proven[/]: {failure}")
+        console(err=True).print(f"[red]not proven[/]: {failure}{details}")
     if failure is not None:
         raise typer.Exit(1)

@@ -132,7 +132,8 @@ app.command()(withdraw)
 def export(
     file: Annotated[Path, typer.Argument(help="The keystore to write; it must not exist.")],
     account: Annotated[
-        str, typer.Option(help="The keeper's account: guard, operator or housekeeping.")
+        str,
+        typer.Option(help="The keeper's account: guard, operator or housekeeping (a spare one)."),
     ] = "guard",
     password_file: Annotated[
         Path | None, typer.Option(help="File with the keystore's password; otherwise it is asked.")

@@ -61,7 +61,7 @@ def withdraw(
     to: Annotated[str, typer.Argument(help="Address that receives the funds.")],
     chain: Annotated[str, typer.Option(help="Only on this chain: an ID or a name.")] = "",
     account: Annotated[
-        str, typer.Option(help="Only this account: guard, operator or housekeeping.")
+        str, typer.Option(help="Only this account: guard, operator or housekeeping (a spare one).")
     ] = "",
     token: Annotated[
         str, typer.Option(help="Only this token: a symbol, an address or native.")

@@ -51,6 +51,8 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield "phase", "standalone, without a network"
             case "generated" if item:
                 yield "first group key", f"{item['group_key']} of epoch {item['epoch']}"
+            case "next_committee" if item:
+                yield from _next_committee_rows(item)
             case "cut" if item:
                 blocks = (
                     f"block {number:,} of {chain_name(int(chain))}"
@@ -89,6 +91,21 @@ def rows(value: Mapping[str, Any]) -> Iterator[Row]:
                 yield from routing_rows(item)
             case _ if item not in (None, "", [], {}):
                 yield LABELS.get(name, name.replace("_", " ")), _flat_text(item)
+
+
+def _next_committee_rows(committee: Mapping[str, Any]) -> Iterator[Row]:
+    """Yield the next committee, and the progress of the ceremony that generates its group key."""
+    ceremony = ("ceremony", "key", "missing")
+    if selection := {name: item for name, item in committee.items() if name not in ceremony}:
+        yield "next committee", _flat_text(selection)
+    if committee["key"]:
+        text = f"generated: {committee['key']}"
+    elif committee["ceremony"]:
+        missing = ", ".join(committee["missing"])
+        text = "being generated" + (f"; the key ceremony waits for {missing}" if missing else "")
+    else:
+        text = "not generated; no key ceremony is running"
+    yield "next group key", text
 
 
 def _flat_text(item: object) -> object:

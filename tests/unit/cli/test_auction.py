@@ -9,7 +9,9 @@ from typer.testing import CliRunner
 
 from keeper.cli import challenge
 from keeper.cli.main import app
+from keeper.common.amounts import dollars
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import truncated_dollars
 from keeper.common.hashing import keccak
 from keeper.common.store import Store
 from keeper.contracts import abi_type, artifact
@@ -112,7 +114,9 @@ def test_auction_list_and_show(home: Path) -> None:
     (award,) = value["awards"]
     assert award["ranks"] == ["0x" + KEEPER.hex()]
     assert award["last"] > award["open_at"]
-    assert "Awards" in run("auction", "list", "--home", str(home))
+    text = run("auction", "list", "--home", str(home))
+    assert "Open tasks: none\nAwards\n" in text
+    assert f" {dollars(award['price_uusd'])} " in text
     task = award["task"].removeprefix("0x")
     (shown,) = json.loads(run("auction", "show", task[:10], "--home", str(home), "--json"))
     assert shown["state"] == "awarded"
@@ -173,3 +177,12 @@ def test_unknown_names_are_errors_with_a_remedy(home: Path) -> None:
         result = CliRunner().invoke(app, [*arguments, "--home", str(home)])
         assert result.exit_code != 0
         assert isinstance(result.exception, ConfigError)
+
+
+def test_snapshot_show_prints_words_and_cents(home: Path) -> None:
+    view = str(certified_state.load_state(home).view.header.view)
+    text = " ".join(run("snapshot", "show", view, "--home", str(home)).split())
+    value = json.loads(run("snapshot", "show", view, "--home", str(home), "--json"))
+    assert " sealed no " in text
+    assert f" equity {truncated_dollars(value['equity_uusd'])} " in text
+    assert f" root of prices {value['price_root']} " in text

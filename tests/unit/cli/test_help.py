@@ -50,3 +50,13 @@ def test_init_without_a_network_names_the_standalone_flag(tmp_path):
     assert done.exit_code == 2
     assert "give --standalone" in done.stderr
     assert not any(tmp_path.iterdir())
+
+
+def test_help_shows_placeholders_instead_of_python_types():
+    text = " ".join(CliRunner().invoke(main.app, ["init", "--help"]).stdout.split())
+    assert "--http-port HTTP_PORT " in text
+    assert "point|comma" in CliRunner().invoke(main.app, ["policy", "backtest", "--help"]).stdout
+    for name, command in below(typer.main.get_command(main.app), "keeper"):
+        text = " ".join(command.get_help(typer.Context(command)).split())
+        assert "<list[" not in text, name
+        assert "[default: no-" not in text, name

@@ -104,3 +104,26 @@ def test_init_warns_of_a_shared_port_and_a_dead_endpoint(home: Path) -> None:
     assert f"the home {home} also has HTTP port {port}" in done.stderr
     assert "no endpoint of base (8453) answers" in done.stderr
     assert f"keeper venue add VENUE --home {second}" in done.stdout
+
+
+def test_the_advice_to_start_a_keeper_names_its_home(home: Path) -> None:
+    second = home.with_name("my keeper")
+    options = ["--standalone", "--quick-keys", "--rpc=base=http://127.0.0.1:1", "--http-port=1"]
+    assert CliRunner().invoke(main.app, ["init", str(second), *options]).exit_code == 0
+    done = CliRunner().invoke(main.app, ["status", f"--home={second}"])
+    assert str(done.exception).endswith(f"start it with `keeper run --home '{second}'`")
+
+
+def test_init_names_an_existing_keeper_and_the_option_of_a_bad_url(home: Path) -> None:
+    def error(folder: Path) -> str:
+        arguments = ["init", str(folder), "--standalone", "--rpc=base=127.0.0.1:1"]
+        return str(CliRunner().invoke(main.app, arguments).exception)
+
+    assert f"a keeper exists there ({home})" in error(home)
+    assert "`keeper init DIR`" in error(home)
+    assert "the path of a socket (--rpc)" in error(home.with_name("second"))
+
+
+def test_risk_reads_the_tick_file_of_the_home_by_default(home: Path) -> None:
+    done = CliRunner().invoke(main.app, ["risk", f"--home={home}"])
+    assert str(home / "tick") in str(done.exception)

@@ -186,7 +186,7 @@ def test_a_report_without_a_folder_is_refused_before_anything_runs(tmp_path: Pat
     arguments = ["devnet", "up", "--report", tmp_path / "no" / "report.json"]
     assert "no such folder" in refused(*arguments)
     # the devnet makes its own folder; what is refused next is the price
-    assert "is not a valid price change" in refused(
+    assert "is not a valid price change (--shock); use a value from -99% to 1000%" in refused(
         *arguments, "--dir", tmp_path / "no", "--shock", "up"
     )
 

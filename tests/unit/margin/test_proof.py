@@ -202,6 +202,10 @@ def test_the_verify_command_checks_every_proof_of_an_http_response(tmp_path, mon
     assert "the list is empty" in str(verify().exception)
     keys = dict.fromkeys(keys, good.group_key + 1)
     assert (verify(good).exit_code, "another key" in verify(good).stderr) == (1, True)
+    assert (
+        f"epoch {good.epoch} has the key 0x{GROUP.hex()}, and you trust 0x{good.group_key + 1:064x}"
+    ) in " ".join(verify(good).stderr.split())
+    assert "that `keeper snapshot prove` wrote" in str(verify().exception)
     monkeypatch.setattr(snapshot_cli, "key_on_hub", Mock(side_effect=NoActiveKeyError("revoked")))
     assert (verify(good).exit_code, "revoked" in verify(good).stderr) == (1, True)
 

@@ -77,9 +77,9 @@ async def test_readyz_reports_the_end_of_a_cooldown(tmp_path: Path) -> None:
 
 
 def test_nested_flags_are_words_and_unknown_values_are_left_out() -> None:
-    value = {"next_committee": {"ceremony": True, "key": None}, "listening": ["/dns/a/tcp/1"]}
+    value = {"vault": {"paused": True, "key": None}, "listening": ["/dns/a/tcp/1"]}
     assert dict(rows(value)) == {
-        "next committee": "ceremony yes",
+        "vault": "paused yes",
         "announced addresses": "/dns/a/tcp/1",
     }
 
@@ -110,3 +110,18 @@ def test_internal_names_are_explained_and_the_health_is_stated_once() -> None:
 
 def test_the_number_of_accounts_says_that_it_includes_system_accounts() -> None:
     assert dict(rows({"accounts": 1_061})) == {"accounts": "1,061, including system accounts"}
+
+
+def test_the_next_committee_shows_the_progress_of_its_key() -> None:
+    def shown(**ceremony: object) -> dict[str, object]:
+        idle = {"epoch": 2, "ceremony": False, "key": None, "missing": []}
+        return dict(rows({"next_committee": idle | ceremony}))
+
+    assert shown() == {
+        "next committee": "epoch 2",
+        "next group key": "not generated; no key ceremony is running",
+    }
+    assert shown(ceremony=True, key="0x12")["next group key"] == "generated: 0x12"
+    assert shown(ceremony=True, missing=["a", "b"])["next group key"] == (
+        "being generated; the key ceremony waits for a, b"
+    )
