@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_table
+from keeper.cli.status import start_remedy
 from keeper.cli.venue_borrowers import spec_of
 from keeper.common.errors import ConfigError
 from keeper.common.formatting import sentence, truncated_dollars
@@ -51,12 +52,12 @@ def report(
     if not names:
         raise ConfigError("this keeper has no venue", remedy="add one with `keeper venue add`")
     if not settings.store_file.exists():
-        raise ConfigError("this keeper has not run yet", remedy="start it with `keeper run`")
+        raise ConfigError("this keeper has not run yet", remedy=start_remedy(settings.home))
     with closing(Store(settings.store_file, read_only=True)) as store:
         if not store.read("SELECT 1 FROM schema WHERE name = 'venue_scores'"):
             raise ConfigError(
                 "no liquidator has run on Aave v3 or Morpho Blue yet",
-                remedy="start it with `keeper run`",
+                remedy=start_remedy(settings.home),
             )
         reports = [
             _report(ScoreboardStore(store, name), last, usd_per_million_calls) for name in names
