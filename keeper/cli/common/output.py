@@ -134,14 +134,18 @@ def print_value(title: str, value: Mapping[str, object], *, as_json: bool) -> No
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
-    """Print a table with a header, or one block per row if the table would cut off a word."""
+    """Print a table with a header, or one block per row if the table would cut off a word.
+
+    A block omits the row's empty fields.
+    """
     cells = [[_text(value) for value in row] for row in rows]
     widths = _column_widths(columns, cells, console().width)
     if widths is None and cells:
         for index, row in enumerate(cells):
             if index:
                 console().print()
-            print_rows("" if index else title, zip_longest(columns, row, fillvalue=""))
+            fields = zip_longest(columns, row, fillvalue=Text())
+            print_rows("" if index else title, [(str(name), cell) for name, cell in fields if cell])
         return
     if title:
         print_rows(title, ())

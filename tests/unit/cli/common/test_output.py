@@ -40,3 +40,15 @@ def test_text_wraps_so_that_an_address_fits(monkeypatch, capsys):
     lines = capsys.readouterr().out.splitlines()
     assert lines[3] == f"│ {ADDRESS} │ the health factor is 1.180,     │"
     assert {len(line) for line in lines} == {80}
+
+
+def test_a_block_omits_empty_fields_and_keeps_a_zero(monkeypatch, capsys):
+    monkeypatch.setenv("COLUMNS", "80")
+    print_table(("amount", "transaction", "error"), [(0, HASH, ""), (1, "", "no gas")])
+    assert capsys.readouterr().out.splitlines() == [
+        " amount       0",
+        f" transaction  {HASH}",
+        "",
+        " amount  1",
+        " error   no gas",
+    ]
