@@ -32,6 +32,7 @@ MIN_COST_MULTIPLE = 2
 """An action must move at least this multiple of its cost, and at least a dollar."""
 CEILING_MARGIN_PPM = 5_000
 """An unwind aims this far below the highest health factor that its order allows (`above_ppm`)."""
+NO_FUNDS = "there are no funds"
 
 
 class Shortage(StrEnum):
@@ -358,10 +359,11 @@ def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPla
             reasons = ["a transaction for the account is pending"]
         else:
             reasons = [f"{approx_dollars(usage.incoming)} is on its way"] if usage.incoming else []
+            # Without usable funds, `draft.obstacles` says only why no collateral is sold.
+            if not (reasons or draft.ranked or unusable):
+                reasons.append(NO_FUNDS)
             reasons += dict.fromkeys(text for _, text in obstacles)
-        explanation += f", below {ratio(draft.trigger)}: " + (
-            "; ".join(reasons) or "there are no funds"
-        )
+        explanation += f", below {ratio(draft.trigger)}: " + ("; ".join(reasons) or NO_FUNDS)
     return AccountPlan(
         draft.trigger, draft.target, tuple(draft.actions), explanation, available,
         draft.full_rescue, shortage, unusable,
@@ -380,8 +382,11 @@ def describe(state: AccountState, action: Action) -> str:
     cost = f"cost {approx_dollars(source.cost(action.amount))}"
     if source.method is RescueMethod.TRANSFER:
         return f"transfer {amount} of {source.name} ({cost})"
-    after = ratio(state.after(source, action.amount))
+    after = state.after(source, action.amount)
+    # A margin account has no loan, and its sources have their own `wording`.
+    cleared = "no price move can then liquidate it" if source.wording else "no debt remains"
+    effect = cleared if after >= NO_DEBT else f"health factor then {ratio(after)}"
     clause = (source.wording or "repay {amount} with {name}").format(
         amount=amount, name=source.name
     )
-    return f"{clause} (health factor then {after}, {cost})"
+    return f"{clause} ({effect}, {cost})"
