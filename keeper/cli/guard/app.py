@@ -39,9 +39,9 @@ from keeper.cli.guard.options import (
 from keeper.cli.guard.order import deploy_helper, order
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.guard.formatting import NO_DEBT, approx_dollars, duration, percent, ratio
+from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, ratio
 from keeper.guard.planner import covered_fall
-from keeper.guard.rescue import AUTO, GuardedAccount
+from keeper.guard.rescue import AUTO, GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 
@@ -60,7 +60,7 @@ OneVenue = Annotated[str, typer.Option("--venue", help="The venue, if it is guar
 _LABELS = {
     "begins at": "acts below",
     "restores": "target",
-    "holds for": "unaided, lasts",
+    "holds for": "time to liquidation",
     "means": "funding source",
 }
 """The labels of the report's rows, where they differ from the released names in its JSON."""
@@ -243,7 +243,8 @@ def rehearse(
     state = status.planned.state
     failed = any(result.error and not result.source.unusable for result in results)
     # The gradual price fall that the account survives with the available funds.
-    covered = covered_fall(state, 0 if failed else status.decision.available)
+    available = 0 if failed else status.decision.available
+    covered = covered_fall(state, available)
     ok = bool(results) and not any(result.error for result in results)
     if as_json:
         steps = [
@@ -270,9 +271,10 @@ def rehearse(
             )
             for result in results
         ] or [("funds", "no funding source has funds; see `keeper wallet balances`")]
-        unguarded = percent(covered_fall(state, 0))
+        sells = any(result.source.method is RescueMethod.UNWIND for result in results)
+        unguarded, funded = covered_fall(state, 0), available >= USD
         rows.append(
-            ("covered", f"a price fall of {percent(covered)}; {unguarded} without the guard")
+            ("covered", report.coverage_text(covered, unguarded, funded=funded, sells=sells))
         )
         print_rows(f"Rehearsal for {to_checksum_address(account.owner)}", rows)
     raise typer.Exit(0 if ok else 1)

@@ -22,6 +22,7 @@ from keeper.guard.protection import while_stopped
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus, draft_of
+from keeper.guard.trigger import TriggerRule
 from keeper.node.dashboard.guard_alerts import remedy_of
 
 Rows = list[tuple[str, str]]
@@ -38,7 +39,6 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     # `protection` rates how well the account is protected, and names any shortage.
     state, protection, limit = planned.state, status.protection, account.settings.daily_limit
     protection = protection if running else while_stopped(protection)
-    survives_s = state.rule.survives_s(state.health_ppm)
 
     def holdings(kind: str) -> str:
         legs = [leg for leg in state.legs if leg.kind == kind]
@@ -53,10 +53,7 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
         ("liquidation price", state.liquidation_price or "none"),
         ("begins at", ratio(decision.trigger_ppm)),
         ("restores", ratio(decision.target_ppm)),
-        (
-            "holds for",
-            f"{duration(survives_s)} of the worst known crash" if survives_s else "no time",
-        ),
+        ("holds for", time_to_liquidation_text(state.rule, state.health_ppm)),
         (
             "daily limit",
             f"{approx_dollars(max(limit - planned.usage.spent, 0))}"
@@ -92,6 +89,23 @@ def explanation(guard: Guard, status: AccountStatus, *, running: bool) -> Rows:
     rows += [("means", _source_text(guard, source)) for source in planned.sources]
     steps = _todo_steps(guard, status, running=running)
     return rows + [("to do", step) for step in steps]
+
+
+def time_to_liquidation_text(rule: TriggerRule, health_ppm: int) -> str:
+    """Return how long an account survives the worst known crash without a rescue."""
+    seconds, shortest_s = rule.survives_s(health_ppm), rule.levels[0][0]
+    bound = f"at least {duration(seconds)}" if seconds else f"possibly under {duration(shortest_s)}"
+    return f"{bound} if the worst known crash began now and nobody acted"
+
+
+def coverage_text(covered_ppm: int, unguarded_ppm: int, *, funded: bool, sells: bool) -> str:
+    """Compare the price falls that an account survives with and without the guard's funds."""
+    covered, unguarded = percent(covered_ppm), percent(unguarded_ppm)
+    if funded:
+        text = f"a gradual price fall of {covered} with the guard's funds, {unguarded} without them"
+    else:
+        text = f"a price fall of {unguarded} by the position alone; the guard has no usable funds"
+    return text + ("; selling part of the position is not counted" if sells else "")
 
 
 def _available(guard: Guard, source: FundingSource) -> int:

@@ -1,9 +1,10 @@
-"""The report of `keeper guard add` and `explain` has a step for each chain that lacks gas."""
+"""The guard's reports name each quantity, its assumption, and each chain that lacks gas."""
 
 import pytest
 import trio
 
-from keeper.cli.guard.report import explanation
+from keeper.cli.guard.report import coverage_text, explanation, time_to_liquidation_text
+from keeper.guard.trigger import VOLATILE_RULE
 from tests.support.guard_memory_chains import AWAY, HOME, GuardEnv
 
 
@@ -39,3 +40,30 @@ async def test_status_shows_a_mined_rescue_as_finished(autojump_clock):
             shown += env.guard.status()[0]["open"]
     assert "below" in shown[0]
     assert shown[-1].endswith("has finished and awaits finality")
+
+
+@pytest.mark.parametrize(
+    ("health", "bound"),
+    [
+        (1_117_000, "possibly under 60 s"),
+        (1_120_000, "at least 60 s"),
+        (1_400_000, "at least 20 min"),
+    ],
+)
+def test_the_time_to_liquidation_has_a_number_and_its_assumption(health, bound):
+    assert time_to_liquidation_text(VOLATILE_RULE, health) == (
+        f"{bound} if the worst known crash began now and nobody acted"
+    )
+
+
+def test_the_coverage_compares_the_fall_with_and_without_funds():
+    assert coverage_text(570_000, 270_000, funded=True, sells=False) == (
+        "a gradual price fall of 57 % with the guard's funds, 27 % without them"
+    )
+
+
+def test_the_coverage_says_why_the_guard_adds_nothing():
+    assert coverage_text(104_000, 104_000, funded=False, sells=True) == (
+        "a price fall of 10 % by the position alone; the guard has no usable funds;"
+        " selling part of the position is not counted"
+    )
