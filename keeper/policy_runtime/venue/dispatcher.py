@@ -233,7 +233,8 @@ class ActDispatcher:
             self._remember(result.task)
         self._record_decision(account, started.view, result.predicted, result.failure)
         if self._scoreboard is not None:
-            self._scoreboard.record_mined(receipt.transaction for receipt in result.receipts)
+            mined = (receipt.transaction for receipt in result.receipts)
+            self._scoreboard.record_mined(mined, result.predicted)
         status = result.outcomes[-1].status.value if result.outcomes else "refused"
         self.ended[status] += 1
         self._acts_total.labels(self._name, status).inc()

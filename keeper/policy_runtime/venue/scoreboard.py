@@ -148,7 +148,8 @@ class Scoreboard:
         self._venue, self._borrowers, self._store = venue, borrowers, store
         self.summary = store.summary()
         self._decisions: dict[bytes, _Decision] = {}
-        self._own_transactions: deque[bytes] = deque(maxlen=256)
+        self._own_transactions: deque[tuple[bytes, int]] = deque(maxlen=256)
+        """(hash, expected profit). An account's latest decision may be for a later liquidation."""
         self._postponed: list[ObservedLiquidation] = []
         self._first_block: int | None = None
         self._now_s = self._saved_s = 0
@@ -171,9 +172,9 @@ class Scoreboard:
             block = earlier.block
         self._decisions[account] = _Decision(block, self._now_s, expected, decline_reason)
 
-    def record_mined(self, transactions: Iterable[bytes]) -> None:
-        """Record transactions of this keeper that were mined."""
-        self._own_transactions.extend(transactions)
+    def record_mined(self, transactions: Iterable[bytes], expected: int) -> None:
+        """Record the mined transactions of one of this keeper's acts, and its expected profit."""
+        self._own_transactions.extend((transaction, expected) for transaction in transactions)
 
     def observe(self, logs: Sequence[Log], pending: Collection[bytes]) -> None:
         """Score the liquidations among new events, except those of accounts being liquidated."""
@@ -202,8 +203,8 @@ class Scoreboard:
             self._decisions.pop(self._venue.account(real.key), None),
         )
         lead, expected, reason = None, 0, ""
-        if real.log.transaction in self._own_transactions:
-            verdict, expected = Verdict.WON, decision.expected if decision else 0
+        if (own := dict(self._own_transactions).get(real.log.transaction)) is not None:
+            verdict, expected = Verdict.WON, own
         elif decision is not None and decision.decline_reason:
             verdict, reason = Verdict.DECLINED, decision.decline_reason
         elif decision is not None:
