@@ -12,7 +12,7 @@ from keeper.cli.common.output import Home, JsonFlag, console, print_json, print_
 from keeper.cli.status import start_remedy
 from keeper.cli.venue_borrowers import spec_of
 from keeper.common.errors import ConfigError
-from keeper.common.formatting import sentence, truncated_dollars
+from keeper.common.formatting import sentence, short, truncated_dollars
 from keeper.common.store import Store
 from keeper.node.dashboard.venues import scoreboard_text
 from keeper.policy_runtime.venue.scoreboard import (
@@ -25,6 +25,8 @@ from keeper.settings import config
 
 MAX_REASONS = 5
 """The number of reasons that are listed, most frequent first."""
+FULL_ADDRESS_WIDTH = 110
+"""A narrower console shows abbreviated borrowers, so that each liquidation fits on one line."""
 NO_ESTIMATE = (
     "A liquidation with an unknown expected profit is missing from the totals above."
     " `keeper status` shows the profit of all transactions that the keeper sent."
@@ -67,10 +69,9 @@ def report(
         return
     for name, venue_report in zip(names, reports, strict=True):
         text = scoreboard_text(venue_report, usd_per_million_calls)
-        console().print(sentence(f"{name}: {text}"), markup=False)
+        console().print(f"{name}: {sentence(text)}", markup=False)
         if venue_report["last"]:
-            columns = ("block", "borrower", "repaid", "this keeper", "lead", "expected")
-            print_table(columns, map(_row, venue_report["last"]))
+            print_scores(venue_report["last"])
         if any(map(_lacks_estimate, venue_report["last"])):
             console().print(NO_ESTIMATE)
         if venue_report["reasons"]:
@@ -96,9 +97,23 @@ def _lacks_estimate(score: dict[str, Any]) -> bool:
     return score["verdict"] == Verdict.WON and not score["expected"]
 
 
-def _row(score: dict[str, Any]) -> tuple[object, ...]:
+def print_scores(scores: list[dict[str, Any]]) -> None:
+    """Print one line for each liquidation, without the columns that are empty in all of them."""
+    rows = [_row(score, abbreviate=console().width < FULL_ADDRESS_WIDTH) for score in scores]
+    columns = [name for name in rows[0] if any(row[name] for row in rows)]
+    print_table(columns, [[row[name] for name in columns] for row in rows])
+
+
+def _row(score: dict[str, Any], *, abbreviate: bool) -> dict[str, str]:
     lead = "" if score["lead"] is None else f"{score['lead']:+d}"
     expected = truncated_dollars(score["expected"]) if score["expected"] else ""
     expected = "unknown" if _lacks_estimate(score) else expected
-    borrower, verdict = "0x" + score["key"][-20:].hex(), score["verdict"].replace("_", " ")
-    return score["block"], borrower, truncated_dollars(score["repaid"]), verdict, lead, expected
+    borrower = score["key"][-20:]
+    return {
+        "block": str(score["block"]),
+        "borrower": short(borrower) if abbreviate else "0x" + borrower.hex(),
+        "repaid": truncated_dollars(score["repaid"]),
+        "this keeper": score["verdict"].replace("_", " "),
+        "lead": lead,
+        "expected": expected,
+    }

@@ -71,7 +71,12 @@ def _summary_clauses(venue: Mapping[str, Any]) -> Iterator[str]:
         yield f"{truncated_dollars(venue['kept_uusd'])} kept unsold"
     yield bids_summary(venue)
     if "scoreboard" in venue:
-        yield scoreboard_text(venue["scoreboard"])
+        # The profit of the liquidations that it won is already in the clause on its earnings.
+        has_unsent = venue["scoreboard"]["liquidations"].keys() & {
+            Verdict.EARLIER,
+            Verdict.SAME_BLOCK,
+        }
+        yield scoreboard_text(venue["scoreboard"], with_profit=bool(has_unsent))
     if skipped := venue.get("skipped"):
         named = [
             f"{subject} ({reason})" for subject, reason in list(skipped.items())[:MAX_SHOWN_SKIPS]
@@ -83,7 +88,10 @@ def _summary_clauses(venue: Mapping[str, Any]) -> Iterator[str]:
 
 
 def scoreboard_text(
-    summary: Mapping[str, Any], usd_per_million_calls: float = USD_PER_MILLION_CALLS
+    summary: Mapping[str, Any],
+    usd_per_million_calls: float = USD_PER_MILLION_CALLS,
+    *,
+    with_profit: bool = True,
 ) -> str:
     """Return how this keeper compares with the real liquidators, and what its RPC calls cost."""
     verdicts, month = summary["liquidations"], monthly(summary, usd_per_million_calls)
@@ -95,11 +103,12 @@ def scoreboard_text(
             f"{verdicts[key]} {text}" for key, text in VERDICT_LABELS.items() if key in verdicts
         ]
         parts[0] += f" (this keeper: {', '.join(verdict_counts)})"
-        ahead, tied = (
-            truncated_dollars(summary["ahead_uusd"]),
-            truncated_dollars(summary["contested_uusd"]),
-        )
-        parts.append(f"expected profit {ahead} where it was first and {tied} where it tied")
+    if with_profit and verdicts.keys() & {Verdict.WON, Verdict.EARLIER}:
+        ahead = truncated_dollars(summary["ahead_uusd"])
+        parts.append(f"those in which it was first were worth about {ahead} after gas")
+    if with_profit and Verdict.SAME_BLOCK in verdicts:
+        tied = truncated_dollars(summary["contested_uusd"])
+        parts.append(f"those in the same block were worth about {tied} after gas")
     if (profit := month["profit_a_month_uusd"]) is not None:
         parts.append(f"being first would earn {truncated_dollars(profit)} a month")
     if (cost := month["rpc_cost_a_month_uusd"]) is not None:
