@@ -15,6 +15,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, gas, short
 from keeper.common.units import ChainId
 from keeper.node.monitoring.alerts import Alert, Remedy
+from keeper.transactions.accounts import ACCOUNT_NAMES
 
 NETWORK_POLL_S = 60.0
 """The poll interval of a network keeper: 1,440 billed calls a day on each chain."""
@@ -32,6 +33,8 @@ MIN_TRANSACTIONS = 20
 GWEI = 10**9
 MAX_CLOCK_SKEW_S = 5
 """A block this far in the future means that the local clock is behind."""
+_NAMES_BY_ROLE = {role.value: name for role, name in ACCOUNT_NAMES.items()}
+"""The accounts' names in `keeper wallet`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,14 +134,15 @@ class GasBalanceMonitor:
             name, lowest = min(accounts.items(), key=lambda item: item[1].wei)
             if lowest.affordable >= MIN_TRANSACTIONS:
                 continue
-            where = chain_name(chain)
+            where, address = chain_name(chain), "0x" + lowest.address.hex()
             enough = (
                 count(lowest.affordable, "transaction") if lowest.affordable else "no transaction"
             )
             cause = (
-                f"the {name} account has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
+                f"the {_NAMES_BY_ROLE.get(name, name)} account {address}"
+                f" has {gas(lowest.wei, chain)} on {where}, enough for {enough}"
             )
-            step = Remedy(f"Send gas on {where} to", "0x" + lowest.address.hex())
+            step = Remedy(f"Send gas on {where} to", address)
             alerts.append(
                 Alert("little_gas" if lowest.affordable else "gas", str(chain), cause, (step,))
             )

@@ -75,7 +75,8 @@ async def test_gas_is_reported_in_the_chains_native_token(
     alerts = await alerts_after_a_poll(
         GasBalanceMonitor(chains, {"urgent": b"\1" * 20}, lambda: 100.0)
     )
-    assert alerts == [(kind, f"the urgent account has {cause}") for kind, cause in found]
+    account = "the operator account 0x" + "01" * 20
+    assert alerts == [(kind, f"{account} has {cause}") for kind, cause in found]
 
 
 async def test_a_liquidator_sees_a_withdrawal_and_a_refill_within_16_s(autojump_clock):
