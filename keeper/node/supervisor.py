@@ -60,7 +60,8 @@ def locked(home: Path) -> Iterator[None]:
             raise ConfigError(
                 f"another keeper process is using this directory (process {other})",
                 where=str(home),
-                remedy="stop it first, because two processes with one key lose their bond; "
+                remedy="stop it first, because two processes with one key send conflicting "
+                "transactions, and a member of a network would lose its bond; "
                 "for a second keeper, run `keeper init` in a new directory",
             ) from error
         with suppress(OSError):  # on a full disk the lock still holds, and the node waits

@@ -32,6 +32,7 @@ def test_a_home_has_one_keeper_at_a_time(tmp_path: Path) -> None:
         with pytest.raises(ConfigError, match="is using this directory") as refused:
             supervisor.locked(tmp_path).__enter__()
         assert "port" not in str(refused.value)
+        assert "conflicting transactions, and a member of a network would" in str(refused.value)
     with supervisor.locked(tmp_path):
         pass
 
