@@ -84,8 +84,8 @@ def _print(finding: Finding) -> None:
 
 def examine(folder: Path, *, offline: bool) -> Iterator[Finding]:
     """Yield each finding as soon as its check completes."""
-    yield from machine.examine(folder)
     settings, finding = home.settings_of(folder)
+    yield from machine.examine(folder, standalone=settings is not None and settings.standalone)
     yield finding
     if settings is None:
         return

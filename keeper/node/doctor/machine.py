@@ -37,16 +37,16 @@ def keccak(backend: str = hashing.BACKEND) -> Finding:
     )
 
 
-def engines(names: Sequence[str] | None = None) -> Finding:
-    """Check which margin engines are available."""
+def engines(names: Sequence[str] | None = None, *, standalone: bool = False) -> Finding:
+    """Check which margin engines are available. A standalone keeper derives no snapshots."""
     names = batch.available_engines() if names is None else names
     text = ", ".join(names)
-    if batch.NUMBA in names:
+    if batch.NUMBA in names or standalone:
         return ok("engines", text)
     return warning(
         "engines",
         f"{text}; snapshots with many thousand accounts are slower than with numba",
-        "pip install numba",
+        "install the extra `fast`, or: pip install numba",
     )
 
 
@@ -120,9 +120,9 @@ def clock(now: float, heads: Sequence[int]) -> Finding:
     return ok("clock", f"the newest block of all chains is {max(0, -ahead):.0f} s old")
 
 
-def examine(home: Path) -> list[Finding]:
+def examine(home: Path, *, standalone: bool) -> list[Finding]:
     """Run all checks of the machine."""
-    findings = [keccak(), engines()]
+    findings = [keccak(), engines(standalone=standalone)]
     if not home.is_dir():
         return findings  # the configuration check reports this
     try:
