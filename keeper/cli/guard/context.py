@@ -17,12 +17,14 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chains
-from keeper.cli.common.endpoints import check_chain_ids
+from keeper.cli.common.endpoints import check_chain_ids, unread_text
 from keeper.cli.common.output import console, parse_address_option
 from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
 from keeper.common.files import read_text
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, symbol_text
 from keeper.guard.inspection import inspect
+from keeper.guard.lending import LendingChain
 from keeper.guard.margin.directory import exchange_section
 from keeper.guard.market import read_position
 from keeper.guard.position import Position
@@ -276,7 +278,8 @@ class GuardContext:
 
         async def read(chains: dict[ChainId, EvmChain]) -> Position:
             market = Markets(self.settings, chains).get(account.venue)
-            return await read_position(market, account.owner)
+            with _naming_chain(market.chain.id):
+                return await read_position(market, account.owner)
 
         with self._user_errors():
             position: Position = trio.run(with_chains, self.settings.endpoints, read)
@@ -300,16 +303,31 @@ class GuardContext:
             raise ConfigError(str(error), where=self.where, remedy=remedy) from error
 
 
+@contextmanager
+def _naming_chain(chain: ChainId) -> Iterator[None]:
+    """Replace a failure of a chain's endpoints with an error that names the chain."""
+    try:
+        yield
+    except RemoteFault as fault:
+        if fault.reason is not Reason.NO_QUORUM:
+            raise
+        raise UnreachableError(unread_text(chain, str(fault))) from fault
+
+
 def read_status(guard: Guard, account: GuardedAccount) -> AccountStatus:
     """Return the status of an account that `inspect` has read.
 
     Raises:
-        RemoteFault: its chain could not be read.
+        UnreachableError: its chain's endpoints do not answer.
+        RemoteFault: its venue could not be read for another reason.
         ValueError: its venue does not report it.
     """
     status = guard.status_of(account.key)
     assert status is not None
     # `planned` is the account's data for the planner. It is None until a reading succeeds.
     if status.planned is None:
+        if status.fault and isinstance(venue := guard.venues.for_account(account), LendingChain):
+            with _naming_chain(venue.chain):
+                raise status.fault
         raise status.fault or ValueError(status.error)
     return status

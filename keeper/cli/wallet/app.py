@@ -14,6 +14,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges import known
 from keeper.bridges.quotes import amount_text
+from keeper.cli.common.endpoints import unread_text
 from keeper.cli.common.output import (
     Home,
     JsonFlag,
@@ -30,7 +31,6 @@ from keeper.cli.wallet.holdings import (
     account_name,
     evm_chains,
     read_holdings,
-    unread_text,
 )
 from keeper.cli.wallet.withdraw import withdraw
 from keeper.common.errors import ConfigError

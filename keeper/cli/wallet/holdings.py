@@ -4,7 +4,6 @@ This serves `keeper wallet`. A rescue is one action of the guard, and a crossing
 a bridge.
 """
 
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
@@ -315,12 +314,3 @@ def _rounded_up(wei: int) -> int:
     """Round up to two significant digits."""
     step: int = 10 ** max(len(str(wei)) - 2, 0)
     return -(-wei // step) * step
-
-
-def unread_text(chain: ChainId, error: str) -> str:
-    """Return why a chain was not read, without the codes of a failed connection, and the remedy."""
-    cause = re.sub(r"^endpoints: no_quorum: 0 of \d+ answer", "no endpoint answers", error)
-    return (
-        f"{known.chain_name(chain)} was not read: {cause.replace(': endpoint_down: ', ': ')};"
-        f" check rpc under [chains.{chain}] in keeper.toml, or run `keeper doctor`"
-    )

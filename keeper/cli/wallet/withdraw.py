@@ -15,6 +15,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import chain_of, parse_units
+from keeper.cli.common.endpoints import unread_text
 from keeper.cli.common.onchain import send
 from keeper.cli.common.output import (
     Home,
@@ -31,7 +32,6 @@ from keeper.cli.wallet.holdings import (
     account_name,
     evm_chains,
     read_holdings,
-    unread_text,
 )
 from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, FlowkeeperError, LocalError, StoreError

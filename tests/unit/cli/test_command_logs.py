@@ -30,5 +30,7 @@ def test_a_dead_endpoint_gives_only_the_error(tmp_path, monkeypatch, capsys):
             structlog.configure(**before)
     assert out == ""
     assert err.startswith("error: ")
-    assert "a venue or a chain cannot be read" in err
+    assert "base (8453) was not read: no endpoint answers: http://127.0.0.1:" in err
+    assert "check rpc under [chains.8453]" in err
+    assert "no_quorum" not in err
     assert "policy_failed" in capsys.readouterr().err

@@ -11,8 +11,8 @@ from typer.testing import CliRunner
 from keeper.cli import devnet, main, venue
 from keeper.cli.common import passwords
 from keeper.cli.common.amounts import chain_id
+from keeper.cli.common.endpoints import unread_text
 from keeper.cli.snapshot.app import _with_unit
-from keeper.cli.wallet.holdings import unread_text
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId
 from keeper.settings import keys
