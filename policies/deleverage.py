@@ -7,7 +7,8 @@ It acts only on the accounts in its configuration, whose owners have authorised 
 opens no position, moves no collateral and makes no bid, so it is safe to leave running.
 
 Equity is an account's value after haircuts, and the requirement is the margin that it must keep.
-The health factor is equity / requirement.
+The health factor is equity / requirement. A `MarketView` is all that a policy may know, such as
+accounts and prices, and `ViewIndex` looks them up by key.
 """
 
 import hashlib
@@ -143,6 +144,7 @@ class Deleverage:
         names = ", ".join(symbol_text(leg.market) for leg in legs[: len(steps)])
         reason = f"reduce {names}: health {account.health_ppm} ppm, target {self.config.target_ppm}"
         size = sum(int(step.numbers[0][1]) for step in steps)
+        # `price` is the bid, which is 0 here. `ttl_ms` affects only routing policies.
         return Act(task, price=0, size=Wide(size), ttl_ms=5_000, why=reason, steps=tuple(steps))
 
 

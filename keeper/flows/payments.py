@@ -63,6 +63,7 @@ def _compensation_calls(
     records: Records, escrowed: EscrowedLeg, legs: dict[int, EscrowedLeg], late_mask: int
 ) -> Iterator[Call]:
     """Yield the unpaid shares of a forfeited deposit."""
+    # The terms (epoch, number and deadlines) and the legs together determine the flow's id.
     terms, ordered = escrowed.terms.struct, [legs[at].leg.struct for at in sorted(legs)]
     for beneficiary, other in sorted(legs.items()):
         is_ineligible = other.leg.payer == escrowed.leg.payer or late_mask >> beneficiary & 1

@@ -68,6 +68,7 @@ class Markets:
             raise ValueError(f"the running keeper has no endpoint of chain {spec.chain}")
         chain, parsed = self._chains[spec.chain], spec.parsed
         if isinstance(parsed, AaveSpec):
+            # `coin` is the wrapped native token's symbol. `dex` and `routes` say where to swap.
             return AaveMarket(
                 chain, parsed.market, parsed.tokens, parsed.coin, parsed.dex, parsed.routes
             )

@@ -12,7 +12,9 @@ bytes.
 
 The parent is the previous snapshot. An observation is a member's signed report of blocks and prices
 in one tick, a fixed time step. A chain's table holds its contracts' newest event of each kind and
-key. A body is data, such as revealed bids, that observations name by its hash.
+key. A body is data, such as revealed bids, that observations name by its hash. Marks are the
+prices and funding indices at which positions are valued. `imr` and `mmr` are the initial and the
+maintenance margin requirement, and a header's `book_hash` is the hash of the snapshot's state.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -303,6 +305,7 @@ def _context(
         if table is None or (last is not None and last.number < table.complete_after):
             missing_blocks.append(ref)  # not indexed yet, or already pruned past the parent's cut
         else:
+            # `since` drops the records, such as closed orders, that ended by the parent's cut.
             at_cut[chain] = table if last is None else table.since(last.number)
     if missing_blocks:
         return MissingInputs(blocks=tuple(missing_blocks))
@@ -367,7 +370,7 @@ def _context(
         forgery=forged,
         previous_cut=parent.cut,
     )
-    clocks = context.clocks
+    clocks = context.clocks  # per chain, the time or block number that expiries are compared with
     if setting.rule_set >= 2:
         without_expiry = (
             decision for decision in in_flight if decision.kind in forgery.WITHOUT_EXPIRY
@@ -403,7 +406,7 @@ def _assemble(
     outstanding = context.outstanding
     if len(decisions) > MAX_DECISIONS or len(outstanding) > MAX_OUTSTANDING:
         raise AssertionError("rules made more decisions than their bounds allow")
-    before = parent.state.registry
+    before = parent.state.registry  # each account's index and leaf in the tree of all accounts
     registry = register(before, parent.legs, context.legs)
     if context.rule_set >= 2:
         registry = without_empty(registry, context.legs)
@@ -499,6 +502,7 @@ def watch_root(context: Context) -> bytes:
         )
 
     if parameters.margin.watch_health_ppm < SEAL_ALL:
+        # Only the accounts with positions or debts (the exposed ones) can be near liquidation.
         return merkle_root(watch_leaves(parameters, epoch, context.exposed_margins))
     return context.incremental.cached(f"watch root {epoch}", (parameters,), make, renew)[1].root
 

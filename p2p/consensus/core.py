@@ -355,7 +355,7 @@ class Consensus:
             ref = BlockId(restored.final.view, restored.final.digest)
             self.chain.mark_final(ref, restored.final_tick)
         self._min_signing_view = max(1, self.chain.final.view)
-        if not restored.opened:
+        if not restored.opened:  # the log has no record that it holds all our votes of this epoch
             self._doppelganger = DoppelgangerProtection(self.committee)
         elif self.committee.size > 1:
             self._own_vote_check = OwnVoteCheck(
@@ -713,6 +713,7 @@ class Consensus:
         tick = self.chain.tick_of(parent) if parent else None
         starts_at = now if tick is None else max(now, self.timing.start_of(tick + 1))
         self._view_started_at = starts_at
+        # `grace_s` is how long a leader with a quorum of observations waits for the rest.
         timeout = self.timing.grace_s + VIEW_BOUNDS * self._bound_s
         self._timers.set(TimerKind.DEADLINE, starts_at + timeout)
 
@@ -741,6 +742,7 @@ class Consensus:
         if body is None or Kind.NOTARIZE in self._own_votes.get(self.view, {}) or not self.may_vote:
             return
         parent = BlockId(body.parent_view, body.parent)
+        # A parent is justified if it is certified and every view in between was nullified.
         if not self.chain.justifies(parent, body.view) or not self.chain.is_adopted(parent):
             return
         verdict = self._validate(body, parent)
@@ -956,7 +958,10 @@ class Consensus:
         self._effects.append(Refused(member, reason, detail))
 
     def _note(self, view: int, event: str, members: tuple[int, ...] = (), detail: str = "") -> None:
-        """Report an event for `keeper explain`. Recordings hash its words, so they are fixed."""
+        """Report an event for `keeper explain`.
+
+        Its words are fixed, because recordings of consensus for `keeper replay` hash them.
+        """
         self._effects.append(Noted(view, event, members, detail))
 
 

@@ -2,7 +2,8 @@
 
 CCTP burns USDC on the source chain, here in the mock contract `DevHookMessenger`. The burn's hook
 data holds a header, the receiving address, and 0 for the perp balance or else the spot balance.
-19 is the CCTP domain of Hyperliquid's chain.
+19 is the CCTP domain of Hyperliquid's chain, and `FORWARDER` is the address of Circle's forwarding
+contract there.
 """
 
 from decimal import Decimal

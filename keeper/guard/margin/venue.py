@@ -11,7 +11,9 @@ A rescue is one action of the guard, such as a deposit or an order. A draft is a
 signed yet. A reserve is a balance of the keeper that several accounts may draw on. The swing is
 a market's recent volatility (`trigger.py`). A source is one way to improve an account, and a
 capacity of `NO_DEBT` is unlimited. `mismatch` says how our liquidation price differs from the
-venue's.
+venue's, and `unsupported` says why the guard does not act on an account. An `urgent` read asks for
+fresher reserves and quotes. A hedged pair is two accounts with opposite positions, and an
+`outgoing` rescue withdraws the profit of one for the other.
 """
 
 import json
@@ -94,7 +96,7 @@ class KeyCheck:
 
 
 class MarginVenue(ABC):
-    """A `GuardedVenue` whose actions are requests to an API."""
+    """An exchange whose accounts the guard reads and rescues through requests to an API."""
 
     rejects_duplicates = False
     """Whether sending the same bytes twice takes effect at most once."""
@@ -178,7 +180,7 @@ class MarginVenue(ABC):
         return MarginState(account, advice, weighted / float(account.exposure or 1))
 
     def _swing(self, underlying: str, price: float) -> float:
-        """Record a price. Peaks are stored, so that commands and restarts use the same levels."""
+        """Record a price. Peaks are stored, so that commands and restarts see the same swing."""
         key, store = f"swing {self.name} {underlying}", self.context.store
         if underlying not in self._swings:
             self._swings[underlying] = Swing(store.cached_response(key) or (0.0, 0.0))

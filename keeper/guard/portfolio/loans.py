@@ -1,6 +1,7 @@
 """Read loans on Aave v3 and Morpho Blue as margin accounts for `keeper portfolio`, without a cache.
 
-An account's surplus is its equity less its maintenance margin.
+An account's surplus is its equity less its maintenance margin. A `section` is a venue's settings,
+with the addresses of its contracts: `data` is Aave's pool data provider, and `blue` is Morpho Blue.
 """
 
 from collections.abc import Mapping, Sequence
@@ -36,7 +37,8 @@ def loan_account(
         size, rate = (
             (-size, ZERO) if kind == "debt" else (size, ONE - Decimal(part.threshold_ppm) / PPM)
         )
-        # The last field holds the margin tiers, each as (maintenance rate, deduction).
+        # The last field holds the margin tiers, each as (maintenance rate, deduction): the
+        # maintenance margin is |value| · rate − deduction.
         return MarginHolding(
             part.symbol, underlying_of(part.symbol)[0], size, price, kind, ((rate, ZERO),)
         )
@@ -168,6 +170,7 @@ async def read_morpho(
         )
         if position.shares or position.collateral:
             used.append((params, position, totals))
+            # Read the collateral's oracle price and the borrow rate.
             calls += [morpho.state_reads(blue, params)[1], morpho.rate_read(params, totals)]
             for token in (params.loan, params.collateral):
                 calls += [symbol_read(token), Call(token, calldata("decimals()"))]

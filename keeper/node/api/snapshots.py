@@ -89,6 +89,7 @@ class SnapshotRoutes:
         )
         known = {row.account: owners[row.account] for row in rows if row.account in owners}
         first_row_proof = prove_margin(setting, sealed, archived, self._group_key, accounts[0])
+        # The rows' Merkle leaves are left out, because the receiver can compute them.
         return MarginTable(first_row_proof, rows, known, leaves=())
 
     def proof_at(self, at_ms: int) -> list[str]:

@@ -1,7 +1,7 @@
 """Sign and broadcast the payments on Bitcoin-family chains that consensus has decided.
 
     finalized snapshot ─▶ payments ─▶ durable lock ─▶ threshold signing ─▶ every daemon
-                                                      one member leads; the next after TURN_S
+                                                      members take turns to lead
 
 Each member derives a payment's bytes from its own finalized snapshot, and signs nothing else.
 Outputs under the previous committee's key are signed by those of its members that are also in the
@@ -9,7 +9,9 @@ current committee.
 
 A vault is the set of unspent outputs (coins) that the network holds on such a chain. The lock is a
 record on disk of the outputs that this member has signed for, so that it never signs a double
-spend. A frame is one peer-to-peer message, and a table holds one chain's indexed state.
+spend. A frame is one peer-to-peer message, and a table holds one chain's indexed state. A
+payment's `payout` is its output to the receiver, if it has one. An address's `tweaks` are the
+scalars that derive its key from the committee's key.
 """
 
 import math

@@ -81,7 +81,7 @@ class PollResult:
 
 @dataclass(frozen=True, slots=True)
 class _MinedShipment:
-    """The executor's task and the origin's receipt for a shipment's main transaction."""
+    """The executor's task and the origin's receipt for the transaction that moves the funds."""
 
     task: LedgerTask | None
     receipt: Receipt | None
@@ -424,7 +424,7 @@ class ShipmentTracker:
         emit("shipment", state=shipment.state.value, **_log_fields(shipment))
 
     def _prune(self, now_ms: int) -> None:
-        """Delete shipments that neither the limit window nor the lane statistics need."""
+        """Delete shipments that neither the value limit per `window_s` nor lane statistics need."""
         if self._store.prune(now_ms - self._limits.window_s * 1000):
             self._shipments = {shipment.id: shipment for shipment in self._store.all()}
 

@@ -3,6 +3,7 @@
     Parameters ─ to_json ─▶ {"margin": {"markets": [{"symbol": "ETH-USD", …}]}, …}
                ◀─ parse ──  no unknown field; only optional fields may be left out
 
+A symbol is the id of a market or an asset: its ASCII name, padded with zeros to 32 bytes.
 The JSON is for reading and editing only. Consensus uses the canonical bytes (parameter_set.py).
 """
 

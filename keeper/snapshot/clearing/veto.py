@@ -9,7 +9,8 @@ It is forged if it was signed with a stolen key and not agreed in consensus.
 A decision is outstanding from consensus until it is executed or expires. A stolen key can seal any
 leaf, but cannot add one to the agreed state. The rule's state is the leaves of withdrawals and
 transfers that were outstanding and may still be queued, so any other queued leaf is forged. This
-rule runs last, so that it sees the other rules' decisions.
+rule runs last, so that it sees the other rules' decisions. A withdrawal's kind is `Release`, and
+an `Attestation` is a leaf by which the committee vouches for the hash of a statement.
 """
 
 from collections.abc import Mapping

@@ -155,7 +155,8 @@ def _add_executions(
         for execution in executions(spec, records):
             if execution.rank == 0:
                 spent = execution.spent // rules.bond_per_unit  # wei to µUSD
-                # Gas counts up to the allowance, and the liquidation's bonus caps the refund.
+                # `gas_allowance` is the gas cost allowed for one execution, and the rest of it
+                # counts as saved. The liquidation's bonus caps the refund.
                 refund = gas_refund(spent, rules.gas_allowance, execution.bonus)
                 record = after.get(execution.keeper, _EMPTY_RECORD)
                 after[execution.keeper] = replace(
