@@ -93,7 +93,7 @@ class SigningInputs:
 
 
 def _verified_signature(name: str, typed: dict[str, Any], signature: bytes, owner: bytes) -> bytes:
-    signature = normalized(signature)
+    signature = normalized(signature)  # turns v = 0 or 1 into 27 or 28
     if len(signature) != 65 or signature[64] not in (27, 28):
         raise ValueError(f"there is no signature of the {name}: 65 bytes in hex")
     try:

@@ -3,7 +3,8 @@
 The guard protects the owner's positions from liquidation, and the executor signs and sends
 transactions. The recorder writes what the policies saw and decided to the `records` folder.
 `dashboard` is the node's source of dashboard data, and `overview` combines all such sources for
-display.
+display. `archive` stores final snapshots, and `restarter` restarts a component after an unexpected
+error.
 """
 
 from abc import ABC, abstractmethod

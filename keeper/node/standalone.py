@@ -9,7 +9,8 @@ the guard.
 
 The executor signs and sends transactions. The recorder stores market data for backtests.
 `dashboard` monitors gas balances and supplies this keeper's sections of the web page, and
-`overview` serves that page and raises alerts.
+`overview` serves that page and raises alerts. `restarter` runs a component, and restarts it after
+an unexpected error.
 """
 
 import time

@@ -68,6 +68,7 @@ class PoolMarket:
             return used
         for batch, flow in zip(self.batches, flows, strict=True):
             if isinstance(batch, Lanes):
+                # `group` is the index of a lane's limit, or -1. A unit of input uses `load` of it.
                 limited = batch.group >= 0
                 used += np.bincount(
                     batch.group[limited], (-flow[0] * batch.load)[limited], len(used)
@@ -182,7 +183,7 @@ def _rates(batch: PoolBatch) -> list[tuple[Indices, Indices, Floats]]:
     elif isinstance(batch, ConstantSumPools):
         reserve_per_weight = np.ones(batch.reserves.shape)
     else:
-        reserve_per_weight = batch.reserves / batch.shares
+        reserve_per_weight = batch.reserves / batch.shares  # `shares` are the token weights
     slots = range(len(batch.tokens))
     return [
         (batch.tokens[a], batch.tokens[b], reserve_per_weight[a] / reserve_per_weight[b])

@@ -202,6 +202,7 @@ class StandInExchange(ExchangeLedger):
                     raise Refusal("Unknown token.")
                 amount, to = Decimal(action["amount"]), action["destination"].lower()
                 self._debit(trader, action["sourceDex"], amount)
+                # A pool is the balance that backs a dex: its own, or the shared spot balance.
                 self.traders[to].cash[self.pool(self.traders[to], action["destinationDex"])] += (
                     amount
                 )

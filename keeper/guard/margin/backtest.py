@@ -34,6 +34,7 @@ from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding
 TICK_S, RESERVE_DELAY_S, FILL_DELAY_S = 3, 30, 6
 NOTIONAL, MAINTENANCE_RATE, FEE, SPREAD = 100_000.0, 0.02, 0.00045, 0.0002
 _KEYS = b"long", b"short"
+# AUTO: a rescue restores the health factor to a fixed step above the one that triggers it.
 _SETTINGS = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=NO_DEBT)  # no limit
 _DEPOSIT = FundingSource(
     RescueMethod.TRANSFER, "deposit", "", capacity=NO_DEBT, seconds=RESERVE_DELAY_S,
@@ -76,6 +77,8 @@ class PricePath:
         )
         distinct, index = np.unique(self.swings.round(3), return_inverse=True)
         rules = [rule_for(float(swing)) for swing in distinct]
+        # `level` is the health factor that triggers a rescue which takes that many seconds.
+        # REACTION_S is the time that the guard needs to notice a price.
         levels = [
             (rule.unwind_below_ppm, rule.level(RESERVE_DELAY_S + REACTION_S)) for rule in rules
         ]
@@ -146,7 +149,7 @@ class _SimulatedPair:
             readings[key] = AccountReading(state, (_DEPOSIT,), state.reductions())
             incoming = int(self._pending_amount(leg, RescueMethod.TRANSFER) * USD)
             usage = Usage(
-                acting=self._pending_amount(leg, RescueMethod.UNWIND) > 0,
+                acting=self._pending_amount(leg, RescueMethod.UNWIND) > 0,  # an order is pending
                 incoming=incoming,
                 incoming_repayment=incoming,
             )

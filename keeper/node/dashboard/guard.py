@@ -205,7 +205,7 @@ class GuardDashboard:
 
     def _gas_balances(self) -> Iterator[tuple[ChainId, int, int]]:
         """Yield (chain, wei, affordable transactions) wherever the guard may have to send."""
-        venues = lending_of(self._guard.venues)
+        venues = lending_of(self._guard.venues)  # the lending markets, without the exchanges
         if venues is None or not self._guard.owners:
             return
         for chain in venues.balances.in_use:

@@ -4,6 +4,8 @@ A ceremony is a committee's distributed key generation, and a seat is a place in
 tick is the network's fixed time step. Coins are the outputs of a Bitcoin-family vault. A table
 holds one chain's indexed contract events. A `Rotation` is the agreed state of the committee change:
 the `selected` members, the tick at which their ceremony `begins`, and the resulting `group_key`.
+Its `since` is the first tick of the current epoch. The seat price is the bond that a newcomer
+needs: half of the members' median bond, or 0 before rule set 2.
 """
 
 from collections.abc import Collection, Mapping, Sequence

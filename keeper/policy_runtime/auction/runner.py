@@ -11,6 +11,7 @@ An act is the policy's decision to bid. Bids are first published as a hash, the 
 revealed once consensus has included (certified) it. The filler delivers cross-chain orders.
 A subject is the id of the position or order that a bid is for, and a vector is all of a keeper's
 bids in one round. The modes are, from the lowest: off, shadow (log only), dry (simulate) and live.
+A bid's `price` is the amount that it offers, in millionths of a dollar.
 """
 
 from collections import deque
@@ -231,7 +232,7 @@ class AuctionRunner:
             snapshot,
             self._tasks.values(),
             self.costs.gas(snapshot),
-            self.costs.bonuses,
+            self.costs.bonuses,  # the liquidation bonuses
             self._free_bond(),
             self._node.network.account(self._node.keys.address),
             estimates=self._node.executor.gas,
@@ -284,7 +285,10 @@ class AuctionRunner:
         return self._mode is self._node.executor.mode and self._mode in (Mode.DRY, Mode.LIVE)
 
     async def on_award_run(self, award: OpenAward, rank: int, outcome: TaskOutcome) -> None:
-        """Record the outcome of an award that this keeper executed."""
+        """Record the outcome of an award that this keeper executed.
+
+        `rank` is this keeper's place among the award's bidders; the winner has rank 0.
+        """
         newest, chain = self._newest, award.task.target.chain
         native_price = 0 if newest is None else self.costs.native_price(chain, newest)
         await self._node.recorder.on_award_run(award, rank, outcome, native_price)

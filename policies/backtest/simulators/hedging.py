@@ -226,6 +226,7 @@ class HedgingSimulator:
                 self._order(act, step)
 
     def _order(self, act: Act, step: PlanStep) -> None:
+        # `blobs` and `numbers` are the step's named bytes and integer arguments.
         blobs, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
         asset = blobs.get("market", b"")
         venue = next((venue for venue in self.venues if venue.venue == step.venue), None)
@@ -258,6 +259,7 @@ class HedgingSimulator:
         score.gas += gas
         market.executed += 1
         market.volume += value
+        # `closes` lists every trade, including those that open a position.
         score.closes.append(
             AwardResult(
                 self._now, "executed", "perp", symbol_text(asset), "own", act.task.hex(),
