@@ -239,7 +239,7 @@ class TraderActions:
         await self._send_as_traders(
             self.venue.id, [(trader, [order(trader)]) for trader in traders]
         )
-        self.cluster.price_requested = True
+        self.cluster.price_requested = True  # the devnet then publishes its prices at once
         rpc = self.cluster.chains[self.venue.id].rpc
         left = [trader.account for trader in traders]
         with trio.move_on_after(scaled_timeout(FILL_TIMEOUT_S)):

@@ -264,6 +264,7 @@ class Executor:
             if isinstance(prepared.simulation, RemoteFault):
                 raise prepared.simulation
             return prepared.simulation
+        # In dry mode, `intent.code` stands in for a contract that is not deployed yet.
         call = Call(
             intent.to,
             intent.data,

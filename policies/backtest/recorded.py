@@ -55,6 +55,7 @@ def is_recorded(path: Path | str) -> bool:
         RecordError: its header or first entry is damaged.
     """
     first = next(entries_in(path), None)
+    # A converted record begins with a `StartingBook`: the accounts that a backtest starts from.
     return first is not None and not isinstance(first, StartingBook)
 
 
@@ -106,6 +107,7 @@ def length_of(path: Path | str, venue: str) -> tuple[int, int]:
 def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
     """Return the maximum profit of one execution of a task before the bid, in µUSD."""
     index = ViewIndex(view)
+    # `task.terms` give the liquidation bonus of each collateral asset or perpetual market.
     price, gas = index.prices.get(task.market), index.gas_cost(task.chain, task.gas_units)
     if price is None or gas is None or not task.terms:
         return 0
@@ -116,7 +118,7 @@ def max_profit_of(view: MarketView, account: Account | None, task: Task) -> int:
             for leg in index.legs_at(account, task)
             if leg.market == task.market and leg.kind >= DEBT  # a debt or a perp
         ]
-        size = min(size, max(sizes, default=0) * task.close_ppm // PPM)
+        size = min(size, max(sizes, default=0) * task.close_ppm // PPM)  # the close factor
     value = sizing.value_floor(size, price.price, price.decimals)
     return max(0, value * max(term.bonus_ppm for term in task.terms) // PPM - gas)
 

@@ -3,6 +3,9 @@
 These commands guard margin accounts on derivatives exchanges. A pair is a long and a short (its
 legs) that hedge each other, and its band is the net exposure in dollars that it tolerates. An agent
 wallet is a Hyperliquid key that can trade for the owner but cannot withdraw.
+
+`GuardContext.section` returns a venue's name as its section in keeper.toml spells it. `inspect`
+calls a function with a temporary guard that has read all accounts, or none with `read=False`.
 """
 
 import re

@@ -1,7 +1,7 @@
 """Read what the keeper's accounts hold on each chain, and how much gas each needs.
 
 This serves `keeper wallet`. A rescue is one action of the guard, and a crossing is one direction of
-a bridge.
+a bridge. An account's sender role is the kind of transactions that it sends.
 """
 
 from collections import Counter
@@ -117,6 +117,7 @@ def account_name(text: str) -> str:
 def evm_chains(settings: Config) -> list[ChainId]:
     """Return the home's chains without those of the Bitcoin family."""
     specs = network.load(settings.network_file).chains if settings.network_file.exists() else ()
+    # Only a chain of the Bitcoin family has a `ledger`.
     bitcoin_chains = {spec.id for spec in specs if spec.ledger}
     return [chain for chain in settings.endpoints if chain not in bitcoin_chains]
 

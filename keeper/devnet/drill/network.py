@@ -15,7 +15,8 @@ The report does not depend on the machine's speed: the drill sets the forks' clo
 decides what each block holds (blocks.py). Only the policy's time budget is wall time.
 
 A drill (`keeper policy drill`) tests a policy by liquidating every account on a local fork. A close
-is one liquidation. An account table holds a chain's latest contract events.
+is one liquidation. An account table holds a chain's latest contract events. The transfer rule
+settles realised profit and loss between accounts.
 """
 
 from collections.abc import Mapping
@@ -108,6 +109,7 @@ class DrillSession:
         self.bidder = Bidder(
             self.network.id, setting.epoch, setting.config, signer.address, setting.parameters
         )
+        # These accounts, such as the liquidity pools', belong to no trader.
         self._system_accounts = system_accounts(self.network)
         self._native_market = native_token_market(setting.parameters)
         self._acts: dict[bytes, Act] = {}
@@ -251,7 +253,7 @@ class DrillSession:
         tally.closes += 1
         tally.why = act.why
         price = self.committee.snapshot.state.prices.get(self._native_market)
-        tally.predicted += act.profit - award.price
+        tally.predicted += act.profit - award.price  # less the µUSD that the winner pays
         tally.realised += earned(award, 0, receipt, 0 if price is None else price.price_e8)
 
     def report(self) -> Drill:

@@ -89,6 +89,7 @@ class IntentExecution:
             case "trade":
                 self._trade(step)
             case "monitor":
+                # This protects the account from liquidation until the step's end time.
                 step.result["outcome"] = protection.monitor(self.connection, step, self._report)
         step.state = "done"
 

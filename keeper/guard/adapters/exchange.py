@@ -7,7 +7,8 @@ outcome counts against the daily limit, and the next reading shows whether more 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
 draft is a rescue that is decided but not signed yet. A reserve is a balance of the keeper that
 several accounts may draw on. An `outgoing` rescue withdraws profit for the other side of a hedge
-(the setting `move_profit`). A `missing` one may have moved funds without a confirmation.
+(the setting `move_profit`). A `missing` one may have moved funds without a confirmation. One is
+`debited` once the reported reserve no longer includes its amount. `micro` converts dollars to µUSD.
 """
 
 from collections.abc import Sequence
@@ -142,6 +143,7 @@ class ExchangeVenue(base.MarginVenue):
         margin = by_name.get(name, MarginAccount(self.name, name, (), ZERO))
         key_problem = f"{self._key.text}; {self._key.remedy}" if self._key.remedy else ""
         blocked = margin.unsupported or (key_problem if self._key.fatal else "")
+        # `observe` returns the account's state, with its markets' recent price moves and a warning.
         # `mismatch`: our liquidation price differs from the exchange's.
         state, currency = (
             self.observe(margin, blocked or margin.mismatch or key_problem),
@@ -191,6 +193,7 @@ class ExchangeVenue(base.MarginVenue):
         else:
             holding, client_id = state.position(target), draft.id[:16].hex()
             market = self._client.api.markets[holding.symbol]
+            # Units of the asset per unit of the symbol, such as 1000 for kPEPE.
             multiple = underlying_of(market["base"])[1]
             unit = decimal_of(market["contractSize"] or 1) * multiple
             order = base.reduce_order(self.section, holding, draft.amount, MIN_ORDER, multiple)

@@ -184,6 +184,7 @@ def plan_hedged(
     """Plan for all accounts; return the planner's inputs, the decisions, and the pairs' statuses.
 
     The `sources` of `accounts` include their reductions. Those outside any pair are dropped.
+    `reserves` are the keeper's balances that the accounts share, in µUSD.
     """
     inputs, all_sides = dict(accounts), [_leg_states(pair, accounts) for pair in pairs]
     paired = {
@@ -302,6 +303,7 @@ def _match_legs(
         )
     account, source = accounts[key], _reduction(pair, accounts[key])
     assert source is not None
+    # `acting`: a repayment or an unwind of the account is still pending.
     busy = account.usage.acting or any(
         action.source.method is not RescueMethod.TRANSFER for action in decisions[key].actions
     )
@@ -352,7 +354,8 @@ def _move_profit(
     spent += sum(action.amount for action in pending if action.source.id == offer.source.id)
     state = account.state
     # `level` is the health factor below which the guard acts if funds take this long to arrive.
-    # It then restores `step_ppm` more than that.
+    # It then restores `step_ppm` more than that. `needs` returns the µUSD that this takes from any
+    # of the keeper's own funds.
     level = state.rule.level(offer.source.seconds)
     needed = (
         state.needs(ANY_OWN_FUNDS, level + state.rule.step_ppm) - decisions[loser.account].available

@@ -31,6 +31,8 @@ async def read_filler_funds(
 ) -> tuple[api.Holding, ...]:
     """Return an address's tokens at the head of each chain.
 
+    `reserved` is the part of each balance that is already committed.
+
     Raises:
         RemoteFault: a chain did not answer.
     """
@@ -39,8 +41,10 @@ async def read_filler_funds(
         head, rows = await chains[chain].head(), []
         for token in network.chain(chain).tokens:
             raw = await chains[chain].call(token.address, balance_of(account), head.ref)
+            # `Wide` is an integer of up to 128 bits.
             balance = api.Wide(min(int.from_bytes(raw[:WORD_BYTES], "big"), MAX_AMOUNT))
             leaving = api.Wide(min(reserved.get((chain, token.asset), 0), MAX_AMOUNT))
+            # The zero is the amount that is arriving over a bridge.
             rows.append(api.Holding(chain, token.asset, balance, api.Wide(0), leaving))
         return rows
 

@@ -55,7 +55,7 @@ class VenueRunner:
         name, venue, first_block: from the venue's section.
         policy: decides on each view that has tasks.
         services: shared by all venues.
-        oracle_bidder: bids in the venue's oracle auction.
+        oracle_bidder: bids for the right to liquidate directly after an oracle's price update.
         poll_s: the minimum time between two examined blocks.
     """
 
@@ -167,6 +167,7 @@ class VenueRunner:
         head = await self._heads.poll()
         self.indexer.on_head(head)
         await self.examine(head, nursery)
+        # `unconfirmed`: the view came from the book alone, so examine it again with chain reads.
         if self._indexed is not None and self._indexed.unconfirmed:
             await self.examine(head, nursery)
 
@@ -176,7 +177,7 @@ class VenueRunner:
         state = head.ref, len(self.borrowers) if indexed is None else indexed.book.version
         if state == self._examined and not (indexed and indexed.unconfirmed):
             return
-        guarded = self._services.guarded()
+        guarded = self._services.guarded()  # addresses that must not be liquidated
         if indexed is not None:
             indexed.guarded = guarded
             view = await venue.view((), head)

@@ -8,6 +8,10 @@ A decision is forged if it was signed with a stolen committee key and not agreed
 The thief therefore cannot withdraw, with keepers (a release) or without (an exit), and the tokens
 go back. An honest account that was sent tokens returns them and is free again. Tokens that have
 left the vault are a bad debt, which insurance pays; the vault's hourly limit bounds it.
+
+An effect is what a contract logged for a forged decision: `source` paid `amount` to `account`. The
+source is zero if there is no payer. A large decision first waits in its vault's queue, where the
+committee can veto it.
 """
 
 from collections import Counter

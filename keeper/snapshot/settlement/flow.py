@@ -79,7 +79,10 @@ class FlowRow:
 
 @dataclass(frozen=True, slots=True)
 class FlowState:
-    """The decided flows by id, and the value that flows have traded per market in this period."""
+    """The decided flows by id, and the value that flows have traded per market in this period.
+
+    A window is (chain, market, the period's number, the µUSD traded in it).
+    """
 
     rows: tuple[FlowRow, ...] = ()
     windows: tuple[tuple[ChainId, bytes, int, int], ...] = ()
@@ -112,6 +115,7 @@ class FlowRecords:
     @property
     def waiting_chains(self) -> tuple[ChainId, ...]:
         """The chains that hold a part of the flow and have no outcome yet, sorted."""
+        # `paid_out`: the amount has left the escrow again.
         chains = {leg.leg.chain for leg in self.legs.values() if not leg.paid_out}
         return tuple(sorted(chains - self.settled.keys()))
 
@@ -228,6 +232,7 @@ class FlowRule(DecisionRule):
             if len(rows) < (MAX_FLOWS if row.outcome == COMMIT else MAX_FLOWS // 2):
                 allowed = apply_limits(context, row, waiting[row.flow], windows)
                 rows += [] if allowed is None else [allowed]
+        # Outstanding decisions are sealed, and not yet executed or expired.
         in_flight = {decision.leaf for decision in context.outstanding}
         capacity = free_slots(context, "FlowOutcome", MAX_PER_VIEW)
         decisions: list[Decision] = []

@@ -3,6 +3,7 @@
 If the reserves of all of a borrower's collateral are at full utilisation, the keeper can repay from
 its own funds and take aTokens. Once a reserve has available liquidity (`cash`) again, `redeem` of
 the keeper's helper contract (Close.vy) withdraws and sells the collateral in one call.
+A `Pair` is the symbols of the sold and the bought token.
 """
 
 from collections.abc import Mapping
@@ -113,6 +114,7 @@ class DeferredSales:
         assert self._sales is not None, "a sale needs routes"
         sold, bought, market = state.asset(asset), state.asset(debt), state.market
         min_out = self._sales.min_proceeds(amount, sold, bought, ASSUMED_FAILURES)
+        # For `redeem`, `cover` is the amount of aTokens.
         job = close_contract.LiquidationJob(
             market.pool, NO_BORROWER, debt=bought.token, collateral=sold.token, cover=amount
         )
