@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from keeper.chain.bitcoin.client import BitcoinChain
 from keeper.chain.light_client.service import LightClientService
 from keeper.common import hashing
 from keeper.common.units import ChainId
@@ -154,8 +153,8 @@ class NetworkStatus:
         watcher, client = self._parts.watchers[chain], self._light_clients.get(chain)
         error = watcher.last_error or (client.last_error if client else "")
         progress = watcher.chain.progress
-        is_catching_up = isinstance(watcher.chain, BitcoinChain) and watcher.chain.is_catching_up
-        if is_catching_up and watcher.is_reading_history:
+        # Only `BitcoinChain` has this flag, and a network without Bitcoin must not import it.
+        if getattr(watcher.chain, "is_catching_up", False) and watcher.is_reading_history:
             return progress  # both count the same blocks
         return error if progress in error else "; ".join(filter(None, (progress, error)))
 
