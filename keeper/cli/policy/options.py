@@ -32,7 +32,7 @@ class ProgressCallback(Protocol):
 
 
 PolicyName = Annotated[
-    str, typer.Argument(help="An installed name, module:Class, or path/to/file.py:Class.")
+    str, typer.Argument(help="An installed name, module:Class, or FILE.py:Class.")
 ]
 ConfigFile = Annotated[
     Path | None, typer.Option("--config", help="JSON or TOML file with the policy's settings.")
