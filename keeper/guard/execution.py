@@ -225,6 +225,9 @@ class RescueTracker:
     ) -> RescueProgress:
         """Return a rescue's progress. APPLIED and REVERTED become DONE and FAILED at finality.
 
+        APPLIED means that the reading shows the rescue's effect, and REVERTED that it had none.
+        An `entry` is `open` while its state can still change.
+
         Args:
             rescue: an open one.
             entry: its transaction in the ledger.

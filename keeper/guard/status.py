@@ -2,6 +2,10 @@
 
 A rescue is one action of the guard, such as a repayment, a transfer or a sale of collateral. A
 trigger is the health factor below which the guard acts.
+
+`planned` is the planner's input: an account's settings, state and funding sources. `protection`
+says whether the guard can save the account now. It is overdue if a pending rescue is late, or the
+account is already liquidatable.
 """
 
 import secrets

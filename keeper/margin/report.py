@@ -7,6 +7,7 @@ The report is for monitoring only. It shares the `cascade` module with the circu
 
 The book is all accounts' positions. The marks are the agreed prices, funding and state ages of one
 consensus time step (tick). VaR is value at risk, and ES is expected shortfall.
+A cascade is the further price move that liquidations cause. A reading is a breaker's input.
 """
 
 from collections.abc import Sequence
@@ -136,6 +137,7 @@ def report(
     chosen = engine or available_engines()[0]
     margins = evaluate_book(book, marks, chosen)
     falling, rising = cascade.curves(margins)
+    # `requirement` is an account's maintenance margin after hedges are netted.
     # `local` is false if an account holds too little at a venue that requires its own margin.
     liquidatable = (margins.equity < margins.requirement) | ~margins.local
     reading = cascade.reading((falling, rising), depth, limits, insurance=0)

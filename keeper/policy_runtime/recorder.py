@@ -5,6 +5,9 @@ event loop. The record serves `keeper policy backtest`, `replay`, `explain` and 
 never reads it. A failure therefore never stops the node. An entry that cannot be encoded is
 dropped. A disk error ends recording until the next start, which truncates the incomplete entry.
 Lost entries are counted in `keeper_record_lost_total`.
+
+A `subject` is the 32 bytes by which bids name a position or an order. A rebate is what a keeper bid
+for the right to fill an order.
 """
 
 from collections import OrderedDict

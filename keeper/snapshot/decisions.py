@@ -157,7 +157,7 @@ class Context:
 
     @property
     def exposed_margins(self) -> Mapping[bytes, AccountMargin]:
-        """The margins of accounts with positions or debts. No other account has a requirement."""
+        """The margins of accounts with positions or debts. No other account needs margin."""
         return self.incremental.exposed_margins
 
     @property

@@ -9,7 +9,7 @@ from policies.data.initial_state import ETH, PRICE_UNIT
 from policies.records.format import PATH_SEED, head_of
 
 WITH_GAS = (Kind.LIQUIDATION, Kind.OBSERVER, Kind.FILLING)
-"""The kinds whose simulator takes its gas price from the chosen chain."""
+"""The kinds of policy whose simulator takes its gas price from the chosen chain."""
 
 
 def assumptions_of(record: Path, settings: Settings) -> tuple[str, ...]:

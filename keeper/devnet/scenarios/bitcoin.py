@@ -192,7 +192,7 @@ class _Scenario:
             cluster.folder / "keeper-more",
             free_port(),
             free_port(),
-            guard=cluster.guard,
+            guard=cluster.guard,  # stops the process when the devnet exits
         )
         make_home(cluster, keeper, (bootstrap_multiaddr(cluster.keepers[0]),))
         await fund(cluster, [keeper])
@@ -260,6 +260,7 @@ class _Scenario:
                 "fees": moved.fees,
                 "left": moved.left,
             },
+            # Vault balances match their records, and profits and losses sum to zero.
             "conserved": conserved(self.cluster, facts, best),
         }
         checks = {

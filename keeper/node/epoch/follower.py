@@ -12,6 +12,7 @@ A history is a run of finalized consensus blocks that a peer supplies, and a fra
 peer-to-peer message. The filler bids for cross-chain orders, and the routing runner moves the
 keeper's own funds over bridges. A ceremony is the next committee's distributed key generation.
 `parts.restarter` keeps a bug in one component from ending the others.
+`setting` holds the epoch's constants. A `Verdict` accepts, ignores or rejects a peer's frame.
 """
 
 from typing import Any
@@ -152,7 +153,7 @@ class FollowerWork:
             nursery.start_soon(self._catch_up.cancel_when_left_behind, nursery.cancel_scope)
             await self.state.closed.wait()
             nursery.cancel_scope.cancel()
-        return self.state.last is not None
+        return self.state.last is not None  # `last` is the epoch's last snapshot, once it is final
 
     async def _follow(self, history: History) -> None:
         """Ignore a history of this epoch, because the follower requests the same one."""

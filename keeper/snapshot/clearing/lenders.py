@@ -89,6 +89,7 @@ class Lenders:
         must_wait = (
             has_bad_debt and self._earliest_cut_time < shares.bad_debt_since + BAD_DEBT_WAIT_S
         )
+        # `stopped`: a circuit breaker has halted withdrawals on this chain.
         if must_wait or stopped(self.context, RestrictedAction.WITHDRAW, spec.id):
             return ledger, value
         debts = Counter[bytes]()
@@ -158,7 +159,7 @@ class Lenders:
         # an unsettled loss. A source's `rank` is its asset's priority for payments.
         owed = -min(0, sum(leg.quote for leg in perp_legs if not leg.size))
         balance = sum(
-            paying_value(source)
+            paying_value(source)  # µUSD, without a haircut
             for source in self.balances.spendable(account, self.context.network.hub)
             if source.rank < len(clearing.settlement_assets)  # only assets that count as dollars
         )
@@ -166,6 +167,7 @@ class Lenders:
             return False  # snapshots omit dust balances, so the debt would be written off
         if request.lend < clearing.transfer_minimum or amount > balance - owed:
             return False
+        # `is_exiting`: the owner has begun to take its collateral out of a vault without keepers.
         if account in self._with_open_requests or is_exiting(self.context, account):
             return False
         credit_limits = self._credit_limits.get(account, {})
@@ -177,6 +179,7 @@ class Lenders:
             reliable_legs(self.context, self.context.engine, legs),
             credit_limits,
         )
+        # `is_fresh`: every leg has an agreed price that is not stale.
         return free is not None and free >= amount and is_fresh(self.context, legs)
 
     @cached_property

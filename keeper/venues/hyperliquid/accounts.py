@@ -76,7 +76,7 @@ def dexes_sharing(dex: str, mode: str, markets: PerpMarkets) -> list[str]:
 
 def _holding(position: Mapping[str, Any], markets: PerpMarkets) -> MarginHolding:
     coin, size = position["coin"], decimal_of(position["szi"])  # szi: the signed size
-    underlying, multiple = underlying_of(coin)  # kPEPE: 1000
+    underlying, multiple = underlying_of(coin)  # the coin kPEPE is 1000 of the asset PEPE
     market = markets.by_coin.get(coin)
     # `tiers` are the maintenance rates by position size, and `lot` is the step of an order's size.
     return MarginHolding(
@@ -155,6 +155,7 @@ def spot_account(
         size, token = decimal_of(row["total"]), row.get("token")
         if size and token not in counted:
             underlying, multiple = underlying_of(row["coin"])
+            # A dollar stablecoin has an empty underlying.
             price = prices.get(token, ZERO if underlying else ONE)
             holdings.append(
                 MarginHolding(row["coin"], underlying, size * multiple, price / multiple, SPOT)

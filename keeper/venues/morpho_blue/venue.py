@@ -11,6 +11,7 @@ the policy receives.
 A market that cannot be read safely is quarantined (skipped), and its `problem` gives the reason.
 `contracts.coin` is the wrapped native token, and `contracts.factory` creates pre-liquidation
 contracts. `WATCH_PPM` is the health factor below which a position is near liquidation.
+`Sales` finds the swap routes that sell seized collateral.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -57,6 +58,7 @@ class _Borrower:
     key: bytes
     market: TrackedMarket
     pool: MorphoMarketState
+    """The market's total debt, its debt shares and its oracle price."""
     position: MorphoPosition
     names: Pair
     assets: tuple[Asset, Asset]
@@ -177,6 +179,7 @@ class MorphoVenue(IndexedVenue):
     def skipped(self) -> dict[str, str]:
         """Also list quarantined markets, and the number of markets outside the allowlist."""
         table = self._table
+        # `offsets` has the markets that the book has seen. `totals` is empty until one is read.
         markets = {
             market_id: table.markets[market_id]
             for market_id in table.offsets
@@ -275,6 +278,7 @@ class MorphoVenue(IndexedVenue):
             )
             for borrower in near
         )
+        # An `outdated` helper is version 1 of Close.vy, which cannot pre-liquidate.
         tasks = [
             self._task(borrower, *terms, head)
             for borrower in near
@@ -324,6 +328,7 @@ class MorphoVenue(IndexedVenue):
 
     def _task(self, borrower: _Borrower, close_factor: int, bonus_ppm: int, head: Header) -> Task:
         collateral, loan = borrower.names
+        # `Wide` is an integer of up to 128 bits, and `reserve` is the minimum bid.
         return Task(
             task=self._task_id(borrower.key, head.ref),
             account=self.account(borrower.key),
