@@ -167,6 +167,7 @@ def join(
         join_bond(home, to_checksum_address(admin_address), DEVNET_BOND)
         bonded = to_checksum_address(keys.address)
         typer.echo(f"{bonded} is bonded; the admin's key is in {home / ADMIN_KEY}", err=True)
+    # `quick_keys` selects weak, fast key encryption, which is for devnets only.
     run(home=home, log_level=log_level, quick_keys=True)
 
 
@@ -287,6 +288,7 @@ def _create_devnet_home(
             where="--rpc",
             remedy=f"its chains are {', '.join(map(str, defaults))}",
         )
+    # These files hold the bridge and light client settings that all keepers of the devnet use.
     shared = [running.folder / name for name in (playground.BRIDGES, LIGHT_CLIENTS)]
     home_folder.create(
         home,

@@ -3,7 +3,7 @@
 A leg is one balance, debt or position of an account. The book holds the legs of all accounts.
 A key is a leg's (kind, chain, venue, market), and its rate holds the constants that value it
 (marks.py). IMR and MMR are the initial and maintenance margin requirements, and R is the MMR after
-hedges are netted.
+hedges are netted. A perp's `quote` is the µUSD exchanged for its size.
 
 The product of a size a and a price p needs 128 bits before it is divided by d. A floating-point
 estimate of the quotient q is off by at most a few units, so the remainder r is small and wrapping
@@ -39,6 +39,9 @@ CHAINS_LIMIT = 60
 
 # The columns of `BookColumns.rates`: the fields of `Rate`, the size's scale and the chain's index.
 # A balance of a token with many decimals is stored as size · scale + quote; other scales are 1.
+# size · PRICE / DIVISOR is µUSD, and WEIGHT is the ppm of that value that counts towards equity.
+# A perp's margin ratio is max(MAINTENANCE, MAINTENANCE_FLOOR + CONCENTRATION · √size) + LATENCY,
+# and likewise for INITIAL. LATENCY is a surcharge for the time needed to reach the chain's funds.
 
 (
     KIND,

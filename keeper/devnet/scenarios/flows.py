@@ -259,6 +259,7 @@ class _FlowsScenario:
         """Move enough collateral to reach a target health, over the best current route."""
         facts = await read_chains(self.cluster)
         margin = self._margin(facts, self.owner)
+        # `requirement` is the maintenance margin after hedges are netted.
         required = _usdc_for(collateral_shortfall(margin.equity, margin.requirement, target_ppm))
         seconds = self._safe_seconds(facts, margin)
         graph = build_graph(self.cluster.spec, await self._lane_states(facts))
@@ -285,6 +286,7 @@ class _FlowsScenario:
         await self.actors.pledge_or_lock(flow, "prepare")
         if kill:
             await self._kill()
+        # The 0 is `late`, which has a bit set for each leg that is expected not to lock in time.
         played = ScenarioFlow(description, flow, COMMIT, 0, quote, margin.health_ppm)
         await self._finish(played, COMMIT, 60)
         return played
@@ -315,6 +317,7 @@ class _FlowsScenario:
         committee = self.actors.contract(self.hub, "Committee")
         epoch = await self.actors.read_integer(self.hub, committee, "Committee", "current")
         now = await self.actors.now()
+        # The second field distinguishes flows with identical legs. The last two are deadlines.
         terms = FlowTerms(epoch, 0, now + pledge_s if pledge_s else 0, now + lock_s)
         return make_flow(self.cluster.spec.id, terms, legs, min_lock_s=lock_s - pledge_s)
 
@@ -451,7 +454,7 @@ class _FlowsScenario:
         tables = {chain: chain_facts.table for chain, chain_facts in facts.items()}
         prices = {symbol(name): price for name, price in self.feeds.prices.items()}
         parameters = self.cluster.parameters.margin
-        ages = dict.fromkeys(tables, AGES_S)
+        ages = dict.fromkeys(tables, AGES_S)  # the assumed age of each chain's data
         return Engine(Marks(prices, funding(self.cluster.spec, tables), parameters, ages))
 
     def _margin(self, facts: Mapping[ChainId, ChainFacts], trader: Trader) -> AccountMargin:

@@ -243,6 +243,7 @@ async def wait_until_idle(
 
 def _leaving(traders: Sequence[Trader], record: RunRecord, options: Options) -> list[Trader]:
     """Return a few unaffected traders. If they keep their positions, only shorts qualify."""
+    # `on_hub` is the amount of a trader's deposit on the hub.
     healthy = [
         trader for trader in traders if trader.account not in record.liquidatable and trader.on_hub
     ]

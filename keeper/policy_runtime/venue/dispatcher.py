@@ -139,6 +139,7 @@ class ActDispatcher:
         ]
         for started in funded:
             # A liquidation that may be pending blocks its account; a delayed sale does not.
+            # `SINGLE_CALL_STEP` names a transaction that both liquidates and sells.
             is_single = self._store.stored_call(started.act.task, SINGLE_CALL_STEP) is not None
             account = dict(started.act.steps[0].blobs).get("account", b"") if is_single else b""
             self._running[started.act.task] = _Running(account, trio.current_time())
@@ -217,7 +218,7 @@ class ActDispatcher:
         finally:
             del self._running[task]
             if self._live:
-                self._venue.acted(task)
+                self._venue.acted(task)  # the account's next task gets a new id
                 self._just_ended.add(task)
 
     def _refuse(self, act: Act, fault: str) -> None:

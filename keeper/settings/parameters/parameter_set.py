@@ -4,6 +4,9 @@ encode() ── msgpack [version, sections as arrays in field order] ── dige
 
 The bytes come from network.json or an on-chain proposal, so they are untrusted. Decoding
 requires exact types, a canonical encoding and valid values (checks.py).
+
+The `clearing` section covers credits, withdrawals and transfers of profit and loss, `competition`
+the task auctions, and `rotation` the replacement of the committee between epochs.
 """
 
 from collections.abc import Sequence
