@@ -175,6 +175,7 @@ def _read_store(keeper: KeeperProcess) -> StoreFacts:
 def logged_failures(folder: Path) -> list[str]:
     """Return the failed components and conservation faults in the logs of a devnet's keepers.
 
+    A conservation fault means that the recorded balances do not add up, or exceed a vault's tokens.
     A keeper survives both, so a scenario's own assertions may not notice them.
     """
     failures: dict[tuple[Path, str], str] = {}

@@ -52,6 +52,7 @@ class GovernanceState:
     adopted: bytes = b""
     settled: bytes = b""
     why: str = ""
+    # `OmitDefault` fields are not encoded while they have their default.
     rule_set: OmitDefault[int] = 0
     due: OmitDefault[int] = 0
 
@@ -64,7 +65,7 @@ class GovernanceState:
         return self.rule_set == rule_set + 1
 
 
-_CODEC = Codec(GovernanceState, blank=GovernanceState())
+_CODEC = Codec(GovernanceState, blank=GovernanceState())  # `blank` is encoded as empty bytes
 decode = lru_cache(maxsize=8)(_CODEC.decode)
 
 

@@ -10,6 +10,7 @@ close is one liquidation, and a no-show is an award that is not executed.
 
 Rivals take the tasks that the policy leaves, so a low or late bid loses them. The regret of a task
 is its profit at its best moment for the minimum bid (`reserve`), less what the policy earned.
+The score's `places` holds the results per market, and `Wide` is a 128-bit integer.
 """
 
 import random

@@ -2,6 +2,9 @@
 
 A row is a list of values or an object. The rows form a list, or are one per line (JSON Lines). The
 list may be wrapped in objects, as in `{"candles": [...]}` or `{"result": {"list": [...]}}`.
+
+Numbers are kept as text. `is_header` takes a line's cells and number, and returns whether they are
+column names. A table's `titles` are texts around it that may name its market.
 """
 
 import re

@@ -1,12 +1,14 @@
 """`keeper account`: trade with a margin account, and show its state.
 
 With `--network`, `show` reads the chains' heads and estimates the margin. With a keeper's home, it
-shows the certified state; `certified` is false if an endpoint's logs do not match the agreed roots.
+shows the certified state; `certified` is false if an endpoint's logs do not give the hash of
+contract state that the committee agreed on for that chain (`differing` lists such chains).
 `trace` lists the keepers' decisions from the home's archive.
 
 A home is a keeper's directory of settings, keys and databases. The certified state is the newest
 view that the committee finalized. Here a leg is one collateral balance, debt or position of an
-account.
+account. The margin `requirement` is the maintenance margin after offsets between venues. An
+`outstanding` decision is sealed, but has neither been executed nor expired.
 """
 
 from dataclasses import asdict
@@ -202,7 +204,8 @@ def show(
 def _show_certified(name: str, home: Path, index: int, as_json: bool) -> None:
     state = load_state(home)
     account = account_id(state.spec, name, index)
-    # `tables` are each chain's latest contract events, and `rules` are the rules' stored states.
+    # `tables` hold each chain's contract state, as the latest event per key (such as a balance).
+    # `rules` are the states that the snapshot's rules keep between views.
     legs = accounts(state.spec, state.tables, state.agreed.rules).get(account, ())
     margin = state.margin(legs)
     value: dict[str, Any] = {

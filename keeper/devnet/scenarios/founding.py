@@ -5,6 +5,7 @@ a fifth bonds too little for a seat ─▶ prices fall ─▶ it wins awards ─
 the fifth raises its bond and a member leaves ─▶ ceremony ─▶ timelock ─▶ the next committee seals
 
 A seat is a place in the committee, and a ceremony is the distributed generation of its key.
+The plan is the deployment's configuration, mine.toml. The pools hold the keepers' unpaid rewards.
 The scenario uses no commands for the chains, their tokens and feeds, or the traders.
 """
 
@@ -158,7 +159,7 @@ async def prepared(folder: Path, cache: Path, hosts: Hosts) -> AsyncIterator[Fou
                     at,
                     home,
                     *ports,
-                    guard=chains.register_child,
+                    guard=chains.register_child,  # stops the operator's processes with the devnet
                     machine=machine,
                     variables=variables,
                 )

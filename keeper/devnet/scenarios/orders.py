@@ -9,7 +9,8 @@ the chains, the feeds and the faucet directly.
 
 An intent is an outcome that a user asks the client to reach. A rebate is what the winner pays back
 to the user. Its lock is the part of its bond that it loses if it does not deliver, and the second
-rank is the next best bidder.
+rank is the next best bidder. Value is `conserved` if the vaults' balances match their records, and
+profits and losses sum to zero.
 """
 
 import secrets
@@ -77,7 +78,7 @@ class OrdersScenario:
         custom, folder = self.custom, self.cluster.folder
         shutil.copy(Path(__file__).with_name("rebate_policy.py"), folder / "rebates.py")
         custom.home.mkdir()
-        custom.guard = self.cluster.guard
+        custom.guard = self.cluster.guard  # registers the process, to stop it with the devnet
         await custom.launch(JOIN)
 
         async def has_funds() -> bool:

@@ -6,7 +6,7 @@ Morpho rejects a repayment above the debt, so a whole debt is repaid by its shar
 Source: Morpho.sol 1.0.0, `repay` and `_isHealthy`.
 
 A `BridgeCall` is any unsigned transaction. With `below_ppm`, a helper contract repays only while
-the health factor is below that value.
+the health factor is below that value. `NO_DEBT` is the huge health factor of a debt-free loan.
 """
 
 from collections.abc import Sequence
@@ -40,6 +40,7 @@ class MorphoMarket:
         market_id: 32 bytes.
     """
 
+    # No Uniswap deployment or other sale routes: the guard does not sell this market's collateral.
     dex = None
     routes = MappingProxyType[str, object]({})
     liquidation_topic = LIQUIDATE_TOPIC

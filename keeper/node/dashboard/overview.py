@@ -7,7 +7,8 @@
 
 A standalone keeper supplies fewer sources, so its dashboard has fewer sections.
 
-A section is one panel of the page, and the verdict is the keeper's overall status.
+A section is one panel of the page, and the verdict is the keeper's overall status. Announced
+alerts have been raised and not resolved yet; they are stored, so a restart does not repeat them.
 """
 
 import json

@@ -10,7 +10,8 @@ status and never stops the runner.
 An oracle auction (OEV) sells the right to backrun a price update, and the bid is a tip that the
 transaction pays. The forecast view is the market data at the announced prices, and an act is the
 policy's decision to liquidate. `Close` is the flash-loan helper contract, and a `Whole` is all
-steps of an act as one call.
+steps of an act as one call. The runner is the venue's ordinary liquidator, which acts on prices
+that are already on the chain.
 """
 
 from collections import Counter
@@ -282,6 +283,7 @@ class OracleAuctionBidder:
 
     def _count(self, bid: BundleBid, receipt: Receipt, sender: bytes) -> None:
         """Count the profit of a mined bid. A reverted one paid only for gas."""
+        # `coins` are the prices of the tokens that a liquidation can move.
         earned = profit([receipt], sender, self._venue.coins).usd_e6
         if receipt.succeeded:
             self._venue.note_gas(receipt.gas_used)  # a bid cannot be simulated before its price

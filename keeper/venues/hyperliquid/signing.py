@@ -106,6 +106,7 @@ def user_action(kind: str, *, mainnet: bool, **fields: object) -> Action:
 
 def reduce_order(asset: int, size: Decimal, price: Decimal, client_id: str, *, buy: bool) -> Action:
     """Return a reduce-only, immediate-or-cancel order."""
+    # `wire` formats a number without an exponent or trailing zeros.
     order = {  # asset, is buy, price, size, reduce only, type, client order id
         "a": asset, "b": buy, "p": wire(price), "s": wire(size), "r": True,
         "t": {"limit": {"tif": "Ioc"}}, "c": client_id,

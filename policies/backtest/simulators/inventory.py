@@ -10,6 +10,9 @@ input after each price update.
 
 A liquidation that lacks funds counts as missed. The result is what the funds earned, less all fees.
 A policy that does nothing runs out of funds.
+
+In the score, `places` holds the results per market, `void` counts the actions that cannot be
+executed, and regret is the possible profit less the actual one. `Wide` is a 128-bit integer.
 """
 
 import hashlib
@@ -199,6 +202,7 @@ class InventorySimulator:
                         self._bridge(lane, int(numbers.get("amount", 0)), act)
 
     def _bridge(self, lane: BridgeQuote, amount: int, act: Act) -> None:
+        # `coin_cost` is the gas and the bridge's native-token fee, in the asset's unit.
         fee = ceil_div(amount * lane.fee_ppm, PPM) + lane.fee_fixed + lane.coin_cost
         if not fee < amount <= min(self._balances[lane.origin], int(lane.capacity)):
             self.score.void += 1
