@@ -250,7 +250,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     auctioned: bool = False
     """Whether an `Act` is a bid, whose `price` is the rebate for the user. If not, it fills now."""
     max_rebate: int = 0
-    """The highest useful bid in µUSD: the order's spread, or what this keeper's account can pay."""
+    """The highest useful bid in µUSD: input less output value, or what this keeper can pay."""
     gas_units: int = 0
     """The keeper's estimate of the gas of a delivery on the destination; 0: unknown."""
 

@@ -6,6 +6,9 @@
 AsyncWeb3 needs asyncio in three places, and each is overridden here: gathering a batch, waiting for
 a receipt, and the HTTP provider. CCIP-read (EIP-3668) is off, because it fetches URLs chosen by a
 contract.
+
+`Chain` is the keeper's own chain client, which does not use web3. An `Rpc` is one JSON-RPC
+endpoint, and a `RemoteFault` is the error for a failure of a remote service.
 """
 
 from collections.abc import Sequence

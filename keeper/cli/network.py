@@ -163,9 +163,11 @@ def verify(
         )
     rows |= pins
     rows["waits"] = f"a timelock of {plan.timelock_s:,} s for a new committee, as planned"
+    # This row is the total bond with which an outsider gets enough seats to stop consensus.
     rows[SEATS] = describe_takeover(
         plan.committee_size, parameters.rotation.seats, plan.min_bond, descriptor.RULE_SETS[-1]
     )
+    # This row is the dollar price that the parameters assume for the bonded native token.
     rows["bond value"] = plan_parameters.describe_bond_value(plan, timings, parameters)
     rows |= {"deployment": "not deployed yet", "unsafe_contracts": None}
     if _progress_file(path).exists():
@@ -289,7 +291,7 @@ async def _deploy(
                         market.symbol,
                         price_e8=0,  # the feed already exists
                         threshold_ppm=market.threshold_ppm,
-                        gap_ppm=market.gap_ppm,
+                        gap_ppm=market.gap_ppm,  # the price jump that the liquidity pool must cover
                         heartbeat_s=market.heartbeat_s,
                     )
                     for market in chain_plan.markets

@@ -9,6 +9,9 @@ balance of the keeper, not an Aave reserve. The ledger is the keeper's list of i
 A rescue's phase is APPLIED or REVERTED until finality, and then DONE or FAILED. A crossing is a
 transfer's asset with its origin and destination chains. An order is the owner's signed permission
 for an unwind; with `max_sold` it may also sell beyond the debt.
+
+A route is a crossing over one bridge. Its quote's `terms.value` is the bridge's fee in wei. A
+rescue's `sends` are its transactions, and `below_ppm` is the health factor below which it repays.
 """
 
 from collections import defaultdict, deque

@@ -7,6 +7,9 @@ that address is therefore known without trusting the deployer.
 A sale that is not a plain Uniswap path runs in a sandbox, a separate contract that holds only the
 collateral to sell. A pre-liquidation is Morpho's opt-in partial liquidation at a lower LTV. A
 `Read` is an `eth_call`.
+
+A `Dex` holds the addresses of one Uniswap v3 deployment. `is_router02` says that its router is a
+SwapRouter02 and not the original SwapRouter.
 """
 
 from collections.abc import Sequence

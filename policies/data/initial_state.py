@@ -6,7 +6,8 @@ depth have the same dollar value in every market.
 
 The state is a `MarketView`, the type that a policy receives. Its tasks are templates, from which
 the simulator opens a task for each unhealthy account. The simulator also computes the accounts'
-equity and margin, which are zero here. A perp's quote is the µUSD exchanged for its size.
+equity and margin, which are zero here. A perp's quote is the µUSD exchanged for its size. A `Wide`
+is an int of up to 128 bits.
 """
 
 import random

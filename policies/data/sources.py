@@ -73,6 +73,7 @@ def as_record(
     path = Path(source)
     day = DAYS.get(str(source)) if isinstance(source, str) or not path.exists() else None
     if day is None and (path.is_dir() or (path.exists() and _is_record(path))):
+        # `head_of` returns the header of a record, a dictionary.
         if path_seed is not None and (path.is_dir() or PATH_SEED not in head_of(path)):
             raise ValueError(
                 f"{path} already holds its ticks; name the price file instead, or convert it with"
@@ -134,6 +135,7 @@ def notes_in(record: Path) -> tuple[str, ...]:
 
 def _rewrite_with_accounts(record: Path, out: Path, accounts: int | HoldingsFile) -> None:
     """Write the ticks of a record again, with other accounts at its first prices."""
+    # `is_recorded`: a running keeper wrote the record; it was not converted from prices.
     if record.is_dir() or is_recorded(record):
         raise ValueError(
             f"{record}: --accounts needs a price file or converted record, not a node's record"
@@ -164,9 +166,9 @@ def prices_in(record: Path | str, market: str = "") -> Iterator[tuple[int, int]]
     selected = b""
     last, prices = -1, dict[bytes, int]()
     for entry in entries_in(record):
-        if isinstance(entry, RecordedMarket):
+        if isinstance(entry, RecordedMarket):  # one tick of a converted record
             at_ms, prices = entry.at_ms, dict(entry.prices)
-        elif isinstance(entry, Viewed):
+        elif isinstance(entry, Viewed):  # the input that a running policy received
             at_ms = entry.view.now_ms
             prices = {price.market: price.price for price in entry.view.prices}
         else:

@@ -157,6 +157,7 @@ class Client:
             raise ConfigError("choose either --short or --close", where="SIZE")
         listed = perps.read_market(self.connection, self._venue(chain), market)
         units = _units(size, listed.decimals, "SIZE")
+        # `renew` also replaces a credit that suffices now but might not at the fill.
         trade = perps.place_order(
             self.connection, listed, -units if short else units, close=close,
             worst_e8=_units(_usd(worst), PRICE_DECIMALS, "--worst", allow_zero=True),

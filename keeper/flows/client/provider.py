@@ -59,6 +59,7 @@ class FailoverProvider(JSONBaseProvider):
                     response = self._answer(url, method, params)
                 except RateLimited as error:
                     failures[url] = _RATE_LIMITED
+                    # `refused` says whether to retry. `last_resort` allows longer waits.
                     if self._limiters[url].refused(error.retry_after_s, attempt, last_resort=True):
                         limited.append(url)
                 except HttpFailure as error:

@@ -67,6 +67,7 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
             if parameter.init:
                 inner = f"{name}.{parameter.name}".lstrip(".")
                 before, after = getattr(old, parameter.name), getattr(new, parameter.name)
+                # An optional parameter is one with a default of 0, which means unset.
                 if not (is_optional(parameter) and before == 0 and after <= MAX_INITIAL_VALUE):
                     yield from _refusals(inner, before, after, limits)
     elif isinstance(old, tuple) and isinstance(new, tuple):
@@ -84,6 +85,7 @@ def _refusals(name: str, old: object, new: object, limits: BreakerParameters) ->
         elif field in DECREASE_ONLY_FIELDS and new > old:
             yield f"{name} cannot rise from {old} to {new}: venues would accept more than it covers"
         elif field not in IDENTIFIER_FIELDS:
+            # `scenarios` holds the price moves of the margin stress tests, also in ppm.
             min_step = MIN_STEP_PPM if field.endswith("_ppm") or field == "scenarios" else MIN_STEP
             refused = refused_step(old, new, limits, min_step)
             if refused is not None:

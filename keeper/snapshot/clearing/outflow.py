@@ -7,6 +7,8 @@ Deposits offset withdrawals, so moving funds in and out does not use up the limi
 contract counts only the payments that it is asked to allow. This module sees every outflow,
 including exits, the withdrawals that need no keeper. Queued tokens belong to large payments that
 wait out a delay in the vault.
+
+`BigInt` (an int of any size) and `Inline[T]` (a T without a list of its own) only set the encoding.
 """
 
 from collections.abc import Iterable, Mapping
@@ -38,6 +40,7 @@ def advance(context: Context, windows: Windows, now: int) -> dict[Place, Window]
         for token in spec.tokens:
             total, place = totals.get(token.address, 0), (spec.id, token.address)
             previous = NetOutflow(token.address, *windows.get(place, (now, total, total)))
+            # `left` is the last balance. `flow` adds a change, in a new window if the old ended.
             updated = previous.flow(total - previous.left, now, context.parameters.breakers)
             after[place] = updated.began, updated.before, updated.left
     return after

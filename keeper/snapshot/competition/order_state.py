@@ -6,7 +6,8 @@ A rank is a bidder's place in the award, and a lock is the part of its bond that
     OrderTask ─▶ OrderAward ─▶ Rebate ─▶ OrderResult
     open for bids    one rank's turn    owed to the user    kept for `keeper auction list`
 
-Amounts are in µUSD, locks in the bond's smallest unit, and times in unix seconds.
+Amounts are in µUSD, locks in the bond's smallest unit, and times in unix seconds. A `BigInt` is an
+int that may exceed 64 bits.
 """
 
 from dataclasses import dataclass

@@ -5,6 +5,9 @@ The position book is the in-memory table of all borrowers' scaled balances:
     balance key = reserve id << 1 | is debt          column = eMode << 8 | balance key
 
 Collateral that the user has not enabled is left out, and so is a user without debt.
+
+A market is the pool with its reserves, and terms are risk parameters such as liquidation thresholds
+and bonuses. A forecast price is one that the oracle is expected to report but has not yet.
 """
 
 import math
@@ -119,6 +122,7 @@ class PoolReader:
         }
         self._indexes |= indexes
         assets = [reserve.asset for reserve in market.reserves]
+        # `bounded_price` decodes an oracle response. A missing or out-of-range price becomes 0.
         prices = dict(zip(assets, map(bounded_price, outputs), strict=False))
         self.state, self._priced_at = replace(self.state, prices=prices), head.ref
 
@@ -222,6 +226,7 @@ class PoolReader:
         return [Read(market.pool, _EMODE + argument), *balances]
 
     def _used_reserves(self, balance_keys: Sequence[int]) -> aave_v3.AaveDeployment:
+        # `with_reserves` keeps only the reserves in a bitmap of reserve ids.
         return self.state.market.with_reserves(sum({1 << (key >> 1) for key in balance_keys}))
 
     def _check_reads(self, user: bytes, balance_keys: Sequence[int]) -> list[Read]:
