@@ -276,6 +276,8 @@ def _missing_gas(
     origin, destination = quote.crossing.origin, quote.crossing.destination
     bridge = quote.bridge.address(quote.crossing)
     send = estimates.with_approval(origin, CallKind.BRIDGE_SEND, bridge)
+    # `terms.value` is the bridge's fee in the native token. With an `AttestedBridge`, the sender
+    # also pays to deliver a signed proof on the destination chain.
     needs = [(origin, send, quote.terms.value, "send")]
     if isinstance(quote.bridge, AttestedBridge):
         delivery = estimates.units(destination, CallKind.BRIDGE_DELIVERY, bridge)

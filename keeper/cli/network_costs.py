@@ -54,6 +54,7 @@ def member_costs(
     hub = (header + transfer) * hub_gas
     venue = (header + CREDIT_RENEWALS_PER_DAY * credit / members) * venue_gas
     gas = DAYS_PER_MONTH * (hub + venue)
+    # `FEE_PPM` is the venue's trading fee, of which the members get `MEMBER_FEE_PERCENT`.
     fee_share, settlement = FEE_PPM / PPM * MEMBER_FEE_PERCENT / 100, transfer * hub_gas
     income_per_dollar = (fee_share - settlement / trade) / members
     total = server + rpc + gas

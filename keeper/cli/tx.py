@@ -189,7 +189,8 @@ def advice(task: LedgerTask) -> str:
         case Status.SUPERSEDED | Status.DROPPED:
             reason = task.outcome.reason
             return "It was not executed." + (f" {long(reason)}" if reason else "")
-        case Status.RECORDED | Status.REHEARSED | Status.REFUSED:  # none of them is mined
+        # RECORDED is accepted but not mined, REHEARSED only simulated, and REFUSED never stored.
+        case Status.RECORDED | Status.REHEARSED | Status.REFUSED:
             return "It is still open: a running keeper checks it at every block."
 
 

@@ -60,7 +60,7 @@ class KeeperProcess:
     command: list[str] = field(default_factory=keeper_command)
 
     async def start(self) -> None:
-        """Run `keeper run` on this home."""
+        """Run `keeper run` on this home. `--quick-keys` selects weak, fast key encryption."""
         with (self.home / "keeper.log").open("ab") as output:
             self.process = await trio.lowlevel.open_process(
                 [

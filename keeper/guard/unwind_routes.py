@@ -68,6 +68,7 @@ class SandboxSale:
 
         sources: dict[str, RouteSource] = {}
         for name in table:
+            # `call_plugin` returns None if the call fails or times out, and records the problem.
             sources |= await self.sales.call_plugin(name, partial(load, name)) or {}
         return sources
 

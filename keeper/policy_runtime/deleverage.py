@@ -162,7 +162,7 @@ class DeleverageRunner(PolicyLoop):
         """Send one reduction, at most once per position state, even across a restart.
 
         The idempotency key includes the entry cost (`leg.quote`), so a position that regrows to
-        the same size gets a new key.
+        the same size gets a new key. `leg.funding` is the funding index at its last settlement.
         """
         leg, tries = reduction.leg, self._tries.get(act.task, 0)
         name = f"{leg.chain}|{leg.size}|{leg.quote}|{leg.funding}|{tries}".encode()
@@ -173,7 +173,8 @@ class DeleverageRunner(PolicyLoop):
             fills_immediately = await fill_fee(chain, leg.venue) is None
             call = step_call(reduction.step(), immediate=fills_immediately)
             head = await chain.head()
-            # An intent is the executor's request to send one transaction.
+            # An intent is the executor's request to send one transaction. The profile sets its
+            # sending account, lifetime and fee cap.
             intent = DELEVERAGE_PROFILE.intent(
                 key, call, head.timestamp + DELEVERAGE_PROFILE.lifetime_s, act.why
             )

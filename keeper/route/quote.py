@@ -142,12 +142,14 @@ def problem_of(graph: Graph, request: RouteRequest) -> Problem:
     """Return the optimiser's problem of a request over a usable graph."""
     places, limits = priced_places(graph, request), limits_of(request)
     index = {place: at for at, place in enumerate(places)}
+    # A lane's group is the index of its verifier's limit, or -1 for none.
     group = {verifier: at for at, (verifier, _) in enumerate(limits)}
     pools = [solver_model_of(swap, index, group=-1, limit=0) for swap in graph.swaps]
     pools += [
         solver_model_of(lane, index, group.get(lane.verifier, -1), lane.available)
         for lane in graph.lanes
     ]
+    # The solver maximises the sum of `worth` × amount, so only the destination counts.
     worth = tuple(float(place == request.destination) for place in places)
     holdings = tuple(float(request.amount) * (place == request.origin) for place in places)
     return Problem(worth, holdings, tuple(pools), tuple(float(limit) for _, limit in limits))
@@ -270,6 +272,7 @@ def _cheapest_first(
     """Redistribute the flows of parallel lanes without slippage, cheapest lane first.
 
     An interior point method leaves a small flow on a lane that is only slightly more expensive.
+    A lane's `curvature` sets its slippage; 0 means none.
     """
     limited = {verifier for verifier, _ in request.exposure}
     groups: dict[tuple[Place, Place], list[Edge]] = {}
@@ -417,6 +420,7 @@ def check_quote(graph: Graph, request: RouteRequest, answer: Quote, allowed_ppb:
     if leftovers:
         place, amount = min(leftovers.items())
         return f"the plan leaves {amount} on chain {place.chain}"
+    # `certificate.value` is the output that the certificate claims.
     if balances.get(request.destination, 0) < max(answer.delivered, answer.certificate.value):
         return "the plan does not deliver what it claims"
     return check_bound(problem_of(usable_graph, request), answer.certificate, allowed_ppb)

@@ -65,6 +65,7 @@ class Preparer:
         Raises:
             RemoteFault: the chain cannot be read.
         """
+        # `in_sequence` combines calls into one that simulates them in order, by a state override.
         sequences = {
             intent.key: in_sequence(self._sender, map(self._call, (intent, *later)))
             for intent in intents

@@ -2,7 +2,8 @@
 
 The trigger is the health factor below which the guard acts; it is higher for funds that take longer
 to arrive, and never below the owner's floor. A pair is two perpetual positions (legs) that hedge
-each other. A record is a file of recorded market data.
+each other. A record is a file of recorded market data. Its notes are the corrections and warnings
+about that data.
 """
 
 import random
@@ -162,6 +163,7 @@ def backtest(
             cases = loans_of(load(record_file)[0], market, rng)
             lowest = min(case.health_ppm for case in cases)
         guarded = replay(cases, settings, prices_in(record_file, market), block_time)
+        # `FIXED_RULE` acts below a health factor of 1.10, and `AUTO` takes its target, 1.20.
         baseline = GuardSettings(floor_ppm=PPM, target_ppm=AUTO, daily_limit=settings.daily_limit)
         fixed = replay(cases, baseline, prices_in(record_file, market), block_time, FIXED_RULE)
         notes = notes_in(record_file)

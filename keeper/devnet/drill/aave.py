@@ -244,6 +244,7 @@ class _Session:
                 ]
                 reason = outcome.fault or "; ".join(skips) or reason
                 break
+            # `act_fault` returns why the keeper rejects the act, or an empty text.
             reason = act_fault(view, acts[0])
             if reason:
                 break

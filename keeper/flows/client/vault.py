@@ -1,6 +1,7 @@
 """Deposit into and withdraw from a vault, the contract that holds a chain's collateral.
 
-An upgrade adds a successor vault, so a chain can have several.
+An upgrade adds a successor vault, so a chain can have several. An owner can have several margin
+accounts, and `connection.index` is the number of the one in use.
 """
 
 from collections.abc import Sequence

@@ -5,7 +5,8 @@ order auctions ─────▶ whether it is auctioned, and the highest rebat
 margins ────────────▶ whether a delivery brings what its account needs, and until when
 
 The policy chooses the cross-chain orders that this keeper delivers from its own funds. Its bid for
-an auctioned order is a rebate. A delivery may be a deposit that saves a margin account.
+an auctioned order is a rebate to the user. A delivery may be a deposit that saves a margin account.
+The settler is the ERC-7683 contract on the destination chain. `api.Wide` is a 128-bit integer.
 """
 
 from collections.abc import Mapping
@@ -95,6 +96,8 @@ def needed_ms(
         or deliverable.output_asset not in prices
     ):
         return 0
+    # Below the health factor `near_ppm`, an account counts as near liquidation.
+    # `requirement` is its maintenance margin.
     if margin.health_ppm >= parameters.margin.near_ppm:
         return 0
     shortfall = collateral_shortfall(

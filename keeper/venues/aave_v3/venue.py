@@ -8,6 +8,7 @@ The helper contract is Close.vy. The book holds all borrowers' balances in memor
 market data of one block that the policy receives. `shadow` means that nothing is sent, and a
 missing helper is then simulated. Deferred sales wait for a swap route or for a reserve's liquidity.
 The state's values are in 10**-8 USD, so `// 100` gives µUSD. Its `funds` are the keeper's own.
+`depth` is the price impact of a sale by its size, and `Wide` is a 128-bit integer.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -253,6 +254,7 @@ class AaveVenue(IndexedVenue):
                     "the oracle has no usable price; its users are skipped"
                 )
         reasons |= {f"0x{user.hex()}": reason for user, reason in self._refusals.items()}
+        # A correction is stored where the pool's own health factor differs from the book's.
         if count := len(self.book.corrections):
             reasons["audit"] = f"the local health factor of {count} accounts needed a correction"
         return reasons
@@ -320,6 +322,7 @@ class AaveVenue(IndexedVenue):
         if builder.atomic:
             borrowers = [b for b in borrowers if b.is_liquidatable and builder.takes_a_tokens(b)]
         else:
+            # `_at_risk` lists the borrowers just above health 1, ranked by closeness and profit.
             at_risk = self._borrowers_of(self._at_risk[:MAX_CANDIDATES])
             borrowers += [b for b in at_risk if b.account_data.health_ppm < WATCH_PPM]
             # Without any of a borrower's debt tokens, there is no collateral to sell either.
@@ -399,6 +402,8 @@ class AaveVenue(IndexedVenue):
     def call(self, step: Step, before: Sequence[Receipt], tries: int = 0) -> Call:
         """Return the call of one step. A sale sells what the liquidation before it seized.
 
+        `tries` counts the sale's earlier failures. More failures allow a larger loss, up to a cap.
+
         Raises:
             ValueError: the step names another venue, or a pair without a route.
         """
@@ -439,6 +444,7 @@ def _rounded_up(size: int) -> int:
 def _account_row(borrower: Borrower) -> Account:
     health = borrower.account_data.health_ppm
     packed = b"".join(leg.pack() for leg in borrower.legs)
+    # The three margin requirements (initial, maintenance, netted) do not apply to a loan.
     return Account(
         account_of(borrower.user),
         equity=health - PPM,

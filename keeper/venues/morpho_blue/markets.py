@@ -99,7 +99,7 @@ class MarketTable:
     def __init__(self, contracts: MorphoContracts, names: TokenMetadata) -> None:
         self.markets: dict[bytes, TrackedMarket] = {}
         self.offsets: dict[bytes, int] = {}
-        """Market → its first column in the position book."""
+        """Market → its collateral column in the position book. The next holds its debt shares."""
         self.token_prices: dict[bytes, int] = {}
         self.invalid: set[bytes] = set()
         """Ids that name no market, and addresses that are not pre-liquidation contracts."""

@@ -86,6 +86,7 @@ class DeleverageSimulator:
         """Apply the policy's reductions at the prices of its view."""
         for act in decisions:
             for step in act.steps if isinstance(act, Act) else ():
+                # `blobs` and `numbers` are the step's named byte and integer arguments.
                 bytes_args, size = dict(step.blobs), int(dict(step.numbers).get("size", 0))
                 account, market = bytes_args.get("account", b""), bytes_args.get("market", b"")
                 if step.kind != "reduce" or account not in self._own or size <= 0:
