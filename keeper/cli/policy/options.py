@@ -32,7 +32,7 @@ class ProgressCallback(Protocol):
 
 
 PolicyName = Annotated[
-    str, typer.Argument(help="An installed name, module:Class, or FILE.py:Class.")
+    str, typer.Argument(help="An installed name, module:Class, or NAME.py:Class.")
 ]
 ConfigFile = Annotated[
     Path | None, typer.Option("--config", help="JSON or TOML file with the policy's settings.")
