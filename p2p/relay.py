@@ -82,6 +82,7 @@ class Relay:
     """
 
     def __init__(self, seed: bytes, me: bytes) -> None:
+        # `seed` is this keeper's Ed25519 private key, and `me` is its peer id.
         self._seed, self._me = seed, me
         self._stamp = 0
         self._connections: dict[bytes, frozenset[bytes]] = {}

@@ -1,4 +1,7 @@
-"""A chain's status, derived from its follower's events: the newest blocks and any errors."""
+"""A chain's status, derived from its follower's events: the newest blocks and any errors.
+
+The follower is `Chain.run`, which reads new blocks from the RPC endpoints.
+"""
 
 from collections.abc import Callable
 

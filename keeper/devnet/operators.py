@@ -93,6 +93,7 @@ class Operator(KeeperProcess):
                 cwd=self.home.parent,
                 env=self._environment,
             )
+        # `guard` registers the process to be stopped when the devnet exits.
         if self.guard is not None:
             await self.guard(self.process.pid)
 

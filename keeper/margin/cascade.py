@@ -70,6 +70,7 @@ def market_depth(open_sizes: Mapping[RateKey, int], marks: Marks) -> int:
     underlyings = marks.parameters.underlyings
     notional = [0] * len(underlyings)
     for key, size in sorted(open_sizes.items()):
+        # A rate holds the key's price, and the divisor that turns size · price into µUSD.
         rate = marks.rate_of(key)
         notional[rate.underlying] += size * rate.price // rate.divisor
     traded = [(g, u.depth) for g, u in zip(notional, underlyings, strict=True) if g and u.depth]
@@ -88,6 +89,9 @@ def sum_of_depths(parameters: MarginParameters) -> int:
 def margins_of(accounts: Sequence[tuple[AccountMargin, int, int]]) -> Margins:
     """Convert margins, each with its gross notional and net price exposure, to arrays."""
     count = len(accounts)
+    # `imr` and `mmr` are the initial and maintenance margin, summed over venues.
+    # `initial_requirement` and `requirement` are the same after offsets between venues and price
+    # scenarios. `initial_equity` counts only a part of unrealised profit.
     rows = [
         (
             *(m.equity, m.initial_equity, m.imr, m.mmr, m.requirement, m.initial_requirement),

@@ -2,6 +2,9 @@
 
 A package adds a kind with an entry point in the group `keeper.venues`. It runs inside the node and
 is fully trusted. A policy's decisions on it are checked like all others.
+
+`perp_v2` is Perpetual Protocol v2. A `Kind` parses a venue's section of keeper.toml (a `Row`) and
+opens the venue.
 """
 
 from importlib.metadata import entry_points

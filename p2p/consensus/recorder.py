@@ -79,6 +79,7 @@ class RecordingApplication:
     def propose(self, candidate: Candidate) -> Proposed | NotYet | None:
         """Return the inner answer."""
         proposed = self._inner.propose(candidate)
+        # `root` is the Merkle root of the payload's decisions; `missing` names the awaited data.
         if isinstance(proposed, Proposed):
             self._recorder.answer("propose", proposed.payload)
             self._recorder.answer("root", proposed.root)

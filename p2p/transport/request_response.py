@@ -82,6 +82,7 @@ class RequestServer:
     """
 
     def __init__(self, gate: Gate) -> None:
+        # The gate knows each peer's role, and holds the size, rate and concurrency limits.
         self._gate = gate
         self._handlers: dict[StreamProtocol, Handler] = {}
         self._running: Counter[bytes] = Counter()

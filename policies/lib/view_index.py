@@ -5,6 +5,9 @@ balance, debt or position of an account.
 
 A check (`price_fault`, `breaker_fault`) returns the reason not to act, or an empty string. A
 missing price always fails the check.
+
+A task's `market` is the debt asset to repay or the perpetual to close. Its `terms` hold the
+liquidation bonus per collateral asset or perpetual, and `loan` is the flash loan available.
 """
 
 from collections.abc import Collection
@@ -69,6 +72,7 @@ class ViewIndex:
     def sale_curves(self, task: Task, asset: bytes) -> list[Depth]:
         """Return the price impact curves for selling an asset into the task's debt asset."""
         curves = self.depth.get((task.chain, asset), ())
+        # `bought` is the asset that the sale yields; empty means whichever the task repays.
         return [curve for curve in curves if curve.bought in (b"", task.market)]
 
     def legs_at(self, account: Account, task: Task) -> list[Leg]:

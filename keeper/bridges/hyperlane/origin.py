@@ -103,6 +103,8 @@ class WarpOrigin:
 
     def _delivery(self, proven: ProvenMessage) -> BridgeCall:
         route, transfer = self._transfer(proven.message)
+        # `process` builds the Mailbox call that delivers the message, with its proof and
+        # signatures (`metadata`). A crossing is an asset with its origin and destination chains.
         return process(
             route.deployment(transfer.crossing.destination), proven.metadata, proven.message
         )

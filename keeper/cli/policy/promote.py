@@ -51,6 +51,8 @@ def promote_home(
     if to not in MODES:
         raise ConfigError(f"unknown mode {to!r}", where="--to", remedy=f"one of {', '.join(MODES)}")
     before = load(home)
+    # `policy_modes` maps each kind to its policy's name and effective mode. `Config.modes` has only
+    # the entries written in [modes].
     is_current = before.policy_modes.get(kind, {}).get("policy") == policy
     old_mode = before.mode_of(kind) if kind in before.policy_modes else "off"
     old_rank, new_rank = MODES.index(old_mode), MODES.index(to)

@@ -4,6 +4,10 @@ A rescue is one action of the guard, such as a repayment, a transfer or a sale o
 trigger is the health factor below which the guard acts. An open delta is the value by which the two
 sides of a hedge differ. An account is `endangered` while it is below its trigger, and `shortage`
 names what prevents a full rescue. `live` is whether the keeper may send transactions.
+
+`planned` holds an account's settings, last read state and spending; it is None before the first
+reading. That state is a `Position` for a loan, and a `MarginState` for an exchange account.
+`OVERDUE` means that a pending rescue has missed its deadline.
 """
 
 from collections.abc import Iterator, Sequence

@@ -18,6 +18,10 @@ turns grow with the backlog.
 
 A header summarizes one view's snapshot. A void is an `Attestation` decision that cancels an award
 because the account is healthy again. An intent is a request to the transaction executor.
+
+`Authorizations` finds a decision's proof: the view's seal, or the votes that finalized the view
+where a contract does not trust the threshold key. `SETTLEMENT_PROFILE` sets an intent's sending
+account, fee cap and default lifetime.
 """
 
 import math
