@@ -1,4 +1,8 @@
-"""Query the HTTP services of bridges: fee quotes, limits and attestations (signed proofs)."""
+"""Query the HTTP services of bridges: fee quotes, limits and attestations (signed proofs).
+
+A `Crossing` is an asset with its origin and destination chains. `LaneTerms` are a bridge's fees and
+largest amount for one crossing.
+"""
 
 import json
 from collections.abc import Awaitable, Callable, Mapping

@@ -155,6 +155,7 @@ def _print(result: Portfolio, moves: Sequence[Decimal]) -> None:
         # The distance is the adverse price move, as a fraction, that liquidates the account.
         distance = "" if account.distance is None else f"{account.distance:.1%}"
         outcomes = [view.outcome_text(account, move) for move in moves]
+        # `view.micro` converts dollars to µUSD.
         rows.append(
             [name, position, approx_dollars(view.micro(account.equity)), price, distance, *outcomes]
         )

@@ -11,7 +11,7 @@ each vault's outflow limits in the same list.
 Snapshots checks seals, Breaker is the circuit breaker, and Awards executes liquidations. Vault
 holds collateral, Escrow holds the legs of flows, and Intents settles cross-chain orders. Perps is
 the trading venue, and House takes requests for its liquidity pool. The governor sets a breaker's
-limits.
+limits. `bind` gives a contract the address of its breaker, or of the vault whose limits apply.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,7 +25,7 @@ from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
 
 HOURLY_LIMIT_UUSD = 10_000_000 * 10**6
-"""A vault's hourly limit per token in µUSD, for releases and separately for transfers."""
+"""A vault's hourly limit per token in µUSD, for withdrawals and separately for transfers."""
 HOUR_S = 3_600
 ESCAPE_S = 7 * 86_400
 """Time after an order's deadline from which it can be refunded without keepers."""

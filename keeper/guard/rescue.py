@@ -106,7 +106,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         arrived_s: when a transfer was first seen at its destination; 0 if that was not observed.
         ended_s, result: when it ended, and its transaction hash or the cause of its failure.
         departure: the hash of the transaction that sent a transfer, once that is final.
-        source: the id of its `FundingSource`.
+        source: the id of the option that it uses to improve the account, such as USDC on Base.
         fee: the maximum that a bridge takes in addition to `amount`.
         cost: the estimated gas, bridge fee and slippage.
         below_ppm: a conditional repayment takes effect only below this health factor.
@@ -159,7 +159,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         return self.paid_from
 
     def key(self, index: int) -> bytes:
-        """Return the executor's idempotency key for one of its transactions."""
+        """Return the idempotency key that keeps one of its transactions from being sent twice."""
         return keccak(b"guard" + self.id + index.to_bytes(2, "big"))
 
     def changed(self, **fields: object) -> "Rescue":

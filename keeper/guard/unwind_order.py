@@ -42,7 +42,8 @@ class UnwindOrder:
     Args:
         owner, collateral, debt: addresses of the borrower, the token sold and the token repaid.
         below_ppm: the order applies only below this health factor.
-        above_ppm: the health factor must not end above this. `NO_DEBT` lifts either limit.
+        above_ppm: the health factor must not end above this. `NO_DEBT`, the health factor of an
+            account without debt, lifts either limit.
         slip_bps: the maximum slippage of the sale against the oracle price.
         until: its expiry, in unix seconds.
         version: of the helper contract. The remaining fields apply from version 2.

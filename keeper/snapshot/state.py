@@ -2,12 +2,12 @@
 
     prices        last agreed price per market
     registry      account → (index in the accounts' Merkle tree, sequence number, legs hash)
-    rules         canonical bytes per decision rule
+    rules         the encoded state of each rule that makes decisions, such as awards, by name
     outstanding   decisions sealed but not yet seen on their chain, nor expired
 
 It omits the accounts' legs (balances, positions and debts) and margins, which follow from the cut
-and the prices. The header contains its hash, so a lagging keeper can fetch it from any peer and
-verify it. `SelfKeyed`, `CacheEncoding` and `Inline` affect only the encoding.
+and the prices. The snapshot's header contains its hash, so a lagging keeper can fetch it from any
+peer and verify it. `SelfKeyed`, `CacheEncoding` and `Inline` affect only the encoding.
 """
 
 from collections.abc import Mapping

@@ -1,9 +1,9 @@
-"""Send a command's transactions exactly once, however often the command is repeated.
+"""Send a command's transactions so that repeating an interrupted command sends none twice.
 
     calls ─▶ noted by an earlier run? ─────── yes ─▶ the same bytes again ──┐
                     └ no ─▶ estimate ─▶ nonce ─▶ sign ─▶ note on disk ──────┴▶ endpoints ─▶ mined
 
-A running keeper sends through the executor instead. A command may end before a slow chain has mined
+A running keeper sends through executor.py instead. A command may end before a slow chain has mined
 its transaction, so it stores the signed bytes, called a note, in a file beside the keeper's keys.
 The note is removed when the transaction is seen mined or all endpoints refuse it. It is kept if an
 endpoint does not answer, because the transaction may then be pending.
@@ -45,6 +45,7 @@ _NONCE_TRIES = 3
 _NONCE_CLASH = re.compile("nonce too low|underpriced", re.IGNORECASE)
 _NO_FUNDS = re.compile("insufficient funds", re.IGNORECASE)
 _FEE_SCHEDULE = Schedule()
+"""The default fee settings. `gas_ppm` is the gas limit as a share of the estimate."""
 
 
 class PendingTransactions:
@@ -197,6 +198,7 @@ class CliSender:
         gas = fees.gas_limit(
             simulation.gas, max(send.min_gas, ppm_ceil(simulation.gas, _FEE_SCHEDULE.gas_ppm))
         )
+        # `cautious_fees` raises the endpoints' suggested base fee to at least the head's.
         offer = fees.first_offer(
             _FEE_SCHEDULE, fees.cautious_fees(await self.chain.fees(), head.base_fee)
         )

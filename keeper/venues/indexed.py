@@ -11,6 +11,8 @@ that the liquidation policy receives, and an act is the policy's decision to liq
 The runner is the liquidator's loop (keeper/policy_runtime/venue). The helper is the contract that
 liquidates and sells in one call (close_contract.py). Terms are the slowly changing inputs of a
 liquidation, such as risk parameters and liquidity. Depth is the price impact of a sale by its size.
+`Sales` finds and quotes the routes that sell collateral. A route other than a Uniswap path runs in
+the sandbox, a separate contract that holds only the tokens for sale.
 """
 
 from abc import ABC, abstractmethod
@@ -61,6 +63,7 @@ class IndexedVenue(ABC):
     def __init__(
         self, chain: Chain, book: PositionBook, sales: Sales | None, place: bytes, gas_units: int
     ) -> None:
+        """`place` identifies the market, so that the task ids of two markets differ."""
         self.chain, self.book, self._sales = chain, book, sales
         self.shadow, self.lacks, self.refused = False, "", ""
         """Whether nothing is sent; what live mode still needs; why liquidations are refused."""
@@ -129,7 +132,7 @@ class IndexedVenue(ABC):
 
     @abstractmethod
     def _unit_values(self) -> Mapping[int, UnitValue]:
-        """Return the value of each of the book's columns."""
+        """Return the dollar value of one unit of each column: an asset as collateral or as debt."""
 
     @abstractmethod
     def _needed_sales(self, keys: Sequence[bytes]) -> tuple[dict[Pair, int], dict[bytes, Asset]]:

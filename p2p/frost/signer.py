@@ -19,7 +19,9 @@ member's FROST `Identifier` is its index + 1, and `boot` numbers its process sta
 
 `leaders(view)[0]` coordinates at once, and `leaders(view)[k]` takes over after k · fallback_s
 without a seal. Each retries with other signers (`p2p.frost.roast`). A nonce is reserved for one
-coordinator, so several can work concurrently.
+coordinator, so several can work concurrently. A coordinator's `waiting` lists its open attempts
+with the signers that have not answered. It `is_blocked` if each of them includes a signer that
+refused or sent an invalid share.
 
 Every retry and takeover takes a token from one bucket, the retry budget. A seal refunds its view's
 tokens, and otherwise the bucket refills slowly, so a backlog does not increase the traffic.
@@ -358,7 +360,7 @@ class SealSigner:
             session = SigningSession(self._group, SigningPackage(state.digest, commitments))
         except ValueError as error:
             return ShareRefused(member, Reason.MALFORMED, str(error))
-        nonces = self._pool.take(Identifier(member + 1), own[0].handle)
+        nonces = self._pool.take(Identifier(member + 1), own[0].handle)  # handle: the nonce's id
         if nonces is None:
             return None
         if nonces.commitments != own[0].commitments:

@@ -3,7 +3,9 @@
 A hedged pair is a long and a short (its legs) in one asset. If one leg shrinks, the guard reduces
 the other to match it, by the rules in `pairs.py`. The open delta is the value by which the legs
 differ. An account's `Protection` is the status that commands, metrics and alerts show for it.
-`reserves` are the keeper's balances that several accounts may draw on.
+`reserves` are the keeper's balances that several accounts may draw on. `HedgeInputs` holds the
+time, the accounts' venue readings and the guard's recorded actions. `run_blocking` runs a function
+that waits for the disk.
 """
 
 from collections.abc import Mapping
@@ -84,7 +86,11 @@ class HedgeMonitor:
     def apply_pair_status(
         self, key: bytes, protection: Protection, now_s: int, *, live: bool
     ) -> Protection:
-        """Lower an account's status if its pair has an open delta or a leg cannot be reduced."""
+        """Lower an account's status if its pair has an open delta or a leg cannot be reduced.
+
+        An open delta gives RESCUING while the legs are being matched, otherwise DEGRADED (not fully
+        protected), and OVERDUE after the timeout or if the keeper is not live.
+        """
         for status in self.pairs_of(key):
             state = protection.state
             if status.open_since_s is not None:

@@ -25,6 +25,7 @@ async def submit_evidence(
 
     The executor sends the transaction, and the chain's watcher supplies the latest block time.
     An intent is a request to the executor, and `MODE_OFF` means that the keeper is not live.
+    `SLASHING_PROFILE` sets the transaction's sending account, lifetime and fee cap.
     """
     for delay_s in (0, *RETRY_DELAYS_S):
         await trio.sleep(delay_s)

@@ -8,7 +8,7 @@ class LiquidationParameters:
     """The close factor, bonus and rate limit of liquidations.
 
     Ratios are in parts per million (ppm), and values in millionths of a dollar (µUSD). Fields that
-    end in `_blocks` are in seconds, or in blocks for generation 1 contracts.
+    end in `_blocks` are in seconds, or in blocks for the first release of the contracts.
 
     Args:
         target_health_ppm: the health factor that a partial liquidation restores.

@@ -54,8 +54,10 @@ def clearing_sums(network: NetworkSpec, tables: Tables, rules: Mapping[str, byte
     Args:
         network: the contents of network.json.
         tables: each chain's contract events at the cut.
-        rules: the previous snapshot's rule states, which include the ledger of settled results.
+        rules: the previous snapshot's rule states: the bytes that each decision rule passes on to
+            the next snapshot. They include the ledger of settled results.
     """
+    # Book the transfers executed by the cut. Without the chains' times (`{}`), none expires.
     ledger = decode(rules.get(LEDGER_STATE, b"")).advance(tables, {})
     vault_totals: dict[tuple[ChainId, bytes], int] = {}
     queued: dict[bytes, int] = {}

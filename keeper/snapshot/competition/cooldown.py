@@ -40,7 +40,7 @@ def cooldown_of(
         keeper: its operator address.
         now: unix seconds.
     """
-    state = agreed.rules.get("award", b"")
+    state = agreed.rules.get("award", b"")  # the encoded auction state, with the missed turns
     record = unexpired_records(decode(state).missed, now).get(keeper) if state else None
     if record is None:
         return None

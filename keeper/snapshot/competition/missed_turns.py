@@ -9,7 +9,7 @@ A missed turn is an award that the winner did not execute, or a commitment that 
 stalled machine misses many turns at once, as does every keeper in a fast market, and that counts as
 one incident. A keeper in cooldown ranks last but is not excluded. It still wins tasks without other
 bids, so a network always has an eligible bidder. Provable misbehaviour costs the whole bond instead
-(false_heads.py).
+(false_heads.py). `OmitDefault` and `BigInt` affect only the encoding.
 """
 
 from collections.abc import Iterable, Mapping
