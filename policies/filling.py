@@ -96,6 +96,7 @@ class Filling:
             (row.chain, row.asset): max(0, int(row.available) - int(row.reserved))
             for row in view.inventory
         }
+        # A circuit breaker stops one action, such as liquidating, locally or everywhere.
         # A fill is none of the breakers' actions, so a global stop of any action halts it.
         halted = any(breaker.scope == EVERYWHERE for breaker in active_stops(view))
         profits = {order.order: self._profit(view, order) for order in view.orders}
@@ -152,7 +153,7 @@ class Filling:
             id="fill",
             chain=order.destination,
             kind="fill",
-            venue=order.settler,
+            venue=order.settler,  # the ERC-7683 contract on the destination chain
             numbers=(("amount", order.asked_amount),),
             blobs=(("order", order.order), ("asset", order.asked)),
         )
@@ -167,7 +168,7 @@ class Filling:
         return Act(
             task=order.order,
             price=rebate,
-            size=Wide(order.asked_amount),
+            size=Wide(order.asked_amount),  # `Wide` is a 128-bit integer
             ttl_ms=order.deadline_ms - view.now_ms,
             why=reason,
             profit=profit,

@@ -7,6 +7,7 @@ underlying are netted across venues. Losses of different underlyings are added, 
 
 A leg is one collateral balance, debt or position. Governance sets the worst assumed price move
 (`latency_haircut`) for each of several durations (`bucket_s`). Prices are in 10**-8 USD.
+The health factor is equity divided by `requirement`, the maintenance margin.
 """
 
 from collections.abc import Iterable, Mapping

@@ -3,6 +3,9 @@
     finalized snapshot ─▶ newest (replaces an unread one) ─▶ one round ─▶ pause ─▶ …
 
 Only the newest snapshot is kept, so a slow policy skips views and never falls behind.
+
+A runner calls one kind of policy, and checks and executes its decisions. A deleverage policy
+reduces the keeper's own positions.
 """
 
 from abc import ABC, abstractmethod

@@ -96,6 +96,7 @@ def new_ledger(spec: ChainSpec) -> BitcoinLedger:
 
 def table_at(store: Store, spec: ChainSpec, height: int) -> Table:
     """Return the vault's latest record per key at a scanned block, from the node's database."""
+    # With `folds`, the table prunes finished records into one hash.
     scan, table = Scan(store, spec.id, partial(new_ledger, spec)), initial_table(folds=spec.folds)
     vault = spec.contract("Vault") or b""
     for _, records in scan.records(spec.start_block, height):

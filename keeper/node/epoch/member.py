@@ -85,15 +85,15 @@ def rules(network: NetworkSpec | None = None) -> tuple[DecisionRule, ...]:
 _RULES: tuple[DecisionRule, ...] = (
     BreakerRule(),
     TransferRule(),
-    PayoutRule(),
+    PayoutRule(),  # rewards for keepers
     ReleaseRule(),
     CreditRule(),
     AwardRule(),
     FlowRule(),
     AttestationRule(),
     CommitteeRule(),
-    ExitChallengeRule(),
-    VetoRule(),
+    ExitChallengeRule(),  # stops a withdrawal without keepers if the account has obligations
+    VetoRule(),  # stops a forged decision that waits in a vault's queue
 )
 
 
@@ -148,6 +148,7 @@ class MemberWork:
                 lambda observations: self.false_heads.on_observations(observations),
             ),
         )
+        # `session.setting` holds the epoch's constants, and `session.me` is this member's index.
         self.state = self.session.state
         # A false head is a block that a member signed as final, but that its chain lacks.
         self.false_heads = FalseHeadReporter(
@@ -310,6 +311,7 @@ class MemberWork:
     def _unsettled(self, snapshot: Snapshot) -> int:
         """Count the closed positions whose unsettled PnL is large enough to be transferred."""
         minimum = snapshot.parameters(self.session.setting).clearing.transfer_minimum
+        # The `quote` of a closed position is its unsettled PnL in µUSD.
         return sum(
             leg.kind is LegKind.PERP and leg.size == 0 and abs(leg.quote) >= minimum
             for account, legs in snapshot.legs.items()
@@ -328,7 +330,7 @@ class MemberWork:
                 for account, margin in snapshot.margins.items()
                 if account not in self._system_accounts
             ),
-            "outstanding": len(snapshot.state.outstanding),
+            "outstanding": len(snapshot.state.outstanding),  # decisions not executed or expired
             "rule_failures": list(snapshot.failures),
             "unsettled": self._unsettled(snapshot),
             "tasks": len(state.tasks),

@@ -32,6 +32,7 @@ def build_filler(
     """Add a filler to the auction and return it, or None if the operator named no policy.
 
     `member_index` is the member's index, or None for a keeper outside the committee.
+    `setting` holds the epoch's constants, such as its members.
 
     Raises:
         LookupError: there is no such policy.
@@ -40,7 +41,7 @@ def build_filler(
         return None
     account = account_of(node.keys, SenderRole.SETTLEMENT)
 
-    costs = auction.costs
+    costs = auction.costs  # each chain's gas price, and the venues' liquidation bonuses
 
     async def build_view(snapshot: Snapshot) -> api.MarketView:
         """Return the market view without accounts; each order says when its account needs it."""

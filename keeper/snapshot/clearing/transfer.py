@@ -14,6 +14,9 @@ Profits and losses (results) are netted over a window of `netting_ticks` fixed t
 transfer moves two ledger entries by opposite amounts (keeper/contracts/records/ledger.py) and is
 rounded against the payer. Tokens count as spent while their transfer is in flight (decided, but not
 executed or expired), so none are promised twice.
+
+The ledger records how much of each account's result at each venue is already settled.
+`context.tables` holds each chain's indexed contract events at the cut.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -20,6 +20,9 @@ A bid vector, all bids of one keeper in a round, may include accounts that are o
 (standing bids). If one becomes liquidatable before the reveal, it is awarded without a round of its
 own. Windows use the target chain's clock. Cross-chain orders are auctioned in the same rounds
 (orders.py). See docs/explanation/auctions.md.
+
+An award's `price` is the µUSD that the winner pays, and a task's `reserve` is the minimum price.
+`context.tables` holds each chain's indexed contract events at the cut.
 """
 
 from collections.abc import Sequence
@@ -149,7 +152,7 @@ class CompetitionStep:
         self.penalties += accused
         self.now_s = context.now_ms // 1000
         self.missed = unexpired_records(before.missed, self.now_s)
-        self.recent = list(before.recent)
+        self.recent = list(before.recent)  # the last winners, to limit one keeper's share
         self.window_usage = {
             (chain, market): (window, amount) for chain, market, window, amount in before.windows
         }
@@ -510,7 +513,7 @@ class CompetitionStep:
         """Return whether some account is close enough for standing bids."""
         system = system_accounts(self.context.network)
         return any(
-            margin.requirement > 0
+            margin.requirement > 0  # its maintenance margin
             and margin.health_ppm < self.rules.standing_health_ppm
             and account not in system
             for account, margin in self.context.exposed_margins.items()
