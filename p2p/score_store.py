@@ -25,7 +25,7 @@ class StoredScores:
 
     def save(self, records: Iterable[PeerScore]) -> None:
         """Replace the saved records."""
-        with self._store.cached() as connection:
+        with self._store.cached() as connection:  # a transaction that a power loss may undo
             connection.execute("DELETE FROM peer_score")
             connection.executemany(
                 "INSERT INTO peer_score VALUES (?, ?, ?, ?, ?)",

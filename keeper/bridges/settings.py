@@ -115,6 +115,7 @@ def _hyperlane(section: HyperlaneSection, verifier: bytes) -> Hyperlane:
 def _hyperlane_deployment(
     chain: ChainId, row: HyperlaneChain, keepers_sign: bool
 ) -> HyperlaneDeployment:
+    # The hook adds sent messages to a Merkle tree. The module (`ism`) checks their signatures.
     hook = _required(row.hook, f"chains.{chain}.hook") if keepers_sign else None
     module = _required(row.module, f"chains.{chain}.module") if keepers_sign else row.module
     addresses = map(_address, (row.router, row.mailbox, hook, module, row.token or None))
@@ -262,6 +263,7 @@ def _check_conflicts(earlier: Sequence[Bridge], bridge: Bridge) -> None:
             raise ValueError(
                 "it has other validators or contracts than an earlier Hyperlane section"
             )
+        # A crossing is an asset with its origin and destination chains.
         existing_lanes = {(other.address(crossing), crossing) for crossing in other.crossings()}
         if existing_lanes & {
             (bridge.address(crossing), crossing) for crossing in bridge.crossings()

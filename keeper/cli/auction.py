@@ -133,6 +133,7 @@ def list_(home: Home = Path(), as_json: JsonFlag = False) -> None:
     )
     awarded = ("task", "winner", "ranked keepers", "price", "winner only until", "expires", "state")
     _print_list(awarded, [_award_row(award) for award in state.awards], "Awards")
+    # Keepers bid for a cross-chain order with a rebate, which the filler pays to the user.
     if orders := describe(state.orders):
         cells = [
             (row["order"][2:14], row["state"], row["keeper"] or "", dollars(row["rebate_uusd"]))

@@ -253,7 +253,8 @@ class Guard:
                 record.error = account_reading
                 continue
             record.reading, record.error = account_reading, reading.stalled
-            # A stalled venue's data is still acted on, but the account is reported as unknown.
+            # `stalled` says why the venue's data lags. Such data is still acted on, but the account
+            # is reported as unknown.
             record.read_at = now - reading.age_s
         self.progress.update(reading.progress)
         self.liquidations.extend(reading.liquidations)
@@ -311,6 +312,7 @@ class Guard:
                 continue
             account_rescues, sources = by_account.get(key, ()), []
             paused = paused_sources(account_rescues, self.progress, now_s)
+            # Reductions are unwinds that are used only for the legs of a hedged pair.
             for source in (*record.reading.sources, *record.reading.reductions):
                 reason = (
                     routes.blocked.get(source.id) or source.unusable or paused.get(source.id, "")
@@ -502,8 +504,10 @@ def _needs_every_block(status: AccountStatus) -> bool:
     planned = status.planned
     if status.protection.state is ProtectionState.RESCUING:
         return True
+    # An account is endangered while its health factor is below its trigger.
     if planned is None or not status.protection.endangered:
         return False
+    # An unwind starts below the health factor `unwind_below_ppm`, and restores `unwind_to_ppm`.
     health, rule = planned.state.health_ppm, planned.state.rule
     return any(
         health < (rule.unwind_below_ppm if source.unusable else rule.unwind_to_ppm)

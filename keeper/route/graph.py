@@ -217,9 +217,10 @@ def solver_model_of(
 ) -> models.Pool:
     """Return the optimiser's model of a swap or a lane, without the lane's fixed fee.
 
-    Omitting the fee only raises the bound. The fee is deducted when the integer amounts are
-    computed. `index` numbers the places. For a lane, `group` is the index of its verifier's limit
-    (-1 for none), and `limit` is its capacity. The optimiser's `gamma` is one minus the fee.
+    Omitting the fee only raises the optimiser's upper bound on the output. The fee is deducted when
+    the integer amounts are computed. `index` numbers the places. For a lane, `group` is the index
+    of its verifier's limit (-1 for none), and `limit` is its capacity. The optimiser's `gamma` is
+    one minus the fee.
     """
     if isinstance(way, Lane):
         edge = edges_of(way)[0]

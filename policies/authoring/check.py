@@ -161,6 +161,7 @@ def shifted(view: api.MarketView) -> api.MarketView:
             msgspec.structs.replace(
                 order,
                 deadline_ms=order.deadline_ms + SHIFT_MS,
+                # Until when a topped-up account is safe, and when this keeper's turn starts.
                 needed_ms=order.needed_ms + SHIFT_MS if order.needed_ms else 0,
                 turn_ms=order.turn_ms + SHIFT_MS if order.turn_ms else 0,
             )
@@ -254,6 +255,7 @@ def find_unexecutable_act(view: api.MarketView, answer: api.Answer, kind: api.Ki
         elif kind is api.Kind.ROUTING and act.ttl_ms <= 0:
             problem = f"has a ttl_ms of {act.ttl_ms}, in which no transfer arrives"
         else:
+            # Reports a numeric argument that a step requires but lacks.
             problem = missing_number(act.steps)
         if problem:
             return f"view {view.view}: the act on {act.task.hex()[:12]} {problem}"
@@ -285,7 +287,7 @@ def nondeterministic_calls(source: str | bytes) -> list[str]:
 
 def schema_gaps(schema: dict[str, Any]) -> list[str]:
     """Return fields of a configuration schema that lack a description or a default."""
-    body = body_of(schema)
+    body = body_of(schema)  # the top-level object, with its `$ref` resolved
     gaps = [f"{name} has no default" for name in body.get("required", [])]
     for name, entry in body.get("properties", {}).items():
         if "description" not in entry:

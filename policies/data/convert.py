@@ -59,6 +59,7 @@ def path_of(
     random walk, and a series of single prices holds each price until the next one.
     """
     rng = Random(f"{seed} {candles.market if isinstance(candles, Series) else ''}")
+    # A series is `straight` if its file has one price per row instead of candles.
     single_prices = isinstance(candles, Series) and candles.straight
     rows = (
         candles.rows
@@ -227,6 +228,8 @@ def write_ticks(
     notes: Sequence[str] = (),
 ) -> int:
     """Write a record of ticks with accounts opened at the first one; return how many there are.
+
+    `head` is the metadata at the start of the record.
 
     Raises:
         ValueError: there is no tick, none of the accounts can be opened, or they are too many.

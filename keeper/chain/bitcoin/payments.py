@@ -41,7 +41,8 @@ class BitcoinPayment:
         coins: the inputs, sorted by outpoint and all under one committee's key.
         payout: the amount and locking script of the payout, or None.
         remark: encoded `Remark`; empty for a move.
-        committee, owner: the keys of the change address.
+        committee, owner: the keys of the change address: the committee's, and the one with which
+            the account's owner can withdraw without keepers.
         rate: the initial fee rate, in base units per 1,000 virtual bytes.
         raised: the number of fee bumps so far.
         since: the block height at which the latest version was decided.

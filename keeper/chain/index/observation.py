@@ -92,7 +92,7 @@ class NextKey:
     """
 
     config: bytes
-    group_key: Word = 0
+    group_key: Word = 0  # an integer that is encoded as 32 bytes
     absent: tuple[bytes, ...] = ()
 
 

@@ -102,6 +102,7 @@ async def _play(
     announce("the old vaults are empty; the market falls")
     chains = [spec.with_vault(new.get(spec.id, b"")) for spec in cluster.spec.chains]
     later = replace(cluster, spec=replace(cluster.spec, chains=tuple(chains)))
+    # During the fall no keeper is killed, and no trader closes a position voluntarily.
     actions, options = TraderActions(later, traders), replace(options, kill=False, close=False)
     report = await liquidation.fall_and_clear(later, actions, feeds, options, announce)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
@@ -156,6 +157,7 @@ async def _has_queued_decision(cluster: Cluster) -> bool:
 
 async def _fees_paid(cluster: Cluster) -> bool:
     """Return whether the members' pool holds too little for another payout."""
+    # The pool is the account that collects the committee's share of the fees.
     pool = system_account(cluster.spec, SystemAccount.COMMITTEE)
     minimum = cluster.parameters.clearing.transfer_minimum
     return all(

@@ -1,6 +1,9 @@
 """Serialise and verify the table of all accounts' margins in one view, with the owners' keys.
 
-`keeper standing` picks from it the accounts (candidates) among which a proof hides its signer.
+`keeper standing` proves with a ring signature that its signer has an account with a minimum equity
+and health factor (the `Statement`, or claim). It picks from this table the accounts (candidates)
+among which the proof hides its signer.
+
 A node serves the whole table at `/margins`, so that a request does not reveal an account. The table
 is untrusted: the margins must hash to the sealed root, and a candidate's key must hash to the owner
 from which the account id is derived.

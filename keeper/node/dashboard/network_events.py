@@ -91,6 +91,7 @@ class NetworkEvents:
         assert isinstance(price, int)
         assert isinstance(ranks, tuple)
         target = Target(decision.chain, account, venue, market)
+        # `subject` is the target's hash, by which bids name it.
         self._targets[target.subject] = target
         while len(self._targets) > MAX_TARGETS:
             self._targets.popitem(last=False)

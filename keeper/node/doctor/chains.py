@@ -99,6 +99,7 @@ async def _check_chain(
             )
         )
         max_age_s = _max_state_age(spec)
+        # Gloas is a fork of Ethereum's beacon chain. Its first epoch is -1 if it is not configured.
         gloas_epoch_missing = light_client is not None and light_client.gloas_epoch < 0
         findings.findings += await endpoints.check_finality_and_forks(
             chain.id, responding, max_age_s, gloas_epoch_missing, rpc

@@ -59,6 +59,7 @@ class AttestationRule(DecisionRule):
             if decision.leaf not in in_flight and slots[decision.kind]:
                 slots[decision.kind] -= 1
                 decisions.append(decision)
+        # `decision.order` is a sort key, not a cross-chain order.
         return b"", tuple(sorted(decisions, key=lambda decision: decision.order))
 
 

@@ -75,7 +75,7 @@ class BitcoinRule(DecisionRule):
 
 
 class _LedgerPayments:
-    """The payments of one ledger at one view."""
+    """The payments of one ledger at one view. `table` holds its coins, keys and fee rate."""
 
     def __init__(
         self, context: Context, spec: ChainSpec, table: Table, network: BitcoinNetwork
@@ -121,6 +121,7 @@ class _LedgerPayments:
     def _new_payments(self, served: set[bytes]) -> Iterator[BitcoinPayment]:
         """Yield payments that have no coins yet, decisions first."""
         # `outstanding` decisions are sealed but not executed, and `leaf` is a decision's hash.
+        # `order` is the sort key of decisions: (kind, key).
         for decision in sorted(self.context.outstanding, key=lambda decision: decision.order):
             if decision.chain == self.spec.id and decision.leaf not in served:
                 yield from self._payments_for(decision)
