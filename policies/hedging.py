@@ -9,6 +9,8 @@ the band, the policy makes the cheapest trades that bring the exposure back to `
 A decision trades in one direction and first closes positions on the opposite side. In a basis
 trade, which is long on one venue and short on another, it grows the smaller side instead, because a
 closed leg would have to be reopened. A `side` is +1 to buy and −1 to sell.
+
+A `Venue` is one market where the keeper may trade for one account. `Wide` marks a 128-bit integer.
 """
 
 import hashlib
@@ -161,7 +163,7 @@ def position_key(venue: Venue) -> PositionKey:
 
 
 def underlying_of(price: Price) -> bytes:
-    """Return the underlying asset of a price."""
+    """Return the underlying asset of a price: its `coin`, or the market if that is empty."""
     return price.coin or price.market
 
 

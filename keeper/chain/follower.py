@@ -351,4 +351,5 @@ class ChainFollower:
             case Tag():
                 return await self._source.head(Level.FINAL)
             case LightClientFinality(anchor):
+                # the newest header that the light client has verified
                 return anchor()

@@ -135,7 +135,10 @@ class _RawAnswer(msgspec.Struct, frozen=True, tag="answer"):
 
 
 class _PolicyCaller:
-    """Calls a policy in this process, and validates its answers as a node does."""
+    """Calls a policy in this process, and validates its answers as a node does.
+
+    `hook` denies calls that a pure function does not need, and remembers the first one.
+    """
 
     def __init__(self, policy: api.Policy, hook: sandbox.AuditHook) -> None:
         self._policy, self._hook, self._state = policy, hook, b""
@@ -250,6 +253,7 @@ def _run_ticks(
 ) -> TrialFinished | api.Fault:
     """Run the policy on every tick and send progress. Return the score or the policy's fault."""
     sample_every = max(1, job.ticks // MAX_POINTS)
+    # `said` lists the policy's decisions.
     closes, reported = simulator.score.closes, simulator.score.said
     clock, count = time.perf_counter_ns, 0
     digest, times_us = hashlib.blake2b(digest_size=16), Counter[int]()

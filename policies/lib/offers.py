@@ -12,6 +12,8 @@ The liquidation policies bid on the best offer. A depth curve gives a sale's pri
 limit (`min_left`), the most that one call may repay (`cover`) and the collateral that the venue can
 pay out (`room`). A task's `loan` is the available flash loan, and `close_ppm` its close factor.
 `loan_ppm` is that loan's fee, and a term's `fee_ppm` is the protocol's share of the bonus.
+A task's `min_left` is the dust limit of the debt or position. An account's `requirement` is its
+maintenance margin. `Wide` marks a 128-bit integer.
 """
 
 from collections.abc import Sequence

@@ -5,7 +5,7 @@
 
 A span is the block range of one log query. A record is a contract event; the latest one per address
 and topics holds the current value. A finished record, such as a closed order, is folded into a
-running hash (`table.py`).
+running hash (`table.py`), if the chain's `spec.folds` is set.
 
 History is read only once, and storage grows with the number of records and not with their updates.
 The table of all records can be rebuilt at any block from `folded_to` on. Rows are folded only up to

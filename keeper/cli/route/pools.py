@@ -1,7 +1,8 @@
 """`keeper route pools`: read Uniswap v3 pools as rows of a graph file.
 
 A graph file lists the swap pools and bridges that `keeper route quote` may use. A swap's `venue`
-is its pool's address, and its `book` is the pool's liquidity by tick.
+is its pool's address, and its `book` is the pool's liquidity by tick. A lane is one direction of a
+bridge.
 """
 
 from collections.abc import Mapping, Sequence

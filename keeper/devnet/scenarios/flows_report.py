@@ -6,7 +6,8 @@ token balances ─────────────────────�
 
 In the scenario (`flows.py`), an owner avoids liquidation by moving collateral between chains, while
 its twin, an identical account that moves nothing, is liquidated. A maker pays on one chain and is
-paid on another. Its lane is one such direction, and is cursed when a circuit breaker stops it.
+paid on another. Its lane is one such direction, and the lane's `bridge` is the maker's address.
+The makers `near` and `far` offer the direct lane; `over` and `on` offer the two hops of a detour.
 A payer first pledges a deposit, and then locks its amount in the escrow (`prepare`).
 """
 
@@ -216,6 +217,7 @@ def _route(flow_run: ScenarioFlow, record: FlowScenarioRecord) -> dict[str, Any]
         "chains": [hops[0].edge.origin.chain, *(hop.edge.destination.chain for hop in hops)],
         "sent": flow_run.route.sent,
         "delivered": flow_run.route.delivered,
+        # a proven upper bound on what any route could have delivered
         "bound": flow_run.route.certificate.bound,
         "left_out": [f"{name}: {reason}" for name, reason in flow_run.route.left_out],
         "health_ppm_before": flow_run.health_ppm,

@@ -3,6 +3,7 @@
 A ceremony is the distributed generation of a committee's threshold key. Its public record lets a
 member restore its share. An epoch is registered once its key is installed on every chain, and its
 `config` is the hash that identifies its committee. A follower is a keeper that does not vote.
+`tables` holds the latest contract events of each chain, and `setting` an epoch's constants.
 
 nothing registered ─▶ candidates ─▶ ceremony ─▶ wait for the registration
 archive: latest snapshot ─┬─ none, or left behind ─▶ the latest registered epoch
@@ -195,6 +196,7 @@ class EpochManager:
             owners = {
                 peer: key for key, (_, peer) in unique_by_peer_id(bonded(network, tables)).items()
             }
+            # `terms.hosts` are the peer ids of the ceremony's participants, in seat order.
             members = tuple(Member(owners[host], host) for host in terms.hosts)
             committee = committee_of(network, FIRST_EPOCH, members, network.rule_set)
             if committee.config == terms.config and committee.size >= network.committee_size:
@@ -347,7 +349,7 @@ class EpochManager:
                 self._config,
                 committee,
                 epoch,
-                rules(self.parts.network),
+                rules(self.parts.network),  # the functions that derive decisions from a snapshot
                 self.registry,
                 self.keygen,
             )

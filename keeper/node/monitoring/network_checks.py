@@ -132,10 +132,12 @@ class NetworkAlerts:
     def _seat(self) -> Iterator[Alert]:
         for wait in self._epochs.waits():
             # A keeper that missed a ceremony is barred from a seat, a place in the committee.
+            # `unlinked`: the ceremony waits for a member to which there is no connection.
             if wait.code == "barred" or (wait.code == "ceremony" and wait.unlinked):
                 step = Remedy("See which links are missing:", "keeper peers")
                 yield Alert(wait.code, "", wait.text[:400], (step,))
         reach = self._status.reachability()
+        # MOVED: peers could reach this keeper only at an address other than the announced one.
         if reach.state is Reach.MOVED:
             step = Remedy("Set p2p.announce in keeper.toml to the new address, or to a DNS name.")
             yield Alert("address", "", reach.text, (step,))
@@ -160,6 +162,7 @@ class NetworkAlerts:
                 yield Alert("leaving", "", "its bond is unbonding", (step,))
             case _:
                 pass
+        # A cooldown is a penalty period in which this keeper ranks last in auctions.
         if (cooldown := self._status.cooldown()) is not None:
             step = Remedy("See the reason:", "keeper bond status")
             yield Alert("behind", "", cooldown.text, (step,))
@@ -173,6 +176,7 @@ class NetworkAlerts:
         peers = {row.peer: row for row in self._parts.p2p.peers()}
         others = [m for m in committee.members if m.address != self._parts.keys.address]
         linked = [m for m in others if (row := peers.get(m.peer_id)) and row.reachable]
+        # `missing` maps the seat of each member that has stopped voting to the cause.
         needed, missing = committee.quorum - 1, self._status.missing_votes()
         check_peers = Remedy("See which peers are missing:", "keeper peers")
         if isinstance(work, MemberWork) and len(linked) < needed:

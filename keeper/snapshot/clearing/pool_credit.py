@@ -55,6 +55,7 @@ def serve_pools(
     decisions, values = list[Decision](), dict[ChainId, int]()
     if context.network.generation != GENERATION_2:
         return decisions, ledger, values
+    # `free_slots` is the number of credits that may be issued now, given those in flight.
     capacity, lenders = (
         free_slots(context, CREDIT_LEAF.name, MAX_PER_VIEW),
         Lenders(context, balances),
@@ -146,6 +147,8 @@ def _renewal(
     # A later expiry than consensus would set shows that a stolen key sealed the credit.
     not_forged = newest.expiry <= latest_expiry(context, spec.id, LIFETIME_S)
     holdings = _holdings(context)[spec.id]
+    # Even a credit of 0 is renewed while positions are open: Perps takes its expiry as a sign
+    # that the keepers have stopped.
     must_renew = (
         context.rule_set >= 2
         and newest.nonce > 0
@@ -154,6 +157,7 @@ def _renewal(
     idle = newest.limit == limit == 0 and not must_renew
     if not_forged and ((has_time_left and fits) or idle):
         return []
+    # `MAX_PER_ACCOUNT` limits the credits in flight for one account.
     if len(granted) > MAX_PER_ACCOUNT or newest.nonce == MAX_NONCE:
         return []
     expiry = clock.expiry_after(context, spec.id, LIFETIME_S)

@@ -6,6 +6,10 @@
 Settlement assets, in which profits and losses are paid, count at par (one dollar), because
 transfers take them at par. `PoolHoldings` also records the exposure to each market, in case its
 price is stale.
+
+A perp leg's `quote` is the µUSD paid in so far, negative for a long. `engine.marks` holds the
+current prices, and a leg's `rate` is its price, unit divisor and funding index. `exposed_accounts`
+are those that hold more than collateral.
 """
 
 from collections import Counter

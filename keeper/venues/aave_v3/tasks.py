@@ -1,6 +1,8 @@
 """Turn a liquidatable Aave borrower into a task: which debt, how much, and with whose funds.
 
 The task goes to the policy, with one `Term` per collateral. `Wide` marks a 128-bit integer.
+A reserve's `cash` is its available liquidity, and its `blocked_reason` says why it cannot be repaid
+or seized now, such as a pause.
 """
 
 from dataclasses import dataclass
