@@ -131,6 +131,7 @@ class Liquidation:
         if gas is None:
             return Skip(task.task, f"no gas price for chain {task.chain}")
         slash = ceil_div(task.lock * self.config.no_show_ppm, PPM)
+        # `offer.gross` is the profit in µUSD before gas and the bid, and `price` is the bid.
         profit = offer.gross - gas - slash
         price = (profit - self.config.min_profit) * self.config.bid_share_ppm // PPM
         if profit < self.config.min_profit or price < task.reserve:
@@ -149,11 +150,11 @@ class Liquidation:
         return Act(
             task.task,
             price,
-            size=Wide(offer.size),
+            size=Wide(offer.size),  # an integer that is encoded in 128 bits
             ttl_ms=self.config.ttl_ms,
             why=reason,
             profit=profit,
-            steps=offer.steps,
+            steps=offer.steps,  # the on-chain actions that execute the liquidation
         )
 
     def _offer(self, index: ViewIndex, task: Task, spending: Spending) -> CloseOffer | str:

@@ -1,4 +1,4 @@
-"""Released import path of `policies.backtest.trial.Settings`."""
+"""Re-export the backtest simulator's `Settings` under the import path of earlier releases."""
 
 from policies.backtest.trial import Settings
 

@@ -87,6 +87,7 @@ class Store:
             )
 
     def _free_space(self) -> None:
+        """If the disk is nearly full, shrink the file that reserves space beside the database."""
         if self._folder is not None:
             disk_reserve.free_space(self._folder)
 

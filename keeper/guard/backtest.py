@@ -8,6 +8,9 @@ unwind. The trigger is the health factor below which the guard acts.
 
 A loan is *savable* if it would survive with all its spendable funds repaid at the first price. That
 depends on no trigger and no latency, and no rule that only repays can save any other loan.
+
+`VOLATILE_RULE` is the guard's rule for volatile collateral: its trigger is 1.12, 1.16 or 1.25, and
+is higher for slower funds. wei · price in 10**-8 USD / `WEI_PRICE_PER_MICRO_USD` is µUSD.
 """
 
 import random
@@ -187,7 +190,7 @@ class _Loan:
         )  # fmt: skip
         # The guard avoids a bridge route that is overdue, or that refunds or loses transfers.
         blocked = route_health(self._rescues, progress, now).blocked.get("remote", "")
-        usage = usage_of(self._rescues, progress, now)
+        usage = usage_of(self._rescues, progress, now)  # the funds spent in 24 hours or in transit
         account = PlannedAccount(self._settings, position, self._sources(position, blocked), usage)
         (decision,) = plan([account], {"local": self._local_funds, "remote": self._remote_funds})
         for action in decision.actions:
@@ -206,7 +209,7 @@ class _Loan:
                 "",
                 capacity=debt,
                 seconds=seconds,
-                reserve="local",
+                reserve="local",  # the key of the funds that it draws on, as passed to `plan`
                 fixed_cost=USD // 10,
             ),
             FundingSource(

@@ -1,10 +1,11 @@
 """Compute margin and health factors in Python integers. Other engines must match this exactly.
 
 A leg is one collateral balance, debt or perpetual position (perp). IMR and MMR are the initial and
-maintenance margin requirements, h is a haircut, and λ the latency haircut (latency.py). R is the
-maintenance requirement after hedges are netted (portfolio.py). A perp's quote is its cash balance
-in µUSD (negative for a long), ΔF the change of its funding index, and conc a surcharge for large
-positions. V is a leg's value, N its notional, and dec the decimals of its size.
+maintenance margin requirements, and h is a haircut. λ, the latency haircut (latency.py), covers the
+price risk during the time that it takes to reach funds on a chain. R is the maintenance requirement
+after hedges are netted (portfolio.py). A perp's quote is its cash balance in µUSD (negative for a
+long), ΔF the change of its funding index, and conc a surcharge for large positions.
+V is a leg's value, N its notional, and dec the decimals of its size.
 The marks are the agreed prices, funding and state ages of one consensus time step (tick).
 A `Rate` holds one leg's price and risk parameters; it is not an interest rate. The leg cost is what
 a keeper spends to close a leg. A venue's local fraction is the share of its MMR that the account
@@ -217,12 +218,12 @@ class Engine:
             elif size < 0:
                 raise ValueError(f"a collateral or a debt has a negative size {size}")
             elif rate.kind == LegKind.COLLATERAL:
-                collateral_value = value * rate.weight // PPM
+                collateral_value = value * rate.weight // PPM  # the weight is 1 − h − λ
                 sums[0] += collateral_value
                 initial_equity += collateral_value
             elif size:
                 notional = -(-size * rate.price // rate.divisor)
-                owed = -(-notional * rate.weight // PPM)
+                owed = -(-notional * rate.weight // PPM)  # the weight is 1 + h + λ
                 sums[0] -= owed
                 initial_equity -= owed
                 debt_haircut += owed - notional
@@ -252,6 +253,8 @@ class Engine:
             if surcharge is None:
                 surcharge = bridge_surcharge(self.parameters, hedge.chains)
                 self._surcharge[hedge.chains] = surcharge
+            # The margin rate on the hedged amount: the assumed price gap between venues (basis),
+            # plus a surcharge for the riskiest bridge if the hedge spans chains.
             divergence = self.parameters.underlyings[underlying].basis_ppm + surcharge
             maintenance_total += hedge_requirement(hedge, hedge.maintenance, divergence)
             initial_total += hedge_requirement(hedge, hedge.initial, divergence)

@@ -12,7 +12,8 @@ of the account's leaf in the snapshot's Merkle tree, and is only stored here.
 
 A leg of a token with many decimals does not fit 64 bits: its key gets the scale 10**9, `size` holds
 the high part and `quote`, which only perps need, the low digits. A leg that still overflows is
-kept as Python integers in `wide`, and its account is left to the reference engine.
+kept as Python integers in `wide`, and its account is left to the reference engine (engine.py),
+which computes margin in Python integers.
 """
 
 import sys

@@ -63,7 +63,10 @@ class ClockReading:
 
 @dataclass(frozen=True, slots=True)
 class CascadeReading:
-    """Cascade multiplier in ppm; bad debt at a simulated fall, and the insurance fund, µUSD."""
+    """Cascade multiplier in ppm; bad debt at a simulated fall, and the insurance fund, µUSD.
+
+    The multiplier is the largest further price fall that liquidations cause, per unit of fall.
+    """
 
     multiplier_ppm: int
     bad_debt: int

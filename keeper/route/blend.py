@@ -60,6 +60,7 @@ def blend(market: PoolMarket, solutions: Sequence[tuple[Floats, ...]]) -> tuple[
         used = _matrix(limit_usage, groups, limit_columns, (len(limit_scale), columns))
         parts.append(sparse.diags(1.0 / limit_scale) @ used)
         limits.append(market.limits / limit_scale)
+    # `market.worth` is the value of one unit of each token in the objective.
     worth = net.T @ market.worth
     result = linprog(
         -worth / (float(np.abs(worth).max(initial=0.0)) or 1.0),

@@ -14,6 +14,7 @@ solver, does the work. Lanes without slippage and constant-sum pools need it.
 capacity C, output rate g and slippage q; a larger curvature κ means less slippage. Per token, Ψ is
 the net trade, h the holdings, c the worth and ν the price. θ (`loads`) are the limits' prices. A
 batch holds all pools of one kind as arrays, and a slot is a token's position in its pool.
+A lane's `gain` is g, and each unit sent uses `load` of the limit number `group` (−1: none).
 
 Source: Diamandis, Angeris, Edelman, "Convex Network Flows", arXiv 2404.00765, section 4.
 """
@@ -222,7 +223,11 @@ def _reserve_terms(row: Indices, a: Indices, b: Indices, sign: float) -> list[_T
 
 
 def _add_products(model: _Model, batch: ProductPools, a: Indices, b: Indices) -> None:
-    """Add x₁x₂ ≥ 1 as ‖(x₁ − x₂, 2)‖ ≤ x₁ + x₂, and the bounds of tick ranges."""
+    """Add x₁x₂ ≥ 1 as ‖(x₁ − x₂, 2)‖ ≤ x₁ + x₂, and the bounds of tick ranges.
+
+    The batch's `first` and `second` are the two reserves. In a Uniswap v3 tick range, the first
+    reserve must stay between `low` and `high`.
+    """
     count = a.shape[1]
     row = 3 * np.arange(count)
     terms = [*_reserve_terms(row, a[0], b[0], 1.0), *_reserve_terms(row, a[1], b[1], 1.0)]

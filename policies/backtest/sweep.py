@@ -41,7 +41,13 @@ SCORE_COLUMNS = (
     "net", "return_ppm", "drawdown", "executed", "lost", "void", "no_shows", "win_ppm", "volume",
     "paid", "gas", "max_inventory", "bad_debt", "regret", "decisions_hash",
 )  # fmt: skip
-"""The fields of `Score` that a row reports. All but the last are numbers."""
+"""The fields of `Score` that a row reports. All but the last are numbers.
+
+`lost` counts the tasks that went to rivals, `void` the actions without effect (as when the account
+had recovered), and `no_shows` the awards that were won and not executed. In µUSD, `paid` is the
+auction prices or fees, `max_inventory` the most own funds in use at once, and `regret` the best
+possible profit less the actual one.
+"""
 Row = dict[str, Any]
 
 

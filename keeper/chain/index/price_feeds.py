@@ -65,6 +65,7 @@ class PriceFeeds:
 
     async def _read_prices(self) -> None:
         """Read every feed at the chain's head, once per block. An unusable feed is left out."""
+        # `Level.UNSAFE` is JSON-RPC's `latest` block.
         head = self._health.head or (await self._chain.head(Level.UNSAFE)).ref
         if head == self._read_at:
             return

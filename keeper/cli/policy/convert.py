@@ -56,13 +56,14 @@ def convert(
     read_options = read_options_of(market, decimal, dates, skip_bad)
     with user_errors():
         files = (series, *(also or ()))
-        protect_inputs((out,), (*files, own))
+        protect_inputs((out,), (*files, own))  # refuses to overwrite an input file
         merged = converter.merge_by_market(
             [series for file in files for series in read(file, read_options)]
         )
         opening_accounts = accounts_or_count(own or accounts, read_options.decimal)
         if not opening_accounts:
             raise ValueError("a backtest needs at least one account")
+        # `path` is how the price moves inside a candle: open, low, high, close, or at random.
         path_seed = seed if path is CandlePath.RANDOM else None
         ticks = converter.write(
             merged, out, opening_accounts, seed, step_s * 1000, series.name, path_seed

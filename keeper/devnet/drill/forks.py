@@ -153,6 +153,7 @@ class ChainForks:
             await fork.anvil.mine()
         hub = self.by_chain[self.network.hub]
         wallet = BatchSender(hub.anvil.rpc, hub.spec.id, secret)
+        # `Bonds.join` registers the keeper. Its admin address and its peer id are placeholders.
         join = ("Bonds", hub.spec.contract("Bonds"), "join", b"\x01" * 20, b"drill")
         await wallet.send(transaction(*join, value=BOND_WEI, gas=1_000_000))
         for fork in self.by_chain.values():

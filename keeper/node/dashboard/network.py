@@ -170,6 +170,7 @@ class NetworkDashboard:
         if isinstance(work, MemberWork):
             role = f"It is member {committee.index_of(self._parts.keys.address)} of the committee."
         agreement = _agreement(committee, self._member_rows(committee, work.state.view))
+        # `waits` lists everything that this keeper or its committee is waiting for.
         return " ".join([role, agreement, *(sentence(wait.text) for wait in self._epochs.waits())])
 
     def sections(self, now: float) -> dict[str, dict[str, Any]]:
@@ -277,7 +278,7 @@ class NetworkDashboard:
 
 
 def _hedged(work: object) -> list[dict[str, Any]]:
-    """Return one row per hedged asset."""
+    """Return one row per asset that the hedger, a policy, trades for this keeper's accounts."""
     hedger = work.hedger if isinstance(work, MemberWork) else None
     coins = [] if hedger is None else hedger.status()["coins"]
     return [{"id": coin["coin"], "name": coin["coin"], "says": coin["says"]} for coin in coins]
@@ -298,7 +299,11 @@ def _agreement(committee: Committee, rows: Sequence[Mapping[str, Any]]) -> str:
 def _member(
     seat: int, member: Member, is_self: bool, agrees: bool, row: PeerView | None
 ) -> dict[str, Any]:
-    """Return one member's row; `agrees` is whether it signed one of the newest views."""
+    """Return one member's row; `agrees` is whether it signed one of the newest views.
+
+    `row` describes the connection to the member. Its `standing` is good, muted or banned, and its
+    `lateness_s` is how long the member's votes arrive after the first vote of the same kind.
+    """
     state, standing = Urgency.FINE, "agrees"
     if not is_self and (row is None or not row.reachable):
         state, standing = Urgency.SOON, "silent"

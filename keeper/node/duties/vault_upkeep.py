@@ -114,6 +114,7 @@ class VaultUpkeep:
     def _needed_calls(self, snapshot: Snapshot) -> Iterator[tuple[UpkeepCall, bool]]:
         """Yield the needed calls, each with whether it should be delayed."""
         # A queued withdrawal that consensus did not decide was signed with a stolen key.
+        # `state.rules` is the data that each snapshot passes to the next, such as past decisions.
         legitimate = legitimate_leaves(snapshot.state.rules)
         for spec in self._network.chains:
             newest = self._watchers[spec.id].index.newest
