@@ -102,7 +102,7 @@ def epoch_of(message: Message) -> int | None:
     match message:
         case Need() | Sync():
             return None
-        case History(certificate=certificate):
+        case History(certificate=certificate):  # finalized blocks for a lagging keeper
             return certificate.epoch
         case _:
             return message.epoch
@@ -148,9 +148,11 @@ class ConsensusService:
         self._idle = trio.CancelScope()
         members = core.committee.members
         self._peers = frozenset(member.peer_id for member in members)
+        # It delays relaying to nearby members, and drops the messages that they already have.
         self._rebroadcaster = Rebroadcaster(
             core.committee, core.me, lambda member: self._is_near(members[member].peer_id)
         )
+        # This records each member's newest vote and reported chain heights.
         self.participation = Participation(core.committee.size, core.me)
         self._first_vote_at: OrderedDict[tuple[int, int], float] = OrderedDict()
 

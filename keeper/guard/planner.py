@@ -297,6 +297,8 @@ def _add_unwind(draft: _PlanInProgress) -> None:
     state = draft.account.state
     if any(action.source.method is RescueMethod.REPAY for action in draft.actions):
         return
+    # An order is the owner's permission to unwind, at health factors from `below_ppm` down,
+    # and up to a resulting health factor of `above_ppm`.
     orders = [source for source in draft.account.sources if source.method is RescueMethod.UNWIND]
     for source in sorted(orders, key=lambda order: order.cost(state.debt)):
         below = min(state.rule.unwind_below_ppm, source.below_ppm)

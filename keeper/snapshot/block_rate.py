@@ -67,4 +67,5 @@ def head(context: Context, chain: ChainId) -> int:
     block, limits = context.cut[chain], context.parameters.breakers
     lag = ceil_div(context.now_ms, 1000) - block.timestamp
     ahead = blocks_in(context, chain, max(0, min(lag, limits.state_hard_age_s)))
+    # `finality_depth` is the number of confirmations after which a block counts as final.
     return block.number + max(ahead, context.network.chain(chain).finality_depth)

@@ -9,7 +9,8 @@ an account's markets. The stricter level applies while a change is in flight: a 
 soon as it is decided, and a loosening only once the chain shows it.
 
 `Graded` is the contract's event for a new level. As in an electrical breaker, CLOSED means that the
-action is unrestricted.
+action is unrestricted. `context.tables` hold each chain's latest contract events, and `pieces`
+returns those of one kind, in chunks. `context.outstanding` are the decisions in flight.
 """
 
 from collections.abc import Iterable, Iterator
@@ -108,6 +109,7 @@ def without_gain(engine: Engine, leg: Leg) -> Leg:
     except Unpriced:
         return leg
     # The quote is the position's cash balance, negative for a long.
+    # size · price / divisor is its value in µUSD.
     gain = max(0, leg.size * rate.price // rate.divisor + leg.quote)
     return replace(leg, quote=leg.quote - gain)
 

@@ -96,6 +96,7 @@ class Sales:
         """Whether routes other than a Uniswap path can be executed."""
         self.problems: dict[str, str] = {}
         self._uniswap = UniswapSource(dex, self.hubs)
+        # It finds routes that first redeem an ERC-4626 share or a wrapper for its underlying token.
         self.unwrapping = UnwrapSource(self._uniswap)
         self._pinned = {pair: UniswapRoute(dex, path) for pair, path in (pinned or {}).items()}
         self._optional = dict(optional or {})
@@ -207,6 +208,7 @@ class Sales:
 
     def _depth(self, pair: Pair, curve: _Curve) -> api.Depth:
         points = uniswap_v3.depth_curve(*curve.assets, _sizes(curve.largest), curve.proceeds)
+        # `Wide` marks an integer that is sent to the policy with 128 bits.
         wide = tuple((Wide(size), impact) for size, impact in points)
         return api.Depth(self.dex.chain, self.dex.router, pair[0], wide, pair[1])
 

@@ -20,7 +20,7 @@ class TimerKind(Enum):
 
 
 class Timers:
-    """At most one deadline per kind, on the driver's clock."""
+    """At most one deadline per kind, on the clock of the state machine's caller."""
 
     def __init__(self) -> None:
         self._at: dict[TimerKind, float] = {}

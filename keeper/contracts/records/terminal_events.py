@@ -9,6 +9,12 @@ called a record. A terminal event ends the contract's records whose arguments be
 own. If the chain has `folds` set in network.json, its table prunes both once the agreed state
 includes them, and keeps only a running hash. Code that derives snapshots may therefore read an
 event of `TERMINAL_EVENTS` in the view that includes it, but not later.
+
+`LeafUsed` and `Given` log that a sealed decision took effect. `Queued` is a large payment that
+waits in the collateral vault until it is `Finished` or `Stopped`. A liquidation task is `Executed`,
+or `Voided` if the account is healthy again, and `NoShow` names a winner that missed its turn.
+`FalseHead` names a member that signed a wrong block hash. `Prepared` holds a flow's leg in escrow,
+and its deposit is `Refunded`, or paid to other legs (`Compensated`).
 """
 
 from collections.abc import Mapping

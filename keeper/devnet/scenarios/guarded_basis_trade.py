@@ -63,7 +63,11 @@ STEP_S, STEP_LIMIT_S, FORWARD_S = 5.5, 60.0, 2.0
 
 @dataclass
 class BasisStage:
-    """The venues. `lock` is held while the stand-in is read or changed."""
+    """The venues. `lock` is held while the stand-in is read or changed.
+
+    `lending` is the chain with Aave and a swap pool. `usdc` and the CCTP `messenger` are on the
+    reserve's chain.
+    """
 
     lending: GuardStage
     usdc: Contract
@@ -138,6 +142,7 @@ async def start_venues(
 ) -> tuple[BasisStage, KeeperProcess]:
     """Start the venues, and make a funded home in shadow mode that guards nothing yet."""
     binary = await trio.to_thread.run_sync(ensure_anvil, cache)
+    # The reaper is a process that stops the child processes if this one is killed.
     reaper = await stack.enter_async_context(run_reaper())
     anvils = [
         await stack.enter_async_context(

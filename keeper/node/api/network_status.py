@@ -4,6 +4,9 @@ In /status, `lanes` are the keeper's sending accounts, `desks` its venue liquida
 chain's current error, and `evidence` the number of proven equivocations (conflicting votes of one
 member). A watcher indexes the contract events of one chain. `epochs.work` runs the active epoch as
 a committee member or as a follower (a non-voting keeper), and is None before the first epoch.
+
+`epochs.phase` is what the keeper is doing, such as "starting", "member" or "follower", and
+`epochs.waits()` lists what it or its committee is waiting for.
 """
 
 import time
@@ -96,6 +99,7 @@ class NetworkStatus:
             for chain, watcher in self._parts.watchers.items()
             if (lag := watcher.behind)
         ]
+        # These are the failures of the node's components, each as (code, text).
         failed = self._parts.restarter.health_entries()
         return status.Health(
             (*lags, *health.reasons),

@@ -15,6 +15,9 @@ To deliver (fill) a cross-chain order is to pay its output on the destination ch
 rebate that the filler offers, and an `Act` is the policy's decision to take an order. The
 settlement account is one of the keeper's sending addresses. A bid's subject is its order's id,
 and an intent is a request to the transaction executor. `_newest` is the latest finalized snapshot.
+
+A `Deliverable` is an open order: `open` is its `Open` event, and `order` its decoded terms. A
+`Place` is (chain, asset), and a table holds one chain's latest contract events.
 """
 
 from collections import Counter

@@ -40,7 +40,10 @@ class ShipmentDeliveries:
     async def advance(
         self, shipment: Shipment, tracked: TrackedTransfer, bridge: Bridge, stage: Stage
     ) -> None:
-        """Take a shipment's next step. `stage` is its progress in the latest blocks."""
+        """Take a shipment's next step. `stage` is its progress in the latest blocks.
+
+        `tracked` is the transfer's state in this process, such as its attestation.
+        """
         if shipment.id in self._running:
             return
         if stage is Stage.READY and self._executor.mode is not Mode.LIVE:
@@ -58,6 +61,7 @@ class ShipmentDeliveries:
 
     async def _send(self, shipment: Shipment, call: BridgeCall) -> str | None:
         head = await self._chains[call.chain].head()
+        # A profile sets the sender, lifetime and fee cap of one kind of transaction.
         deadline = head.timestamp + BRIDGE_DELIVERY_PROFILE.lifetime_s
         key = keccak(b"attested" + shipment.id + deadline.to_bytes(8, "big"))
         # An intent is a request to the executor, which sends the transaction.

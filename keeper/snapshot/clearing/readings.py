@@ -11,6 +11,11 @@ The cut is the agreed final block of each chain. A curse is the stop after a cha
 Tables hold the contracts' events, and observations are the members' reports of blocks and prices.
 At most f members are Byzantine. The board is the list of tripped breakers. A scope is what a
 breaker applies to, such as a chain or a market, and a bridge class is a bridge's trust model.
+
+In the context, `exposed_margins` are the margins of accounts with positions or debts, `outstanding`
+are the decisions that are neither executed nor expired, `engine.marks` are the prices that value
+legs, and `incremental` caches results between views. System accounts, such as the insurance fund,
+belong to no trader.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -10,6 +10,11 @@ keepers that may execute it.
 
 A subject has at most one open task. Its id is fixed until it is executed or cancelled, or the
 account recovers. Its size is recomputed in every snapshot until it is awarded.
+
+The requirement is an account's maintenance margin after offsets between venues, and `mmr` is the
+one without offsets. "The target" above is the health factor that a liquidation restores. A task's
+price is the winner's bid. `exposed_margins` are the margins of accounts with positions or debts.
+With a leg's `rate`, its value in µUSD is size · price / divisor.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -128,7 +133,7 @@ def required_closes(
 ) -> list[RequiredClose]:
     """Return the parts of positions that must be closed now, riskiest first.
 
-    If more accounts are liquidatable than there can be tasks, those with the largest requirement
+    If more accounts are liquidatable than there can be tasks, those with the largest `mmr`
     are chosen. No keeper closes a position that pays less than its gas, so small ones would
     otherwise occupy all slots forever.
 

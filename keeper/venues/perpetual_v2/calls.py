@@ -5,6 +5,7 @@
     find_liquidation ─▶ the size and penalty in a PositionLiquidated event
 
 A `Read` is an `eth_call`, a `Call` is a transaction, and a `Leg` is one position of an account.
+A `Step` is one action of a plan, on one chain.
 
 A liquidator takes the position over at the mark price, so it needs free collateral of its own and
 should close or hedge what it took. The penalty is a share of that notional; half of it is the

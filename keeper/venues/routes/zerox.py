@@ -108,7 +108,10 @@ class ZeroExRoute:
 
 
 class ZeroExSource:
-    """Offers the API for every pair."""
+    """Offers the API for every pair.
+
+    `dex`, the venue's Uniswap deployment, gives the chain. `row` holds the `routes.zerox` settings.
+    """
 
     def __init__(self, dex: Dex, row: Mapping[str, Any]) -> None:
         self._chain, self._settings = dex.chain, msgspec.convert(row, ZeroExSettings)
