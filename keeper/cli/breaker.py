@@ -2,7 +2,8 @@
 
 `list` reads a state dump (`TickFile`) of accounts, prices and breakers at one moment. A trip is one
 tripped breaker, and a `Board` lists all active trips. A trip's `grades` give the level of its
-restriction for each action. A reading is a measurement that can trip a breaker.
+restriction for each action. A reading is a measurement that can trip a breaker. A trip's
+scope is what it applies to, such as one chain or the whole network.
 """
 
 from pathlib import Path

@@ -95,6 +95,7 @@ class FlowActors:
         for index, leg in enumerate(flow.legs):
             if leg.payer in payers:
                 batch = sends.setdefault(leg.chain, {}).setdefault(leg.payer, [])
+                # `entry` returns the call's arguments: the flow's terms, the leg and its proof.
                 batch.append(
                     transaction("Escrow", leg.escrow, function, *flow.entry(index), gas=GAS_LIMIT)
                 )
@@ -126,6 +127,7 @@ class FlowActors:
 
     async def stopped(self, offer: MakerOffer) -> bool:
         """Return whether a circuit breaker stops a maker on the origin or the destination chain."""
+        # `offer.scope` is the id by which the breaker contract names the maker.
         levels = [
             await self.read_integer(
                 chain,

@@ -82,6 +82,7 @@ def read_planned(value: object, source: str) -> PlannedFlow:
     try:
         row = exact_fields(value, "payer account deposit_ppm plan")
         plan = read_plan(row["plan"], source)
+        # `exposure` limits the amount that each verifier's lanes may carry.
         if plan.request.exposure or plan.request.exclude:
             raise ValueError("a flow's plan cannot set exposure or exclude")
         if not 0 < len(plan.steps) < MAX_LEGS or not plan.delivered:
@@ -126,6 +127,7 @@ def check_plan(
         return PlanCheck((*faults, recomputed), ())
     fault = check_quote(graph, plan.request, recomputed, allowed_ppb)
     if fault is not None:
+        # An edge's `way` is the lane or swap pool that the hop uses.
         used_lanes = {name_of(hop.edge.way) for hop in recomputed.hops}
         faults += [
             fault,

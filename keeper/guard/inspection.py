@@ -54,6 +54,7 @@ class ReadOnlyExecutor(Executor):
         chain = self._chains.get(task.intent.chain)
         if chain is None:
             return task
+        # An attempt is one signed transaction. One that `cancels` only uses up the task's nonce.
         hashes = [attempt.hash for attempt in task.attempts if not attempt.cancels]
         # The reading of the balances reports a chain that does not answer.
         with trio.move_on_after(RECEIPT_TIMEOUT_S), suppress(RemoteFault):
@@ -90,6 +91,7 @@ async def inspect(
             executor = ReadOnlyExecutor(_ledger(config, stack), chains)
             markets, bridges = Markets(config, chains), bridges_of_home(config)
             lending = LendingVenues(chains, markets.get, bridges, executor, funds, store)
+            # Adds the derivatives exchanges, whose data `MarginStore` keeps in the same database.
             venues = AllVenues(config, lending, MarginStore(store.database), live=False)
             guard = Guard(store, venues, Mode(config.node.mode), Metrics())
             if changed is not None:

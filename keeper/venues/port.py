@@ -8,7 +8,8 @@ borrowers.
 
 A venue is a third-party market. A task is a position that can be liquidated, and an act is a
 policy's decision on a task: a list of steps, such as a liquidation and a sale. A view is the market
-data of one block that the policy receives.
+data of one block that the policy receives. The helper contract liquidates with a flash loan, in one
+transaction.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

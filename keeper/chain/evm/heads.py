@@ -58,7 +58,9 @@ class QuorumHeads:
             detail = f"{len(answers)} of {quorum} answer: {self._endpoints.last_errors}"
             raise RemoteFault("endpoints", Reason.NO_QUORUM, detail)
         heads = sorted((header for _, header in answers), key=lambda h: -h.ref.number)
-        if self._endpoints.failover and len(heads) > 1:  # the quorum may shrink to healthy ones
+        # With `failover`, the quorum shrinks to the endpoints that work. An endpoint whose head is
+        # much older than the median (stale) counts as failed.
+        if self._endpoints.failover and len(heads) > 1:
             heads = self._latest.without_stale(answers, heads)
             quorum = min(quorum, len(heads))
         common = heads[quorum - 1]

@@ -17,7 +17,7 @@ WARN_MS = 7 * 86_400_000
 
 
 def derive_agent(operator: bytes, salt: bytes, *, mainnet: bool) -> AgentSigner:
-    """Derive an agent wallet, so that its key is never stored.
+    """Derive an agent wallet from the operator's private key, so that its own is never stored.
 
     Each wallet has a new salt, because the venue forgets the nonces of an expired wallet, and its
     old actions could be replayed if its address were approved again.
@@ -46,7 +46,7 @@ async def check_approval(
         listed = await users.cached("extraAgents", max_age_s, master, needed=needed)
         if listed is None:
             return KeyCheck("the approval has not been checked yet")
-        with parsing():
+        with parsing():  # turns a malformed answer into a `RemoteFault`
             expiries_ms = [row["validUntil"] for row in listed if row["address"].lower() == agent]
             if None in expiries_ms:
                 return KeyCheck("the agent wallet is approved")

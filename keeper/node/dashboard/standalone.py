@@ -1,6 +1,7 @@
 """The dashboard of a standalone keeper: its chains, venues and earnings.
 
 In a status, `trouble` is the current error, and `acts` counts the liquidation attempts by outcome.
+`notes` holds warnings, such as the setup that live mode still needs.
 In a section, `say` is the summary sentence and `standing` the label of a row's `state`.
 """
 
@@ -82,7 +83,7 @@ class StandaloneDashboard:
         self._event_log = event_log
 
     async def run(self) -> None:
-        """Read balances and clocks until cancelled."""
+        """Read gas balances, and compare the local clock with block times, until cancelled."""
         await self._gas_balances.run()
 
     def out_of_gas(self) -> list[str]:

@@ -113,7 +113,10 @@ class MarketSimulator:
         self.markets = tuple(sorted(self.decimals))
         self.prices = {price.market: price.price for price in start.prices}
         self.templates = {(task.venue, task.market): task for task in start.tasks}
-        """The starting view's tasks, which hold each market's liquidation parameters (terms)."""
+        """The starting view's tasks, which hold each market's liquidation parameters (terms).
+
+        A lending task has one term per collateral asset. A perp task's term names its own market.
+        """
         self.thresholds = {
             (task.venue, term.asset): term.threshold_ppm
             for task in start.tasks
