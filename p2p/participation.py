@@ -50,7 +50,10 @@ class Participation:
         return self._views[self._me]
 
     def indexed_height(self, chain: int, faults: int) -> int:
-        """Return the highest block that more than `faults` other members have indexed, or -1."""
+        """Return the highest block that more than `faults` other members have indexed, or -1.
+
+        `faults` is the number of Byzantine members that the committee tolerates.
+        """
         heights = [
             heads.get(chain, -1) for member, heads in self.heads.items() if member != self._me
         ]

@@ -173,6 +173,7 @@ async def deploy_aave(
     if at is not None:  # the provider adopts an existing proxy
         await provider.tx("setAddressAsProxy", SPARE, logic.address)
         spare = contract_at("PoolInstance", await provider.call("getAddress", SPARE))
+        # Copy only its code and no storage, so that the copy is not yet initialised.
         await harness.copy_to(spare, at["pool"], slots=0)
         await provider.tx("setAddress", POOL, at["pool"])
     await provider.tx("setPoolImpl", logic.address)

@@ -340,6 +340,7 @@ async def _register_first_committee(cluster: Cluster) -> None:
         return len(keys) == 1 and None not in keys
 
     statuses = await cluster.wait("a common group key", agreed, READY_S)
+    # `generated` describes the first threshold key; `config` hashes its committee and parameters.
     generated = next(iter(statuses.values()))["generated"]
     await install_committee(
         cluster.wallets,

@@ -190,7 +190,7 @@ async def faucet(
         finally:
             await rpc.aclose()
 
-    chains = [chain for chain in specs if not chain.ledger]
+    chains = [chain for chain in specs if not chain.ledger]  # a ledger is a Bitcoin-family chain
     async with trio.open_nursery() as nursery:
         for chain in chains:
             nursery.start_soon(give, chain)

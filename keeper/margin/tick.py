@@ -49,7 +49,11 @@ NO_SIZE_LIMIT = 1 << 256
 
 @dataclass(frozen=True, slots=True)
 class WatchedAccount:
-    """An account below the watch threshold, or below a venue's own margin requirement."""
+    """An account below the watch threshold, or below a venue's own margin requirement.
+
+    `requirement` is R. The account is `healthy` if its equity covers R and it meets the `local`
+    rule: each venue holds a set share of the account's MMR at that venue.
+    """
 
     index: int
     account: bytes
@@ -259,6 +263,9 @@ class MarginScreen:
 
     def sums(self, legs: Iterable[tuple[int, int, int, int]]) -> tuple[int, int, int, int]:
         """Return equity, IMR, MMR and an upper bound of R of (key, size, quote, funding) legs.
+
+        A perp's `quote` is the µUSD paid in so far, negative for a long, and its `funding` is the
+        market's funding index at its last settlement.
 
         The inner loop of the Python engine: literals instead of names, and ⌈a/b⌉ = ⌊(a+b−1)/b⌋.
         """

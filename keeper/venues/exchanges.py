@@ -174,6 +174,8 @@ def _holding(position: Mapping[str, Any], market: Mapping[str, Any]) -> MarginHo
     margin, notional = decimal_of(position["maintenanceMargin"] or 0), abs(size) * price
     rate = max(decimal_of(position["maintenanceMarginPercentage"] or 0), margin / notional)
     liquidation_price = position["liquidationPrice"]
+    # A tier is (rate, deduction), `reported` is the exchange's liquidation price, and `lot` is the
+    # step of an order's size.
     return MarginHolding(
         position["symbol"], underlying, size, price, tiers=((rate, notional * rate - margin),),
         reported=decimal_of(liquidation_price) / multiple if liquidation_price else None,
@@ -240,7 +242,7 @@ def accounts_of(
             )
         )
     for (name, equity, free), holdings in cross_holdings.items():
-        other_margin = ZERO
+        other_margin = ZERO  # maintenance margin beyond that of the holdings
         if kind == "bybit" and holdings:
             total = info["result"]["list"][0]["totalMaintenanceMargin"]
             if not total:

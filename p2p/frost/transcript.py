@@ -359,7 +359,7 @@ class Recovery:
         key = suite.group.sum(
             [unpack_package(suite, i, commit.body).commitment[0] for i, commit in pairs]
         )
-        if not suite.even_y:
+        if not suite.even_y:  # only the BIP340 suite has `even_y`, and gets a Taproot tweak
             return key
         return tweaked_key(suite, key, (suite.taptweak(suite.normalize(key)),))
 

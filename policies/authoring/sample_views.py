@@ -6,7 +6,7 @@ venues can hedge. All of it is generated from a seed, identically on every machi
 data is needed.
 
 A venue's `room` is the notional that the keeper may still open there. A lane's `security` is its
-trust model: 0 is a canonical bridge, and 1 an optimistic one.
+trust model: 0 is a canonical bridge, and 1 an optimistic one. `Wide` is a 128-bit integer.
 """
 
 import hashlib

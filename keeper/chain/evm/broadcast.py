@@ -73,7 +73,7 @@ class Broadcaster:
                 refusals.append(answer.detail)
         if (await self.known([transaction]))[0]:
             return transaction
-        if len(refusals) < len(targets.health):
+        if len(refusals) < len(targets.health):  # `health` has one entry per endpoint
             # Not TX_REFUSED: an endpoint that did not answer may have accepted the transaction.
             detail = f"not every endpoint answered the broadcast: {targets.last_errors}"
             if refusals:

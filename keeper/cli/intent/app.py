@@ -95,6 +95,7 @@ def open_order(
     if network_file is not None:
         client, row = open_client(network_file, home, rpc, key), read_object(order)
         origin, parsed_order = read_order(client.connection.spec, row, str(order))
+        # `health_ppm` sets the deadline: before the receiving account may fall below that health.
         if "health_ppm" in row:
             raise ConfigError(
                 "health_ppm needs the certified state of a keeper's home",
@@ -120,6 +121,7 @@ def open_order(
     user = address_of(secret)
     (nonce,) = call_view(settings, origin.id, settler, "Intents", "nonces", user)
     now = head_time(settings, origin.id)
+    # An interrupted attempt keeps its deadline if `send` will resume its saved transactions.
     unconfirmed = _unconfirmed_order(settings, settler, parsed_order, now)
     if unconfirmed and not would_resume(
         settings, origin.id, secret, _calls(settler, parsed_order, unconfirmed)
@@ -132,6 +134,7 @@ def open_order(
             spec.id, origin.id, settler, user=user, nonce=nonce - 1, order=unconfirmed
         )
         (locked,) = call_view(settings, origin.id, settler, "Intents", "orders", previous.order_id)
+        # `locked[0]` is the address of the order's user, or zero if the order is unknown.
         resolved = previous if int(locked[0], 16) else resolved
     _warn_of_low_fee(spec, origin, parsed_order)
     sent = (

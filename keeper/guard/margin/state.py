@@ -99,6 +99,7 @@ class MarginState:
 
     def spare_margin(self) -> int:
         """Return what can leave the account without bringing it near any trigger."""
+        # `levels` lists (seconds that funds need to arrive, trigger) in ascending order.
         # Keep the highest trigger, plus the step by which a rescue exceeds its trigger.
         keep = distance_at(self.rule.levels[-1][1] + self.rule.step_ppm)
         surplus = self.account.surplus(self.account.adverse_moves(keep))

@@ -87,6 +87,7 @@ class FeeDistributor:
         for spec in self._network.chains:
             venue, newest = spec.contract("Perps"), self._watchers[spec.id].index.newest
             if venue is not None and newest is not None:
+                # The pot is the realised profit, in µUSD, of a dedicated account at the venue.
                 pot = realised_of(spec, newest.table, pot_account(self._network, venue))
                 if pot >= min_pot(self._parameters):
                     full[spec.id] = venue, pot

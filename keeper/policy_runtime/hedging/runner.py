@@ -95,6 +95,7 @@ class Hedger(PolicyLoop):
         credit: int = 0,
     ) -> None:
         super().__init__(policy, POLL_S)
+        # Account id → index. An owner's margin accounts are numbered, and the first few are used.
         self._accounts = {network.account(owner, at): at for at in range(OWN_ACCOUNTS)}
         self._network = network
         self._executor, self._chains, self._build_view = executor, chains, build_view
@@ -116,6 +117,7 @@ class Hedger(PolicyLoop):
         venues = await self._reader.read(base_view)
         if self._executor.mode is Mode.LIVE:
             self._renew_credit(nursery)
+        # Hedging pauses while its funds or an order are unknown, or it has nowhere to trade.
         paused = self._reader.pause_reason(venues)
         if paused and paused != self._paused:
             log.warning("hedging_paused", error=paused)
@@ -138,7 +140,7 @@ class Hedger(PolicyLoop):
                 validated = self._validate(view, step)
                 if isinstance(validated, str):
                     log.warning("hedge_refused", task=act.task.hex(), error=validated)
-                elif not self._orders.in_cooldown(validated.position):
+                elif not self._orders.in_cooldown(validated.position):  # after a rejected order
                     order = self._orders.add(validated.position, validated.size)
                     nursery.start_soon(self._trade, view, act, validated.step, order)
 

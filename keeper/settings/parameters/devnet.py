@@ -135,7 +135,7 @@ BREAKERS = BreakerParameters(
 )
 CLEARING = ClearingParameters(
     settlement_assets=(symbol("USDC"),),
-    credit_blocks=120,  # lifetimes of the three kinds of decision
+    credit_blocks=120,  # lifetimes of a credit, an approved withdrawal (release) and a transfer
     release_blocks=120,
     transfer_blocks=120,
     netting_ticks=4,

@@ -46,6 +46,7 @@ class ExitChallengeRule(DecisionRule):
         ]
         if not open_exits:
             return b"", ()
+        # `outstanding` decisions are sealed, and neither executed nor expired.
         in_flight = {decision.key for decision in context.outstanding if decision.kind == KIND}
         # These are each account's credits by (chain, venue), including those in flight.
         limits = active_limits(context, context.outstanding)
@@ -56,6 +57,7 @@ class ExitChallengeRule(DecisionRule):
         ]
         challenges = [entry for entry in challenges if entry[1].key not in in_flight]
         challenges.sort(key=lambda entry: (entry[0], entry[1].key))
+        # `free_slots` lowers the limit if too many decisions are in flight.
         decisions = [
             decision for _, decision in challenges[: free_slots(context, KIND, MAX_PER_VIEW)]
         ]

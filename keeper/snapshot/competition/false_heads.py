@@ -96,7 +96,7 @@ def accusations(
     proven = sorted(set(_proven_false_heads(context)))
     excused = _excused(context, already_excused, proven)
     hub = context.network.hub
-    records = context.tables.get(hub)
+    records = context.tables.get(hub)  # the hub's latest contract events at the cut
     if records is None or not proven:
         return [], excused
     spec = context.network.chain(hub)

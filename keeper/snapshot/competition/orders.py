@@ -5,6 +5,9 @@ fill it. Each names a payee, the address that receives the order's input. A lock
 bond that is at stake, and a winner is liable while it can be slashed (charged). An order's spread
 is its input's value less its output's. A vector is all bids of one keeper in a round.
 
+`context.tables` holds each chain's latest contract events at the cut. `context.outstanding` lists
+the decisions in flight, and `context.executed` those that this cut first shows as carried out.
+
     view v     the order is final ─▶ task           bidders commit to a rebate
     view v+2   the reveals are agreed ─▶ award      the winner fills the order
 
@@ -143,6 +146,7 @@ class OrderStep:
         if self.context.cut[chain].timestamp <= award.until:
             return replace(award, liable=liable, last_view_s=self._now)
         if liable and award.lock:
+            # Without a beneficiary, the whole penalty goes to the insurance fund.
             self._missed_turn(Charge(award.id, award.keeper, award.lock, beneficiary=bytes(20)))
         for turn in range(award.turn + 1, len(award.ranks)):
             until = self._window_end(award.ranks[turn].keeper, chain)
@@ -192,6 +196,7 @@ class OrderStep:
     def _pay_rebates(self) -> None:
         paid = {decision.leaf for decision in self.context.executed}
         in_flight = {decision.leaf for decision in self.context.outstanding}
+        # `send` pays a rebate or postpones it, and returns None if the keeper has defaulted.
         remaining = []
         for rebate in self.state.rebates:
             if rebate.leaf in paid:
@@ -211,7 +216,8 @@ class OrderStep:
     # --- windows
 
     def _window_length(self, chain: ChainId) -> int:
-        # Despite their names, `exclusive_blocks` and `start_blocks` are seconds here.
+        # `exclusive_blocks` is a winner's time per transaction, and `start_blocks` the delay before
+        # its window; both are seconds here. `min_turn` is the least time that the chain needs.
         return CALLS_PER_FILL * max(
             self._rules.exclusive_blocks, clock.min_turn(self.context, chain)
         )
