@@ -7,7 +7,8 @@ A rescue is one action of the guard: a repayment, a bridge transfer, or an unwin
 position's own collateral). Its phase is APPLIED or REVERTED until finality, then DONE or FAILED.
 A `missing` one left the keeper and did not show at its destination, an `outgoing` one withdraws an
 account's profit, and a RECORDED one was only logged, outside live mode. A rescue's `seconds` is its
-expected duration, and its `venue` is the exchange that carries it out, if any.
+expected duration, and its `venue` is the exchange that carries it out, if any. Its `source` is the
+ID of the option that it uses, such as USDC on Base.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

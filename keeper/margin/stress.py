@@ -6,7 +6,7 @@
     cascade:                                  x = 1 − (1 − s) · exp(−LaR(x) / depth)
     multiplier:                               LaR′(x) / depth, stable while below one
 
-LaR stands for Liquidation-at-Risk. E is an account's equity, R its margin requirement, and s the
+LaR stands for Liquidation-at-Risk. E is an account's equity, R its maintenance margin, and s the
 initial drop. Depth is the value of forced trades that moves the price by a factor e.
 
 One factor moves all prices except those of stablecoins. For rising prices, D changes sign and R
@@ -107,7 +107,7 @@ def curve(margins: Margins, falling: bool = True) -> Curve:
 
 def _sums(values: Ints) -> Ints:
     """Return prefix sums, in Python's integers where 64 bits might not hold them."""
-    wide = float(np.abs(values.astype(np.float64)).sum()) >= HEALTH_LIMIT
+    wide = float(np.abs(values.astype(np.float64)).sum()) >= HEALTH_LIMIT  # 2**62
     column = values.astype(object) if wide else values
     return np.concatenate([np.zeros(1, column.dtype), np.cumsum(column)])
 

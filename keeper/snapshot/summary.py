@@ -5,7 +5,8 @@ A snapshot is sealed once the committee has threshold-signed its Merkle root.
 account ─▶ state leaf (and watch leaf, if near liquidation) ─▶ root in the header ─▶ seal
 
 The state leaf commits to an account's balances, positions and debts (its legs), and the watch leaf
-to its margin. `imr` and `mmr` are the initial and maintenance margin requirements.
+to its margin. `imr` and `mmr` are the initial and maintenance margin requirements. The registry
+maps each account to the fields of its state leaf.
 """
 
 from typing import Any
@@ -89,6 +90,7 @@ def margin_facts(margin: AccountMargin | None) -> dict[str, Any]:
         "equity_uusd": margin.equity,
         "imr_uusd": margin.imr,
         "mmr_uusd": margin.mmr,
+        # The maintenance requirement after offsets between venues; `imr` and `mmr` are gross sums.
         "requirement_uusd": margin.requirement,
         "free_collateral_uusd": margin.free_collateral,
         "health_ppm": margin.health_ppm,
@@ -184,6 +186,7 @@ def _fact(
         epoch=header.epoch,
         view=header.view,
         root=archived.root,
+        # The seal is a Schnorr signature: its nonce point's x and y, and its scalar s.
         rx=archived.seal[0],
         s=archived.seal[2],
         group_key=group_key,

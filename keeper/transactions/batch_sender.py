@@ -159,7 +159,7 @@ class BatchSender:
                 raise LocalError(description, where=self.rpc.name) from error
             # The unmined transactions before a call may increase its gas. Unused gas is free.
             gas = max(call.min_gas, 2 * estimate if ready and call.to else estimate * 5 // 4)
-            gas = gas_limit(estimate, gas)
+            gas = gas_limit(estimate, gas)  # applies the cap on the gas of one transaction
             ready.append(replace(call, gas=max(estimate, min(gas, int(block["gasLimit"], 16)))))
         return ready
 

@@ -71,8 +71,9 @@ _TABLES = (
     _PRUNED_FEES_TABLE,
     gas_history.TABLE,
 )
-"""`lane` is the sender's role. `effect_*` is a view call and the result that it returns once the
-intent has taken effect."""
+"""`lane` is the sender's role, which selects one of the keeper's accounts: urgent, settlement or
+housekeeping. `effect_*` is a view call and the result that it returns once the intent has taken
+effect."""
 
 RETENTION_S = 2 * 24 * 3600
 """How long a closed task can be looked up: long enough to investigate after a weekend."""
@@ -512,4 +513,4 @@ def _status(state: TaskState, success: object, reason: object) -> Status:
         case TaskState.DROPPED:
             return Status.DROPPED
         case TaskState.PLANNED | TaskState.SIGNED | TaskState.SENT:
-            return Status.RECORDED
+            return Status.RECORDED  # accepted, and not mined yet

@@ -2,6 +2,8 @@
 
 The table is `deployments.toml`, with its date and sources. A venue checks the contracts when it
 opens.
+
+KIND is a protocol. PLACE is a chain's name, or the name of a further market, such as `spark`.
 """
 
 import tomllib

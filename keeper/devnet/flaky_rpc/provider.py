@@ -4,6 +4,10 @@
             ─▶ each call: the plan's rate, the log range, the profile's `finalized` ─▶ the chain
 
 Faults are periodic, not random, so that a run can be repeated. `Provider.meter` counts the calls.
+
+A profile holds the settings of one simulated provider. Its plan charges billing units per call and
+allows `units_per_s`. The finalized block is `final_blocks` behind the head, and advances
+`final_step` blocks at once.
 """
 
 import json

@@ -2,6 +2,8 @@
 
 message ─▶ eth_subscribe? an id, and a notification for every block      after `drop_s`: closed
         └▶ anything else ─▶ `Provider.answer`, whose errors are sent without an HTTP status
+
+A profile holds the provider's limits and faults. Its `drop_s` is 0 if it serves HTTP instead.
 """
 
 import json

@@ -105,6 +105,7 @@ def _account_json(account: MarginAccount, moves: Sequence[Decimal]) -> dict[str,
         "distance_ppm": None if account.distance is None else micro(account.distance),
         "mismatch": account.mismatch or None,
         "unsupported": account.unsupported or None,
+        # The symbols of the holdings without a price, which add nothing to the equity.
         "unpriced": account.unpriced,
         "positions": [
             {

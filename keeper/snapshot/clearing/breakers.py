@@ -1,7 +1,8 @@
 """Evaluate the circuit breakers in the agreed state, and send their levels to the chains.
 
 A breaker slows or stops an action, such as withdrawing, in a scope: the whole network, a chain, a
-market or a token. The Breaker contract logs each new level as `Graded`.
+market or a token. The Breaker contract logs each new level as `Graded`. A reading is a measured
+input to a breaker, such as a price's age, and an observation is a member's report of chain heads.
 
     margins, prices, cut ─┬▶ readings ─▶ next_board ─▶ levels per chain ──┐
     PauseChanged events ──┘                                               │
@@ -51,7 +52,8 @@ from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 64
 DELIVERY_BLOCKS = 40
-"""Time to deliver a change, on the contracts' clock. It is then decided again if still needed."""
+"""Time to deliver a change, on the contracts' clock, which counts seconds or, in their first
+generation, blocks. It is then decided again if still needed."""
 RESTRICTION_S = 86_400
 """A restriction on a chain expires after a day unless it is renewed."""
 UNSET = ChainLevel(level=0, nonce=0, until=0)
@@ -97,6 +99,7 @@ class BreakerRule(DecisionRule):
             earlier_cuts = [pair for pair in cuts.get(chain, ()) if pair[0] != block.number]
             cuts[chain] = (*earlier_cuts, (block.number, block.hash))[-KEPT_CUTS:]
         decisions.sort(key=lambda decision: decision.order)
+        # The number of decisions in flight is limited, per kind and in total.
         decisions = decisions[: free_slots(context, "BreakerChange", MAX_PER_VIEW)]
         for decision in decisions:
             scope, action, _, nonce, _ = _fields(decision)
@@ -173,6 +176,7 @@ def _changes(
     trips = [
         t for t in _without_own_pauses(context, board, spec.id) if t.scope not in foreign_tokens
     ]
+    # A trip of the chain's bridge class (its bridge's trust model) applies to the whole chain.
     target_levels = levels_on_chain(tuple(trips), spec.id, parameters.bridge_class)
     in_flight = _in_flight(context, spec.id)
     decisions = []

@@ -27,6 +27,7 @@ def has_positions(context: Context, account: bytes) -> bool:
         rows = context.engine.rows(positions)
     except Unpriced:
         return True
+    # A position counts at the larger of its current value and its entry cost (`quote`).
     total = sum(
         max(ceil_div(abs(size) * rate.price, rate.divisor), abs(quote))
         for rate, size, quote, _ in rows
@@ -53,7 +54,7 @@ def collateral_value(context: Context, account: bytes) -> int:
     """Return an account's collateral in µUSD, without haircuts. Settlement assets count as $1."""
     total, parameters = 0, context.parameters
     for leg in context.legs.get(account, ()):
-        if leg.kind is LegKind.COLLATERAL:  # the dust filter has left only priced assets
+        if leg.kind is LegKind.COLLATERAL:  # `context.legs` omits assets that never had a price
             at_par = leg.market in parameters.clearing.settlement_assets
             price = PAR_E8 if at_par else context.prices[leg.market].price_e8
             total += leg.size * price // 10 ** (parameters.margin.asset_of[leg.market].decimals + 2)
@@ -61,7 +62,11 @@ def collateral_value(context: Context, account: bytes) -> int:
 
 
 def incoming(context: Context, ledger: LossLedger, account: bytes, debt: int) -> int:
-    """Return how much of a debt is covered by transfers on their way to the account, µUSD."""
+    """Return how much of a debt is covered by transfers on their way to the account, µUSD.
+
+    Pending transfers are sealed and not yet executed, and queued ones are large ones that a vault
+    delays. An entry's key is (chain, venue, account).
+    """
     total = sum(
         amount
         for transfer in (*ledger.pending, *ledger.queued)

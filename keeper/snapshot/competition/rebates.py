@@ -8,6 +8,9 @@ A rebate is what a keeper bid for the right to fill a user's cross-chain order (
 
 A rebate is paid in a settlement asset (one that counts as a dollar), from one vault balance, and
 only out of free collateral, so it cannot move collateral away from a position.
+
+Outstanding decisions are sealed, and not yet executed or expired. Free collateral excludes the
+withdrawals (releases) and rebates among them, and what backs the account's credit limits at venues.
 """
 
 from dataclasses import dataclass, replace
