@@ -7,6 +7,7 @@ of each lane (one direction of a bridge). Each row's body is a msgpack list.
 A shipment's `crossing` is its asset, origin and destination, `task` is the policy's id for it, and
 `verifier` is the party that secures its bridge. `quoted_out` should arrive, and no delivery can be
 before the destination's `first_block`. `left_ms` is when its transaction was first seen mined.
+`value` is its amount in µUSD, and `latency_measured` means that its arrival was observed live.
 """
 
 import sqlite3

@@ -67,7 +67,7 @@ def _running(folder: Path | None, directory: Path | None) -> control.Control:
 def status(folder: Folder = None, directory: Directory = None, as_json: JsonFlag = False) -> None:
     """Show the keepers and chains of a running devnet."""
     running = _running(folder, directory)
-    running.require_network()
+    running.require_network()  # fails if the devnet runs only chains, without keepers
     rows = [fetch("127.0.0.1", keeper["http_port"]) for keeper in running.keepers]
     if as_json:
         print_json(rows)

@@ -35,7 +35,7 @@ ERROR_PAUSE_S = 10.0
 
 
 class LendingVenues:
-    """One `LendingChain` per chain.
+    """One `LendingChain` per chain, which handles the guarded accounts there.
 
     Args:
         chains: those that have endpoints.
@@ -93,6 +93,7 @@ class LendingVenues:
     def for_rescue(self, rescue: Rescue) -> LendingChain | None:
         """Return the chain on which a rescue takes effect."""
         # A bridge transfer has a `crossing`: its asset, origin and destination.
+        # `sends` are a rescue's transactions; the last one moves the money.
         if rescue.crossing is not None:
             return self.chains.get(rescue.crossing.destination)
         return self.chains.get(rescue.sends[-1].chain) if rescue.sends else None
@@ -115,6 +116,7 @@ class LendingVenues:
 
     async def _maintain(self, chain: LendingChain) -> None:
         await self.balances.refresh(chain.chain)
+        # Search the logs for liquidations of guarded accounts.
         await chain.find_liquidations()
 
 

@@ -10,6 +10,10 @@ helper is the contract that makes the sale. A hedge order is an unwind order tha
 beyond the debt, to keep a hedge matched. Such an order has `max_sold` set. The sandbox is a
 contract, one per sender, that runs a route's calls without the helper's allowances. `signed.share`
 is the collateral's aToken, and `slip_bps` is the order's maximum slippage.
+
+An order applies below the health factor `below_ppm`, and must not raise it over `above_ppm`. Its
+`version` is the helper's: version 1 has no sandbox, and needs the permit in its own transaction.
+An offer sells in the sandbox (`route`), over a Uniswap router (`path`), or else in a flash swap.
 """
 
 from collections.abc import Mapping, Sequence
@@ -133,6 +137,7 @@ class UnwindQuote:
         )
         cost = min(costs) - _PRICE_MARGIN_PPM
         ceiling = order.above_ppm - _HEALTH_MARGIN_PPM
+        # The µUSD of debt whose repayment raises the health factor to the ceiling.
         value = to_unwind(position.debt, position.health_ppm, ceiling, sold.threshold_ppm, cost)
         return min(debt.units(value), debt.amount, self.capacity)
 

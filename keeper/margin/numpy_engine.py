@@ -5,6 +5,8 @@ Per-account sums are differences of one cumulative sum, which are exact even if 
 It computes the same results as engine.py, which has the formulas. The book holds all accounts'
 balances, debts and perpetual positions (legs), one per array entry. `keep` and `open_` are the
 maintenance and initial margin ratios. The guards are the limits within which 64 bits are exact.
+A position's `quote` is its cash flow so far, and `leg_cost` is a keeper's cost of closing one leg.
+`direction` is the equity lost if all volatile prices fell to zero. These amounts are µUSD.
 """
 
 import numpy as np
@@ -74,6 +76,7 @@ def margins(book: Positions, table: BookColumns) -> tuple[Margins, Bools]:
     """Return the margins and a mask of accounts outside the guards, whose entries are invalid."""
     starts, key, size, quote, funding = int_columns(book)
     count = len(book)
+    # A key selects a leg's prices and ratios. `usable` marks the keys within the guards.
     outside_guards = excluded(book, table.usable)
     owner = np.repeat(np.arange(count), np.diff(starts))
     rate = table.rates[key] if len(key) else np.zeros((0, 16), np.int64)

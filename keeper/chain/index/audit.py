@@ -4,7 +4,8 @@
                               one batch per check ─▶ state proof under that block's root
                                                                  └▶ descriptions of mismatches
 
-The index's table holds records: the latest contract event per address and topics.
+The index's table holds records: the latest contract event per address and topics. `rows` yields
+the indexed arguments and the data of one event's records.
 
 Endpoints can agree on false logs, but cannot forge a proof. A fabricated record, or an account
 whose last event was withheld, is detected when its batch is checked. An account that is withheld
@@ -129,5 +130,6 @@ class Auditor:
 
 def _packed(data: bytes) -> int:
     """Return a position as the venue stores it: size, quote and funding in one word."""
+    # `quote` is the position's cash flow so far, in µUSD.
     size, quote, funding = (signed(data, index) for index in range(3))
     return (size % 2**88) << 168 | (quote % 2**88) << 80 | funding % 2**80

@@ -247,6 +247,7 @@ async def _keeper(
     password = folder / "password"
     password.write_text(PASSWORD + "\n")
     password.chmod(0o600)
+    # The reaper is a process that stops the keeper and the chains if the scenario is killed.
     keeper = KeeperProcess(0, home, free_port(), 0, guard=reaper)
     # A home is the keeper's directory. `work` is the key derivation cost of its key files.
     keys = home_folder.create(

@@ -42,10 +42,11 @@ class HedgedOwner:
         self, cluster: Cluster, at: int, price_e8: int, venues: tuple[ChainId, ChainId]
     ) -> None:
         self._cluster, self.venues = cluster, venues
+        # `at` selects a test account. `on_hub` is the deposit, which is made only once.
         long = make_trader(cluster, at, COLLATERAL, LEVERAGE_PPM, price_e8)
         short = replace(long, on_hub=0, size=-long.size)
         self.owner, self.account = long.owner, long.account
-        self.party = Party("hedger", long.secret)
+        self.party = Party("hedger", long.secret)  # the owner as a participant in flows
         chains = [cluster.spec.chain(chain) for chain in venues]
         self._trader_actions = [
             TraderActions(cluster, [side], chain)
@@ -88,5 +89,6 @@ class HedgedOwner:
         fees = {(leg.chain, leg.market): FEE_PPM for leg in positions}
         planned = plan(engine, legs, positions, fees, target)
         assert planned is not None, "closing half of a hedged pair frees half of its requirement"
+        # 0 is the index of the owner's margin account.
         flow_legs = reduction_legs(self._cluster.spec, planned, self.owner, 0)
         return PlannedReduction(self.account, planned), flow_legs

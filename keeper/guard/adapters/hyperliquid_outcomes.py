@@ -7,7 +7,8 @@ A rescue is one action of the guard, such as a deposit or an order. A deposit ov
 a burn of USDC on its origin chain. Headroom is unused capacity in the venue's rate limit. The
 ledger is Hyperliquid's history of an account's deposits, transfers and withdrawals. Amounts are
 µUSD, and `micro` converts dollars to them. `debited` means that the paying balance no longer
-includes a rescue's amount.
+includes a rescue's amount. `action_of` decodes a rescue's stored details, such as its user and its
+signed request.
 """
 
 from collections import deque
@@ -118,6 +119,7 @@ class HyperliquidOutcomes:
     async def _transfer_progress(
         self, rescue: Rescue, nonce: int, response: ActionResponse | None, *, is_withdrawal: bool
     ) -> RescueProgress:
+        # A withdrawal's arrival is not observed: `withdrawn` reports it done after a fixed time.
         if rescue.delivered:
             return withdrawn(rescue, self._clock(), rescue.result)
         asked_at, entries = self._clock(), await self._ledger(rescue)
@@ -169,6 +171,7 @@ class HyperliquidOutcomes:
         if burn.phase is Phase.SENDING:
             return burn
         if burn.phase is Phase.DONE:
+            # `departure` is the hash of the burn's transaction.
             rescue = rescue.changed(departure=bytes.fromhex(burn.detail[2:]))
         return replace(
             burn, rescue=rescue, phase=Phase.IN_TRANSIT, detail="the account does not show it yet"

@@ -61,7 +61,7 @@ class BidPool:
         if view < self.view:
             return
         self.view = view
-        # One round is `collecting` commitments, and `late` are older ones that have none yet.
+        # One round is `collecting` commitments, and `late` are older rounds with none reported yet.
         waiting = [view for view in (*state.late, state.collecting) if view]
         self._to_freeze = min(waiting, default=view)
         self._to_open = min((round_.view for round_ in state.revealing), default=self._to_freeze)

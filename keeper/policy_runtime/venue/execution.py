@@ -6,6 +6,7 @@ policy decided. An intent is a request to the transaction executor, identified b
 
 If the venue can do all steps atomically, for example with a flash loan, the act is a single call: a
 `Whole`. Otherwise each step is a transaction, sized by the receipt of the step before it.
+An `IndexedVenue` keeps a local table of its borrowers' positions.
 
 Each intent is stored before it is sent. After a crash the same intents go to the executor again,
 which recognises them, so nothing is done twice. A sale that fails stays open and is retried; seized
@@ -417,6 +418,8 @@ async def single_call_of(
     venue: Venue, steps: Sequence[Step], sender: bytes, tip: int = 0
 ) -> Whole | None:
     """Return an act as one call from `sender`, or None if its steps are sent separately.
+
+    `tip` is the wei paid to the block builder.
 
     Raises:
         ValueError: the steps do not belong to this venue, or its sale route failed.
