@@ -147,6 +147,7 @@ class Routing:
         base_levels = Levels(base_levels.low + lift, base_levels.high + lift)
         if not in_use:
             return base_levels
+        # `position` is the balance plus the funds in flight, less those already committed.
         funds = [_stock(row).position for row in view.inventory if row.asset == key[1]]
         even_share = sum(funds) // len(funds)
         reserve = even_share * self.config.reserve_ppm // PPM
@@ -156,6 +157,7 @@ class Routing:
 
     def _lanes(self, view: MarketView) -> list[BridgeQuote]:
         """Return the usable lanes. A full lane is included, because its latency is still known."""
+        # A circuit breaker's scope is what it stops, such as one bridge, or `EVERYWHERE`.
         stopped = {breaker.scope for breaker in active_stops(view)}
         return [
             lane

@@ -15,6 +15,7 @@ An Attestation voids the award of an account that is healthy again. A Stop cance
 vault's queue. A Stay challenges an owner's exit, a withdrawal without keepers. Generation 1 is
 the first release of the contracts. Votes are a quorum of the members' individual signatures, which,
 unlike a seal, a stolen threshold key cannot produce.
+A Release pays a withdrawal, and a Transfer moves collateral between two margin accounts.
 """
 
 from collections.abc import Sequence

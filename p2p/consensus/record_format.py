@@ -4,6 +4,7 @@ A flight record logs every input of the consensus state machine (the core), so t
 replayed. In its header, `me` is this member's index and `epoch_start` is the view and tick (time
 step) at which the previous epoch ended. `p2p.consensus.inputs` describes the inputs: `Jump`
 skips ahead to a peer's final blocks, and `Shown` sets the chain heads that heartbeats report.
+`Close` ends the epoch at a view.
 
     file    = entry …            entry = length (4) ‖ crc32 (4) ‖ msgpack
     header  ["flowkeeper-record", 1, committee, me, timing, epoch_start]
@@ -335,6 +336,7 @@ def _pack_restored(restored: Restored) -> list[Any]:
         _pack_all(restored.proposals),
         _pack_all(restored.certificates),
     ]
+    # `opened` says that voting is safe: this keeper has no earlier votes that can still matter.
     return [restored.opened, *messages, final, restored.final_tick]
 
 

@@ -280,6 +280,7 @@ class Watcher:
         self._addresses = self._contracts(self._store)
         while self._store.until < ref.number:
             with priority(Priority.HISTORY):
+                # `span` returns the last block that fits into one response, and the logs up to it.
                 read = await self.chain.span(self._addresses, self._store.until + 1, ref)
             until, logs = await self._with_successors(*read)
             self._store.add(until, logs, ref.hash if until == ref.number else b"")
@@ -324,6 +325,7 @@ class Watcher:
         """Index the next final blocks with their logs."""
         while headers:
             stretch = headers[:_BLOCKS_PER_APPEND]
+            # `chain.stretch` returns the logs of these consecutive blocks.
             read = await self.chain.stretch(self._addresses, stretch)
             until, new_logs = await self._with_successors(stretch[-1].ref.number, read)
             logs = _by_block(new_logs)

@@ -132,6 +132,7 @@ def _amount_and_deadline(
                 f"{symbol_text(place.asset)} is not accepted as collateral, or has no price",
                 where="--to",
             )
+        # `requirement` is the maintenance margin in µUSD.
         shortfall = collateral_shortfall(margin.equity, margin.requirement, health_ppm)
         amount = token_amount_for(shortfall, price.price_e8, asset.decimals, asset.haircut_ppm)
     if not amount:
@@ -197,7 +198,7 @@ def lane_states(
             f"{symbol_text(place.asset)} has no agreed price, so a lane's limit is not known",
             where="--to",
         )
-    if state.differing:  # the chains whose logs do not match the agreed roots
+    if state.differing:  # the chains whose logs do not match the hashes in the cut
         raise ConfigError(
             "the endpoint's data differs from the certified state",
             where=f"chain {state.differing[0]}",
@@ -246,6 +247,7 @@ def _escrowed_amount(
             call = ("Escrow", "stage", flow.id, leg.hash)
             (stage,) = call_view(settings, chain, leg.escrow, *call)
             committed += leg.deposit if stage in (STAGE_PLEDGED, STAGE_LOCKED) else 0
+            # `due` is the amount that locking takes, in addition to the deposit.
             committed += leg.due if stage == STAGE_LOCKED else 0
     return committed
 
@@ -266,7 +268,7 @@ def _show(quote: Quote, seconds: int, legs: list[dict[str, Any]], as_json: bool)
     value = {
         "sent": quote.sent,
         "delivered": quote.delivered,
-        "bound": quote.certificate.bound,
+        "bound": quote.certificate.bound,  # no route can deliver more than this
         "latency_ms": quote.latency_ms,
         "within_s": seconds,
         "left_out": [list(pair) for pair in quote.left_out],

@@ -5,6 +5,8 @@ keepers' archives and newest state ──┴─▶ figures ─▶ assertions ─
 
 The shock is the scenario's price fall. A claim is the transfer that pays a liquidated account's
 loss out of its collateral. A tick is the fixed time step at which a view is due.
+`ChainFacts` is all that was read from one chain, and `StoreFacts` is one keeper's final views and
+newest agreed state.
 """
 
 from collections.abc import Mapping, Sequence
@@ -34,7 +36,7 @@ from keeper.snapshot.clearing.conservation import clearing_sums
 HEADED_TOPIC = topic("Snapshots", "Headed")  # a view's header was recorded with its seal
 _VOID_SELECTOR = selector("Awards", "void")  # cancels the award of an account that recovered
 AGES_S = 5
-"""The state age, a few blocks, that the scenario assumes when it computes health itself."""
+"""The age of each chain's agreed block that the scenario assumes when it computes health."""
 
 UNEXPLAINED = "the chain shows no cause"
 

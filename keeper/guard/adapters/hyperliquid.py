@@ -140,7 +140,7 @@ class HyperliquidVenue(base.MarginVenue):
         return read_secret(path, self.context.password)
 
     async def agent(self, salt: bytes) -> signing.AgentSigner:
-        """Return the agent wallet of a salt."""
+        """Return the agent wallet whose key is derived from the operator key and a salt."""
         await self._open_keys()
         return derive_agent(self._operator_key, salt, mainnet=self.mainnet)
 
@@ -400,6 +400,7 @@ class HyperliquidVenue(base.MarginVenue):
         if draft.source == ISOLATED:
             action = signing.add_isolated_margin(market.asset, draft.amount)
         else:
+            # `multiple` is the number of coins in one unit of the market: 1,000 for kPEPE.
             multiple, minimum = underlying_of(holding.symbol)[1], MIN_ORDER * Decimal("1.2")
             order = base.reduce_order(self.section, holding, draft.amount, minimum, multiple)
             size, limit = order.size / multiple, market.limit_price(order.limit, buy=order.buy)
@@ -417,6 +418,7 @@ class HyperliquidVenue(base.MarginVenue):
         )
 
     async def _withdrawal(self, draft: Rescue, dex: str) -> SignedAction:
+        # `partner` is the venue of the losing side of a hedged pair, which receives the profit.
         move_profit, partner, key = (
             self.section.move_profit,
             draft.source.split()[-1],

@@ -63,6 +63,7 @@ class NetworkIncome:
             return
         waiting = {decision.leaf for decision in snapshots.newest.state.outstanding}
         cut = snapshots.newest.header.cut
+        # Expiries are in the contracts' time: the block number or the timestamp, by their version.
         clocks = {block.chain: network.clock(block.number, block.timestamp) for block in cut}
         for leaf in self._pending.keys() - waiting:  # no longer outstanding: executed or expired
             payout = self._pending.pop(leaf)

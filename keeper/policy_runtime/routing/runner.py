@@ -192,6 +192,8 @@ class RoutingRunner(PolicyLoop):
         by_lane: dict[tuple[bytes, Crossing], list[Shipment]] = {}
         for shipment in self.tracker.shipments:
             by_lane.setdefault((shipment.bridge, shipment.crossing), []).append(shipment)
+        # `poll.finals` are the chains' finalized blocks. Terms are a lane's fees and limits, and
+        # `terms.value` is its fee in the native token.
         all_terms = await read_terms(self._chains, self._lanes, poll.finals)
         for (bridge, crossing), terms in zip(self._lanes, all_terms, strict=True):
             if terms is None:
@@ -227,6 +229,7 @@ class RoutingRunner(PolicyLoop):
     def _view(
         self, base_view: api.MarketView, state: RoutingState, poll: PollResult
     ) -> api.MarketView:
+        # `poll.observations` is what the poll read about each open shipment.
         rows = inventories(poll.balances, state.shipments, poll.observations, self._promised())
         own_changes = self.tracker.balance_changes_since(poll)
         return msgspec.structs.replace(
@@ -308,6 +311,7 @@ class RoutingRunner(PolicyLoop):
         shipment = approved.shipment
         try:
             head = await self._chains[shipment.crossing.origin].head()
+            # The profile sets the sending account, lifetime and gas cost cap of the transactions.
             deadline = head.timestamp + SHIPMENT_PROFILE.lifetime_s
             for index, send in enumerate(approved.sends):
                 last = index == len(approved.sends) - 1

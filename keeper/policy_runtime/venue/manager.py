@@ -1,4 +1,7 @@
-"""Open a node's venues, run a liquidator on each, and restart one that fails."""
+"""Open a node's venues, run a liquidator on each, and restart one that fails.
+
+A venue here is a lending market, such as Aave v3 on one chain, and its runner is its liquidator.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -57,6 +60,7 @@ class VenueManager:
     ) -> None:
         """Check the configured venues.
 
+        `keeper` is the address that sends liquidations, and `record` logs the policy's decisions.
         `guarded` returns the addresses that must not be liquidated. It is called for every block.
 
         Raises:

@@ -93,6 +93,7 @@ def _at_most_one(section: object, names: Iterable[str]) -> Iterator[Check]:
 
 
 def _margin(margin: MarginParameters) -> Iterator[Check]:
+    # A chain's latency falls into one bucket. A jump is the smallest price move assumed for it.
     buckets = margin.latency.bucket_s
     yield (
         0 < len(buckets) <= MAX_ROWS and list(buckets) == sorted(set(buckets)),
@@ -127,6 +128,7 @@ def _margin(margin: MarginParameters) -> Iterator[Check]:
         {v.chain for v in margin.venues} <= set(margin.chain_of),
         "a venue's chain has no parameters",
     )
+    # The local fraction is the share of a venue's maintenance margin that must be held there.
     yield all(v.local_ppm <= PPM for v in margin.venues), "a local fraction is above one"
     yield 0 < len(margin.scenarios) <= MAX_ROWS, "there are no scenarios, or too many"
     yield all(len(row) == len(RiskGroup) for row in margin.scenarios), "a scenario misses a group"
@@ -150,6 +152,8 @@ def _breakers(section: BreakerParameters) -> Iterator[Check]:
     )
     names = ("outflow_retained_ppm", "slow_window_ppm", "cascade_probe_ppm", "insurance_probe_ppm")
     yield from _at_most_one(section, (*names, "step_ppm"))
+    # The state age is that of a chain's agreed block. Above the soft limit the chain's positions
+    # can only shrink, and above the hard limit it backs no initial margin.
     yield (
         section.state_soft_age_s <= section.state_hard_age_s,
         "the soft state age is above the hard one",
@@ -174,6 +178,7 @@ def _competition(section: CompetitionParameters) -> Iterator[Check]:
     names = ("bond_per_unit", "open_awards", "recent_awards", "reward_ticks")
     yield from _positive(section, names)
     yield section.ranks <= MAX_RANKS, f"an award has more than {MAX_RANKS} ranks"
+    # The price that a task's winner pays is split among these four pools.
     parts = (
         section.insurance_ppm,
         section.committee_ppm,

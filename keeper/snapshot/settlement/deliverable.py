@@ -3,6 +3,8 @@
 These are cross-chain orders between the network's own ERC-7683 settlers (`Intents`), for tokens
 that network.json names, into an address or one of its vaults. Any other order could make the filler
 call unknown code. A fill names a payee, which receives the order's input on the origin chain.
+
+`tables` holds each chain's contract events, and `word` left-pads an address to 32 bytes.
 """
 
 from collections.abc import Collection, Iterator
