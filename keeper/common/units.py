@@ -61,6 +61,12 @@ def symbol(text: str) -> bytes:
     return stripped.encode("ascii").ljust(32, b"\0")
 
 
+def feed_price_e8(answer: int, decimals: int) -> int:
+    """Return a price feed's answer, which has `decimals` decimals, in 10**-8 USD, rounded down."""
+    price: int = answer * 10**PRICE_DECIMALS // 10**decimals
+    return price
+
+
 def symbol_text(raw: bytes) -> str:
     """Return the text of a 32-byte symbol, with control characters escaped."""
     return printable(raw.rstrip(b"\0").decode("ascii"))

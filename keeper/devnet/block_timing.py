@@ -7,7 +7,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Level
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
-from keeper.common.units import PRICE_DECIMALS
+from keeper.common.units import feed_price_e8
 
 _ROUND_TYPES = ("uint80", "int256", "uint256", "uint256", "uint80")
 _MAX_DESCRIPTION_BYTES = 64
@@ -73,7 +73,7 @@ async def _read_feeds(
             continue
         _, answer, _, updated[feed], _ = latest
         decimals = await call_getter(w3, feed, "decimals", "uint8")
-        if decimals is not None and (price := answer * 10**PRICE_DECIMALS // 10**decimals) > 0:
+        if decimals is not None and (price := feed_price_e8(answer, decimals)) > 0:
             prices[feed] = price
         name = await call_getter(w3, feed, "description", "bytes")  # it may not be valid UTF-8
         if name is not None:

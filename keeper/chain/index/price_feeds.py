@@ -14,7 +14,7 @@ from keeper.chain.index.observation import SeenPrice
 from keeper.chain.port import BlockRef, Call, Chain, Level, Simulation
 from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
-from keeper.common.units import PRICE_DECIMALS, symbol_text
+from keeper.common.units import feed_price_e8, symbol_text
 from keeper.settings.network import ChainSpec, Feed
 
 log = structlog.get_logger(__name__)
@@ -108,8 +108,7 @@ def _decode_price(feed: Feed, answer: Simulation, decimals: int | None) -> SeenP
         raise ValueError("reverts or returns invalid data in latestRoundData()")
     price = int.from_bytes(answer.output[32:64], "big", signed=True)
     updated = int.from_bytes(answer.output[96:128], "big")
-    shift = PRICE_DECIMALS - decimals
-    price = price * 10**shift if shift >= 0 else price // 10**-shift
+    price = feed_price_e8(price, decimals)
     if not 0 < price < 2**63 or updated >= 2**63:
         raise ValueError(f"returns a value out of range: price {price} at time {updated}")
     return SeenPrice(feed.market, price, updated)

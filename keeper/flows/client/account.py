@@ -123,15 +123,12 @@ def vaults(connection: Connection, chain: ChainSpec) -> list[bytes]:
 
 
 def prices(connection: Connection) -> dict[bytes, int]:
-    """Return the median of the latest answers of each market's feeds, in 10**-8 USD.
-
-    "DevFeed", the devnet's feed, supplies the ABI for any Chainlink feed.
-    """
+    """Return the median of the latest answers of each market's feeds, in 10**-8 USD."""
     answers: dict[bytes, list[int]] = {}
     for chain in connection.chains:
         for feed in chain.feeds:
             try:
-                answer = connection.read(chain.id, feed.address, "DevFeed", "latestRoundData")[1]
+                answer = connection.feed_price(chain.id, feed.address)
             except RefusedError:  # the market stays unpriced, and so does an account that uses it
                 continue
             if answer > 0:

@@ -20,7 +20,7 @@ from keeper.chain.port import Log
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal, refusal_of
 from keeper.chain.web3_contracts import call_data, decode_call_result
 from keeper.common.errors import ConfigError, UnreachableError
-from keeper.common.units import ChainId, symbol_text
+from keeper.common.units import ChainId, feed_price_e8, symbol_text
 from keeper.flows.client.errors import RefusedError, StillPendingError, refusal
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
@@ -99,6 +99,7 @@ class Connection:
     timeout_s: float = TIMEOUT_S
     chain_names: Mapping[str, ChainId] = field(default_factory=dict)
     _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
+    _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
     @property
     def account(self) -> bytes:
@@ -203,6 +204,13 @@ class Connection:
             return decode_call_result(contract, function, raw)
         except DecodingError:
             raise wrong_contract(chain, to, function) from None
+
+    def feed_price(self, chain: ChainId, feed: bytes) -> int:
+        """Return a Chainlink feed's latest price in 10**-8 USD. "DevFeed" supplies its ABI."""
+        if (chain, feed) not in self._feed_decimals:
+            (self._feed_decimals[chain, feed],) = self.read(chain, feed, "DevFeed", "decimals")
+        answer = self.read(chain, feed, "DevFeed", "latestRoundData")[1]
+        return feed_price_e8(answer, self._feed_decimals[chain, feed])
 
     def head(self, chain: ChainId, number: int | None = None) -> Head:
         """Return the latest block, or the block with a number."""
