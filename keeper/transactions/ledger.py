@@ -6,12 +6,14 @@
        ▼          ▼         ▼
     dropped     superseded (a cancellation or an unrelated transaction used its nonce)
 
+The diagram shows the main transitions only, and `_TRANSITIONS` is the complete list. A transition
+that is not in that list raises, so a bug stops the keeper before it sends anything twice.
+
 A task is one stored request to send a transaction (an intent), and owns at most one nonce. All
 transactions signed for it are its attempts (`tx_attempt`), and at most one of them can be mined. A
-transition that is not in the diagram raises, so a bug stops the keeper before it sends anything
-twice. A task releases its nonce if a private relay holds its transaction and that would now revert.
-It then has no `sender`, so that another task can use the nonce. It stays open, because its
-transaction may still be mined.
+task releases its nonce if a private relay holds its transaction and that would now revert. It then
+has no `sender`, so that another task can use the nonce. It stays open, because its transaction may
+still be mined.
 
 A closed task is pruned after two days if its deadline has passed, since a repeat of its intent
 would then be dropped. A task is kept while callers still look it up, because later steps depend on
