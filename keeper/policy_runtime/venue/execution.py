@@ -12,6 +12,10 @@ Each intent is stored before it is sent. After a crash the same intents go to th
 which recognises them, so nothing is done twice. A sale that fails stays open and is retried; seized
 collateral does not count as earned before it is sold. Earnings come from the receipts' transfers
 and fees, at the prices of the latest view, plus any profit that stays inside the venue.
+
+Earnings include the gas of a reverted single call or first step. They omit the gas of a sale that
+reverted and was retried, because an act keeps only the latest try of each step. The profit of such
+an act is overstated by that gas.
 """
 
 from collections.abc import Callable, Sequence
@@ -320,14 +324,16 @@ class _ActExecution:
             if not outcomes[-1].succeeded:
                 if receipts:
                     self._schedule_retry(plan, step, outcomes[-1])
+                elif outcomes[-1].status is Status.REVERTED:  # a revert costs gas too
+                    receipts.append(await self._receipt(outcomes[-1]))
                 break
             receipts.append(await self._receipt(outcomes[-1]))
         if self._live:
             self.acts.end(plan.task)
         keeps_collateral = all(step.kind is StepKind.LIQUIDATE for step in plan.steps)
-        if isinstance(self.venue, IndexedVenue) and len(receipts) == len(plan.steps):
-            self.venue.note_separate_gas(sum(receipt.gas_used for receipt in receipts))
         result = ActResult(plan.task, tuple(outcomes), (), self.started.act.profit, 0)
+        if isinstance(self.venue, IndexedVenue) and result.succeeded:
+            self.venue.note_separate_gas(sum(receipt.gas_used for receipt in receipts))
         return self._with_earnings(result, receipts, keeps_collateral=keeps_collateral)
 
     async def _submit(

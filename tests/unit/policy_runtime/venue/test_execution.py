@@ -1,11 +1,14 @@
-"""The ledger accepts one call per task id, so the liquidator must not act on an id twice."""
+"""The liquidator acts on a task id only once, and counts the gas of a reverted liquidation."""
 
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
+import pytest
 import trio
 
 from keeper.chain.port import BlockRef
+from keeper.chain.simulated import Reverted
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts.port import Call
@@ -19,10 +22,12 @@ from keeper.policy_runtime.venue.execution import (
 from keeper.policy_runtime.venue.services import RunnerServices
 from keeper.transactions.profit import NATIVE, Price
 from keeper.transactions.request import SenderRole
+from keeper.venues.indexed import IndexedVenue
 from keeper.venues.port import OpenTasks, Whole
+from policies.records.format import ReceiptEntry
 from tests.simulation.test_executor_senders import CHAIN, SIGNERS, rig
 from tests.support.chain_ports import ECHO, ETH
-from tests.unit.policy_runtime.venue.test_runner import ACT, TASK, VIEW, change
+from tests.unit.policy_runtime.venue.test_runner import ACT, CLOSE, SALE, TASK, VIEW, change
 
 
 @asynccontextmanager
@@ -76,6 +81,56 @@ async def test_a_stored_act_with_a_used_id_is_dropped_after_a_restart(tmp_path):
         assert (dispatcher.ended, acts.open()) == ({"refused": 1}, [])
         await dispatch(dispatcher, b"u" * 32)
         assert dispatcher.ended["succeeded"] == 1
+
+
+async def run_in_steps(tmp_path, steps, *, reverts):
+    """Run an act as separate transactions. Return the dispatcher, venue and recorded receipts."""
+    store, records = Store(":memory:"), []
+    async with rig(store=store) as at:
+        venue = Mock(
+            IndexedVenue,
+            chain=at.chain,
+            coins={(CHAIN, NATIVE): Price(price_e8=10**8, decimals=18)},
+            allowances=(),
+            whole=lambda *_: None,
+            call=lambda *_: Call(CHAIN, ECHO, bytes(32)),
+            credited=lambda _: 0,
+        )
+        keeper, locks = SIGNERS[SenderRole.URGENT].address, {CHAIN: trio.Lock()}
+        services = RunnerServices(
+            tmp_path, store, at.executor, keeper, records.append, Metrics(), locks
+        )
+        dispatcher = ActDispatcher("one", venue, services, lambda *_: None)
+        head = await at.chain.head()
+        async with trio.open_nursery() as nursery:
+            view = change(VIEW, view=head.ref.number)
+            dispatcher.dispatch(view, [change(ACT, steps=steps)], head, nursery)
+            while not at.chain._mempool:
+                await at.settle()
+            if reverts:  # the simulation has passed, so the transaction reverts in its block
+                at.chain.contracts[ECHO] = Mock(side_effect=Reverted)
+            while nursery.child_tasks:
+                await at.block()
+    assert ActStore(store, "one").open() == []
+    return dispatcher, venue, [entry for entry in records if isinstance(entry, ReceiptEntry)]
+
+
+@pytest.mark.parametrize("steps", [(CLOSE,), (CLOSE, SALE)], ids=["no sale", "sale"])
+async def test_the_gas_of_a_reverted_first_step_is_a_realised_loss(tmp_path, steps):
+    dispatcher, venue, receipts = await run_in_steps(tmp_path, steps, reverts=True)
+    assert dispatcher.ended == {"reverted": 1}
+    assert [(entry.step, entry.status) for entry in receipts] == [("liquidate", 0)]
+    loss = -receipts[0].gas_used * receipts[0].gas_price // 10**12  # one token is worth 1 USD
+    assert dispatcher.realised == receipts[0].realised == loss < 0
+    assert dispatcher.kept == 0
+    venue.note_separate_gas.assert_not_called()
+
+
+async def test_the_venue_learns_the_gas_of_steps_that_all_succeeded(tmp_path):
+    dispatcher, venue, receipts = await run_in_steps(tmp_path, (CLOSE, SALE), reverts=False)
+    assert dispatcher.ended == {"succeeded": 1}
+    assert [(entry.step, entry.status) for entry in receipts] == [("liquidate", 1), ("swap", 1)]
+    venue.note_separate_gas.assert_called_once_with(sum(entry.gas_used for entry in receipts))
 
 
 def test_a_task_gets_a_new_id_after_each_act_even_in_the_same_block():
