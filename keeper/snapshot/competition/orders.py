@@ -51,7 +51,10 @@ from keeper.snapshot.decisions import Context
 from keeper.snapshot.settlement.deliverable import Deliverable, deliverable_orders
 
 MAX_TASKS = 64
-"""Maximum orders open for bids, largest spread first. Fillers take turns at the rest."""
+"""Maximum orders open for bids, largest spread first.
+
+The other orders are not auctioned: keepers fill them in turn (policy_runtime/filling/runner.py).
+"""
 MAX_OPEN = 256
 """Maximum awards and owed rebates together, which keeps the agreed state below 100 kB."""
 MAX_RESULTS = 16

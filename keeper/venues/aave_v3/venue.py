@@ -176,6 +176,7 @@ class AaveVenue(IndexedVenue):
         await gather([prices, helper])
 
     async def _read_terms(self, reader: BlockReader, keys: Sequence[bytes] | None) -> None:
+        """Read the reserves' parameters and liquidity, own funds, and available flash loans."""
         await self._pool.read_terms(reader)
 
     def _unit_values(self) -> Mapping[int, UnitValue]:
@@ -301,7 +302,8 @@ class AaveVenue(IndexedVenue):
             state,
             prices={**state.prices, **changed},
             onchain_prices={asset: state.prices[asset] for asset in changed},
-            funds={},  # the bids come from another account
+            # Oracle auction bids are sent from another account, which cannot spend these funds.
+            funds={},
         )
         before = self._score(self._unit_values()).health
         future._scores = scores = future._score(future._unit_values())
@@ -436,7 +438,11 @@ class AaveVenue(IndexedVenue):
 
 
 def _rounded_up(size: int) -> int:
-    """Round up to 8 significant bits, so that local and confirmed amounts share their quotes."""
+    """Round up to 8 significant bits.
+
+    An amount that the keeper computed and the nearly equal amount that it reads from the pool then
+    usually share one cached swap quote.
+    """
     shift = max(0, size.bit_length() - 8)
     return ((size >> shift) + 1) << shift
 
