@@ -153,7 +153,11 @@ class Overview:
         text = alert.definition.resolved if resolved else alert.definition.title.removesuffix(".")
         about = alert.about  # the chain, account or keeper that it concerns; may be empty
         if alert.kind == "breaker":
-            about = subject_text(about)
+            about = (
+                f"it had tripped because of {subject_text(about)}"
+                if resolved
+                else subject_text(about)
+            )
         elif about.isdigit():
             about = chain_name(int(about))
         text += f": {about}" if about else ""

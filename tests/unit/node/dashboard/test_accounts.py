@@ -40,3 +40,15 @@ def test_a_history_stays_with_its_account_when_an_index_is_reused():
     closed, moved, new = map(trader, range(3))
     table = polled({closed: 100, moved: 200}, {moved: 300}, {moved: 400, new: 500})
     assert (table.lowest_health(moved), table.lowest_health(new)) == (200, 500)
+
+
+def test_a_simulated_price_fall_is_worded_as_a_condition(monkeypatch):
+    engine = Mock()
+    engine.margin.side_effect = [
+        SimpleNamespace(health_ppm=health, healthy=health >= PPM) for health in (PPM, PPM - 1, 0)
+    ]
+    monkeypatch.setattr("keeper.node.dashboard.accounts.Engine", lambda marks: engine)
+    monkeypatch.setattr("keeper.node.dashboard.accounts.marks_after_fall", Mock())
+    table = NetworkAccounts(NETWORK, Mock(), Mock(), Mock(), Mock())
+    outcomes = [row["then"] for row in table._after_price_falls([Mock()])]
+    assert outcomes == ["fine", "would be liquidated", "would be liquidated"]

@@ -6,7 +6,7 @@ import pytest
 
 from keeper.margin.breaker import TripRule
 from keeper.node.dashboard.breaker_text import RULE_NAMES, subject_text
-from keeper.node.monitoring.alert_tracker import AlertRaised
+from keeper.node.monitoring.alert_tracker import AlertRaised, AlertResolved
 from keeper.node.monitoring.alerts import Alert
 from p2p.types import Certificate, Kind
 from tests.support.dashboard import DashboardFixture
@@ -58,6 +58,14 @@ def test_the_history_names_a_breaker_in_words(tmp_path):
     history = page.overview.sections(page.now)["history"]
     assert history["rows"][0]["text"] == "A breaker has tripped: uncovered bad debt on chain 31502"
     assert history["say"] == "The newest event is first.", "`keeper top` has no rows to open"
+
+
+def test_the_history_gives_the_cause_of_a_reset_breaker_in_the_past_tense(tmp_path):
+    page = DashboardFixture(tmp_path)
+    page.overview._add_to_history(AlertResolved(Alert("breaker", "negative chain:31502", "why")))
+    assert page.overview.sections(page.now)["history"]["rows"][0]["text"] == (
+        "The breaker has been reset: it had tripped because of uncovered bad debt on chain 31502"
+    )
 
 
 def test_every_breaker_and_scope_has_a_name():
