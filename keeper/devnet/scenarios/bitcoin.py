@@ -111,7 +111,7 @@ class _Scenario:
         await until("credit for coins", lambda: all_credited(actions), 120)
         last = await actions.open()
         await cluster.wait("a cut with the position", cut_passed(actions.venue.id, last), 60)
-        announce("credit is certified, a position is open; one more keeper joins")
+        announce("credit is sealed, a position is open; one more keeper joins")
         await self._add_keeper()
         await self.feeds.move(MARKET, SHOCK_PPM)
         announce(f"{MARKET} moves by {SHOCK_PPM * 100 / PPM:+.1f} %")

@@ -147,7 +147,7 @@ class _FlowsScenario:
         await self._lower_price_until_twin_fails()
         await self._finish(grief, ABORT, GRIEF_LOCK_S + 60)
         await wait_until_idle(cluster, "everything cleared", 120)
-        self.announce("reading chains and stores")
+        self.announce("computing the report")
         facts = await read_chains(cluster)
         stores = [await read_store(keeper) for keeper in cluster.keepers]
         balances = {
@@ -195,7 +195,7 @@ class _FlowsScenario:
         async def credited() -> bool:
             return await actions.credited() == 2 and await self.hedge.credited()
 
-        await until("four certified credits", credited, 60)
+        await until("four sealed credits", credited, 60)
         opened = await self.hedge.open()
         opened[self.venue] = max(opened[self.venue], await actions.open())
         for chain, last in opened.items():
@@ -249,7 +249,7 @@ class _FlowsScenario:
             return await self.actors.token_balance(self.hub, owner) >= RESERVE
 
         await until("the release of the reserve", arrived, 90)
-        self.announce("the reserve has left its account by a certified release")
+        self.announce("the reserve has left its account by a sealed release")
 
     # The flows.
 

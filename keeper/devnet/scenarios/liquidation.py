@@ -111,11 +111,11 @@ async def _open_with_credit(
     cluster: Cluster, actions: TraderActions, options: Options, announce: Announce
 ) -> None:
     await until(
-        f"{len(actions.traders)} certified credits",
+        f"{len(actions.traders)} sealed credits",
         lambda: all_credited(actions),
         options.timeout_s(60),
     )
-    announce("credit is certified and applied; positions are opened")
+    announce("credit is sealed and applied; positions are opened")
     last = await actions.open()
     await cluster.wait(
         "a cut with all positions", cut_passed(actions.venue.id, last), options.timeout_s(60)
@@ -132,7 +132,7 @@ async def fall_and_clear(
     announce(f"{len(leaving)} traders {'close and ' if options.close else ''}withdraw")
     record = await _leave(cluster, actions, leaving, record, options, announce)
     await wait_until_idle(cluster, "everything cleared", options.timeout_s(60))
-    announce("reading chains and stores")
+    announce("computing the report")
     facts = await read_chains(cluster)
     stores = [await read_store(keeper) for keeper in cluster.keepers]
     return make_report(cluster, facts, stores, record)
@@ -267,13 +267,13 @@ async def _leave(
         announce("the positions are closed; their results are cleared")
         await cluster.wait("a cut with the closes", cut_passed(actions.venue.id, last), 60)
         await wait_until_idle(cluster, "their results cleared", 60)
-    announce("withdrawals are requested and certified")
+    announce("withdrawals are requested and sealed")
     await actions.request_withdrawals(leaving, WITHDRAW_PPM)
     requested = sum(trader.on_hub * WITHDRAW_PPM // PPM for trader in leaving)
 
     async def paid() -> bool:
         return sum(await actions.tokens_of(leaving)) - sum(before) >= requested
 
-    await until("certified withdrawals", paid, 120)
+    await until("sealed withdrawals", paid, 120)
     received = sum(await actions.tokens_of(leaving)) - sum(before)
     return replace(record, withdrawn=(requested, received))

@@ -110,6 +110,7 @@ def make_report(
         "healthy_touched": len(executed - record.liquidatable),
         "claims_paid": _claims_paid(cluster, facts, best, record.liquidatable & executed),
         "conserved": conserved(cluster, facts, best),
+        "tasks_executed": len(by_task),
         "double_executions": sum(len(logs) > 1 for logs in by_task.values()),
         "keeper_restarts": record.restarts,
         "tick_to_final_ms": percentiles(_tick_to_final(cluster, stores)),
@@ -118,7 +119,6 @@ def make_report(
         "gas": _gas(facts, venue),
         "transactions_per_task": _per_task(venue, len(by_task)),
         "extra_transactions": extra_transactions(venue),
-        "tasks_executed": len(by_task),
         "withdrawn_uusd": {"asked": record.withdrawn[0], "got": record.withdrawn[1]},
     }
     report["failed"] = _failed(report, record)

@@ -111,6 +111,7 @@ _LIQUIDATION: Lines = {
     "liquidated": ("Of these, liquidated", _number),
     "healthy_touched": ("Healthy accounts liquidated", _number),
     "claims_paid": ("Losses paid from collateral", _number),
+    "tasks_executed": ("Liquidations, full or partial", _number),
     "double_executions": ("Liquidations executed twice", _number),
     "keeper_restarts": ("Keepers killed and restarted", _number),
     "tick_to_final_ms": ("Time to finalize a view", _percentiles("ms", 0)),
@@ -119,7 +120,6 @@ _LIQUIDATION: Lines = {
     "gas": ("Mean gas used", _named(_number, execute="liquidation")),
     "transactions_per_task": ("Transactions per liquidation", lambda value: f"{value:.2f}"),
     "extra_transactions": ("Extra transactions", _one_per_line),
-    "tasks_executed": ("Liquidations executed", _number),
     "withdrawn_uusd": ("Withdrawals", _named(truncated_dollars, asked="requested", got="paid")),
 }
 _UPGRADE: Lines = {
