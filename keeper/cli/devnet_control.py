@@ -5,7 +5,7 @@ import secrets
 from contextlib import aclosing
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import trio
 import typer
@@ -67,11 +67,24 @@ def _running(folder: Path | None, directory: Path | None) -> control.Control:
 def status(folder: Folder = None, directory: Directory = None, as_json: JsonFlag = False) -> None:
     """Show the keepers and chains of a running devnet."""
     running = _running(folder, directory)
-    running.require_network()  # fails if the devnet runs only chains, without keepers
+    running.require_keepers()
     rows = [fetch("127.0.0.1", keeper["http_port"]) for keeper in running.keepers]
     if as_json:
         print_json(rows)
         return
+    if running.is_standalone:
+        print_table(("keeper", "ready"), enumerate(map(_readiness, rows)))
+    else:
+        _print_network_keepers(rows)
+    print_table(("chain", "endpoint"), running.chains.items())
+
+
+def _readiness(status: dict[str, Any]) -> str:
+    health = status["health"]
+    return "yes" if health["ready"] else "; ".join(text for _, text in health["reasons"])
+
+
+def _print_network_keepers(rows: list[dict[str, Any]]) -> None:
     columns = ("keeper", "phase", "final", "sealed", "accounts", "unhealthy", "tasks", "ready")
     print_table(
         columns,
@@ -84,14 +97,11 @@ def status(folder: Folder = None, directory: Directory = None, as_json: JsonFlag
                 row.get("accounts", ""),
                 row.get("unhealthy", ""),
                 row.get("tasks", ""),
-                "yes"
-                if row["health"]["ready"]
-                else "; ".join(t for _, t in row["health"]["reasons"]),
+                _readiness(row),
             )
             for index, row in enumerate(rows)
         ],
     )
-    print_table(("chain", "endpoint"), running.chains.items())
 
 
 def shock(
@@ -115,6 +125,7 @@ def shock(
 
 
 async def _shock(running: control.Control, market: str, change_ppm: int) -> tuple[int, int]:
+    running.refuse_if_standalone("keeper devnet shock")
     chains = running.specs()
     rpcs = {int(chain): HttpRpc(url) for chain, url in running.chains.items()}
     try:
@@ -227,6 +238,7 @@ def advance(
 
 async def _advance(running: control.Control, seconds: int) -> list[tuple[str, int]]:
     """Return each chain's time after the jump."""
+    running.refuse_if_standalone("keeper devnet advance")
     times = []
     for chain, url in running.chains.items():
         async with aclosing(HttpRpc(url)) as rpc:

@@ -146,7 +146,8 @@ def join(
             remedy="name it: --home HOME; `keeper init --network` makes a new one",
         )
     running = control.read(folder)
-    running.require_network()
+    running.refuse_if_standalone("keeper join")
+    running.require_keepers()
     home = folder / name
     if (home / "keeper.toml").exists():
         if chains or peers or address:

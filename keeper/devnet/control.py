@@ -20,7 +20,7 @@ from typing import Any
 
 from keeper.common.errors import ConfigError
 from keeper.common.units import ChainId, symbol, symbol_text
-from keeper.devnet.cluster import Cluster
+from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.launch import bootstrap_multiaddr
 from keeper.settings import network
 from keeper.settings.network import ChainSpec, Feed, Token
@@ -45,9 +45,24 @@ class Control:
         """Return every chain with its test tokens and feeds."""
         return self.assets or network.load(self.folder / "network.json").chains
 
-    def require_network(self) -> None:
+    @property
+    def is_standalone(self) -> bool:
+        """Whether a keeper runs without a network, as in the scenario `guard`."""
+        return bool(self.assets and self.keepers)
+
+    def refuse_if_standalone(self, command: str) -> None:
+        """Raise a `ConfigError` for a command that the scenario `guard` does not support."""
+        if self.is_standalone:
+            raise ConfigError(
+                f"the scenario guard does not support `{command}`",
+                where=str(self.folder),
+                remedy="it supports `keeper devnet status`, `fund` and `down`;"
+                " `keeper devnet up --keep` starts a devnet that supports this command",
+            )
+
+    def require_keepers(self) -> None:
         """Raise a `ConfigError` if only the chains run."""
-        if self.assets:
+        if not self.keepers:
             raise ConfigError(
                 "this devnet runs only chains, without keepers of its own",
                 where=str(self.folder),
@@ -96,6 +111,10 @@ def _is_running(folder: Path) -> bool:
         return True
 
 
+def _keeper_row(keeper: KeeperProcess) -> dict[str, Any]:
+    return {"index": keeper.index, "home": str(keeper.home), "http_port": keeper.http_port}
+
+
 def write(cluster: Cluster) -> None:
     """Write the control file of a running devnet."""
     value = {
@@ -103,12 +122,7 @@ def write(cluster: Cluster) -> None:
         "chains": {str(chain): anvil.url for chain, anvil in cluster.chains.items()},
         "coins": [coin.url for coin in cluster.litecoin_daemons],
         "keepers": [
-            {
-                "index": keeper.index,
-                "home": str(keeper.home),
-                "http_port": keeper.http_port,
-                "address": bootstrap_multiaddr(keeper),
-            }
+            _keeper_row(keeper) | {"address": bootstrap_multiaddr(keeper)}
             for keeper in cluster.keepers
         ],
     }
@@ -120,8 +134,9 @@ def write_chains(
     urls: Mapping[ChainId, str],
     assets: Sequence[ChainSpec],
     coins: Sequence[str] = (),
+    keepers: Sequence[KeeperProcess] = (),
 ) -> None:
-    """Write the control file of chains that run without a network."""
+    """Write the control file of chains that run without a network. `keepers` are standalone."""
     rows = [
         {
             "chain": chain.id,
@@ -130,7 +145,13 @@ def write_chains(
         }
         for chain in assets
     ]
-    value = {"pid": os.getpid(), "chains": urls, "keepers": [], "assets": rows, "coins": coins}
+    value = {
+        "pid": os.getpid(),
+        "chains": urls,
+        "keepers": [_keeper_row(keeper) for keeper in keepers],
+        "assets": rows,
+        "coins": coins,
+    }
     (folder / CONTROL).write_text(json.dumps(value, indent=2) + "\n")
 
 
@@ -147,7 +168,7 @@ def read(folder: Path) -> Control:
     """Read the control file.
 
     Raises:
-        ConfigError: there is no devnet in this directory, or it has ended.
+        ConfigError: there is no devnet in this directory, it takes no commands, or it has ended.
     """
     path = folder / CONTROL
     try:
@@ -161,6 +182,12 @@ def read(folder: Path) -> Control:
             tuple(map(_assets, value.get("assets", ()))),
         )
     except (OSError, ValueError, KeyError) as error:
+        if os.access(folder, os.R_OK) and _is_running(folder):
+            raise ConfigError(
+                "the devnet is still starting, or its scenario (basis, founding) takes no commands",
+                where=str(folder),
+                remedy="repeat the command later, or stop the devnet with Ctrl-C in its terminal",
+            ) from error
         raise ConfigError(
             "there is no devnet here",
             where=str(path),

@@ -26,7 +26,8 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
 from keeper.common.errors import LocalError
-from keeper.common.units import PPM, ChainId
+from keeper.common.units import PPM, ChainId, symbol
+from keeper.devnet import control
 from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
@@ -42,6 +43,7 @@ from keeper.devnet.uniswap import Uniswap, deploy_uniswap
 from keeper.guard.unwind_order import helper_of
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
+from keeper.settings.network import ChainSpec, Token
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
@@ -64,6 +66,8 @@ OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
 """(test account index, dollars owed against ten ether) on each chain, all without a guard."""
 ATTESTER_INDEX = 7
 READY_S = 60.0
+VENUES = "venues.toml"
+"""The settings of the venues and the bridge, in the devnet's directory, for a user's own home."""
 
 REPLAY_PAUSE_S = 2.0
 WALLET = "0x" + "12" * 20
@@ -125,6 +129,11 @@ class GuardStage:
         """Move the swap pool's price first and the oracle's second, as in a real market."""
         await self.dex.move(self.weth, self.usdc, (ETHER, dollars * USD))
         await self.feed.tx("set_answer", dollars * E8)
+
+    def faucet_assets(self) -> ChainSpec:
+        """Return the chain with the token that `keeper devnet fund` mints."""
+        usdc = Token(symbol("USDC"), self.usdc.raw, 6)
+        return ChainSpec(self.anvil.chain, contracts=(), tokens=(usdc,))
 
     def sections(self) -> str:
         """Return the venue's section of `keeper.toml`."""
@@ -256,8 +265,10 @@ async def _keeper(
         mode="live", p2p_port=None, http_port=keeper.http_port, password_file=password,
         work=TEST_KDF_COST,
     )  # fmt: skip
+    venues = "".join(stage.sections() for stage in stages) + _bridge(stages, port)
+    (folder / VENUES).write_text(venues)
     with (home / "keeper.toml").open("a") as file:
-        file.write("".join(stage.sections() for stage in stages) + _bridge(stages, port))
+        file.write(venues)
     # The operator's account liquidates, and the guard's account holds the rescue funds.
     operator_account, guard_account = (
         to_checksum_address(role_address(keys.operator, role))
@@ -279,6 +290,10 @@ async def _keeper(
         await _order(home, loan_stage)
     try:
         await keeper.start()
+        # The faucet needs anvil's own endpoints, not those of a simulated provider.
+        endpoints = {stage.anvil.chain: stage.anvil.url for stage in stages}
+        assets = [stage.faucet_assets() for stage in stages]
+        control.write_chains(folder, endpoints, assets, keepers=[keeper])
         yield keeper, keys
     finally:
         with trio.CancelScope(shield=True):

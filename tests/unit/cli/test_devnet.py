@@ -1,6 +1,8 @@
 """`keeper devnet up` checks its options, and keeps the logs of a failed run."""
 
 import json
+import os
+import signal
 import tempfile
 
 import pytest
@@ -10,6 +12,8 @@ from typer.testing import CliRunner
 from keeper.cli import devnet
 from keeper.cli.main import app
 from keeper.devnet import control
+from keeper.devnet.cluster import KeeperProcess
+from keeper.settings.network import ChainSpec
 
 
 def up(*arguments):
@@ -111,3 +115,36 @@ def test_a_kept_guard_devnet_prints_its_report_before_it_waits(monkeypatch, tmp_
     assert (result.exit_code, title.strip()) == (0, "Report")
     assert figure.split() == ["Slowest", "bridge", "transfer", "14", "s"]
     assert last.endswith("every assertion holds; the devnet runs until Ctrl-C")
+
+
+@pytest.fixture
+def guard_devnet(tmp_path):
+    """Yield the directory of a devnet that has a standalone keeper."""
+    keeper = KeeperProcess(0, tmp_path / "keeper-0", 1, 0)
+    with control.running(tmp_path):
+        control.write_chains(tmp_path, {}, [ChainSpec(31501, ())], keepers=[keeper])
+        yield str(tmp_path)
+
+
+def test_down_stops_a_guard_devnet(guard_devnet, monkeypatch):
+    signals = []
+    monkeypatch.setattr(os, "kill", lambda *arguments: signals.append(arguments))
+    assert CliRunner().invoke(app, ["devnet", "down", guard_devnet]).exit_code == 0
+    assert signals == [(os.getpid(), signal.SIGTERM)]
+
+
+def test_status_shows_why_a_standalone_keeper_is_not_ready(guard_devnet, monkeypatch):
+    status = {"health": {"ready": False, "reasons": [["gas", "no gas"]]}}
+    monkeypatch.setattr("keeper.cli.devnet_control.fetch", lambda *_: status)
+    output = CliRunner().invoke(app, ["devnet", "status", guard_devnet]).output
+    assert "no gas" in output
+    assert "sealed" not in output
+
+
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [("devnet shock", ["--move=-5%"]), ("devnet advance", ["--by=1d"]), ("join", [])],
+)
+def test_a_guard_devnet_names_the_command_that_it_does_not_support(guard_devnet, command, options):
+    error = CliRunner().invoke(app, [*command.split(), guard_devnet, *options]).exception
+    assert f"the scenario guard does not support `keeper {command}`" in str(error)

@@ -23,3 +23,11 @@ def test_the_devnet_of_another_user_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "kill", refuse)
     with pytest.raises(ConfigError, match="cannot stop process 7: Operation not permitted"):
         control.Control(tmp_path, 7, {}, []).stop()
+
+
+def test_a_running_devnet_without_a_control_file_is_not_denied(tmp_path):
+    with control.running(tmp_path), pytest.raises(ConfigError, match="still starting"):
+        control.read(tmp_path)
+    for folder in (tmp_path, tmp_path / "missing"):
+        with pytest.raises(ConfigError, match="there is no devnet here"):
+            control.read(folder)
