@@ -1,13 +1,18 @@
 """The guard scenario's chains and keeper stay usable after its report, as `--keep` needs."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 
 from keeper.cli.devnet import CACHE
+from keeper.devnet.chains import free_port
 from keeper.devnet.scenarios import guard
 from keeper.web.client import request
+from tests.support.shared_data import ROOT
+from tests.support.shell import Shell
+from tests.support.timeouts import fail_after
 
 pytestmark = [pytest.mark.anvil, pytest.mark.npm, pytest.mark.long]
 SHORT_FALL = guard.ScenarioInputs(
@@ -41,3 +46,30 @@ async def test_the_dashboard_and_the_commands_work_after_the_report(tmp_path: Pa
     liquidations = [line for line in progress if line.startswith("liquidation: $")]
     assert liquidations
     assert all(line.endswith("of the unguarded twin's debt") for line in liquidations)
+
+
+async def test_the_tutorial_sets_up_an_own_home_and_stops_the_devnet(tmp_path, monkeypatch):
+    page = (ROOT / "docs/tutorials/guard-a-position.md").read_text(encoding="utf-8")
+    start, status, down = re.findall(r"`(keeper devnet .*?)`", page)
+    (steps,) = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)
+    init, append, add, fund, rehearse = steps.splitlines()
+    monkeypatch.setenv("KEEPER_PASSWORD", "a password")
+    shell = Shell(tmp_path)
+
+    async def types(line):
+        return await shell.types(f"bash -c '{line}'")
+
+    async with shell.terminal(start, "runs until Ctrl-C", 300) as (devnet, output):
+        assert "every assertion holds" in output, output
+        variables, tables = shell.shell["env"], await types(status)
+        assert re.search(r"0 +│ yes", tables), tables
+        variables |= {f"RPC_{id_}": url for id_, url in re.findall(r"(\d+) │ (http\S+)", tables)}
+        (variables["BORROWER"],) = re.findall(r"guarded account: (0x\w+)", output)
+        created = await types(f"{init} --http-port {free_port()}")
+        (variables["GUARD_ACCOUNT"],) = re.findall(r"guard account +(0x\w+)", created)
+        for line in (append, add, fund):
+            await types(line)
+        assert "works" in await types(rehearse)
+        await types(down)
+        with fail_after(60):
+            assert await devnet.wait() == 0
