@@ -79,7 +79,7 @@ async def test_the_tutorial_leads_to_a_paid_liquidation(anvil_binary, tmp_path, 
                     await trio.sleep(0.1)
 
             await anvil.rpc.call("anvil_setBalance", [address, hex(ETHER)])
-            assert "neither a chain id" in await user.types(deploy + "e", fails=True)
+            assert "is not a known chain" in await user.types(deploy + "e", fails=True)
             await user.types(deploy)
             await until(lambda venue: venue.get("notes") == "")
             await market.fall(1_790)

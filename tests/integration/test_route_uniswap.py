@@ -172,7 +172,7 @@ async def test_a_small_window_quotes_less_and_a_wrong_state_quotes_other_amounts
         assert sell(thin, 10**20, True).amount_out != (await dex.quoted(500, 10**20, True))[0]
         with pytest.raises(RemoteFault, match="no Uniswap v3 pool"):
             await read_ticks(dex.chain, dex.tokens[0].raw, (await dex.chain.head()).ref)
-        with pytest.raises(RemoteFault, match="more than 1"):
+        with pytest.raises(RemoteFault, match="above the limit of 1"):
             await dex.read(pool, window=60_000, max_ticks=1)
 
 
