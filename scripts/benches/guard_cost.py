@@ -25,7 +25,7 @@ from keeper.devnet.chains import ensure_anvil, free_port
 from keeper.devnet.cluster import KeeperProcess, keeper_command
 from keeper.devnet.flaky_rpc.profile import load
 from keeper.devnet.flaky_rpc.provider import Provider, serve
-from keeper.devnet.scenarios.guard import command
+from keeper.devnet.scenarios.lending_chains import command
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
 from keeper.transactions.request import Mode

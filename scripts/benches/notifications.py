@@ -28,7 +28,7 @@ from keeper.devnet.cluster import Cluster, KeeperProcess
 from keeper.devnet.feeds import Feeds, first_prices
 from keeper.devnet.launch import PASSWORD, run_cluster
 from keeper.devnet.reaper import run_reaper
-from keeper.devnet.scenarios.guard import (
+from keeper.devnet.scenarios.lending_chains import (
     ETHER,
     FIRST_CHAIN_ID,
     GUARDED,

@@ -26,45 +26,47 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.cctp.lane import MESSAGE_RECEIVED_TOPIC, MESSAGE_SENT_TOPIC
 from keeper.common.errors import LocalError
-from keeper.common.units import PPM, ChainId, symbol
+from keeper.common.units import PPM, ChainId
 from keeper.devnet import control
-from keeper.devnet.aave import Aave, deploy_aave
 from keeper.devnet.cctp_attester import CctpAttester
-from keeper.devnet.chains import Anvil, AnvilSpec, ensure_anvil, free_port, run_anvil
-from keeper.devnet.cluster import KeeperProcess, keeper_command, scaled_timeout
-from keeper.devnet.contract_harness import Contract, ContractHarness, automining
+from keeper.devnet.chains import AnvilSpec, ensure_anvil, free_port, run_anvil
+from keeper.devnet.cluster import KeeperProcess, scaled_timeout
+from keeper.devnet.contract_harness import Contract
 from keeper.devnet.flaky_rpc.profile import Profile
 from keeper.devnet.flaky_rpc.socket import serve_provider
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import RegisterChild, run_reaper
 from keeper.devnet.scenarios.guard_events import UNWOUND_TOPIC, GuardEvents, logs_of
 from keeper.devnet.scenarios.guard_replay import steps_of
-from keeper.devnet.uniswap import Uniswap, deploy_uniswap
+from keeper.devnet.scenarios.lending_chains import (
+    ATTESTER_INDEX,
+    DEBT,
+    ETHER,
+    FIRST_CHAIN_ID,
+    GUARDED,
+    START_PRICE_USD,
+    TWIN,
+    USD,
+    GuardStage,
+    bridge_sections,
+    command,
+    deploy_stage,
+    link_bridges,
+)
 from keeper.guard.unwind_order import helper_of
 from keeper.settings import home as home_folder
 from keeper.settings.keys import Keys
-from keeper.settings.network import ChainSpec, Token
 from keeper.transactions.key_derivation import role_address
 from keeper.transactions.request import SenderRole
 from keeper.venues.aave_v3.calls import LIQUIDATION_CALL
 from p2p.frost.keyfile import TEST_KDF_COST
 
-FIRST_CHAIN_ID = 31501
-USD, ETHER, E8 = 10**6, 10**18, 10**8
-START_PRICE_USD = 2_000
 STEPS = (1900, 1800, 1700, 1600, 1500, 1400, 1300, 1200, 1130, 1070, 1020, 970, 930, 900, 875, 850)
 """Ether prices in dollars. The full fall costs more than the guard's funds can cover."""
 PAUSE_S = 3.0
 FUNDS = 5_000
 """Dollars available to the guard, enough for two rescues."""
 GAS_FUNDS_WEI = 100 * ETHER
-DEBT = 12_000
-"""Dollars that the guarded account and its twin each owe."""
-GUARDED, TWIN = 1, 2
-"""Their indices among the chain's test accounts."""
-OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
-"""(test account index, dollars owed against ten ether) on each chain, all without a guard."""
-ATTESTER_INDEX = 7
 READY_S = 60.0
 VENUES = "venues.toml"
 """The settings of the venues and the bridge, in the devnet's directory, for a user's own home."""
@@ -102,126 +104,6 @@ def replay_of(prices: Path) -> ScenarioInputs:
     steps = steps_of(prices, START_PRICE_USD)
     debt = 10 * min(steps) * 83 // 95  # 10 ether · lowest price · liquidation threshold / 0.95
     return ScenarioInputs(steps, debt, debt * 3 // 4, is_replay=True)
-
-
-@dataclass
-class GuardStage:
-    """One chain: a lending market, a swap pool, and the USDC bridge (CCTP).
-
-    `domain` is the bridge's number for the chain. The guarded loan is on domain 0.
-    """
-
-    domain: int
-    harness: ContractHarness
-    aave: Aave
-    dex: Uniswap
-    weth: Contract
-    usdc: Contract
-    feed: Contract
-    cctp: Contract
-
-    @property
-    def anvil(self) -> Anvil:
-        """The chain itself."""
-        return self.harness.anvil
-
-    async def price(self, dollars: int) -> None:
-        """Move the swap pool's price first and the oracle's second, as in a real market."""
-        await self.dex.move(self.weth, self.usdc, (ETHER, dollars * USD))
-        await self.feed.tx("set_answer", dollars * E8)
-
-    def faucet_assets(self) -> ChainSpec:
-        """Return the chain with the token that `keeper devnet fund` mints."""
-        usdc = Token(symbol("USDC"), self.usdc.raw, 6)
-        return ChainSpec(self.anvil.chain, contracts=(), tokens=(usdc,))
-
-    def sections(self) -> str:
-        """Return the venue's section of `keeper.toml`."""
-        # `coin` is the reserve that has the native token's price, and `sales = "all"` lets the
-        # keeper sell seized collateral in any Uniswap pool.
-        aave, dex = self.aave, self.dex
-        return f"""
-[venues.aave{self.domain}]
-kind = "aave_v3"
-chain = {self.anvil.chain}
-pool = "{aave.pool.address}"
-data = "{aave.data_provider.address}"
-oracle = "{aave.oracle.address}"
-coin = "WETH"
-router = "{dex.router.address}"
-quoter = "{dex.quoter.address}"
-sales = "all"
-"""
-
-
-async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
-    """Set up a chain with a lending market and borrowers at the starting price."""
-    harness = ContractHarness(anvil)
-    async with automining(anvil):
-        weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
-        aave = await deploy_aave(harness, cache)
-        feed = await harness.feed(START_PRICE_USD * E8)
-        # Loan to value, liquidation threshold and 10,000 + bonus, in basis points.
-        await aave.list_reserve(weth, feed, (8000, 8300, 10500))
-        await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
-        await aave.lend(usdc, 20_000_000 * USD)
-        await aave.lend(weth, 10_000 * ETHER)
-        dex = await deploy_uniswap(harness, weth.address, cache)
-        await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
-        cctp = await harness.deploy_own(
-            "DevCctp", domain, usdc.address, harness.accounts[ATTESTER_INDEX]
-        )
-        borrowers = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
-        for borrower, owed in borrowers:
-            user = harness.accounts[borrower]
-            await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
-    return GuardStage(domain, harness, aave, dex, weth, usdc, feed, cctp)
-
-
-async def _link_bridges(stages: Sequence[GuardStage]) -> None:
-    """Register the CCTP contracts with each other."""
-    for stage in stages:
-        for other in stages:
-            if other is not stage:
-                remote = other.cctp.raw.rjust(32, b"\0")
-                await stage.cctp.tx("addRemoteTokenMessenger", other.domain, remote)
-
-
-def _bridge(stages: Sequence[GuardStage], port: int) -> str:
-    ends = "".join(
-        f"""
-[bridges.usdc.chains.{stage.anvil.chain}]
-domain = {stage.domain}
-messenger = "{stage.cctp.address}"
-transmitter = "{stage.cctp.address}"
-token = "{stage.usdc.address}"
-"""
-        for stage in stages
-    )
-    return f"""
-[bridges.usdc]
-kind = "cctp"
-asset = "USDC"
-fee_ppm = 200
-service = "http://127.0.0.1:{port}"
-p95_s = 15
-{ends}"""
-
-
-async def command(home: Path, *arguments: str) -> str:
-    """Run a `keeper` command on a home and return what it prints.
-
-    Raises:
-        LocalError: it failed.
-    """
-    result = await trio.run_process(
-        [*keeper_command(), *arguments, "--home", str(home)], check=False, stdin=b"",
-        capture_stdout=True, capture_stderr=True,
-    )  # fmt: skip
-    if result.returncode != 0:
-        stderr = (result.stderr or b"").decode().strip()
-        raise LocalError(f"keeper {' '.join(arguments[:2])}: {stderr}", where=str(home))
-    return (result.stdout or b"").decode()
 
 
 async def _order(home: Path, stage: GuardStage) -> None:
@@ -265,7 +147,7 @@ async def _keeper(
         mode="live", p2p_port=None, http_port=keeper.http_port, password_file=password,
         work=TEST_KDF_COST,
     )  # fmt: skip
-    venues = "".join(stage.sections() for stage in stages) + _bridge(stages, port)
+    venues = "".join(stage.sections() for stage in stages) + bridge_sections(stages, port)
     (folder / VENUES).write_text(venues)
     with (home / "keeper.toml").open("a") as file:
         file.write(venues)
@@ -338,7 +220,7 @@ async def run(
             await deploy_stage(anvil, at, cache / "npm", script.debt)
             for at, anvil in enumerate(anvils)
         ]
-        await _link_bridges(stages)
+        await link_bridges(stages)
         urls = [anvil.url for anvil in anvils]
         for at, profile in enumerate(providers):
             urls[at] = await stack.enter_async_context(serve_provider(profile, anvils[at].rpc))

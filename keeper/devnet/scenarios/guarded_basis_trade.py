@@ -34,10 +34,10 @@ from keeper.devnet.hyperliquid.exchange import StandInExchange
 from keeper.devnet.hyperliquid.server import serve
 from keeper.devnet.launch import PASSWORD
 from keeper.devnet.reaper import run_reaper
-from keeper.devnet.scenarios.guard import (
+from keeper.devnet.scenarios.guard import GAS_FUNDS_WEI
+from keeper.devnet.scenarios.lending_chains import (
     ETHER,
     FIRST_CHAIN_ID,
-    GAS_FUNDS_WEI,
     START_PRICE_USD,
     USD,
     GuardStage,

@@ -1,0 +1,152 @@
+"""Set up the local chains of the guard's scenarios and benchmarks, and run commands against them.
+
+Each chain has Aave v3 with borrowers, a Uniswap pool and the USDC bridge. One borrower is guarded,
+and its twin has the same position without a guard. A home is a keeper's directory.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from keeper.common.errors import LocalError
+from keeper.common.units import symbol
+from keeper.devnet.aave import Aave, deploy_aave
+from keeper.devnet.chains import Anvil
+from keeper.devnet.cluster import keeper_command
+from keeper.devnet.contract_harness import Contract, ContractHarness, automining
+from keeper.devnet.uniswap import Uniswap, deploy_uniswap
+from keeper.settings.network import ChainSpec, Token
+
+FIRST_CHAIN_ID = 31501
+USD, ETHER, E8 = 10**6, 10**18, 10**8
+START_PRICE_USD = 2_000
+DEBT = 12_000
+"""Dollars that the guarded account and its twin each owe."""
+GUARDED, TWIN = 1, 2
+"""Their indices among the chain's test accounts."""
+OTHERS = ((3, 13_500), (4, 12_900), (5, 11_000))
+"""(test account index, dollars owed against ten ether) on each chain, all without a guard."""
+ATTESTER_INDEX = 7
+
+
+@dataclass
+class GuardStage:
+    """One chain: a lending market, a swap pool, and the USDC bridge (CCTP).
+
+    `domain` is the bridge's number for the chain. The guarded loan is on domain 0.
+    """
+
+    domain: int
+    harness: ContractHarness
+    aave: Aave
+    dex: Uniswap
+    weth: Contract
+    usdc: Contract
+    feed: Contract
+    cctp: Contract
+
+    @property
+    def anvil(self) -> Anvil:
+        """The chain itself."""
+        return self.harness.anvil
+
+    async def price(self, dollars: int) -> None:
+        """Move the swap pool's price first and the oracle's second, as in a real market."""
+        await self.dex.move(self.weth, self.usdc, (ETHER, dollars * USD))
+        await self.feed.tx("set_answer", dollars * E8)
+
+    def faucet_assets(self) -> ChainSpec:
+        """Return the chain with the token that `keeper devnet fund` mints."""
+        usdc = Token(symbol("USDC"), self.usdc.raw, 6)
+        return ChainSpec(self.anvil.chain, contracts=(), tokens=(usdc,))
+
+    def sections(self) -> str:
+        """Return the venue's section of `keeper.toml`."""
+        # `coin` is the reserve that has the native token's price, and `sales = "all"` lets the
+        # keeper sell seized collateral in any Uniswap pool.
+        aave, dex = self.aave, self.dex
+        return f"""
+[venues.aave{self.domain}]
+kind = "aave_v3"
+chain = {self.anvil.chain}
+pool = "{aave.pool.address}"
+data = "{aave.data_provider.address}"
+oracle = "{aave.oracle.address}"
+coin = "WETH"
+router = "{dex.router.address}"
+quoter = "{dex.quoter.address}"
+sales = "all"
+"""
+
+
+async def deploy_stage(anvil: Anvil, domain: int, cache: Path, debt: int = DEBT) -> GuardStage:
+    """Set up a chain with a lending market and borrowers at the starting price."""
+    harness = ContractHarness(anvil)
+    async with automining(anvil):
+        weth, usdc = await harness.token("WETH", 18), await harness.token("USDC", 6)
+        aave = await deploy_aave(harness, cache)
+        feed = await harness.feed(START_PRICE_USD * E8)
+        # Loan to value, liquidation threshold and 10,000 + bonus, in basis points.
+        await aave.list_reserve(weth, feed, (8000, 8300, 10500))
+        await aave.list_reserve(usdc, await harness.feed(E8), (7500, 7800, 10450))
+        await aave.lend(usdc, 20_000_000 * USD)
+        await aave.lend(weth, 10_000 * ETHER)
+        dex = await deploy_uniswap(harness, weth.address, cache)
+        await dex.add_pool((usdc, weth), (20_000_000 * USD, 10_000 * ETHER))
+        cctp = await harness.deploy_own(
+            "DevCctp", domain, usdc.address, harness.accounts[ATTESTER_INDEX]
+        )
+        borrowers = [*OTHERS, *([(GUARDED, debt), (TWIN, debt)] if domain == 0 else [])]
+        for borrower, owed in borrowers:
+            user = harness.accounts[borrower]
+            await aave.borrow(user, weth, 10 * ETHER, usdc, owed * USD)
+    return GuardStage(domain, harness, aave, dex, weth, usdc, feed, cctp)
+
+
+async def link_bridges(stages: Sequence[GuardStage]) -> None:
+    """Register the CCTP contracts with each other."""
+    for stage in stages:
+        for other in stages:
+            if other is not stage:
+                remote = other.cctp.raw.rjust(32, b"\0")
+                await stage.cctp.tx("addRemoteTokenMessenger", other.domain, remote)
+
+
+def bridge_sections(stages: Sequence[GuardStage], port: int) -> str:
+    """Return the CCTP sections of `keeper.toml`; `port` is the attestation service's."""
+    ends = "".join(
+        f"""
+[bridges.usdc.chains.{stage.anvil.chain}]
+domain = {stage.domain}
+messenger = "{stage.cctp.address}"
+transmitter = "{stage.cctp.address}"
+token = "{stage.usdc.address}"
+"""
+        for stage in stages
+    )
+    return f"""
+[bridges.usdc]
+kind = "cctp"
+asset = "USDC"
+fee_ppm = 200
+service = "http://127.0.0.1:{port}"
+p95_s = 15
+{ends}"""
+
+
+async def command(home: Path, *arguments: str) -> str:
+    """Run a `keeper` command on a home and return what it prints.
+
+    Raises:
+        LocalError: it failed.
+    """
+    result = await trio.run_process(
+        [*keeper_command(), *arguments, "--home", str(home)], check=False, stdin=b"",
+        capture_stdout=True, capture_stderr=True,
+    )  # fmt: skip
+    if result.returncode != 0:
+        stderr = (result.stderr or b"").decode().strip()
+        raise LocalError(f"keeper {' '.join(arguments[:2])}: {stderr}", where=str(home))
+    return (result.stdout or b"").decode()
