@@ -293,7 +293,7 @@ def test_a_join_interrupted_before_bonding_still_bonds(
         if len(did) == 1:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(join.control, "read", lambda at: join.control.Control(at, 0, {}, []))
+    monkeypatch.setattr(join.control, "read", lambda at: join.control.Control(at, 0, {}, [{}]))
     monkeypatch.setattr(
         join,
         "_create_devnet_home",

@@ -138,7 +138,7 @@ def test_the_options_that_an_error_suggests_are_accepted(words: list[str], tmp_p
         done = CliRunner().invoke(every, [*named, *options[:count]])
         assert options[count] in str(done.exception)
     done = CliRunner().invoke(every, [*named, *options])
-    assert done.exit_code == 0, done.exception
+    assert done.exit_code == 0, done.output or done.exception
 
 
 def test_an_unwind_assumes_a_threshold_of_83_percent_and_a_cost_of_35_basis_points():
