@@ -162,7 +162,7 @@ class GuardContext:
         return bytes.fromhex(str(row["pool"]).removeprefix("0x"))
 
     def propose_venue(self, name: str) -> str:
-        """Return a venue's name in this home. A known deployment is added, for now only in memory.
+        """Return a venue's name in this home. A known deployment is added in memory only.
 
         Raises:
             ConfigError: the venue is unknown, or cannot be guarded.
