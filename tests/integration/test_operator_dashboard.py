@@ -124,6 +124,8 @@ def list_only(shop: DashboardFixture, accounts: Sequence[bytes]) -> None:
 
 async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: Path) -> None:
     shop = DashboardFixture(tmp_path, traders=20)
+    fall = {"fall_ppm": 100_000, "health_ppm": 0, "state": "act", "then": "liquidated"}
+    shop.dashboard.accounts._after_price_falls = lambda legs: [fall]
     shop.poll()
     ranked = [bytes.fromhex(account[2:]) for account in shop.dashboard.accounts.find("")]
 
@@ -142,6 +144,7 @@ async def test_the_account_list_follows_accounts_that_close_and_open(tmp_path: P
             browser.open(url)
             expect(browser, ranked[:6], "1 to 6 of 20")
             assert browser.text(".position figcaption .floor") == "liquidation 1.00"
+            assert browser.text(".position [data-f=then]") == "would be liquidated"
             change(ranked[6:])  # every account on screen is liquidated
             expect(browser, ranked[6:12], "1 to 6 of 14")
             assert "14 accounts" in browser.text("#positions .say")

@@ -232,7 +232,7 @@ class NetworkAccounts:
                     "fall_ppm": fall,
                     "health_ppm": max(0, min(MAX_HEALTH, margin.health_ppm)),
                     "state": "fine" if margin.healthy else "act",
-                    "then": "fine" if margin.healthy else "would be liquidated",
+                    "then": "fine" if margin.healthy else "liquidated",
                 }
             )
         return rows

@@ -42,7 +42,7 @@ def test_a_history_stays_with_its_account_when_an_index_is_reused():
     assert (table.lowest_health(moved), table.lowest_health(new)) == (200, 500)
 
 
-def test_a_simulated_price_fall_is_worded_as_a_condition(monkeypatch):
+def test_a_simulated_price_fall_keeps_its_released_outcome_codes(monkeypatch):
     engine = Mock()
     engine.margin.side_effect = [
         SimpleNamespace(health_ppm=health, healthy=health >= PPM) for health in (PPM, PPM - 1, 0)
@@ -51,4 +51,4 @@ def test_a_simulated_price_fall_is_worded_as_a_condition(monkeypatch):
     monkeypatch.setattr("keeper.node.dashboard.accounts.marks_after_fall", Mock())
     table = NetworkAccounts(NETWORK, Mock(), Mock(), Mock(), Mock())
     outcomes = [row["then"] for row in table._after_price_falls([Mock()])]
-    assert outcomes == ["fine", "would be liquidated", "would be liquidated"]
+    assert outcomes == ["fine", "liquidated", "liquidated"]
