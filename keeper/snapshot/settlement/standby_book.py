@@ -1,7 +1,7 @@
 """Index the standby orders by stage and size, and update the index as their records change.
 
-    Locked ─▶ LIVE ── cancelled, or its last request has expired ─▶ ENDED ─▶ Unlocked
-    an order of either stage is also OWING while one of its fills is not claimed
+    Locked ─▶ LIVE ── cancelled or over, and its fills are claimed ─▶ ENDED ─▶ Unlocked
+    an order is OWING while one of its fills is not claimed, and can be LIVE at the same time
 
 Anyone can lock dust, or make records on a loan's chain for terms that were never locked, so a view
 must not read them all. As in order_book.py, an update costs only the changes, and the contents
@@ -107,6 +107,8 @@ class StandbyBook:
         """The orders that have not ended, by the time of their lock."""
         self.owing: list[_Entry] = []
         """The orders that have unclaimed fills, by the time of their lock."""
+        self.ended: list[_Entry] = []
+        """The orders of the stage ENDED, by the time of their lock."""
         self._ends: dict[ChainId, list[_Entry]] = {chain: [] for chain in self._contracts}
         """By loan's chain, the orders by the time of their last possible fill."""
         self._by_size: dict[tuple[StandbyStage, bool, Token], list[_Entry]] = defaultdict(list)
@@ -205,15 +207,14 @@ class StandbyBook:
         """Return the sorted lists that hold an order, and its sort key in each."""
         lock, terms = order.lock, order.lock.terms
         kind = terms.holds_shares, order.asset
-        stage = StandbyStage.ENDED if order.ended else StandbyStage.LIVE
-        places = [
-            (self._ends[terms.loan_chain], terms.final_at),
-            (self._by_size[stage, *kind], -lock.value),
-        ]
+        places = [(self._ends[terms.loan_chain], terms.final_at)]
         if not order.ended:
-            places.append((self.live, lock.at))
+            places += [(self._by_size[StandbyStage.LIVE, *kind], -lock.value), (self.live, lock.at)]
         if order.fills and (owed := sum(order.unclaimed().values())):
             places += [(self._by_size[StandbyStage.OWING, *kind], -owed), (self.owing, lock.at)]
+        elif order.ended:
+            by_size = self._by_size[StandbyStage.ENDED, *kind]
+            places += [(by_size, -lock.value), (self.ended, lock.at)]
         return places
 
     def _add(self, order: StandbyOrder) -> None:

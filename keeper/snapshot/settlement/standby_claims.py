@@ -5,16 +5,18 @@
 
 Anyone can make large fills with a false vault and a false venue, and a claim that waits until the
 lock's escape is lost. The largest fills, the premiums, and orders drawn at random therefore take
-turns at the free places.
+turns at the free places. So do the largest and the oldest locks for withdrawals, because locks of
+shares come last by size.
 
 Claims name cumulative totals, so one that is repeated or late pays nothing twice. The contract
 accepts both kinds only with the members' votes. Nothing is attested while one of an order's chains
 has broken finality. See docs/explanation/standby.md.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain as concatenate
 from itertools import islice, zip_longest
+from typing import TypeVar
 
 from keeper.common.hashing import keccak
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL, LeafKind
@@ -40,6 +42,7 @@ MAX_WAITING_PREMIUMS = 1_024
 
 _Claim = tuple[StandbyOrder, bytes]
 """An order, and a payee."""
+_Item = TypeVar("_Item")
 
 
 def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
@@ -66,24 +69,29 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
         new_claims(_premiums_due(context, book, roster)),
         (one for at in _drawn(context, book) for one in islice(new_claims(_fills_due(at)), 1)),
     ]
-    first = context.view % len(sources)
-    turns = zip_longest(*sources[first:], *sources[:first])
-    claims = filter(None, concatenate.from_iterable(turns))
-    for order, payee in islice(claims, slots[STANDBY_CLAIM.name]):
+    for order, payee in islice(_in_turns(context, sources), slots[STANDBY_CLAIM.name]):
         premiums = max(roster.premiums.get((order.id, payee), 0), order.claimed(payee)[1])
         totals = (payee, order.fills.get(payee, 0), premiums)
         yield _decision(context, STANDBY_CLAIM, order, order.id + payee, totals)
 
     with_premiums = {order_id for order_id, _ in roster.premiums}
-    settled = (
-        order
-        for order in book.largest(StandbyStage.ENDED, context.prices)
-        if not (order.id in with_premiums or roster.of(order.id) or order.unclaimed())
-        and is_new(order, order.id)
-    )
+
+    def is_due(order: StandbyOrder) -> bool:
+        return not (order.id in with_premiums or roster.of(order.id)) and is_new(order, order.id)
+
+    largest = book.largest(StandbyStage.ENDED, context.prices)
+    oldest = filter(None, (book.get(order_id) for _, order_id in book.ended))
+    settled = _in_turns(context, [filter(is_due, largest), filter(is_due, oldest)])
     for order in islice(settled, slots[STANDBY_WITHDRAWAL.name]):
         total = sum(map(sum, order.claims.values()))
         yield _decision(context, STANDBY_WITHDRAWAL, order, order.id, (total,))
+
+
+def _in_turns(context: Context, sources: Sequence[Iterable[_Item]]) -> Iterator[_Item]:
+    """Yield one item of each source in turn. Each view begins with another source."""
+    first = context.view % len(sources)
+    turns = zip_longest(*sources[first:], *sources[:first])
+    return filter(None, concatenate.from_iterable(turns))
 
 
 def _fills_due(order: StandbyOrder) -> list[_Claim]:

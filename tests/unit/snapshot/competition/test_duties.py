@@ -14,6 +14,7 @@ from keeper.snapshot.competition.award import REVEAL_VIEWS
 from keeper.snapshot.competition.duties import PAGE_VIEWS, PLACES
 from keeper.snapshot.competition.duty_state import DutyOutcome, StandbyState
 from keeper.snapshot.outstanding import REPEAT_VIEWS
+from keeper.snapshot.settlement.standby_book import StandbyOrder
 from tests.support.clearing_model import USD, WETH, A, B, fields
 from tests.support.order_model import KEEPERS, OUTSIDER, USER, payee
 from tests.support.standby_model import BUDGET, PENALTY, PREMIUM, WINDOW_S, StandbyEnv
@@ -412,3 +413,25 @@ def test_larger_fills_hold_up_neither_a_smaller_one_nor_premiums(env):
         env.view()
     assert len(made(env, "StandbyClaim")) == MAX_IN_FLIGHT["StandbyClaim"]
     assert {served, honest} <= {order for order, *_ in made(env, "StandbyClaim")}
+
+
+def test_later_locks_do_not_hold_up_the_withdrawal_of_shares(env):
+    honest = env.lock(token=OUTSIDER)
+    env.wait(1)
+    for _ in range(MAX_IN_FLIGHT["StandbyWithdrawal"]):
+        env.cancel(env.lock(budget=USD, minimum=USD, premium=0))
+    env.cancel(honest)
+    env.view()
+    assert (honest, 0) in made(env, "StandbyWithdrawal")
+
+
+def test_a_view_does_not_read_the_ended_orders_that_wait_for_claims(env, monkeypatch):
+    for order in [env.lock() for _ in range(100)]:
+        env.request(order)
+        env.rescue(order, OUTSIDER)
+        env.cancel(order)
+    env.view()
+    read, unclaimed = set(), StandbyOrder.unclaimed
+    monkeypatch.setattr(StandbyOrder, "unclaimed", lambda one: read.add(one.id) or unclaimed(one))
+    env.view()
+    assert len(read) < 50
