@@ -18,7 +18,7 @@ from functools import partial
 from keeper.common.codec import BigInt, Codec, Inline, OmitDefault
 from keeper.common.round_robin import turn_of
 from keeper.common.units import PPM, ChainId
-from keeper.contracts.leaves import TRANSFER_LEAF
+from keeper.contracts.leaves import STANDBY_CLAIM, TRANSFER_LEAF
 from keeper.contracts.records.awards import executions, no_shows
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.contracts.records.vault import balances
@@ -170,11 +170,17 @@ def _add_relaying(context: Context, track_records: dict[bytes, TrackRecord]) -> 
 
     The contracts do not record the sender. The refund goes to the member that had the first turn
     to relay the decision, among the members that take part in this view.
+
+    A fill on the cheapest chain can cause a standby claim on any other, and its payee decides whose
+    turn is first. A higher refund than that chain's would therefore pay a member for false fills.
     """
+    chains = context.parameters.margin.chain_of
     size, present = len(context.members), [observation.member for observation in context.observed]
     for decision in context.executed if present else ():
-        chain = context.parameters.margin.chain_of.get(decision.chain)
+        chain = chains.get(decision.chain)
         cost = 0 if chain is None else chain.transaction_cost
+        if cost and decision.kind == STANDBY_CLAIM.name:
+            cost = min(at.transaction_cost for at in chains.values() if at.transaction_cost)
         if cost and decision.kind != "Award":
             first = int.from_bytes(decision.leaf[:4], "big")
             keeper = context.members[min(present, key=partial(turn_of, size=size, first=first))]

@@ -6,14 +6,16 @@ from typing import Any
 
 import pytest
 
+from keeper.common.codec import Codec
 from keeper.contracts.records.positions import SystemAccount, system_account
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.clearing.release import ReleaseRule
 from keeper.snapshot.clearing.transfer import TransferRule
 from keeper.snapshot.competition.award import AwardRule
-from keeper.snapshot.competition.payout import PayoutRule, _in_flight
+from keeper.snapshot.competition.payout import PayoutRule, PayoutState, _in_flight
 from keeper.snapshot.decisions import Decision
 from tests.support.clearing_model import NETWORK, USD, A, B, ClearingEnv, fields
+from tests.support.standby_model import StandbyEnv
 
 COMMITTEE = system_account(NETWORK, SystemAccount.COMMITTEE)
 CONSISTENCY = system_account(NETWORK, SystemAccount.CONSISTENCY)
@@ -157,3 +159,17 @@ def test_members_are_refunded_for_decisions_that_arrived(rule_set: int, refunded
     env.view()
     pay(env)
     assert env.balance(PROTOCOL, A) == (100 - refunded) * USD
+
+
+def test_a_standby_claim_is_refunded_no_more_than_a_fill_costs_on_the_cheapest_chain() -> None:
+    base, costs = Parameters.devnet([A, B]), {A: USD, B: USD // 50}
+    chains = tuple(replace(at, transaction_cost=costs[at.chain]) for at in base.margin.chains)
+    env = StandbyEnv(parameters=replace(base, margin=replace(base.margin, chains=chains)))
+    order = env.lock()
+    env.request(order)
+    env.rescue(order, bytes([1]) * 20)
+    env.view()
+    env.relay()
+    env.view()
+    state = Codec[PayoutState](PayoutState).decode(env.snapshot.state.rules["payout"])
+    assert [record.gas for record in state.track_records.values()] == [costs[B]]
