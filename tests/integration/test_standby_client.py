@@ -140,6 +140,14 @@ def check_commands(world, client):
     large = json.loads(keeper(f"quote 100000 --venue {world.venue} --json")[1])
     assert large["penalty_uusd"] == 5 * quote["penalty_uusd"] == 1_000 * USD
     assert large["terms"]["penalty"] == quote["terms"]["penalty"]
+    with patch.object(Connection, "feed_price", lambda *_: 2_500 * 10**8):  # as for WETH
+        world.snapshots.capacity = 5_000 * USD
+        dear = json.loads(keeper(f"quote 4 --venue {world.venue} --json")[1])
+        world.snapshots.capacity = 10**12
+    assert dear["terms"]["premium"] * 2_500 == quote["terms"]["premium"]
+    assert dear["terms"]["penalty"] == quote["terms"]["penalty"]
+    assert dear["yearly"] == pytest.approx(quote["yearly"], rel=0.01)
+    assert "locks of only $5,000" in dear["problems"][0]
     with pytest.raises(RefusedError, match="liquidatable before any rescue"):
         client.standby.lock(client.standby.quote(500, venue=world.venue, below="1.001"))
     earlier = client.standby.quote(500, venue=world.venue)

@@ -60,7 +60,8 @@ def _quote(
         str,
         typer.Option(
             metavar=AMOUNT,
-            help="The most that a day of duty costs; by default 0.011% of the budget plus 0.10.",
+            help="The most that a day of duty costs, in TOKEN; by default 0.011% of the budget"
+            " plus $0.10.",
         ),
     ] = "",
     penalty: Annotated[

@@ -60,7 +60,7 @@ def _asked_premium(quote: StandbyQuote) -> int:
         end_ms=DAY_MS, auctioned=True,
     )  # fmt: skip
     view = MarketView(
-        0, 0, 0, prices=(Price(asset.asset, 10**8, asset.decimals, 0),),
+        0, 0, 0, prices=(Price(asset.asset, 100 * quote.price_uusd, asset.decimals, 0),),
         gas=(Gas(terms.loan_chain, 0, 0),), bond_free=quote.penalty_uusd * 4, duties=(duty,),
         inventory=(Holding(terms.loan_chain, asset.asset, Wide(plenty + terms.budget)),),
     )  # fmt: skip
@@ -71,14 +71,10 @@ def _asked_premium(quote: StandbyQuote) -> int:
 
 def yearly_costs(quote: StandbyQuote, server: float, rpc_price: float) -> YearlyCosts:
     """Return the costs. `server` is dollars a month, and `rpc_price` dollars per million calls."""
-
-    def uusd(units: int) -> int:
-        return int(units * PPM // 10**quote.asset.decimals)
-
     return YearlyCosts(
-        DAYS * uusd(quote.terms.premium),
+        DAYS * quote.uusd(quote.terms.premium),
         DAYS * _asked_premium(quote),
         round(12 * server * PPM),
         round(DAYS * OWN_CALLS_PER_DAY * rpc_price),
-        0 if quote.terms.holds_shares else uusd(quote.value),
+        0 if quote.terms.holds_shares else quote.uusd(quote.value),
     )

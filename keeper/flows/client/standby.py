@@ -15,7 +15,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import keeper_name, utc_time
 from keeper.common.hex_input import read_bytes
 from keeper.common.standby import RENEWAL_S
-from keeper.common.units import PPM, QUOTE_DECIMALS, ceil_div, symbol_text
+from keeper.common.units import PPM, QUOTE_DECIMALS, symbol_text
 from keeper.contracts import standby
 from keeper.contracts.records.events import unsigned
 from keeper.flows.client import arguments, standby_quote
@@ -99,9 +99,12 @@ class Standby:
         )
         asset = connection.token(funding, name)
         units = arguments.token_units(budget, debt, "BUDGET")
-        daily = (units * standby_quote.PREMIUM_PPM + unit * standby_quote.LEAST_PREMIUM) // PPM
+        price = standby_quote.price_uusd(connection, asset)
+        budget_uusd = units * price // unit
+        daily = units * standby_quote.PREMIUM_PPM // PPM
+        daily += standby_quote.LEAST_PREMIUM * unit // price
         penalty_uusd = (
-            units * standby_quote.PENALTY_PPM // unit
+            budget_uusd * standby_quote.PENALTY_PPM // PPM
             if penalty is None
             else arguments.units(arguments.usd(penalty), QUOTE_DECIMALS, "--penalty")
         )
@@ -134,10 +137,10 @@ class Standby:
             else arguments.seconds(window),
             until=standby_quote.end_of(now, arguments.seconds(duration)),
         )
-        lock = duty_lock(terms, units * PPM // unit, connection.spec, parameters)
+        lock = duty_lock(terms, budget_uusd, connection.spec, parameters)
         shared = min(lock, max_penalty(connection.spec, chain.id, parameters))
         terms = replace(terms, penalty=shared)
-        quote = standby_quote.quote_of(connection, terms, now, lock // wei_per_uusd)
+        quote = standby_quote.quote_of(connection, terms, now, price, lock // wei_per_uusd)
         if penalty is not None and quote.penalty_uusd != penalty_uusd:
             note = f"the network's limits change the penalty to {dollars(quote.penalty_uusd)}"
             quote = replace(quote, notes=(*quote.notes, note))
@@ -164,7 +167,7 @@ class Standby:
             problems.append(f"the network's state is unknown: {duties}")
         elif now - duties.time > STALE_S:
             problems.append(f"the keepers have sealed nothing since {utc_time(duties.time)}")
-        elif ceil_div(quote.value * PPM, 10**quote.asset.decimals) > duties.capacity_uusd:
+        elif quote.uusd(quote.value) > duties.capacity_uusd:
             capacity = format_units(duties.capacity_uusd // PPM, 0)
             problems.append(f"the keepers' bonds cover further locks of only ${capacity}")
         return problems

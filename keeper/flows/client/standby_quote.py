@@ -7,10 +7,11 @@ from keeper.common.amounts import format_units
 from keeper.common.chain_facts import FACTS
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
-from keeper.common.units import PPM, ceil_div, symbol_text
+from keeper.common.units import PPM, PRICE_DECIMALS, ceil_div, symbol_text
 from keeper.contracts import standby
 from keeper.contracts.records.events import unsigned
 from keeper.contracts.standby import StandbyTerms
+from keeper.flows.client.account import prices
 from keeper.flows.client.connection import Connection
 from keeper.flows.client.errors import RefusedError
 from keeper.settings.network import ChainSpec, Token
@@ -60,6 +61,7 @@ class StandbyQuote:
         asset: the token of the budget on the funding chain.
         amount: the units of `terms.token` that the lock takes from the wallet.
         value: the same in the asset. The unclaimed part is returned.
+        price_uusd: of one whole token of the asset.
         penalty_uusd: the keeper's loss for a miss. The owner gets half of `terms.penalty`, which is
             less for a large budget.
         loan: the loan now.
@@ -72,10 +74,15 @@ class StandbyQuote:
     asset: Token
     amount: int
     value: int
+    price_uusd: int
     penalty_uusd: int
     loan: LoanReading
     problems: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
+
+    def uusd(self, units: int) -> int:
+        """Return the value of an amount of the asset, rounded up."""
+        return ceil_div(units * self.price_uusd, 10**self.asset.decimals)
 
 
 def parse_venue(connection: Connection, text: str) -> tuple[ChainSpec, bytes, bytes]:
@@ -112,6 +119,21 @@ def funding_chain(connection: Connection, loan_chain: ChainSpec, name: str) -> C
         if symbol_text(token.asset) == name
     ]
     return connection.chain(max(holdings)[2])
+
+
+def price_uusd(connection: Connection, token: Token) -> int:
+    """Return the price of one whole token.
+
+    It is rounded to three digits, so that a repeated command usually has the same terms.
+
+    Raises:
+        ConfigError: none of the network's feeds has its price.
+    """
+    price: int = prices(connection).get(token.asset, 0) * PPM // 10**PRICE_DECIMALS
+    if not price:
+        name = symbol_text(token.asset)
+        raise ConfigError(f"the network's feeds have no price of {name}", where="TOKEN")
+    return round(price, 3 - len(str(price)))
 
 
 def default_window_s(chain: ChainSpec) -> int:
@@ -153,7 +175,7 @@ def read_balance(connection: Connection, chain: ChainSpec, order: bytes) -> stan
 
 
 def quote_of(
-    connection: Connection, terms: StandbyTerms, now: int, penalty_uusd: int
+    connection: Connection, terms: StandbyTerms, now: int, price: int, penalty_uusd: int
 ) -> StandbyQuote:
     """Complete the terms with their smallest fill and an unused id, and check them.
 
@@ -207,7 +229,7 @@ def quote_of(
         notes.append("only keepers whose policy lists this vault bid for the duty")
     order = "0x" + terms.id(connection.spec.id).hex()
     return StandbyQuote(
-        order, terms, asset, amount, value, penalty_uusd, loan, tuple(problems), tuple(notes)
+        order, terms, asset, amount, value, price, penalty_uusd, loan, tuple(problems), tuple(notes)
     )
 
 
