@@ -19,6 +19,7 @@ from keeper.guard.gas_reserve import GasNeed
 from keeper.network.runners.attempts import submit_attempt
 from keeper.settings.network import Token
 from keeper.transactions.executor import Executor
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.profiles import STANDBY_PROFILE
 from keeper.transactions.request import Mode
 
@@ -65,8 +66,13 @@ class Inventory:
         return self.balances.funds[self._chain.id]
 
     def gas(self, fills: int = 1) -> GasNeed:
-        """Compare the account's gas with some fills, of which the last needs its whole limit."""
-        return self.balances.gas_need(self._chain.id, (fills - 1) * TYPICAL_GAS + FILL_GAS)
+        """Compare the account's gas with some fills that are due together.
+
+        A node requires the balance for the whole gas limit of each pending transaction.
+        """
+        pending = min(fills, MAX_IN_FLIGHT)
+        units = pending * FILL_GAS + (fills - pending) * TYPICAL_GAS
+        return self.balances.gas_need(self._chain.id, units)
 
     def _allowance(self, token: bytes) -> int:
         result = self.funds.views.get(self._allowances[token])

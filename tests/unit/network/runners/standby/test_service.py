@@ -18,6 +18,7 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Fees, Simulation
 from keeper.chain.reads import ReadResults
 from keeper.common.abi import balance_of
+from keeper.common.chain_facts import crash_fee
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -37,6 +38,8 @@ from keeper.node.dashboard.status_text import rows
 from keeper.node.monitoring.restarts import Restarter
 from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
+from keeper.transactions import fees
+from keeper.transactions.lifecycle import MAX_IN_FLIGHT
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.protection import Protection
 from tests.support.clearing_model import USD, A, B, address
@@ -616,6 +619,18 @@ async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock):
         assert not rig.problems()
         assert not await round_()
         assert "for 3 fills in a crash" in rig.report.health().notes[0][1]
+
+
+@pytest.mark.parametrize("duties", [2, MAX_IN_FLIGHT])
+async def test_the_gas_of_a_ready_keeper_lets_all_fills_be_pending_at_once(autojump_clock, duties):
+    rig = Rig(policy=True)
+    async with rig.running():
+        need = rig.service.chains[B].inventory.gas(duties)
+    spendable, market = need.crash_wei, Fees(crash_fee(B, need.price) // 2 - 1, 0)
+    for _ in range(duties):
+        offer = fees.first_offer(fees.Schedule(), market)
+        assert fees.within_balance(offer, FILL_GAS, spendable, market) == offer
+        spendable -= fees.cost(offer, FILL_GAS, market)
 
 
 @pytest.mark.parametrize(("premium", "calls"), [(0, 1), (2 * USD, MAX_OFFERS)])
