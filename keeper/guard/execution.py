@@ -296,6 +296,7 @@ class RescueTracker:
             if refusal is None and origin.timestamp > rescue.deadline + LIFETIME_S:
                 refusal = "it was not sent before its deadline"
             error = self._send_errors.get(rescue.id, "")
+            rescue = rescue.changed(refused=True) if refusal else rescue
             progress = RescueProgress(
                 rescue, Phase.FAILED if refusal else Phase.SENDING, detail=refusal or error,
                 blocked=bool(error) or self._is_stuck(rescue),

@@ -46,7 +46,8 @@ class Usage:
             repayment, and they count against further transfers.
         pending: the pending rescue with the earliest deadline.
         unfinished: the last step, if it left the account short of its target.
-        retries: by source id, the approval that a retry would spend, and its part of `spent`.
+        retries: by source id, the approval that a retry would spend, if any, and the part of
+            `spent` whose place the retry takes.
     """
 
     acting: bool = False
@@ -83,6 +84,7 @@ def usage_of(
     incoming = incoming_repayment = spent = repaid = arrived = 0
     reverted: dict[bytes, Rescue] = {}  # by approval, the largest
     moved: dict[bytes, int] = {}
+    retries: dict[str, tuple[bytes, int]] = {}
     for rescue in rescues:
         phase = phase_of(rescue, progress)
         is_pending = phase in (Phase.SENDING, Phase.IN_TRANSIT)
@@ -95,6 +97,8 @@ def usage_of(
             largest = reverted.get(rescue.approval, rescue)
             reverted[rescue.approval] = max(largest, rescue, key=_outflow)
             continue
+        if phase is Phase.REVERTED and rescue.order and _excludes_retry(rescue):
+            retries[rescue.source] = b"", rescue.amount
         moved[rescue.approval] = moved.get(rescue.approval, 0) + _outflow(rescue)
         if is_pending and (pending is None or due_s(rescue) < due_s(pending)):
             pending = rescue
@@ -117,7 +121,7 @@ def usage_of(
     unfinished = last if last is not None and _is_unfinished(last, now_s) else None
     spent += repaid
     spent += sum(max(_outflow(one) - moved.get(key, 0), 0) for key, one in reverted.items())
-    retries = {
+    retries |= {
         rescue.source: (key, _outflow(rescue))
         for key, rescue in reverted.items()
         if progress[rescue.id].retryable and key not in moved
@@ -127,6 +131,11 @@ def usage_of(
 
 def _outflow(rescue: Rescue) -> int:
     return rescue.amount + rescue.fee
+
+
+def _excludes_retry(rescue: Rescue) -> bool:
+    """Return whether an order's repayment, if a reorg lets it succeed, makes its retry revert."""
+    return rescue.method is RescueMethod.REPAY and not rescue.partial
 
 
 def _is_unfinished(last: Rescue, now_s: int) -> bool:

@@ -11,7 +11,7 @@ from enum import StrEnum
 from keeper.common.units import PPM
 from keeper.guard.formatting import NO_DEBT, USD, approx_dollars, duration, percent, ratio
 from keeper.guard.gas_reserve import GasNeed
-from keeper.guard.history import MIN_LATE_S, SLOW_S, due_s
+from keeper.guard.history import MAX_LATE_S, MIN_LATE_S, SLOW_S, due_s
 from keeper.guard.margin.state import MarginState
 from keeper.guard.planner import MINOR_DIVISOR, AccountPlan, PlannedAccount, Shortage, covered_fall
 from keeper.guard.port import AccountState, RescueProgress
@@ -48,7 +48,8 @@ class AccountProtection:
         deadline_s: when the pending rescue becomes overdue; 0 if there is none.
         open_delta: the unmatched value of a hedged pair that it is a leg of, in µUSD.
         sudden_fall_ppm: the price fall that it survives if that leaves no time for a rescue.
-        slow: a pending transfer takes longer than the account would survive in a crash.
+        slow: a pending transfer takes longer than the account would survive in a crash, or the
+            account is still below its trigger after the usual time of a fast one.
     """
 
     state: ProtectionState
@@ -70,7 +71,8 @@ class AccountProtection:
         """
         if self.state is ProtectionState.UNPROTECTED:
             return self.endangered or self.shortage in (Shortage.SOURCE, Shortage.GAS)
-        return self.liquidatable or self.state in (ProtectionState.UNKNOWN, ProtectionState.OVERDUE)
+        is_late = self.slow or self.state in (ProtectionState.UNKNOWN, ProtectionState.OVERDUE)
+        return self.liquidatable or is_late
 
 
 def unknown(reason: str) -> AccountProtection:
@@ -140,6 +142,8 @@ def assess(
         slow = pending.seconds > SLOW_S and health < account.state.rule.level(pending.seconds)
         if slow:
             reason += f"; it takes about {duration(pending.seconds)}, and a crash can be faster"
+        if endangered and pending.method is RescueMethod.TRANSFER and pending.seconds <= SLOW_S:
+            slow = now_s - pending.began_s > MAX_LATE_S
     elif health >= NO_DEBT:
         state, reason, shortage = ProtectionState.PROTECTED, decision.why, Shortage.NONE
     elif not live:

@@ -126,6 +126,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
         earned: the fee that its order pays to this keeper.
         approval: the id of the rescue, its own or an earlier one's, whose exact token approval it
             spends. Rescues with one approval cannot move more than that, even after a reorg.
+        refused: it failed before its transaction was sent, so it cost no gas.
     """
 
     id: bytes
@@ -165,6 +166,7 @@ class Rescue(msgspec.Struct, frozen=True, rename=_STORED_NAMES):
     foreign: bool = False
     earned: int = 0
     approval: bytes = b""
+    refused: bool = False
 
     @property
     def chain(self) -> ChainId:

@@ -69,6 +69,22 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(
+    ("story", "fault"),
+    [
+        ("published-order", "alternating-nodes@base@eth_feeHistory@20+60"),
+        ("published-order", "reserve-paused@*@*@0+60"),
+        ("swap-order", "approval-withdrawn@base@eth_sendRawTransaction:b62da0b0@20+0"),
+        ("deposit-order", "answer-lost@arbitrum@*@15+60"),
+        ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
+    ],
+)
+def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(story, fault):
+    (outcome,) = harness(f"--story={story}", "--replay", fault)
+    assert outcome["struck"] == 1
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["clock-ahead@*@*@5+60", "clock-behind@*@*@5+60"])
 def test_a_networks_only_member_survives_a_jump_of_its_clock(fault):
     (outcome,) = harness("--story=member", "--replay", fault)

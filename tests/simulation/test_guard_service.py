@@ -507,6 +507,17 @@ async def test_a_transfer_that_turns_out_to_be_slow_is_announced_at_once(
         assert "it takes about 19 min" in env.raised()["slow_rescue 0x0000…0001"]
 
 
+async def test_a_fast_transfer_that_leaves_the_loan_in_danger_is_announced(autojump_clock):
+    async with GuardEnv(0, 20_000).run() as env:
+        await trio.sleep(10)
+        env.service_status, env.price = 404, FALL
+        await trio.sleep(15)
+        assert not env.guard.statuses()[0].protection.is_failing
+        await trio.sleep(13)
+        assert env.guard.statuses()[0].protection.is_failing
+        assert kinds(env) == {"slow_rescue"}
+
+
 async def test_a_route_is_usable_soon_after_its_check_failed(autojump_clock):
     async with GuardEnv(0, 20_000).run() as env:
         await trio.sleep(10)

@@ -221,7 +221,8 @@ class Multicaller:
             remaining: list[int] = []
             for chunk, answer in zip(chunks, await job.rpc.batch(requests), strict=True):
                 output = aggregator.decode(codec.data(result_or_raise(answer)))
-                self._gas_caps[job.rpc] = output.available_gas
+                if output.rows:  # smaller requests do not help under a cap that allows no call
+                    self._gas_caps[job.rpc] = output.available_gas
                 rows = output.rows[len(prefix) :]
                 if len(output.rows) < len(prefix) or len(rows) > len(chunk):
                     raise ValueError(f"{len(output.rows)} results for {len(chunk)} calls")

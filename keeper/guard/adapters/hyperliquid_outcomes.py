@@ -49,6 +49,8 @@ class HyperliquidOutcomes:
         self._ledger_read_at: dict[bytes, float] = {}
         self._claimed: deque[tuple[str, bytes]] = deque(maxlen=256)
         """Ledger entries and the deposits that they were taken for. Few are open at a time."""
+        self._held_up: deque[bytes] = deque(maxlen=256)
+        """The deposits whose burn was delayed, so that their time says nothing about the bridge."""
         self._settled = False
 
     def take_settled(self) -> bool:
@@ -142,7 +144,9 @@ class HyperliquidOutcomes:
     async def deposit_progress(self, burn: RescueProgress) -> RescueProgress:
         """Return the progress of a deposit from that of its burn."""
         rescue = burn.rescue
-        if burn.phase in (Phase.FAILED, Phase.REVERTED):
+        if burn.blocked and rescue.id not in self._held_up:
+            self._held_up.append(rescue.id)
+        if burn.phase in (Phase.SENDING, Phase.FAILED, Phase.REVERTED):
             return burn
         claimed = {entry_hash for entry_hash, owner in self._claimed if owner != rescue.id}
         action = action_of(rescue)
@@ -160,15 +164,14 @@ class HyperliquidOutcomes:
                 )
             if not burn.debited:
                 break  # the origin's balance is older than the burn, so the amount stays reserved
-            arrived_s = int(self._clock()) if self._clock() - rescue.began_s < SLOW_AFTER_S else 0
+            is_timely = self._clock() - rescue.began_s < SLOW_AFTER_S
+            arrived_s = int(self._clock()) if is_timely and rescue.id not in self._held_up else 0
             return RescueProgress(
                 rescue.changed(delivered=True, arrived_s=arrived_s),
                 Phase.DONE,
                 debited=True,
                 detail=entry_hash,
             )
-        if burn.phase is Phase.SENDING:
-            return burn
         if burn.phase is Phase.DONE:
             # `departure` is the hash of the burn's transaction.
             rescue = rescue.changed(departure=bytes.fromhex(burn.detail[2:]))

@@ -53,8 +53,9 @@ MAX_QUERIES, MAX_RANKED, ORDERS_PER_CALL = 20, 500, 25
 REORG_BLOCKS = 32
 MAX_PER_OWNER, CANDIDATES_PER_PLACE = 4, 5
 MIN_VALUE = 10 * USD
-MAX_MISSES = 3
-"""An owner whose rescues failed this often within a day is not served, since each can cost gas."""
+MAX_MISSES, MAX_REFUSALS = 3, 30
+"""A loan is not served after so many failed rescues within a day: those that cost gas, and those
+that cost only requests, as they do behind a lagging endpoint."""
 _TABLE = "CREATE TABLE published_scan (chain INTEGER PRIMARY KEY, body BLOB NOT NULL)"
 
 
@@ -73,13 +74,15 @@ class PublishedOrder:
 
     Args:
         signed, venue: the order, and the name of its loan's market.
-        value: the µUSD that it could repay when it was last read.
+        debt: the µUSD that its loan owed when it was last read; 0 if the order had ended.
+        value: the part of that debt that it could repay then.
         pays: it was usable then, and its fee covered the gas.
         ranked_at: the monotonic time of that reading.
     """
 
     signed: SignedProtectOrder[ProtectionOrder]
     venue: str
+    debt: int = 0
     value: int = 0
     pays: bool = False
     ranked_at: float = NEVER
@@ -96,7 +99,7 @@ class PublishedOrder:
 def best(candidates: Iterable[PublishedOrder], count: int) -> list[PublishedOrder]:
     """Return the orders that pay and can repay the most, with a few at most for each owner."""
     chosen, by_owner = [], Counter[bytes]()
-    for one in sorted(candidates, key=lambda one: (one.pays, one.value), reverse=True):
+    for one in sorted(candidates, key=lambda one: (one.pays, one.value, one.debt), reverse=True):
         by_owner[one.signed.order.terms.owner] += 1
         if by_owner[one.signed.order.terms.owner] <= MAX_PER_OWNER:
             chosen.append(one)
@@ -147,7 +150,7 @@ class PublishedOrderService:
         for orders in store.signed_orders().values():  # they stay served until they are read
             for signed in orders:
                 if one := self._candidates[signed.order.terms.chain].get(digest(signed.order)):
-                    one.value, one.pays = MIN_VALUE, True
+                    one.debt, one.value, one.pays = MIN_VALUE, MIN_VALUE, True
 
     async def run(self) -> None:
         """Scan and serve until cancelled."""
@@ -247,19 +250,23 @@ class PublishedOrderService:
         positions = market.positions(owners, outputs, funds.timestamp)
         balances.native_prices[chain] = market.native_price
         for one, watched, position in zip(candidates, orders, positions, strict=True):
-            one.value, one.pays, one.ranked_at = 0, False, trio.current_time()
+            one.debt, one.value, one.pays, one.ranked_at = 0, 0, False, trio.current_time()
             if not isinstance(position, str):
                 view = watched.view(funds)
                 loan = rescues.loan_order(watched, view, one.account, market, position)
                 source = rescues.source_of(loan, balances, 0, for_fee=True)
                 usable = 0 if loan.unusable else loan.value_for(view.usable)
-                one.value, one.pays = min(usable, position.debt), not source.unusable
+                one.debt = position.debt if view.total_left else 0
+                one.value, one.pays = min(usable, one.debt), not source.unusable
 
     def _serve(self) -> None:
-        """Store the best orders of each chain as the guard's accounts, if they have changed."""
+        """Store the best orders of each chain as the guard's accounts, if they have changed.
+
+        Unusable orders get the places that are left, so that the guard sees when they are usable.
+        """
         guard, since_s = self.guard, time.time() - DAY_S
         misses = Counter(
-            rescue.account
+            (rescue.account, rescue.refused)
             for rescue in guard.journal.rescues.values()
             if rescue.sends
             and rescue.began_s > since_s
@@ -275,8 +282,9 @@ class PublishedOrderService:
             eligible = (
                 one
                 for one in candidates.values()
-                if one.value >= MIN_VALUE
-                and misses[one.account.key] < MAX_MISSES
+                if one.debt >= MIN_VALUE
+                and misses[one.account.key, False] < MAX_MISSES
+                and misses[one.account.key, True] < MAX_REFUSALS
                 and one.signed.order.terms.owner not in self._own()
             )
             chosen += best(eligible, self._config.guard.max_published)

@@ -98,6 +98,8 @@ class OrderFunding:
         self._departures: dict[bytes, bytes] = {}
         self._left_before: dict[bytes, int] = {}
         """By id of an open rescue, what was left of its order's total limit when it began."""
+        self._in_use: set[tuple[bytes, bytes]] = set()
+        """The keys of `_latest` with a pending repayment, which a rehearsal would race."""
 
     def replace_orders(self, orders: Mapping[bytes, Sequence[SignedProtectOrder[Order]]]) -> None:
         """Watch these orders, by account key. An order that stays keeps its rehearsal."""
@@ -115,6 +117,7 @@ class OrderFunding:
         everyone = [(key, one) for key, group in self._watched.items() for one in group]
         kept = {(key, one.digest) for key, one in everyone}
         self._latest = {key: one for key, one in self._latest.items() if key in kept}
+        self._in_use &= kept
         for chain in self._balances.chains:
             here = (one for _, one in everyone if one.order.terms.chain == chain)
             self._balances.watch(chain, list(dict.fromkeys(c for one in here for c in one.calls)))
@@ -259,6 +262,7 @@ class OrderFunding:
             now_s, deadline = balances.funds[chain].timestamp, self._tracker.deadline(chain)
             rescue = await rescues.prepare(current, draft, now_s, deadline)
             self._left_before[rescue.id] = current.view.total_left
+            self._in_use.add((rescue.account, rescue.order))
             return rescue
         route, asset = current.route, current.receiver.asset if current.receiver else None
         if route is None or asset is None:
@@ -301,6 +305,8 @@ class OrderFunding:
                         known.pop(rescue_id, None)
         # Another loan's attempt with the same number may have failed, and cleared `_recorded`.
         live = [one for one in progress.values() if one.phase not in (Phase.REVERTED, Phase.FAILED)]
+        sending = {(o.rescue.account, o.rescue.order) for o in live if o.phase is Phase.SENDING}
+        self._in_use = {key for key in self._in_use if key in sending or key[0] not in positions}
         followed = {(one.rescue.order, one.rescue.number) for one in live}
         waiting = {one.rescue.account for one in live if one.phase is Phase.IN_TRANSIT}
         bridged = [
@@ -383,11 +389,9 @@ class OrderFunding:
 
     async def rehearse(self) -> None:
         """Rehearse the orders that are due. One whose chain fails keeps its last result."""
-        # The chain of a bridge order may have been read since its loan was.
-        latest = (
-            replace(one, view=self.view(one.watched)) if isinstance(one, RouteOrder) else one
-            for one in self._latest.values()
-        )
+        # An order's chain may have been read since its loan was.
+        idle = (one for key, one in self._latest.items() if key not in self._in_use)
+        latest = (replace(one, view=self.view(one.watched)) for one in idle)
         due = {one.watched: one for one in latest if self._is_due(one)}
         if due:
             await gather([partial(self._rehearse, one) for one in due.values()])

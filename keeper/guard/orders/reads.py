@@ -90,6 +90,7 @@ def standing(signed: SignedProtectOrder[Order], output: bytes, now: int) -> Stan
     except ValueError:
         return Standing(OrderProblem.NOT_DEPLOYED)
     daily, total = max(terms.limits.daily - recent, 0), max(terms.limits.total - spent, 0)
+    total = 0 if is_cancelled else total
     causes = {
         OrderProblem.EXPIRED: now > terms.until,
         OrderProblem.CANCELLED: is_cancelled,

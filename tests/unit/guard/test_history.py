@@ -49,6 +49,13 @@ def test_spent_funds_count_against_the_limit_until_they_return(
     )
 
 
+@pytest.mark.parametrize(("partial", "retries"), [(False, {"source": (b"", 100)}), (True, {})])
+def test_the_retry_of_an_orders_full_repayment_takes_its_place_in_the_limit(partial, retries):
+    reverted, progress = rescue(REPAY, Phase.REVERTED, order=b"order", partial=partial)
+    usage = usage_of([reverted], progress, NOW)
+    assert (usage.spent, usage.retries) == (100, retries)
+
+
 @pytest.mark.parametrize("age_s", range(28, 34))
 def test_a_transfer_is_always_either_incoming_or_blocks_its_route(age_s):
     transfer, progress = rescue(TRANSFER, Phase.IN_TRANSIT, age_s)

@@ -269,6 +269,13 @@ async def test_the_arrival_time_is_recorded_only_while_the_ledger_is_read_often(
     assert (progress.phase, progress.rescue.arrived_s) == (Phase.DONE, arrived_s)
 
 
+async def test_the_time_of_a_deposit_whose_burn_was_delayed_is_not_recorded():
+    outcomes = outcomes_of(ledger(**TRANSFER))
+    await outcomes.deposit_progress(RescueProgress(SENT, Phase.SENDING, blocked=True))
+    progress = await outcomes.deposit_progress(BURNED)
+    assert (progress.phase, progress.rescue.arrived_s) == (Phase.DONE, 0)
+
+
 def words(*numbers):
     return b"".join(number.to_bytes(32, "big") for number in numbers)
 
