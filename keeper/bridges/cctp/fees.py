@@ -13,7 +13,7 @@ CCTP is Circle's USDC bridge. An attestation is Circle's signature of a burn, wh
 """
 
 import math
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Any
 
@@ -26,6 +26,35 @@ BURN_LIMIT = 10_000_000 * 10**6
 _PPM_PER_BASIS_POINT = 100
 _FEE_MULTIPLE = 2
 """The burn offers this multiple of the current fee. Circle charges only its actual fee."""
+
+
+@dataclass(frozen=True, slots=True)
+class FastAllowance:
+    """The units of USDC that are left for fast transfers, or the reason why that is unknown."""
+
+    units: int = 0
+    error: str = ""
+
+    def quote(self, amount: int, terms: LaneTerms, *, fast_s: int, standard_s: int) -> ServiceQuote:
+        """Return a fast transfer within the allowance if it covers `amount`, or a standard one."""
+        if standard_s <= fast_s:
+            return ServiceQuote(terms, fast_s)
+        if self.error:
+            reason = f"the fast transfer allowance is unknown ({self.error})"
+        elif self.units < max(min(amount, terms.capacity), 1):
+            reason = f"only {self.units // 10**6:,} USDC of the fast transfer allowance is left"
+        else:
+            return ServiceQuote(replace(terms, capacity=min(terms.capacity, self.units)), fast_s)
+        return _standard(terms, standard_s, reason)
+
+
+async def read_allowance(service: str, fetch: Fetch) -> FastAllowance:
+    """Return the allowance, which all routes share."""
+    answer = await fetch("GET", f"{service}/v2/fastBurn/USDC/allowance")
+    try:
+        return FastAllowance(_scaled(answer.body["allowance"], 10**6))
+    except (TypeError, KeyError, ValueError, ArithmeticError):
+        return FastAllowance(error=answer.error or "no number")
 
 
 async def quote(
@@ -64,25 +93,18 @@ async def quote(
     priced = replace(terms, fee_ppm=offered, capacity=capacity)
     if standard_s <= fast_s:
         return ServiceQuote(priced, fast_s)
-
-    def standard(reason: str) -> ServiceQuote:
-        warning = f"{reason}, so a transfer takes about {math.ceil(standard_s / 60)} minutes"
-        return ServiceQuote(priced, standard_s, warning=warning)
-
     if FAST_THRESHOLD not in ppm:
-        return standard("Circle offers no fast transfer on this route")
+        return _standard(priced, standard_s, "Circle offers no fast transfer on this route")
     if ppm[FAST_THRESHOLD] > terms.fee_ppm:
-        return standard(
-            f"the fast fee is {ppm[FAST_THRESHOLD]} ppm, above fee_ppm = {terms.fee_ppm}"
-        )
-    answer = await fetch("GET", f"{service}/v2/fastBurn/USDC/allowance")
-    try:
-        allowance = _scaled(answer.body["allowance"], 10**6)
-    except (TypeError, KeyError, ValueError, ArithmeticError):
-        return standard(f"the fast transfer allowance is unknown ({answer.error or 'no number'})")
-    if allowance < max(min(amount, capacity), 1):
-        return standard(f"only {allowance // 10**6:,} USDC of the fast transfer allowance is left")
-    return ServiceQuote(replace(priced, capacity=min(capacity, allowance)), fast_s)
+        reason = f"the fast fee is {ppm[FAST_THRESHOLD]} ppm, above fee_ppm = {terms.fee_ppm}"
+        return _standard(priced, standard_s, reason)
+    allowance = await read_allowance(service, fetch)
+    return allowance.quote(amount, priced, fast_s=fast_s, standard_s=standard_s)
+
+
+def _standard(terms: LaneTerms, seconds: int, reason: str) -> ServiceQuote:
+    warning = f"{reason}, so a transfer takes about {math.ceil(seconds / 60)} minutes"
+    return ServiceQuote(terms, seconds, warning=warning)
 
 
 def _scaled(number: Any, factor: int) -> int:

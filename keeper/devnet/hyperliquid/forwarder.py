@@ -16,11 +16,15 @@ from keeper.guard.adapters.hyperliquid_deposits import FORWARDER
 
 BURNED_TOPIC = type_hash("Burned(uint256,uint32,bytes32,bytes32,uint256,bytes)")
 FORWARD_FEE = 200_000
+ALLOWANCE = 10_000_000
+"""Whole USDC that are left for fast transfers."""
 _HEADER = b"cctp-forward" + bytes(19) + b"\x18"
 
 
 def fees(path: str, _: object = None) -> tuple[int, Any]:
-    """Answer a request for the fees of a forwarded transfer."""
+    """Answer a request for the fees of a forwarded transfer, or for the fast allowance."""
+    if "/v2/fastBurn/USDC/allowance" in path:
+        return 200, {"allowance": ALLOWANCE}
     if "/19?forward=true" not in path:
         return 404, None
     forward = dict.fromkeys(("low", "med", "high"), FORWARD_FEE)

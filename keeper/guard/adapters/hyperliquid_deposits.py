@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from keeper.bridges import known
-from keeper.bridges.cctp.fees import BURN_LIMIT
+from keeper.bridges.cctp.fees import BURN_LIMIT, FastAllowance, read_allowance
 from keeper.bridges.cctp.message import FAST_THRESHOLD
-from keeper.bridges.port import BridgeCall
-from keeper.bridges.services import Fetch
+from keeper.bridges.port import BridgeCall, LaneTerms
+from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
@@ -41,7 +41,11 @@ FORWARDER = bytes.fromhex("b21D281DEdb17AE5B501F6AA8256fe38C4e45757")
 DEPOSIT = "depositForBurnWithHook(uint256,uint32,bytes32,address,bytes32,uint256,uint32,bytes)"
 DEPOSIT_S = 40
 """An estimate: a fast transfer and its forwarding. Observed times replace it if they are longer."""
+FORWARDING_S = 20
+"""An estimate of the forwarding alone, which follows a standard transfer too."""
 QUOTE_S, RETRY_S, QUOTE_TIMEOUT_S = 120, 15, 2
+ALLOWANCE_KEPT_S = 2 * QUOTE_S
+"""An allowance outlasts failed requests up to this age, because a slow route raises the trigger."""
 MAX_FEE_PPM, MAX_FORWARD_FEE, MIN_DEPOSIT = 2_000, 5 * USD, 10 * USD
 
 
@@ -102,6 +106,8 @@ class HookDeposits:
         self._origins = {chain: origin for chain, origin in origins.items() if chain in evm.chains}
         self._service, self._evm, self._clock, self._fetch = service.rstrip("/"), evm, clock, fetch
         self._quotes = dict.fromkeys(self._origins, _Quote())
+        self._allowance = FastAllowance(error="it has not been read yet")
+        self._allowance_asked_at = self._allowance_read_at = -math.inf
         self._tokens = {
             chain: read_address(origin.token) for chain, origin in self._origins.items()
         }
@@ -137,7 +143,7 @@ class HookDeposits:
         }
 
     async def refresh(self, *, urgent: bool) -> None:
-        """Renew the fees that are due, of chains with funds. It waits only briefly for them."""
+        """Renew the allowance and the fees of chains with funds when due. It waits only briefly."""
         if urgent:
             self._evm.balances.poll_faster()
         async with trio.open_nursery() as nursery:
@@ -146,6 +152,36 @@ class HookDeposits:
                     RETRY_S if quote.error else QUOTE_S
                 ):
                     nursery.start_soon(self._fetch_quote, chain)
+            if (
+                self._clock() - self._allowance_asked_at >= RETRY_S
+                and (urgent or self._clock() - self._allowance_read_at >= QUOTE_S)
+                and any(map(self._has_funds, self._origins))
+            ):
+                nursery.start_soon(self._fetch_allowance)
+
+    async def _fetch_allowance(self) -> None:
+        now = self._allowance_asked_at = self._clock()
+        allowance = FastAllowance(error="Circle's service does not answer")
+        with trio.move_on_after(QUOTE_TIMEOUT_S):
+            allowance = await read_allowance(self._service, self._fetch)
+        if not allowance.error:
+            self._allowance, self._allowance_read_at = allowance, now
+        elif now - self._allowance_read_at >= ALLOWANCE_KEPT_S:
+            self._allowance = allowance
+
+    def _transfer_quote(self, chain: ChainId, units: int) -> ServiceQuote:
+        """Return the capacity and the time of a deposit of `units`."""
+        terms = LaneTerms(capacity=BURN_LIMIT // 2)  # half of CCTP's limit for one transfer
+        standard_s = known.cctp_standard_s(chain) + FORWARDING_S
+        return self._allowance.quote(units, terms, fast_s=DEPOSIT_S, standard_s=standard_s)
+
+    def _largest_funds(self, chain: ChainId) -> int:
+        """Return the most USDC that the keeper or one bridge order has on a chain."""
+        funds = [self._usdc_balance(chain)]
+        if funding := self._evm.order_funding():
+            orders = (one for one in funding.forwarded() if one.order.terms.chain == chain)
+            funds += (funding.view(one).funds for one in orders)
+        return max(funds)
 
     async def _fetch_quote(self, chain: ChainId) -> None:
         route = f"{self._origins[chain].domain}/{HYPEREVM_DOMAIN}"
@@ -200,12 +236,13 @@ class HookDeposits:
         for chain, quote in self._quotes.items():
             funds, chain_name = balances.funds[chain], known.chain_name(chain)
             gas = balances.gas.with_approval(chain, CallKind.BRIDGE_SEND)
+            transfer = self._transfer_quote(chain, self._largest_funds(chain))
             source = FundingSource(
                 RescueMethod.TRANSFER,
                 f"deposit {chain}",
                 f"USDC on {chain_name}",
-                capacity=BURN_LIMIT // 2,  # half of CCTP's limit for one transfer
-                seconds=DEPOSIT_S,
+                capacity=transfer.terms.capacity,
+                seconds=transfer.seconds,
                 reserve=reserve_id(chain, self._tokens[chain]),
                 fixed_cost=quote.forward_fee + balances.gas_cost(chain, gas),
                 cost_ppm=quote.fee_ppm,
@@ -238,6 +275,8 @@ class HookDeposits:
         draft = draft.changed(
             deadline=self._evm.tracker.deadline(chain), fee_cap=balances.to_wei(chain, at_stake)
         )
+        if slow := self._transfer_quote(chain, draft.amount).warning:
+            draft = draft.changed(why=f"{draft.why}; {slow}")
 
         def fee_of(units: int) -> int:
             return quote.forward_fee + ppm_ceil(units, quote.fee_ppm)

@@ -49,7 +49,7 @@ class DepositEnv:
     """The guard has 5,000 USDC on Base. Circle asks 1 basis point, and $0.30 for forwarding."""
 
     def __init__(self):
-        self.now, self.urls = 0, []
+        self.now, self.urls, self.allowance, self.allowance_reads = 0, [], 10**7, 0
         self.fast = {"finalityThreshold": 1000, "minimumFee": 1, "forwardFee": {"high": 300_000}}
         self.balances = Balances({BASE: None}, KEEPER, lambda: self.now)
         tracker = SimpleNamespace(deadline=lambda chain: 77)
@@ -62,15 +62,20 @@ class DepositEnv:
         self.balances.funds[BASE] = FUNDS
 
     async def _fetch(self, method, url):
+        if url == "circle/v2/fastBurn/USDC/allowance":
+            self.allowance_reads += 1
+            if self.allowance is None:
+                await trio.sleep_forever()
+            return SimpleNamespace(body={"allowance": self.allowance}, error="")
         self.urls.append(url)
         if self.fast is None:
             await trio.sleep_forever()
         slow = {"finalityThreshold": 2000, "minimumFee": 0, "forwardFee": {"high": 0}}
         return SimpleNamespace(body=[slow, self.fast], error="")
 
-    async def source(self, **funds):
+    async def source(self, urgent=False, **funds):
         self.balances.funds[BASE] = replace(FUNDS, **funds)
-        await self.deposits.refresh(urgent=False)
+        await self.deposits.refresh(urgent=urgent)
         (source,) = self.deposits.sources(ACCOUNT, direct=True)
         return source
 
@@ -125,6 +130,47 @@ async def test_the_fee_is_read_every_two_minutes_and_sooner_after_a_failure(auto
     assert (source.unusable, trio.current_time()) == ("Circle's fee service does not answer", 4)
     with pytest.raises(ValueError, match="does not answer"):
         stage.deposits.prepare(DRAFT, ALICE, USD)
+
+
+@pytest.mark.parametrize(
+    ("allowance", "seconds", "capacity", "cause"),
+    [
+        (5_000, 40, 5_000 * USD, ""),
+        (4_999, 1_160, BURN_LIMIT // 2, ""),  # the balance may be slow, but this deposit fits
+        (999, 1_160, BURN_LIMIT // 2, "only 999 USDC of the fast transfer allowance is left"),
+        ("many", 1_160, BURN_LIMIT // 2, "allowance is unknown (no number)"),
+        (None, 1_160, BURN_LIMIT // 2, "allowance is unknown (Circle's service does not answer)"),
+    ],
+)
+async def test_a_deposit_is_fast_only_within_circles_allowance(
+    autojump_clock, allowance, seconds, capacity, cause
+):
+    stage = DepositEnv()
+    stage.allowance = allowance
+    source = await stage.source()
+    assert (source.seconds, source.capacity, source.unusable) == (seconds, capacity, "")
+    why = stage.deposits.prepare(DRAFT, ALICE, USD).why
+    assert cause in why
+    assert bool(why) == bool(cause)
+
+
+async def test_the_allowance_is_read_more_often_in_danger_and_outlasts_a_failure(autojump_clock):
+    stage = DepositEnv()
+    await stage.source(tokens={})
+    assert stage.allowance_reads == 0
+    for stage.now, stage.allowance, urgent, reads, seconds in (
+        (0, 10**7, False, 1, 40),
+        (119, 0, False, 1, 40),
+        (120, 0, False, 2, 1_160),
+        (134, 10**7, True, 2, 1_160),
+        (135, 10**7, True, 3, 40),
+        (255, None, False, 4, 40),
+        (270, None, False, 5, 40),
+        (375, None, False, 6, 1_160),
+        (390, 10**7, False, 7, 40),
+    ):
+        source = await stage.source(urgent)
+        assert (stage.allowance_reads, source.seconds) == (reads, seconds)
 
 
 @pytest.mark.parametrize(("held", "sent", "fee"), [(5_000, 1_000, 420_000), (500, 500, 360_000)])
@@ -321,6 +367,13 @@ async def test_a_bridge_order_deposits_the_owners_funds_once_among_keepers():
     assert lost.superseded
     assert "another keeper's deposit of $900" in (await stage.ordered(transfers=1)).unusable
     assert (await stage.ordered(transfers=1, age_s=61)).unusable == ""
+
+
+async def test_a_bridge_order_for_more_than_the_allowance_has_the_standard_time():
+    stage = OrderEnv()
+    stage.allowance = 4_999
+    source = await stage.ordered()
+    assert (source.seconds, source.unusable) == (1_160, "")
 
 
 async def test_a_bridge_order_for_another_account_is_not_used():
