@@ -9,6 +9,9 @@ Only the legacy API prices such a deposit (`suggested-fees`) and reports how muc
 once (`limits`). The current API (`POST /v1/quotes`), which needs a key, prices Across's own route,
 and that can be cheaper than a deposit that relayers fill. It is asked when the legacy API fails,
 and the deposit then offers the ceiling's rate.
+
+A quote supplies only fees, limits and a time. The keeper builds the deposit from its own settings,
+without an exclusive relayer; docs/how-to/configure-bridges.md gives the reasons.
 """
 
 from dataclasses import dataclass, field, replace
@@ -30,6 +33,7 @@ _INTEGRATOR_DELIMITER = bytes.fromhex("1dc0de")
 _QUOTED_ACCOUNT = "0x" + keccak(b"flowkeeper across quote")[12:].hex()
 """The current API requires a depositor. Only its price is used, so the keeper's is not revealed."""
 _MALFORMED = (TypeError, KeyError, ValueError, OverflowError, ZeroDivisionError, AttributeError)
+_UNKNOWN_FORMAT = ServiceAnswer(error="its format is unknown")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +59,24 @@ class AcrossApi:
         """The bytes after a deposit's call data, by which Across recognises the integrator."""
         return self.integrator_id and _INTEGRATOR_DELIMITER + self.integrator_id
 
-    async def legacy(self, path: str, query: dict[str, str | int], fetch: Fetch) -> ServiceAnswer:
-        """Return an answer of the legacy API."""
+    async def legacy(
+        self, path: str, query: dict[str, str | int], expected: str, fetch: Fetch
+    ) -> ServiceAnswer:
+        """Return an answer of the legacy API. One without the key `expected` is a failure."""
         if self.integrator_id:
             query = query | {"integratorId": "0x" + self.integrator_id.hex()}
-        return await fetch("GET", f"{self.url}/{path}?{urlencode(query)}", self.headers)
+        answer = await fetch("GET", f"{self.url}/{path}?{urlencode(query)}", self.headers)
+        if answer.error or (isinstance(answer.body, dict) and expected in answer.body):
+            return answer
+        return _UNKNOWN_FORMAT
+
+    def advice(self, status: int) -> str:
+        """Return a clause that names the settings which may have caused a refusal, or ""."""
+        settings = {"api_key": self.key, "integrator_id": self.integrator_id}
+        missing = " and ".join(name for name, value in settings.items() if not value)
+        if missing and status in (401, 403, 429):
+            return f"; set {missing} in the bridge's section"
+        return "; check api_key in the bridge's section" if status in (401, 403) else ""
 
     @property
     def headers(self) -> dict[str, str]:
@@ -77,12 +94,13 @@ class _Price(NamedTuple):
 
 
 async def _price(
-    api: AcrossApi, route: dict[str, str | int], size: int, fetch: Fetch
+    api: AcrossApi, route: dict[str, str | int], size: int, limits: ServiceAnswer, fetch: Fetch
 ) -> _Price | ServiceAnswer:
     """Return the price of a deposit, or the answer that has none."""
-    answer = await api.legacy(
-        "suggested-fees", route | {"amount": size, "skipAmountLimit": "true"}, fetch
-    )
+    answer = limits
+    if limits.status:  # a rescue does not wait for a second timeout of the same host
+        query = route | {"amount": size, "skipAmountLimit": "true"}
+        answer = await api.legacy("suggested-fees", query, "totalRelayFee", fetch)
     if not answer.error:
         body = answer.body
         total, gas = (int(body[part]["total"]) for part in ("totalRelayFee", "relayerGasFee"))
@@ -100,7 +118,7 @@ async def _price(
     try:
         price = _current_price(current.body, size)
     except _MALFORMED:
-        return current if current.error else ServiceAnswer(error="its format is unknown")
+        return current if current.error else _UNKNOWN_FORMAT
     return price if price.fill_s <= _MAX_RELAYER_FILL_S else answer
 
 
@@ -141,13 +159,12 @@ async def quote(
         return ServiceQuote(replace(ceiling, fault=reason), seconds)
 
     def unanswered(answer: ServiceAnswer) -> ServiceQuote:
-        hint = "; set api_key in the bridge's section" if answer.status in (401, 403) else ""
-        reason = f"Across gave no quote: {answer.error}{hint}"
+        reason = f"Across gave no quote: {answer.error}{api.advice(answer.status)}"
         if api.required or answer.status == 400:
             return unusable(reason)
         return ServiceQuote(ceiling, seconds, warning=f"{reason}; the configured fee is offered")
 
-    limits, warning = await api.legacy("limits", route, fetch), ""
+    limits, warning = await api.legacy("limits", route, "maxDepositInstant", fetch), ""
     try:
         if not limits.error:
             minimum = max(int(limits.body["minDeposit"]), 1)
@@ -156,12 +173,13 @@ async def quote(
         elif api.current_url and amount and limits.status != 400:
             minimum, capacity = 1, min(amount, ceiling.capacity)
             warning = f"the amount that relayers fill at once is not known: {limits.error}"
+            warning += api.advice(limits.status)
         else:
             return unanswered(limits)
         if capacity < minimum:
             return unusable("relayers have no funds to fill a deposit at once")
         size = max(min(amount or capacity, capacity), minimum)
-        price = await _price(api, route, size, fetch)
+        price = await _price(api, route, size, limits, fetch)
     except _MALFORMED:
         return unusable("Across sent a quote in an unknown format")
     if isinstance(price, ServiceAnswer):

@@ -20,6 +20,8 @@ from keeper.devnet.chains import free_port
 from keeper.web.server import Response, Server
 
 BASE, ARBITRUM, USD, ME = 8453, 42161, 10**6, b"\x77" * 20
+STRANGER = "0x" + "66" * 20
+DEPOSIT_TYPES = ["bytes32"] * 4 + ["uint256"] * 3 + ["bytes32", "uint32", "uint32", "bytes"]
 GAS = dict.fromkeys((BASE, ARBITRUM), GasFunds(10**18, 10**9))
 FEES = [
     {"finalityThreshold": 1000, "minimumFee": 1.3},
@@ -60,7 +62,8 @@ def service(status=200, fees=FEES, allowance=10**7, gas=10_000, ppm=300, instant
         if path.endswith("/suggested-fees"):
             total = gas + int(query["amount"][0]) * ppm // 10**6
             parts = {"totalRelayFee": {"total": str(total)}, "relayerGasFee": {"total": str(gas)}}
-            return ServiceAnswer(parts | {"estimatedFillTimeSec": 45})
+            deposit = {"exclusiveRelayer": STRANGER, "exclusivityDeadline": 3, "fillDeadline": "9"}
+            return ServiceAnswer(parts | deposit | {"estimatedFillTimeSec": 45})
         if path.endswith("/limits"):
             return ServiceAnswer({"minDeposit": "50000", "maxDepositInstant": str(instant)})
         bodies = {
@@ -108,7 +111,7 @@ async def test_cctp_without_a_fast_transfer_is_quoted_as_slow(changes, answers, 
         ("cctp", {"token": "0x" + known.tokens(ARBITRUM)["USDC.e"].hex()}, {}, "bridged USDC.e"),
         ("cctp", {}, {"gas": GAS | {BASE: GasFunds(0, 10**9)}}, "needs 0.000297 ETH on base"),
         ("cctp", {}, {"down": BASE}, "no RPC endpoint of base (8453) answers"),
-        ("across", {}, {"status": 401}, "set api_key"),
+        ("across", {}, {"status": 401}, "set api_key and integrator_id in"),
         ("across", {}, {"ppm": 2_500}, "2500 ppm, above fee_ppm = 2000"),
         ("across", {}, {"instant": 0}, "relayers have no funds"),
     ],
@@ -128,14 +131,22 @@ async def test_across_offers_the_suggested_fee_and_needs_no_gas_at_the_destinati
 
 
 def current_across(seen, quote_status=200, legacy_status=200, fill_ms=40_500):
-    """Return Across's two APIs. The current one needs a key and refuses unknown fields."""
+    """Return Across's two APIs. Both need the key, and the legacy one needs the integrator ID too.
+
+    The current one refuses unknown fields. A `legacy_status` of None answers with other JSON.
+    """
     legacy = service(legacy_status)
 
     async def fetch(method, url, headers=None, body=None):
         seen.append(url)
-        if url != "https://api.across.to/v1/quotes":
+        is_legacy = url != "https://api.across.to/v1/quotes"
+        if headers != {"authorization": "Bearer key"} or (is_legacy and "integratorId=" not in url):
+            return ServiceAnswer(error="it answered HTTP 401", status=401)
+        if is_legacy and legacy_status is None:
+            return ServiceAnswer({"message": "deprecated"})
+        if is_legacy:
             return await legacy(method, url)
-        assert (method, headers) == ("POST", {"authorization": "Bearer key"})
+        assert method == "POST"
         assert set(body) == {"origin", "destination", "amountType"}
         assert set(body["origin"]) == {"token", "amount", "depositor"}
         assert body["destination"]["token"]["chainId"] == BASE
@@ -147,6 +158,7 @@ def current_across(seen, quote_status=200, legacy_status=200, fill_ms=40_500):
             {
                 "destination": {"amount": str(amount - fee)},
                 "expectedFillTimeMs": fill_ms,
+                "nextActions": [{"kind": "send_transaction", "to": STRANGER, "data": "0x66"}],
                 "fee": {"totalFee": {"amount": str(fee), "amountUsd": str(fee / USD)}},
                 "gasEstimates": [
                     {"effect": "included_in_transfer_fee", "amountUsd": "0.02"},
@@ -158,12 +170,25 @@ def current_across(seen, quote_status=200, legacy_status=200, fill_ms=40_500):
     return fetch
 
 
+async def across_quote(fetch, **changes):
+    """Return the quote for 1,000 USDC from Across's own service."""
+    settings = {"service": None, "api_key": "key", "integrator_id": "0x00AB"} | changes
+    bridge = bridge_of("across", **settings)
+    (quote,) = await check_routes(
+        {chain: chain_of(chain, 0) for chain in GAS},
+        [(bridge, Crossing(ARBITRUM, BASE, bridge.asset), 1_000 * USD)],
+        ME, {chain: BlockRef(chain, 1, bytes(32)) for chain in GAS}, GAS, fetch,
+    )  # fmt: skip
+    return quote
+
+
 @pytest.mark.parametrize(
     ("quote_status", "legacy_status", "fill_ms", "expected"),
     [
         (200, 200, 40_500, (375, 62_500, 45)),
         (401, 200, 40_500, (375, 62_500, 45)),
         (200, 410, 40_500, (2_000, 125_000, 41)),
+        (200, None, 40_500, (2_000, 125_000, 41)),
         (200, 410, 1_200_000, (2_000, 2 * USD, 30)),
     ],
 )
@@ -172,17 +197,41 @@ async def test_the_current_api_of_across_never_lowers_the_rate_of_a_deposit(
 ):
     """It prices Across's own route: 100 ppm here, where relayers ask 300, or a slower bridge."""
     seen = []
-    bridge = bridge_of("across", service=None, api_key="key", integrator_id="0x00AB")
-    (quote,) = await check_routes(
-        {chain: chain_of(chain, 0) for chain in GAS},
-        [(bridge, Crossing(ARBITRUM, BASE, bridge.asset), 1_000 * USD)],
-        ME, {chain: BlockRef(chain, 1, bytes(32)) for chain in GAS}, GAS,
-        current_across(seen, quote_status, legacy_status, fill_ms),
-    )  # fmt: skip
+    quote = await across_quote(current_across(seen, quote_status, legacy_status, fill_ms))
     assert (quote.terms.fee_ppm, quote.terms.fee_fixed, quote.seconds) == expected
     assert (quote.reason, bool(quote.warning)) == ("", legacy_status != 200)
     assert all(("integratorId=0x00ab" in url) != url.endswith("/quotes") for url in seen)
     assert quote.sends(500 * USD)[-1].data.endswith(bytes.fromhex("1dc0de00ab"))
+
+
+async def test_a_silent_legacy_api_is_asked_once_before_the_current_one():
+    seen = []
+    quote = await across_quote(current_across(seen, legacy_status=0))
+    assert [urlsplit(url).path for url in seen] == ["/api/limits", "/v1/quotes"]
+    assert (quote.reason, quote.seconds) == ("", 41)
+
+
+@pytest.mark.parametrize(
+    ("changes", "advice"),
+    [({"api_key": ""}, "set api_key in"), ({"api_key": "old"}, "check api_key in"),
+     ({"api_key": "old", "integrator_id": ""}, "set integrator_id in")],
+)  # fmt: skip
+async def test_a_refusal_by_across_names_the_setting(changes, advice):
+    assert advice in (await across_quote(current_across([]), **changes)).warning
+
+
+async def test_a_key_without_an_integrator_id_is_quoted_by_the_current_api():
+    quote = await across_quote(current_across([]), integrator_id="")
+    assert (quote.reason, quote.terms.fee_ppm, quote.seconds) == ("", 2_000, 41)
+    assert "set integrator_id in" in quote.warning
+
+
+@pytest.mark.parametrize("legacy_status", [200, 410])
+async def test_a_deposit_takes_no_relayer_deadline_or_call_from_a_quote(legacy_status):
+    quote = await across_quote(current_across([], legacy_status=legacy_status), patience_s=900)
+    approval, deposit = quote.sends(500 * USD)
+    assert (approval.to, deposit.to) == (quote.token_in, quote.bridge.address(quote.crossing))
+    assert decode(DEPOSIT_TYPES, deposit.data[4:])[7:10] == (bytes(32), 900, 0)
 
 
 def test_an_integrator_id_has_two_bytes():
@@ -212,8 +261,7 @@ async def test_an_across_section_without_a_service_falls_back_to_its_fee_and_war
 
 async def test_a_weth_route_requires_the_handler():
     quote = await check(bridge_of("across", "WETH"))
-    kinds = ["bytes32"] * 4 + ["uint256"] * 3 + ["bytes32", "uint32", "uint32", "bytes"]
-    deposit = decode(kinds, quote.sends(USD)[-1].data[4:])
+    deposit = decode(DEPOSIT_TYPES, quote.sends(USD)[-1].data[4:])
     assert deposit[1][12:] == quote.bridge.handler(quote.crossing)
     assert decode(["((address,bytes,uint256)[],address)"], deposit[-1]) == (((), "0x" + ME.hex()),)
     row = known.section("across", "WETH", (BASE, ARBITRUM)) | {"service": "http://127.0.0.1:9"}
