@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet import launch
 from keeper.devnet.aave_vault import deploy_stata, save
@@ -95,6 +95,18 @@ def borrow(world):
     check_shares_and_escape(world, client)
 
 
+def without(chain):
+    """Make every request to a chain fail."""
+    run = Connection.run
+
+    def failing(connection, asked, work):
+        if asked == chain:
+            raise UnreachableError("no endpoint answered", where=f"chain {chain}")
+        return run(connection, asked, work)
+
+    return patch.object(Connection, "run", failing)
+
+
 def check_refusals(world, client):
     quote = partial(client.standby.quote, 8_000, venue=world.venue)
     assert quote().problems == ()
@@ -172,7 +184,21 @@ def check_commands(world, client):
     (order,) = client.standby.show()
     assert order.loan.covered_fall_ppm(0) == pytest.approx(1e6 - 1e12 / 1_245_000, abs=10)
     assert order.loan.covered_fall_ppm(10_000 * USD) == pytest.approx(598_394, abs=10)
-    assert client.standby.cancel(wait=False).returned is None
+    with without(LOANS):
+        status, text = keeper("show")
+        assert (status, "an unknown part of 10,000" in text) == (1, True)
+        (unread,) = client.standby.show()
+        assert (unread.state, unread.progress) == ("unknown", None)
+    with without(HUB), pytest.raises(UnreachableError, match="locks on chain 31501 are unknown"):
+        client.standby.show()
+    spec = client.connection.spec
+    unrelated = replace(spec.chain(LOANS), id=ChainId(31503))  # it has no endpoint
+    with patch.object(Connection, "chains", [unrelated, *spec.chains]):
+        assert "chain 31503 has no endpoint" in client.standby.show()[0].warnings[0]
+        assert not client.standby.wait_for_duty(order.id).needs_attention
+        with pytest.raises(ConfigError, match=f"to end order {order.id[:10]}, give it"):
+            client.standby.cancel(wait=False)
+        assert client.standby.cancel(order.id[:10], wait=False).returned is None
     assert client.standby.show()[0].state == "cancelled"
     return order
 
@@ -208,6 +234,10 @@ def check_shares_and_escape(world, client):
     )
     assert quote.value == pytest.approx(9_027 / 0.9 * USD, abs=USD)
     client.standby.lock(quote)
+    with without(HUB):
+        line = f"guard standby show --owner {world.owner} --json --network {world.folder}"
+        shown = json.loads(CliRunner().invoke(app, line.split()).stdout)
+    assert ([one["id"] for one in shown["orders"]], shown["compensation_wei"]) == ([quote.id], None)
     with pytest.raises(ConfigError, match="several orders match"):
         client.standby.escape()
     with pytest.raises(RefusedError, match="without the keepers from"):
@@ -221,7 +251,8 @@ def check_shares_and_escape(world, client):
     assert [order.state for order in client.standby.show()] == ["cancelled", "unpaid"]
     set_paused(world, client, False)
     assert client.standby.escape(quote.id[2:10].upper()).returned == quote.amount
-    client.standby.escape()
+    with without(LOANS):
+        client.standby.escape()
     assert client.standby.show() == []
     assert client.show().balances[0].wallet == 100_000 * USD
     assert client.standby.claim() == 0

@@ -13,6 +13,7 @@ from keeper.cli.common.output import JsonFlag, print_json, print_out, print_rows
 from keeper.cli.common.trader import TokenName, with_client
 from keeper.cli.guard import standby_text
 from keeper.cli.guard.standby_costs import yearly_costs
+from keeper.common.errors import FlowkeeperError
 from keeper.common.formatting import gas
 from keeper.flows.client import Client, Release, StandbyQuote, standby
 from keeper.flows.client.connection import USDC
@@ -161,9 +162,14 @@ def show(client: Client, order: Order = "", as_json: JsonFlag = False) -> None:
     The exit status is 1 if nobody is on duty for an order, if that is unknown, or if an order has a
     warning.
     """
-    orders, wei = client.standby.show(order), client.standby.compensation()
+    orders, wei, hub_error = client.standby.show(order), None, ""
+    try:
+        wei = client.standby.compensation()
+    except FlowkeeperError as error:
+        hub_error = str(error)
     if as_json:
-        print_json({"orders": list(map(standby_text.order_json, orders)), "compensation_wei": wei})
+        rows = list(map(standby_text.order_json, orders))
+        print_json({"orders": rows, "compensation_wei": wei, "compensation_error": hub_error})
     else:
         for one in orders:
             standby_text.print_order(client, one)
@@ -171,6 +177,8 @@ def show(client: Client, order: Order = "", as_json: JsonFlag = False) -> None:
             print_out(f"NOBODY IS ON DUTY: {client.address} has no open standby order")
         if wei:
             print_out(standby_text.compensation_line(client, wei))
+        elif hub_error:
+            print_out(f"it is unknown whether penalties wait for the owner: {hub_error}")
     raise typer.Exit(1 if not orders or any(one.needs_attention for one in orders) else 0)
 
 

@@ -10,7 +10,7 @@ from keeper.common.amounts import dollars, format_units
 from keeper.common.formatting import chain_name, gas, utc_time
 from keeper.common.standby import owner_share
 from keeper.common.units import symbol_text
-from keeper.contracts.standby import StandbyTerms
+from keeper.contracts.standby import StandbyProgress, StandbyTerms
 from keeper.flows.client import Client, LockedOrder, Release, StandbyQuote
 from keeper.flows.client.standby_quote import LoanReading
 from keeper.guard.formatting import duration, percent, ratio
@@ -76,7 +76,7 @@ def order_json(order: LockedOrder) -> dict[str, Any]:
 
 def print_order(client: Client, order: LockedOrder) -> None:
     """Print an order, beginning with who is on duty."""
-    terms, asset, progress = order.terms, order.asset, order.progress
+    terms, asset, progress = order.terms, order.asset, order.progress or StandbyProgress()
     rows = [("state", order.detail), *(("WARNING", warning) for warning in order.warnings)]
     for duty in order.duties if order.is_active else ():
         bond = f"{gas(duty.bond_wei, client.connection.spec.hub)} ({dollars(duty.penalty_uusd)})"
@@ -89,11 +89,12 @@ def print_order(client: Client, order: LockedOrder) -> None:
         if result.outcome == "missed"
     ]
     left = terms.budget - progress.filled if order.is_active else 0
+    repaid = "an unknown part" if order.progress is None else _amount(progress.filled, asset)
     lock = "shares" if terms.holds_shares else _amount(order.balance.remaining, asset)
     rows += [
         *_loan_rows(terms, asset, order.loan, left + progress.held),
         ("rescue", _rescue_text(terms)),
-        ("repaid", f"{_amount(progress.filled, asset)} of {_amount(terms.budget, asset)}"),
+        ("repaid", f"{repaid} of {_amount(terms.budget, asset)}"),
         ("paid to keepers", f"{_amount(order.balance.claimed, asset)}, with fees and premiums"),
     ]
     if not order.balance.closed:

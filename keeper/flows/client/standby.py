@@ -11,7 +11,7 @@ from pathlib import Path
 
 from keeper.common.abi import calldata
 from keeper.common.amounts import dollars, format_units
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, FlowkeeperError, UnreachableError
 from keeper.common.formatting import keeper_name, utc_time
 from keeper.common.hex_input import read_bytes
 from keeper.common.standby import RENEWAL_S
@@ -154,9 +154,12 @@ class Standby:
 
         salts = (salt.to_bytes(32, "big") for salt in range(int.from_bytes(quote.terms.salt)))
         equal = [replace(quote.terms, salt=salt) for salt in salts]  # their logs may be missing
+        locks, errors = self._locks(only_open=True)
+        if errors:
+            raise UnreachableError("; ".join(errors))
         return [
             f"order {order.id[:10]} exists for this loan already"
-            for order in self._read(list(dict.fromkeys([*self._open_locks(), *equal])), "")
+            for order in self._read(list(dict.fromkeys([*locks, *equal])), "")
             if order.is_active and loan_of(order.terms) == loan_of(quote.terms)
         ]
 
@@ -204,14 +207,24 @@ class Standby:
         return connection.send(chain.id, calls(), f"lock {value} for a standby order").transaction
 
     def show(self, order: str = "") -> list[LockedOrder]:
-        """Return the owner's open orders, or the one whose id begins with `order`."""
-        locks = [self._one(order)] if order else self._open_locks()
+        """Return the owner's open orders, or the one whose id begins with `order`.
+
+        If the list may lack the orders of an unreadable chain, each order has that as a warning.
+
+        Raises:
+            UnreachableError: a chain cannot be read, and the others have no such order.
+        """
+        locks, errors = self._locks(only_open=not order)
+        if order:
+            locks, errors = [self._match(order, locks, errors)], []
+        elif errors and not locks:
+            raise UnreachableError("; ".join(errors))
         orders = []
         for first in range(0, len(locks), MAX_ORDERS):
             batch = locks[first : first + MAX_ORDERS]
             ids = [self._id(terms) for terms in batch]
             orders += self._read(batch, read_duties(self._connection.spec.id, self._api, ids))
-        return orders
+        return [replace(one, warnings=(*one.warnings, *errors)) for one in orders]
 
     def wait_for_duty(self, order: str) -> LockedOrder:
         """Return an order once a keeper is on duty.
@@ -233,7 +246,7 @@ class Standby:
 
     def cancel(self, order: str = "", *, wait: bool = True) -> Release:
         """End an order on the loan's chain, and wait until the keepers have returned the rest."""
-        connection, terms = self._connection, self._one(order)
+        connection, terms = self._connection, self._one(order, is_harmless=False)
         funding, transaction = connection.chain(terms.funding_chain), ""
         if not any(self._balance(terms).owner):
             raise RefusedError("the chain shows no lock of this order", remedy="nothing was sent")
@@ -269,7 +282,7 @@ class Standby:
         Raises:
             RefusedError: it is too early, or the lock is closed.
         """
-        connection, terms = self._connection, self._one(order)
+        connection, terms = self._connection, self._one(order, is_harmless=True)
         chain, order_id = connection.chain(terms.funding_chain), terms.id(connection.spec.id)
         balance = read_balance(connection, chain, order_id)
         if not balance.closed and connection.head(chain.id).timestamp < terms.escape_at:
@@ -336,26 +349,42 @@ class Standby:
         data = standby.progress_data(terms.id(connection.spec.id))
         return standby.StandbyProgress.decode(connection.call(terms.loan_chain, contract, data))
 
-    def _locks(self) -> list[standby.StandbyTerms]:
-        return [
-            terms
-            for chain in self._chains()
-            for terms in find_locks(self._connection, chain, self._state_dir)
-        ]
+    def _is_open(self, terms: standby.StandbyTerms) -> bool:
+        balance = self._balance(terms)
+        return any(balance.owner) and (not balance.closed or is_rest_unpaid(terms, balance))
 
-    def _open_locks(self) -> list[standby.StandbyTerms]:
-        balances = [(terms, self._balance(terms)) for terms in self._locks()]
-        return [
-            terms
-            for terms, balance in balances
-            if any(balance.owner) and (not balance.closed or is_rest_unpaid(terms, balance))
-        ]
+    def _locks(self, *, only_open: bool) -> tuple[list[standby.StandbyTerms], list[str]]:
+        """Return the owner's locks, and an error for each chain that cannot be read."""
+        locks, errors = [], []
+        for chain in self._chains():
+            try:
+                found = find_locks(self._connection, chain, self._state_dir)
+                locks += [terms for terms in found if not only_open or self._is_open(terms)]
+            except FlowkeeperError as error:
+                errors.append(f"any locks on chain {chain.id} are unknown: {error}")
+        return locks, errors
 
-    def _one(self, order: str) -> standby.StandbyTerms:
-        """Return the order whose id begins with a text, or without one the only open order."""
+    def _one(self, order: str, *, is_harmless: bool) -> standby.StandbyTerms:
+        """Return the order to end. Unless ending any order is harmless, it must be unambiguous."""
+        locks, errors = self._locks(only_open=not order)
+        terms = self._match(order, locks, errors)
+        if errors and not (order or is_harmless):
+            raise ConfigError(
+                "; ".join(errors),
+                remedy=f"nothing was sent; to end order {self._id(terms)[:10]}, give it as ORDER",
+            )
+        for error in errors:
+            self._connection.progress(error)
+        return terms
+
+    def _match(
+        self, order: str, locks: Sequence[standby.StandbyTerms], errors: Sequence[str]
+    ) -> standby.StandbyTerms:
+        """Return the only lock whose id begins with a text."""
         prefix = "0x" + order.strip().lower().removeprefix("0x")
-        locks = self._locks() if order else self._open_locks()
         matches = [terms for terms in locks if self._id(terms).startswith(prefix)]
+        if errors and not matches:
+            raise UnreachableError("; ".join(errors))
         if len(matches) != 1:
             ids = ", ".join(self._id(terms)[:10] for terms in matches or locks) or "none"
             what = "several orders match" if matches else "the owner has no such order"
@@ -375,21 +404,27 @@ class Standby:
             if not terms.fits(connection.spec):
                 orders.append(replace(order, detail="NOBODY IS ON DUTY: keepers ignore its tokens"))
                 continue
-            warnings = []
-            try:
-                order = replace(order, loan=read_loan(connection, terms))
-            except ConfigError as error:
-                warnings.append(error.what)
             # The wall clock keeps a chain that has stopped from showing an old duty as current.
-            now = max(int(time.time()), connection.head(terms.loan_chain).timestamp)
-            order = replace(order, progress=self._progress(terms), warnings=tuple(warnings))
-            orders.append(with_state(order, duties, now))
+            now = int(time.time())
+            try:
+                now = max(now, connection.head(terms.loan_chain).timestamp)
+                orders.append(with_state(self._with_loan(order), duties, now))
+            except FlowkeeperError as error:
+                cause = f"the loan's chain cannot be read: {error}"
+                orders.append(with_state(replace(order, progress=None), cause, now))
         return orders
+
+    def _with_loan(self, order: LockedOrder) -> LockedOrder:
+        order = replace(order, progress=self._progress(order.terms))
+        try:
+            return replace(order, loan=read_loan(self._connection, order.terms))
+        except ConfigError as error:
+            return replace(order, warnings=(error.what,))
 
 
 def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrder:
     """Return an order with its duties, state and warnings at a time."""
-    terms, progress = order.terms, order.progress
+    terms, progress = order.terms, order.progress or standby.StandbyProgress()
     if isinstance(duties, Duties):
         order = replace(
             order,

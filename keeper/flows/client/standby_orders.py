@@ -48,13 +48,13 @@ class LockedOrder:
 
     Args:
         id: the order's id.
-        state: `on_duty`, `no_duty`, `unknown` (no keeper answered), `spent`, `cancelled`, `ended`,
-            `unpaid` or `closed`.
+        state: `on_duty`, `no_duty`, `unknown` (no keeper or not the loan's chain answered),
+            `spent`, `cancelled`, `ended`, `unpaid` or `closed`.
         detail: the state as a sentence.
         terms: its terms.
         asset: the token of the budget on the funding chain.
         balance: the lock on the funding chain.
-        progress: the requests and fills on the loan's chain.
+        progress: the requests and fills on the loan's chain; None if it could not be read.
         loan: the loan now; None if it could not be read.
         duties: the current duty and the next ones, earliest first.
         results: the latest duties that have ended.
@@ -67,7 +67,7 @@ class LockedOrder:
     terms: standby.StandbyTerms
     asset: Token
     balance: standby.LockBalance
-    progress: standby.StandbyProgress
+    progress: standby.StandbyProgress | None
     loan: LoanReading | None
     duties: tuple[SealedDuty, ...] = ()
     results: tuple[DutyResultRow, ...] = ()
