@@ -22,7 +22,8 @@ from keeper.common.formatting import (
 )
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
-from keeper.common.units import ChainId, symbol_text
+from keeper.common.units import PPM, ChainId, symbol_text
+from keeper.contracts.standby import FILL_GAS
 from keeper.guard.formatting import duration
 from keeper.guard.gas_reserve import GasNeed
 from keeper.network.objects import DutiesSection, OwnDutyRow, StandbyInventoryRow, StandbyStatus
@@ -129,6 +130,9 @@ class StandbyReport:
                 yield f"they can take {needs} of {name}, and it has {has}", remedy
         if (need := inventory.gas(len(orders))).is_short:
             yield _gas_text(need, len(orders)), _CHECK_BALANCES
+        cap = PPM * min(map(chain.fee_cap_usd, orders))
+        if inventory.balances.gas_cost(at, FILL_GAS) > cap:
+            yield (f"a fill's gas limit now costs more than its cap of {truncated_dollars(cap)}",)
         for order in orders:
             name = f"the loan of order {short(order.id)}"
             if order.loan is None:

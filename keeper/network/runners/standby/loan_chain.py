@@ -52,6 +52,8 @@ OWN_PAUSE_S, OTHER_PAUSE_S = 15.0, 300.0
 """The longest pause after failed attempts, on duty and otherwise. Each attempt costs ten calls."""
 SETTLE_S = 30.0
 """The time that a mined fill keeps its funds reserved while the endpoint's blocks are older."""
+CAP_PER_PENALTY = 3
+"""A fill uses a third of its gas limit, so at this multiple of the penalty it costs the penalty."""
 
 
 @dataclass(slots=True)
@@ -155,6 +157,11 @@ class LoanChain:
         """Return the part of an order's budget that can still be filled."""
         progress = self.progress.get(order.id, StandbyProgress(filled=order.filled))
         return 0 if progress.cancelled_at else order.terms.budget - progress.filled
+
+    def fee_cap_usd(self, order: KnownOrder) -> int:
+        """Return the most that a fill's gas limit may cost. On duty, it grows with the penalty."""
+        own = (duty.penalty for duty in order.duties if duty.keeper == self._known.me)
+        return STANDBY_PROFILE.cap_usd + CAP_PER_PENALTY * max(own, default=0) // PPM
 
     def health_ppm(self, order: KnownOrder) -> int:
         """Return the health factor of an order's loan, or 0 if it is unknown."""
@@ -376,7 +383,7 @@ class LoanChain:
         terms, attempts.key = order.terms, key
         payee = self._balances.account
         data = standby.fill_data(terms, limit, payee) if limit else standby.request_data(terms)
-        request = STANDBY_PROFILE.request(
+        request = replace(STANDBY_PROFILE, cap_usd=self.fee_cap_usd(order)).request(
             key,
             ContractCall(self.chain.id, self.contract, data),
             self.funds.timestamp + STANDBY_PROFILE.lifetime_s,

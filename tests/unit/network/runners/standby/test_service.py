@@ -40,6 +40,7 @@ from keeper.settings.config import Config
 from keeper.settings.sections import Http, NodeSection
 from keeper.transactions import fees
 from keeper.transactions.lifecycle import MAX_IN_FLIGHT
+from keeper.transactions.profiles import UNPRICED_WEI
 from keeper.transactions.request import Mode, Status, TaskOutcome
 from policies.protection import Protection
 from tests.support.clearing_model import USD, A, B, address
@@ -96,7 +97,7 @@ class Rig:
         self.inventory, self.allowance, self.wei = 3 * BUDGET, 0, 10**19
         self.is_down, self.stale, self.refusal, self.transfer = False, "", "", ANSWERED
         self.reads, self.requests, self.sent, self.market = 0, 0, [], Market(env.token(B))
-        self.unpaid = 0
+        self.unpaid, self.base_fee = 0, 10**7
         policies = {"protection": "protection"} if policy else {}
         config = Config(home=Path(), node=NodeSection("live"), http=Http(8000), policies=policies)
         self.watchers = {
@@ -154,7 +155,8 @@ class Rig:
         if self.is_down:
             raise RemoteFault("the endpoint", Reason.ENDPOINT_DOWN, "it is down")
         results = tuple(Simulation(True, self._view(call)) for call in calls)
-        return ReadResults(self.now, self.now, 10**7, results, (self.wei,), HeadAge(0, self.stale))
+        age = HeadAge(0, self.stale)
+        return ReadResults(self.now, self.now, self.base_fee, results, (self.wei,), age)
 
     def _view(self, call):
         if call.to == POOL:
@@ -195,6 +197,8 @@ class Rig:
             self.allowance = int.from_bytes(request.data[36:])
         elif self.refusal:
             return TaskOutcome(request.key, Status.REFUSED, detail=self.refusal)
+        elif request.min_gas * self.base_fee > request.fee_cap:
+            return TaskOutcome(request.key, Status.REFUSED, detail="over the cap")
         elif request.data.startswith(selector("Standby", "pay")):
             self.unpaid = 0
         else:
@@ -619,6 +623,21 @@ async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock):
         assert not rig.problems()
         assert not await round_()
         assert "for 3 fills in a crash" in rig.report.health().notes[0][1]
+
+
+async def test_a_duty_is_filled_in_a_fee_spike_while_that_costs_less_than_a_miss(autojump_clock):
+    rig = Rig()
+    order = rig.duty(rig.me)
+    async with rig.running():
+        penalty_usd = rig.report.status()["duties"][0]["penalty_uusd"] // USD
+        highest = (1_000 + 3 * penalty_usd) * UNPRICED_WEI // FILL_GAS
+        rig.base_fee = highest * 101 // 100
+        await trio.sleep(POLL_S + 1)
+        assert "costs more than its cap" in rig.problems()
+        rig.base_fee, rig.price = highest * 99 // 100, CRASH
+        await trio.sleep(POLL_S + 2)
+        assert [one for one, _ in rig.sent] == [order]
+        assert not rig.problems()
 
 
 @pytest.mark.parametrize("duties", [2, MAX_IN_FLIGHT])
