@@ -96,7 +96,10 @@ class SignedTasks:
             action = lifecycle.decide(task, current, self._broadcaster.hints_of(task).schedule)
             if isinstance(action, lifecycle.Cancel):
                 reclaimed |= {task.nonce or 0}
-            if balance is not None and observation.receipt is None:
+            if balance is not None and isinstance(action, lifecycle.Replace):
+                balance -= fees.cost(action.offer, action.gas, observation.market)
+                balance -= task.request.value
+            elif balance is not None and observation.receipt is None:
                 balance -= admission.committed([task], observation.nonce, observation.market)
             actions.append((task, current, action))
         return actions

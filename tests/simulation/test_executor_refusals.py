@@ -60,6 +60,21 @@ async def test_a_task_waits_out_a_spike_that_it_cannot_pay_without_taking_a_nonc
         nursery.cancel_scope.cancel()
 
 
+async def test_the_replacements_of_one_round_share_the_balance():
+    requests = [make_request(index) for index in (1, 2, 3)]
+    async with rig() as at, trio.open_nursery() as nursery:
+        balance, at.chain.base_fee = await fund(at, 60), GWEI
+        for request in requests:
+            nursery.start_soon(at.executor.submit, request)
+            await sent(at, request)
+        at.chain.base_fee = 20 * GWEI
+        while len(at.ledger.task(requests[0].key).attempts) == 1:
+            await at.block()
+        newest = [at.ledger.task(request.key).attempts[-1] for request in requests]
+        assert sum(one.gas * one.offer.max_fee for one in newest) <= balance * 11 // 10
+        nursery.cancel_scope.cancel()
+
+
 @pytest.mark.parametrize("is_signed", [False, True])
 async def test_an_approval_does_not_use_up_the_gas_of_its_dependent_call_in_a_spike(
     is_signed, monkeypatch
