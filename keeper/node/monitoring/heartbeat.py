@@ -31,9 +31,14 @@ async def report_liveness(
 ) -> None:
     """Request the heartbeat URL until cancelled, and then announce that the guard has stopped."""
     try:
+        due_at = latest_at = trio.current_time()
         while settings.heartbeat:
-            sent = health().ready and await _send_heartbeat(settings.heartbeat)
-            await trio.sleep(INTERVAL_S if sent else RETRY_S)
+            if not health().ready:  # a gap shows this, even if the keeper is ready at each minute
+                due_at = min(due_at + RETRY_S, latest_at)
+            elif trio.current_time() >= due_at and await _send_heartbeat(settings.heartbeat):
+                due_at = trio.current_time() + INTERVAL_S
+                latest_at = due_at + INTERVAL_S
+            await trio.sleep(RETRY_S)
         await trio.sleep_forever()
     finally:
         if settings.urls and guard.live and guard.accounts and not is_reloading():

@@ -42,3 +42,19 @@ async def test_the_heartbeat_follows_the_readiness(
     with trio.move_on_after(150):
         await heartbeat.report_liveness(settings, None, str, lambda: health)
     assert len(requests) == beats
+
+
+async def test_a_failure_between_two_heartbeats_leaves_a_gap(autojump_clock, monkeypatch):
+    began, beats = trio.current_time(), []
+
+    async def request(method, url):
+        beats.append(trio.current_time() - began)
+        return SimpleNamespace(status=200)
+
+    def health():
+        return SimpleNamespace(ready=not 12 < trio.current_time() - began < 52)
+
+    monkeypatch.setattr(heartbeat, "request", request)
+    with trio.move_on_after(170):
+        await heartbeat.report_liveness(Notify(heartbeat="http://127.0.0.1:1"), None, str, health)
+    assert beats == [0, 100, 160]
