@@ -18,8 +18,8 @@ from keeper.guard.port import FundingSource, Phase, RescueProgress, Reserve, Sig
 from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 
-HELD_BACK_S = 60
-"""How long another keeper's deposit counts as on its way: the usual time and half as much again."""
+HELD_BACK_PPM = 1_500_000
+"""Another keeper's deposit counts as on its way for this multiple of its route's time."""
 _USDC = TokenPosition(b"", "USDC", 6, 0, 10**8)
 _NO_ROUTE = FundingSource(RescueMethod.TRANSFER, "deposit", "", capacity=0, seconds=0)
 
@@ -53,7 +53,7 @@ class OrderedDeposits:
     ) -> list[FundingSource]:
         """Return a source for each of an account's orders."""
         orders = [self._funding.note(account, one) for one in self._funding.bridge_orders(account)]
-        held_back = next(filter(None, map(self._foreign_deposit, orders)), "")
+        held_back = next(filter(None, (self._foreign_deposit(one, routes) for one in orders)), "")
         sources = []
         for one in orders:
             order, view, digest = one.watched.order, one.view, one.watched.digest
@@ -84,11 +84,12 @@ class OrderedDeposits:
         )
         return sources
 
-    def _foreign_deposit(self, one: RouteOrder) -> str:
+    def _foreign_deposit(self, one: RouteOrder, routes: Mapping[ChainId, Route]) -> str:
         last, chain = one.view.last_transfer, one.watched.order.terms.chain
         if last is None or last.count in (0, self._sent.get(last.digest)):
             return ""
-        if last.digest != one.watched.digest or self._now_on(chain) - last.time > HELD_BACK_S:
+        held_back_s = ppm_ceil(routes.get(chain, (_NO_ROUTE, 0))[0].seconds, HELD_BACK_PPM)
+        if last.digest != one.watched.digest or self._now_on(chain) - last.time > held_back_s:
             return ""
         return f"another keeper's deposit of {approx_dollars(last.amount)} is on its way"
 

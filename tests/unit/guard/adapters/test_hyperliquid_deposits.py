@@ -374,6 +374,7 @@ async def test_a_bridge_order_for_more_than_the_allowance_has_the_standard_time(
     stage.allowance = 4_999
     source = await stage.ordered()
     assert (source.seconds, source.unusable) == (1_160, "")
+    assert "another keeper" in (await stage.ordered(transfers=1, age_s=900)).unusable
 
 
 async def test_a_bridge_order_for_another_account_is_not_used():
