@@ -154,10 +154,14 @@ class Runner:
 
     async def _branch_all(self, cases: dict[int, Case]) -> None:
         """Run without faults, and fork each case just before its first fault can begin."""
-        world = self.world
+        world, trio_thread = self.world, threading.get_ident()
 
         def branch(is_due: Callable[[Fault], bool]) -> None:
             due = [at for at, case in cases.items() if any(map(is_due, case.faults))]
+            if threading.get_ident() != trio_thread:  # a fork would have no event loop
+                for at in due:
+                    del cases[at]  # it runs from the start
+                return
             if due:
                 world.machine.save()
                 gc.freeze()
