@@ -25,7 +25,8 @@ from keeper.contracts.records.escrow import Flow
 from keeper.contracts.records.ledger import LossLedger
 from keeper.contracts.records.pool import Lender, PoolShares, pool_requests
 from keeper.flows import certified_state
-from keeper.flows.client.connection import Connection, Head, MinedTransaction
+from keeper.flows.client.connection import Connection, MinedTransaction
+from keeper.flows.client.reader import Head
 from keeper.flows.terms import read_flow
 from keeper.settings.keys import address_of
 from keeper.snapshot.archive import Archive

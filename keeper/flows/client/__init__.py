@@ -1,7 +1,8 @@
 """The trader's Python client. It needs only `network.json` and a key (docs/reference/client.md).
 
 client.py       `Client`, the public interface
-connection.py   reads, transactions and waits
+reader.py       reads of chains and contracts
+connection.py   transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
 account.py      balances, positions and estimated margin
 vault.py, perps.py, settler.py   the operations of each contract

@@ -22,9 +22,10 @@ from keeper.common.units import PPM, ceil_div, ppm_ceil, symbol, symbol_text
 from keeper.contracts.order import OrderTerms
 from keeper.contracts.records.positions import pool_account
 from keeper.flows.client import account, perps, settler, vault
-from keeper.flows.client.connection import LOG_SPAN, Connection, find_token, hex_of
+from keeper.flows.client.connection import Connection, hex_of
 from keeper.flows.client.errors import RefusedError
 from keeper.flows.client.intent import IntentStep, TraderIntent
+from keeper.flows.client.reader import LOG_SPAN, find_token
 from keeper.flows.migration import collateral_shortfall
 from keeper.settings.network import ChainSpec, Token
 

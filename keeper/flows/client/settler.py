@@ -17,8 +17,9 @@ from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, OrderTerms, resolve
 from keeper.contracts.records.events import address
 from keeper.flows.client.account import vaults
-from keeper.flows.client.connection import LOG_SPAN, Connection, ContractCall, hex_of
+from keeper.flows.client.connection import Connection, ContractCall, hex_of
 from keeper.flows.client.errors import RefusedError
+from keeper.flows.client.reader import LOG_SPAN
 from keeper.flows.client.vault import amount_text, paying_calls
 from keeper.settings.network import ChainSpec, Token
 

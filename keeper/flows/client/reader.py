@@ -1,0 +1,311 @@
+"""Read a network's chains and contracts for a trader, through the trader's endpoints."""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from types import UnionType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from eth_abi.abi import decode
+from eth_abi.exceptions import DecodingError
+
+from keeper.chain.evm import codec
+from keeper.chain.evm.client import EvmChain
+from keeper.chain.evm.codec import to_hex
+from keeper.chain.log_ranges import LogSpan, raw_logs
+from keeper.chain.port import Log
+from keeper.chain.rpc import Rpc, RpcError, malformed
+from keeper.chain.web3_contracts import call_data, decode_call_result
+from keeper.common.abi import calldata
+from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.common.reasons import Reason
+from keeper.common.units import ChainId, feed_price_e8, symbol_text
+from keeper.flows.client.chains import BlockingChain
+from keeper.flows.client.errors import refusal
+from keeper.settings.network import ChainSpec, NetworkSpec, Token
+
+if TYPE_CHECKING:
+    from web3 import Web3
+
+T = TypeVar("T")
+
+LOG_SPAN = 2_000
+"""Blocks in one log query, which public endpoints allow."""
+_REORG_BLOCKS = 64
+_ERROR_SELECTOR = "0x08c379a0"  # Error(string)
+_RESULT_TYPES: dict[str, type | UnionType] = {
+    "eth_blockNumber": str, "eth_call": str, "eth_gasPrice": str, "eth_getBalance": str,
+    "eth_getTransactionCount": str, "eth_getBlockByNumber": dict | None,
+    "eth_getTransactionByHash": dict | None, "eth_getTransactionReceipt": dict | None,
+}  # fmt: skip
+"""An endpoint that answers one of the client's own requests with another type has failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Head:
+    """A block's number and timestamp, and whether Ethereum's Amsterdam fork sets its gas costs."""
+
+    number: int
+    timestamp: int
+    amsterdam: bool = False
+
+
+@dataclass
+class NetworkReader:
+    """The chains of one network, as one owner sees them.
+
+    Args:
+        spec: the network.
+        endpoints: RPC URLs by chain.
+        owner: the owner's address.
+        chain_names: names that may be used instead of chain ids.
+    """
+
+    spec: NetworkSpec
+    endpoints: Mapping[ChainId, Sequence[str]]
+    owner: bytes
+    _: KW_ONLY
+    chain_names: Mapping[str, ChainId] = field(default_factory=dict)
+    _chains: dict[ChainId, BlockingChain] = field(default_factory=dict)
+    _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
+    _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
+
+    @property
+    def chains(self) -> list[ChainSpec]:
+        """The EVM chains. Only a Bitcoin-family chain has a `ledger`."""
+        return [chain for chain in self.spec.chains if not chain.ledger]
+
+    @property
+    def venues(self) -> list[ChainSpec]:
+        """The chains that have a perpetuals venue."""
+        return [chain for chain in self.chains if chain.contract("Perps") is not None]
+
+    def chain(self, name: int | str) -> ChainSpec:
+        """Return a chain by id or name.
+
+        Raises:
+            ConfigError: the network has no such EVM chain.
+        """
+        text = str(name).strip().lower()
+        for chain in self.chains:
+            if text == str(chain.id) or self.chain_names.get(text) == chain.id:
+                return chain
+        choices = ", ".join(str(chain.id) for chain in self.chains)
+        raise ConfigError(f"the network has no chain {name!r}", remedy=f"choose one of {choices}")
+
+    def token(self, chain: ChainSpec, name: str) -> Token:
+        """Return a token by symbol or address.
+
+        Raises:
+            ConfigError: the chain's vault does not accept it.
+        """
+        token = find_token(chain, name)
+        if token is None:
+            choices = ", ".join(symbol_text(token.asset) for token in chain.tokens) or "none"
+            raise ConfigError(f"chain {chain.id} has no token {name!r}", remedy=f"it has {choices}")
+        return token
+
+    def address(self, chain: ChainSpec, contract: str) -> bytes:
+        """Return the address of one of the network's contracts.
+
+        Raises:
+            ConfigError: the chain does not have it.
+        """
+        address = chain.contract(contract)
+        if address is None:
+            name = {"Perps": "venue", "Intents": "settler"}.get(contract, contract)
+            others = ", ".join(str(other.id) for other in self.chains if other.contract(contract))
+            raise ConfigError(
+                f"there is no {name} on chain {chain.id}",
+                remedy=f"chains that have one: {others or 'none'}",
+            )
+        return address
+
+    def run(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+        """Run asynchronous work on a chain's endpoints.
+
+        Raises:
+            ConfigError: the chain has no endpoint.
+            UnreachableError: no endpoint answered.
+        """
+
+        async def attempt(client: EvmChain) -> T:
+            try:
+                return await work(client)
+            except RemoteFault as fault:
+                causes = [
+                    health.last_error for health in client.endpoints.health if health.failures
+                ]
+                raise UnreachableError(
+                    f"no endpoint answered: {'; '.join(dict.fromkeys([*causes, str(fault)]))}",
+                    where=f"chain {chain}",
+                    remedy=f"give another endpoint with --rpc {chain}=URL",
+                ) from fault
+
+        if not self.endpoints.get(chain):
+            raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
+        if chain not in self._chains:
+            self._chains[chain] = BlockingChain(chain, self.endpoints[chain])
+        return self._chains[chain].run(attempt)
+
+    def web3(self, chain: ChainId) -> "Web3":
+        """Return web3 for a chain, without middleware that would make additional requests."""
+        if chain not in self._web3:
+            from web3 import Web3  # importing web3 takes a second
+
+            from keeper.flows.client.provider import ConnectionProvider
+
+            self._web3[chain] = Web3(ConnectionProvider(self, chain), middleware=[])
+        return self._web3[chain]
+
+    def response(self, chain: ChainId, method: str, params: Sequence[object]) -> dict[str, Any]:
+        """Return the `result` of a JSON-RPC request, or the `error` of a revert."""
+
+        async def checked(rpc: Rpc) -> Any:
+            result = await rpc.call(method, params)
+            if not isinstance(result, _RESULT_TYPES.get(method, object)):
+                raise malformed(rpc.name, f"{result!r:.40} is no result of {method}")
+            return result
+
+        async def ask(client: EvmChain) -> dict[str, Any]:
+            try:
+                return {"result": await client.endpoints.first_answer(checked)}
+            except RpcError as error:
+                if error.reason is not Reason.REVERTED:
+                    raise
+                return {"error": {"code": error.code, "message": error.message, "data": error.data}}
+
+        return self.run(chain, ask)
+
+    def request(self, chain: ChainId, method: str, *params: object) -> Any:
+        """Return the result of a JSON-RPC request.
+
+        Raises:
+            RefusedError: the call reverted.
+            UnreachableError: no endpoint answered.
+        """
+        response = self.response(chain, method, params)
+        if "result" not in response:
+            raise refusal(revert_reason(response["error"]), chain)
+        return response["result"]
+
+    def call(self, chain: ChainId, to: bytes, data: bytes) -> bytes:
+        """Simulate a call from the owner at the chain's head."""
+        call = {"from": to_hex(self.owner), "to": to_hex(to), "data": to_hex(data)}
+        return bytes.fromhex(self.request(chain, "eth_call", call, "latest")[2:])
+
+    def read(
+        self, chain: ChainId, to: bytes, contract: str, function: str, *args: object
+    ) -> tuple[Any, ...]:
+        """Return the decoded results of a view function.
+
+        Raises:
+            ConfigError: the address does not hold such a contract.
+        """
+        raw = self.call(chain, to, call_data(contract, function, *args))
+        try:
+            return decode_call_result(contract, function, raw)
+        except DecodingError:
+            raise wrong_contract(chain, to, function) from None
+
+    def read_word(
+        self, chain: ChainId, to: bytes, signature: str, *args: object, index: int = 0
+    ) -> int:
+        """Return one unsigned result of a standard function, such as a token's `decimals()`.
+
+        Raises:
+            ConfigError: the address does not hold such a contract.
+        """
+        word = self.call(chain, to, calldata(signature, *args))[32 * index : 32 * (index + 1)]
+        if len(word) != 32:
+            raise wrong_contract(chain, to, signature)
+        return int.from_bytes(word, "big")
+
+    def feed_answer(self, chain: ChainId, feed: bytes) -> int:
+        """Return the latest answer of a Chainlink feed, which is signed, in the feed's unit."""
+        word = self.read_word(chain, feed, "latestRoundData()", index=1)
+        return word - 2**256 if word >> 255 else word
+
+    def feed_price(self, chain: ChainId, feed: bytes) -> int:
+        """Return a Chainlink feed's latest price in 10**-8 USD."""
+        if (chain, feed) not in self._feed_decimals:
+            self._feed_decimals[chain, feed] = self.read_word(chain, feed, "decimals()")
+        return feed_price_e8(self.feed_answer(chain, feed), self._feed_decimals[chain, feed])
+
+    def head(self, chain: ChainId, number: int | None = None) -> Head:
+        """Return the latest block, or the block with a number."""
+        tag = "latest" if number is None else hex(number)
+        block = self.request(chain, "eth_getBlockByNumber", tag, False)
+        if block is None:
+            raise UnreachableError(f"the endpoint has no block {tag}", where=f"chain {chain}")
+        amsterdam = bool(block.get("blockAccessListHash"))  # EIP-7928
+        return Head(int(block["number"], 16), int(block["timestamp"], 16), amsterdam)
+
+    def clock(self, chain: ChainId) -> int:
+        """Return the head's timestamp, or its number if the contracts measure time in blocks."""
+        head = self.head(chain)
+        return self.spec.clock(head.number, head.timestamp)
+
+    def gas_balance(self, chain: ChainId) -> int:
+        """Return the owner's balance of the native token."""
+        return int(self.request(chain, "eth_getBalance", to_hex(self.owner), "latest"), 16)
+
+    def token_balance(self, chain: ChainId, token: Token) -> int:
+        """Return the tokens in the owner's wallet."""
+        return self.read_word(chain, token.address, "balanceOf(address)", self.owner)
+
+    def watch(
+        self, chain: ChainId, address: bytes, topics: Sequence[bytes | None], first: int
+    ) -> Callable[[], list[Log]]:
+        """Return a function that lists the matching logs from a block on. None matches any topic.
+
+        Each call reads only new blocks and the last few, which may have been reorganised.
+        """
+        known_logs: list[Log] = []
+        start, span = max(0, first), LogSpan(LOG_SPAN)
+        query = {"address": to_hex(address), "topics": [one and to_hex(one) for one in topics]}
+
+        def poll() -> list[Log]:
+            nonlocal start
+            last = int(self.request(chain, "eth_blockNumber"), 16)
+            rows = self.run(
+                chain, lambda client: raw_logs(client.endpoints, query, start, last, span)
+            )
+            logs = [log for log in known_logs if log.block.number < start]
+            logs += codec.logs(chain, rows)
+            known_logs[:], start = logs, max(start, last - _REORG_BLOCKS)
+            return logs
+
+        return poll
+
+    def allowance(self, chain: ChainId, token: bytes, owner: bytes, spender: bytes) -> int:
+        """Return an ERC-20 allowance."""
+        return self.read_word(chain, token, "allowance(address,address)", owner, spender)
+
+
+def wrong_contract(chain: ChainId, address: bytes, function: str) -> ConfigError:
+    """Return the error for an address whose contract does not have a view function."""
+    return ConfigError(
+        f"the contract {to_hex(address)} did not answer `{function}`",
+        where=f"chain {chain}",
+        remedy="check that network.json and the endpoints belong to the same network",
+    )
+
+
+def find_token(chain: ChainSpec, name: str) -> Token | None:
+    """Return a chain's token by symbol or address, in any letter case."""
+    text = name.strip().lower()
+    for token in chain.tokens:
+        if text in (symbol_text(token.asset).lower(), to_hex(token.address)):
+            return token
+    return None
+
+
+def revert_reason(error: Mapping[str, Any]) -> str:
+    """Return the text of a reverted call's `Error(string)`, or else the error's message."""
+    data = error.get("data")
+    if isinstance(data, str) and data.startswith(_ERROR_SELECTOR):
+        try:
+            return str(decode(("string",), bytes.fromhex(data[10:]))[0])
+        except (DecodingError, ValueError, OverflowError):
+            pass
+    return str(error.get("message", ""))
