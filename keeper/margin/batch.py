@@ -4,9 +4,6 @@
     numpy    vectorized over columns          ┐ accounts that could overflow 64 bits
     numba    one compiled loop                ┘ fall back to the reference
 
-A snapshot needs exact totals, but an exact health factor only for accounts that may be below the
-watch threshold, which marks those near liquidation. tick.py uses that to skip work.
-
 The book holds the legs of all accounts. A rate holds the constants that value one kind of leg
 (marks.py): size · price / divisor is µUSD, and `weight` is the ppm of that value that counts
 towards equity. A perp's `quote` is the µUSD exchanged for its size, and its `funding` is the
@@ -36,12 +33,6 @@ def available_engines() -> list[str]:
     except ImportError:
         return [NUMPY, PYTHON]
     return [NUMBA, NUMPY, PYTHON] if numba.__version__ else [NUMPY, PYTHON]
-
-
-def rows(book: Positions, marks: Marks, index: int) -> list[Row]:
-    """Return one account's legs with their rates."""
-    rates = [marks.rate_of(key) for key in book.keys]
-    return [(rates[k], size, quote, funding) for k, size, quote, funding in book.entries(index)]
 
 
 def exposures(legs: Iterable[Row]) -> tuple[int, int]:

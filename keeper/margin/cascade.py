@@ -25,11 +25,11 @@ from keeper.common.units import ceil_div
 from keeper.margin import stress
 from keeper.margin.columns import Margins
 from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
+from keeper.margin.exposure import sum_by_key
 from keeper.margin.marks import Marks, RateKey
 from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
 from keeper.margin.stress import Curve
-from keeper.margin.tick import sum_by_key
 from keeper.settings.parameters import BreakerParameters, MarginParameters
 
 SCALE = 10**18

@@ -26,7 +26,6 @@ Floats are not deterministic enough: five summation orders disagree on a third o
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Protocol
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.memoize import memoize_by_identity
@@ -40,7 +39,6 @@ from keeper.margin.portfolio import (
     bridge_surcharge,
     hedge_requirement,
 )
-from keeper.settings.parameters import MarginParameters
 
 FUNDING_UNIT = 10**12
 CONCENTRATION_UNIT = 10**6
@@ -100,49 +98,12 @@ class AccountMargin:
         """Return the amount available for new positions or withdrawals. It can be negative."""
         return self.initial_equity - self.initial_requirement
 
-    @property
-    def slack(self) -> int:
-        """Return how much equity may fall before the account is unhealthy."""
-        return self.equity - self.requirement
-
 
 def health_ppm(equity: int, requirement: int) -> int:
     """Return the health factor in ppm, rounded down and clamped to ± `HEALTH_LIMIT`."""
     if requirement == 0:
         return HEALTH_LIMIT if equity >= 0 else -HEALTH_LIMIT
     return max(-HEALTH_LIMIT, min(HEALTH_LIMIT, equity * PPM // requirement))
-
-
-class RiskRankable(Protocol):
-    """The fields by which accounts are ranked by risk."""
-
-    @property
-    def equity(self) -> int:
-        """The account's equity, in µUSD."""
-
-    @property
-    def requirement(self) -> int:
-        """The netted maintenance requirement R, in µUSD."""
-
-    @property
-    def mmr(self) -> int:
-        """Gross maintenance requirement, µUSD."""
-
-
-def compare_risk(a: RiskRankable, b: RiskRankable) -> int:
-    """Return −1 if account `a` is riskier, 1 if `b` is, and 0 at a tie.
-
-    Health is compared by cross-multiplying; without a requirement it is plus or minus infinity by
-    the sign of equity, and two such accounts compare by equity. Ties: larger MMR first.
-    """
-    left, right = a.equity * b.requirement, b.equity * a.requirement
-    if a.requirement == 0 and b.requirement == 0:
-        left, right = a.equity, b.equity
-    elif a.requirement == 0:
-        left, right = (1, 0) if a.equity >= 0 else (0, 1)
-    elif b.requirement == 0:
-        left, right = (0, 1) if b.equity >= 0 else (1, 0)
-    return (left > right) - (left < right) or (a.mmr < b.mmr) - (a.mmr > b.mmr)
 
 
 def ratios(rate: Rate, size: int) -> tuple[int, int]:
@@ -294,27 +255,3 @@ class Engine:
             health_ppm=health_ppm(equity, maintenance_total),
             venues=tuple(parts),
         )
-
-
-def evaluate(
-    legs: Sequence[Leg],
-    prices: Mapping[bytes, int],
-    funding: Mapping[tuple[ChainId, bytes, bytes], int],
-    parameters: MarginParameters,
-    ages: Mapping[ChainId, int],
-) -> AccountMargin:
-    """Return one account's margin; over many accounts keep one `Engine` per tick instead.
-
-    Args:
-        legs: at most one per chain, venue, market and kind.
-        prices: 10**-8 USD per market and per asset.
-        funding: the current funding index per (chain, venue, market).
-        parameters: the margin parameters in force.
-        ages: seconds since the agreed state of each chain.
-
-    Raises:
-        Unpriced: a leg has no price or parameters.
-        ValueError: a collateral or a debt has a negative size.
-    """
-    engine = Engine(Marks(prices, funding, parameters, ages))
-    return engine.margin(engine.rows(legs))

@@ -17,11 +17,11 @@ from keeper.common.metrics import Metrics
 from keeper.common.units import PPM, ChainId
 from keeper.margin import cascade, stress
 from keeper.margin.batch import available_engines, evaluate_book
+from keeper.margin.exposure import exposure
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
 from keeper.margin.readings import CascadeReading
 from keeper.margin.stress import Curve, Floats
-from keeper.margin.tick import exposure
 from keeper.settings.parameters import BreakerParameters, BridgeClass, RiskGroup
 
 HEALTH_EDGES = (

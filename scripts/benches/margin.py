@@ -15,9 +15,9 @@ from functools import partial
 from keeper.common.hashing import BACKEND
 from keeper.margin import positions, stress
 from keeper.margin.batch import NUMBA, NUMPY, PYTHON, available_engines, evaluate_book
-from keeper.margin.tick import assess
 from scripts.benches import _account_books
 from scripts.benches._figure import at_least, at_most, figure
+from tests.support.margin_ranking import assess
 
 MILLION = 1_000_000
 

@@ -7,11 +7,12 @@ import pytest
 from eth_abi.abi import decode, encode
 
 from keeper.margin import positions
-from keeper.margin.batch import available_engines, evaluate_book, rows
+from keeper.margin.batch import available_engines, evaluate_book
 from keeper.margin.engine import Row
 from keeper.margin.marks import Marks
 from tests.support import margin_books as support
 from tests.support.anvil import anvil_binary, chain_of
+from tests.support.margin_books import rows
 
 __all__ = ["anvil_binary"]
 boa = pytest.importorskip("boa", reason="titanoboa is not installed")

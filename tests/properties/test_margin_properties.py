@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, symbol
 from keeper.margin.adl import pro_rata
-from keeper.margin.engine import AccountMargin, Engine, compare_risk, evaluate
+from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import (
     Bound,
     bonus_ppm,
@@ -20,6 +20,8 @@ from keeper.margin.liquidation import (
 )
 from keeper.settings.parameters import Parameters
 from tests.support import margin_books as support
+from tests.support.margin_books import evaluate
+from tests.support.margin_ranking import compare_risk
 
 LIQUIDATION = Parameters.devnet().liquidation
 seeds = st.integers(0, 2**32)

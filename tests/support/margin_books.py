@@ -1,11 +1,13 @@
 """Random accounts and parameters, extremes and sign changes included."""
 
 import random
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from keeper.common.hashing import keccak
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
+from keeper.margin.engine import AccountMargin, Engine, Row
 from keeper.margin.marks import Marks
 from keeper.margin.positions import Positions
 from keeper.margin.tree import Tree, state_leaf
@@ -108,3 +110,33 @@ def state_leaves(book: Positions) -> list[bytes]:
 def state_root(book: Positions) -> bytes:
     """Return the state root of a book."""
     return Tree(state_leaves(book)).root
+
+
+def evaluate(
+    legs: Sequence[Leg],
+    prices: Mapping[bytes, int],
+    funding: Mapping[tuple[ChainId, bytes, bytes], int],
+    parameters: MarginParameters,
+    ages: Mapping[ChainId, int],
+) -> AccountMargin:
+    """Return one account's margin; over many accounts keep one `Engine` per tick instead.
+
+    Args:
+        legs: at most one per chain, venue, market and kind.
+        prices: 10**-8 USD per market and per asset.
+        funding: the current funding index per (chain, venue, market).
+        parameters: the margin parameters in force.
+        ages: seconds since the agreed state of each chain.
+
+    Raises:
+        Unpriced: a leg has no price or parameters.
+        ValueError: a collateral or a debt has a negative size.
+    """
+    engine = Engine(Marks(prices, funding, parameters, ages))
+    return engine.margin(engine.rows(legs))
+
+
+def rows(book: Positions, marks: Marks, index: int) -> list[Row]:
+    """Return one account's legs with their rates."""
+    rates = [marks.rate_of(key) for key in book.keys]
+    return [(rates[k], size, quote, funding) for k, size, quote, funding in book.entries(index)]

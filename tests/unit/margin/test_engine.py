@@ -4,9 +4,11 @@ import pytest
 
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import ChainId, symbol
-from keeper.margin.engine import HEALTH_LIMIT, AccountMargin, compare_risk, evaluate
+from keeper.margin.engine import HEALTH_LIMIT, AccountMargin
 from keeper.margin.marks import Unpriced
 from keeper.settings.parameters import Parameters
+from tests.support.margin_books import evaluate
+from tests.support.margin_ranking import compare_risk
 
 A, B = ChainId(31337), ChainId(31338)
 VAULT, PERPS = b"\x01" * 20, b"\x02" * 20

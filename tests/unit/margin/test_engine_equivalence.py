@@ -10,8 +10,8 @@ from keeper.common.units import symbol
 from keeper.margin import positions
 from keeper.margin.batch import available_engines, evaluate_book
 from keeper.margin.columns import book_columns, excluded
-from keeper.margin.engine import evaluate
 from tests.support import margin_books as support
+from tests.support.margin_books import evaluate
 
 FAST = [name for name in available_engines() if name != "python"]
 

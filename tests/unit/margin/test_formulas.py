@@ -13,16 +13,15 @@ from keeper.common.units import PPM, symbol
 from keeper.margin import plot, positions
 from keeper.margin.adl import pro_rata
 from keeper.margin.cascade import market_depth, sizes
-from keeper.margin.engine import compare_risk
 from keeper.margin.latency import time_to_act
 from keeper.margin.liquidation import close_to_target
 from keeper.margin.marks import Marks
 from keeper.margin.portfolio import Scenarios
 from keeper.margin.stress import concentration
-from keeper.margin.tick import MarginScreen
 from keeper.margin.tree import Tree
 from keeper.settings.parameters import BridgeClass, ChainParameters
 from tests.support import margin_books
+from tests.support.margin_ranking import MarginScreen, compare_risk
 
 
 def test_accounts_without_a_requirement_rank_by_the_sign_of_their_equity():

@@ -7,9 +7,9 @@ import pytest
 from keeper.common.legs import LegKind
 from keeper.margin import positions
 from keeper.margin.batch import available_engines, evaluate_book
-from keeper.margin.engine import compare_risk
-from keeper.margin.tick import assess, by_risk, exposure
+from keeper.margin.exposure import exposure
 from tests.support import margin_books as support
+from tests.support.margin_ranking import assess, by_risk, compare_risk
 
 
 @pytest.mark.parametrize(

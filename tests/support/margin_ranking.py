@@ -1,4 +1,4 @@
-"""Compute a snapshot's margin data: exact totals, and the accounts below the watch threshold.
+"""Total a book and rank its accounts below the watch threshold, for the margin benchmark.
 
     Book + Marks ──▶ Tick(count, Σ equity, Σ IMR, Σ MMR, exposure per bridge class, watched…)
 
@@ -20,21 +20,21 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cmp_to_key
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, ceil_div
 from keeper.margin.batch import PYTHON, evaluate_book
-from keeper.margin.columns import LEGS_LIMIT, Ints, Margins
+from keeper.margin.columns import LEGS_LIMIT, Margins
 from keeper.margin.engine import (
     CONCENTRATION_UNIT,
     AccountMargin,
     Engine,
-    compare_risk,
     ratios,
 )
+from keeper.margin.exposure import exposure
 from keeper.margin.marks import Marks, Rate
 from keeper.margin.positions import Positions
 from keeper.settings.parameters import MarginParameters
@@ -113,36 +113,6 @@ def by_risk(accounts: Iterable[WatchedAccount]) -> list[WatchedAccount]:
             out += sorted(run, key=cmp_to_key(compare_risk)) if len(run) > 1 else run
             start = at
     return out
-
-
-def exposure(book: Positions, marks: Marks) -> tuple[int, ...]:
-    """Return collateral before haircuts per bridge class: the sum of sizes of each key, once."""
-    parameters = marks.parameters
-    sizes, low_digits = (
-        sum_by_key(book, np.frombuffer(c, np.int64)) for c in (book.size, book.quote)
-    )
-    for leg, (size, _, _) in book.wide.items():  # legs that do not fit the 64-bit columns
-        sizes[book.key[leg]] += size * (book.scales[book.key[leg]] == 1)
-        low_digits[book.key[leg]] += size * (book.scales[book.key[leg]] != 1)
-    classes = [0] * len(parameters.bridge_class_ppm)
-    for k, (key, scale) in enumerate(zip(book.keys, book.scales, strict=True)):
-        if key[0] == LegKind.COLLATERAL:
-            size = sizes[k] if scale == 1 else sizes[k] * scale + low_digits[k]
-            rate = marks.rate_of(key)
-            bridge_class = parameters.chain_of[key[1]].bridge_class
-            classes[bridge_class] += size * rate.price // rate.divisor
-    return tuple(classes)
-
-
-def sum_by_key(book: Positions, values: Ints) -> list[int]:
-    """Return the exact sum of a column per key: limbs of 21 bits add up exactly in floats."""
-    key = np.frombuffer(book.key, np.int64)
-    sums = [0] * len(book.keys)
-    for shift, mask in ((0, 0x1F_FFFF), (21, 0x1F_FFFF), (42, -1)):
-        limb = np.bincount(key, (values >> shift) & mask, len(book.keys))
-        for k, total in enumerate(limb):
-            sums[k] += int(total) << shift
-    return sums
 
 
 def _below_threshold(book: Positions, margins: Margins, threshold: int) -> list[WatchedAccount]:
@@ -309,3 +279,35 @@ class MarginScreen:
 def owner(book: Positions, leg: int) -> int:
     """Return the account that a leg belongs to."""
     return bisect_right(book.starts, leg) - 1
+
+
+class RiskRankable(Protocol):
+    """The fields by which accounts are ranked by risk."""
+
+    @property
+    def equity(self) -> int:
+        """The account's equity, in µUSD."""
+
+    @property
+    def requirement(self) -> int:
+        """The netted maintenance requirement R, in µUSD."""
+
+    @property
+    def mmr(self) -> int:
+        """Gross maintenance requirement, µUSD."""
+
+
+def compare_risk(a: RiskRankable, b: RiskRankable) -> int:
+    """Return −1 if account `a` is riskier, 1 if `b` is, and 0 at a tie.
+
+    Health is compared by cross-multiplying; without a requirement it is plus or minus infinity by
+    the sign of equity, and two such accounts compare by equity. Ties: larger MMR first.
+    """
+    left, right = a.equity * b.requirement, b.equity * a.requirement
+    if a.requirement == 0 and b.requirement == 0:
+        left, right = a.equity, b.equity
+    elif a.requirement == 0:
+        left, right = (1, 0) if a.equity >= 0 else (0, 1)
+    elif b.requirement == 0:
+        left, right = (0, 1) if b.equity >= 0 else (1, 0)
+    return (left > right) - (left < right) or (a.mmr < b.mmr) - (a.mmr > b.mmr)
