@@ -12,7 +12,11 @@
 Expected outcomes, such as verdicts and reason codes, are return values and not exceptions.
 """
 
+from typing import TypeVar
+
 from keeper.common.reasons import Reason
+
+_E = TypeVar("_E", bound=BaseException)
 
 
 class FlowkeeperError(Exception):
@@ -69,3 +73,9 @@ class RemoteFault(FlowkeeperError):
     def __init__(self, culprit: str, reason: Reason, detail: str = "") -> None:
         super().__init__(f"{culprit}: {reason.value}{': ' + detail if detail else ''}")
         self.culprit, self.reason, self.detail = culprit, reason, detail
+
+
+def first_error(group: BaseExceptionGroup[_E]) -> _E:
+    """Return the first exception of a group, which may be nested."""
+    inner = group.exceptions[0]
+    return first_error(inner) if isinstance(inner, BaseExceptionGroup) else inner

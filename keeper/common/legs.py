@@ -14,8 +14,6 @@ from enum import IntEnum
 from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 
-LEG_BYTES = 8 + 20 + 32 + 1 + 3 * 16
-
 
 class LegKind(IntEnum):
     """The type of a leg. The values define the sort order within one market."""

@@ -82,7 +82,6 @@ class Aave:
     """A deployment's contracts, with helpers that list reserves and open positions."""
 
     harness: ContractHarness
-    addresses_provider: Contract
     pool: Contract
     configurator: Contract
     oracle: Contract
@@ -192,7 +191,6 @@ async def deploy_aave(
     await configurator.tx("updateFlashloanPremium", FLASH_BPS)
     return Aave(
         harness,
-        provider,
         pool,
         configurator,
         oracle,

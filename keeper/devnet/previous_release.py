@@ -15,10 +15,9 @@ from keeper.network.deploy.creation import (
     NOBODY,
     Arguments,
     Creations,
-    account_id,
     chain_creations,
 )
-from keeper.settings.network import ChainSpec
+from keeper.settings.network import ChainSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, contract_address
 

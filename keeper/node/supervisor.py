@@ -20,7 +20,7 @@ import structlog
 import trio
 
 from keeper.common import disk_reserve
-from keeper.common.errors import ConfigError, StoreBlockedError
+from keeper.common.errors import ConfigError, StoreBlockedError, first_error
 from keeper.common.store import Store
 from keeper.node.api.status import Health
 from keeper.node.monitoring.storage_outage import StorageOutage
@@ -91,17 +91,12 @@ async def supervise(config: Config, make: Callable[[], SupervisedNode], name: st
         try:
             await make().run()
         except* StoreBlockedError as group:
-            blocked = _first_error(group)
+            blocked = first_error(group)
         if blocked is None:
             return
         log.warning("node_waits", error=str(blocked))
         await _until_writable(config, blocked, StorageOutage(config, name, blocked))
         log.info("node_goes_on")
-
-
-def _first_error(group: BaseExceptionGroup[StoreBlockedError]) -> StoreBlockedError:
-    error = group.exceptions[0]
-    return _first_error(error) if isinstance(error, BaseExceptionGroup) else error
 
 
 async def _until_writable(config: Config, error: StoreBlockedError, outage: StorageOutage) -> None:

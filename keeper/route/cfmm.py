@@ -192,12 +192,12 @@ def _rates(batch: PoolBatch) -> list[tuple[Indices, Indices, Floats]]:
     ]
 
 
-def solve_dual(market: PoolMarket, start: Floats | None = None) -> Solution:
+def solve_dual(market: PoolMarket) -> Solution:
     """Return the dual solver's trades. They are optimal only if the solution's `gap` is small."""
     from scipy.optimize import minimize  # imported lazily to save 40 MB
 
     token_count = market.size
-    scale = initial_prices(market) if start is None else start
+    scale = initial_prices(market)
     loads = np.full(len(market.limits), max(float(scale.max(initial=0.0)), 1e-300))
     units = np.concatenate((scale, loads))
     lower = np.concatenate((np.maximum(market.worth / scale, 1e-9), np.zeros(len(loads))))

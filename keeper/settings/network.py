@@ -202,7 +202,7 @@ class NetworkSpec:
 
     def account(self, owner: bytes, index: int = 0) -> bytes:
         """Return the account id of an owner's `index`-th account."""
-        return abi_hash(("bytes32", "address", "uint256"), (self.id, owner, index))
+        return account_id(self.id, owner, index)
 
     def to_json(self) -> dict[str, Any]:
         """Return plain JSON values; `from_json` reads them back."""
@@ -381,3 +381,8 @@ def load(path: Path) -> NetworkSpec:
             remedy="get network.json from the deployer of the contracts",
         ) from error
     return from_json(value, str(path))
+
+
+def account_id(network: bytes, owner: bytes, index: int = 0) -> bytes:
+    """Return the id of an owner's account."""
+    return abi_hash(("bytes32", "address", "uint256"), (network, owner, index))

@@ -19,6 +19,7 @@ from eth_account import Account
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm import rlp
+from keeper.chain.evm.codec import to_hex
 from keeper.chain.rpc import Rpc, RpcError
 from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.hashing import keccak
@@ -262,7 +263,7 @@ async def _resend(rpc: Rpc, raws: Sequence[str]) -> None:
     ):
         return
     pool = await rpc.call("txpool_content")
-    hashes = {_hex(keccak(bytes.fromhex(raw[2:]))) for raw in raws}
+    hashes = {to_hex(keccak(bytes.fromhex(raw[2:]))) for raw in raws}
     for sender, queued in pool["queued"].items():
         if sender not in pool["pending"] and all(
             transaction["hash"] in hashes for transaction in queued.values()
@@ -282,10 +283,6 @@ async def revert_reason(rpc: Rpc, transaction: str) -> str:
         (text,) = decode(("string",), output[4:])
         return printable(str(text))
     return str(trace.get("error") or f"0x{output.hex()}")
-
-
-def _hex(raw: bytes) -> str:
-    return "0x" + raw.hex()
 
 
 def _mined_call(transaction: str, receipt: dict[str, Any]) -> MinedCall:

@@ -24,7 +24,7 @@ from typing import Protocol
 import trio
 from libp2p.abc import INetConn, INetStream
 
-from keeper.common.errors import RemoteFault
+from keeper.common.errors import RemoteFault, first_error
 from keeper.common.reasons import Reason
 from p2p.gater import Gate
 from p2p.identity import peer_id_text
@@ -32,7 +32,6 @@ from p2p.port import Limits
 from p2p.relay import HEADER_BYTES
 from p2p.scoring import Reject
 from p2p.transport.hardening import NETWORK_FAULTS, reset
-from p2p.transport.yamux import first_error
 
 RELAYING_PROTOCOL = "/flowkeeper/consensus/2"
 PING, PONG, MESSAGE, ENVELOPE, CONNECTIONS = range(5)

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from libp2p.abc import IMuxedConn, IMuxedStream, ISecureConn
@@ -33,10 +33,9 @@ from libp2p.stream_muxer.exceptions import (
     MuxedStreamReset,
 )
 
+from keeper.common.errors import first_error
 from keeper.common.reasons import Reason
 from p2p.scoring import PeerRateLimiter
-
-_E = TypeVar("_E", bound=Exception)
 
 DATA, WINDOW, PING, GO_AWAY = 0, 1, 2, 3
 SYN, ACK, FIN, RST = 1, 2, 4, 8
@@ -503,9 +502,3 @@ class Muxer(IMuxedConn):
             await stream.reset()
             return None
         return stream
-
-
-def first_error(group: BaseExceptionGroup[_E]) -> _E:
-    """Return the first exception of a group, which may be nested."""
-    inner = group.exceptions[0]
-    return first_error(inner) if isinstance(inner, BaseExceptionGroup) else inner

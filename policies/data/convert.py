@@ -20,7 +20,7 @@ from keeper.common.units import symbol, symbol_text
 from policies.data.accounts import MAX_ACCOUNTS, HoldingsFile, view_with_accounts
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC, open_accounts
 from policies.data.paths import random_path, straight_path
-from policies.data.series import Candle, ReadOptions, Rows, Series, read, usual_step
+from policies.data.series import Candle, Rows, Series, usual_step
 from policies.records.format import (
     ACCOUNTS_SOURCE_KEY,
     MAX_BODY,
@@ -260,15 +260,3 @@ def write_ticks(
     finally:
         temporary.unlink(missing_ok=True)
     return ticks
-
-
-def convert(
-    series: Path, out: Path, accounts: int, seed: int, step_ms: int, how: ReadOptions | None = None
-) -> int:
-    """Write the record of a series file and return how many ticks it has.
-
-    Raises:
-        ValueError: the file has too few rows, or holds no prices.
-    """
-    merged = merge_by_market(read(series, how or ReadOptions()))
-    return write(merged, out, accounts, seed, step_ms, series.name)

@@ -15,7 +15,6 @@ cuts it off when it reopens the file, and a reader stops before it. Readers refu
 
 import hashlib
 import json
-import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -375,10 +374,6 @@ class RecordWriter:
     def size(self) -> int:
         """Bytes written so far, those of an opened record included."""
         return self._file.tell()
-
-    def sync(self) -> None:
-        """Wait until everything written is on disk."""
-        os.fsync(self._file.fileno())
 
     def close(self) -> None:
         """Close the record; a second call does nothing."""

@@ -74,7 +74,6 @@ class PolicyHost:
     def __init__(
         self,
         spec: PolicySpec,
-        fallback: api.Policy | None = None,
         state: bytes = b"",
         absent: Collection[str] = (),
     ) -> None:
@@ -82,8 +81,6 @@ class PolicyHost:
 
         Args:
             spec: the policy.
-            fallback: a fast, trusted policy that decides in this process while the child is down.
-                The default, `Observer`, skips every task.
             state: the final state of this policy's previous run.
             absent: fields of the policy's kind that its views here never hold.
         """
@@ -105,7 +102,7 @@ class PolicyHost:
         self.faults: Counter[str] = Counter()
         self.last: Outcome | None = None
         self.last_fault = ""
-        self._fallback: api.Policy = Observer() if fallback is None else fallback
+        self._fallback = Observer()  # skips every task, in this process, while the child is down
         self._fallback_state = b""
         self._state = state
         self._child: ChildProcess | None = None

@@ -27,11 +27,11 @@ from keeper.devnet.chains import Anvil, AnvilSpec, run_anvil
 from keeper.devnet.cluster import Cluster
 from keeper.devnet.traders import TraderActions, make_traders
 from keeper.network.deploy.block_timing import BlockTiming
-from keeper.network.deploy.contracts import NewMarket, account_id, deploy_chain
+from keeper.network.deploy.contracts import NewMarket, deploy_chain
 from keeper.network.deploy.network_plan import HEARTBEAT_S
 from keeper.network.deploy.plan_parameters import main_set
 from keeper.settings import config
-from keeper.settings.network import GENERATION_2, RULE_SETS, NetworkSpec
+from keeper.settings.network import GENERATION_2, RULE_SETS, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 from keeper.transactions.ledger import TransactionLedger

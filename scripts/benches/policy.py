@@ -27,12 +27,12 @@ from policies import api
 from policies.api import Account, Gas, Leg, MarketView, Price, Task, Term, Wide
 from policies.backtest.parallel import cores
 from policies.backtest.runner import Settings, count_ticks, run_policy
-from policies.data.convert import convert
 from policies.sandbox.discovery import spec_of
 from policies.sandbox.host import PolicyHost, PolicySpec
 from scripts.benches._figure import at_least, at_most, figure
 from tests.support.policy_plugins import VIOLATIONS
 from tests.support.policy_views import plugin
+from tests.support.price_records import convert
 
 ETH, USDC = symbol("ETH-USD"), symbol("USDC")
 CHAIN, VENUE = 31337, b"\x11" * 20

@@ -16,10 +16,10 @@ from keeper.common.hashing import keccak
 from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy.contracts import account_id, deploy_chain
+from keeper.network.deploy.contracts import deploy_chain
 from keeper.network.deploy.creation import UNBONDING_S
 from keeper.settings import home as home_folder
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
 from keeper.transactions.batch_sender import BatchCall, BatchSender

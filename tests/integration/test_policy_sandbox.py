@@ -16,11 +16,11 @@ import pytest
 
 from policies import api
 from policies.backtest.runner import Settings, run_policy
-from policies.data.convert import convert
 from policies.sandbox import discovery
 from policies.sandbox.kernel import Isolation
 from policies.sandbox.process import ChildProcess, PolicyFault, PolicySpec, child_command
 from tests.support.policy_views import market_view
+from tests.support.price_records import convert
 
 POLICY = """
 import msgspec

@@ -18,13 +18,12 @@ from keeper.devnet.chains import Anvil
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import (
     Delays,
-    account_id,
     deploy_chain,
     install_committee,
 )
 from keeper.network.deploy.creation import VaultRules, successor_creations
 from keeper.settings import home as home_folder
-from keeper.settings.network import ChainSpec, NetworkSpec
+from keeper.settings.network import ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions import cli_sender
 from keeper.transactions.batch_sender import BatchCall, BatchSender

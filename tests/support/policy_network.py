@@ -10,8 +10,8 @@ from keeper.contracts import encode_call
 from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.devnet.chains import Anvil
 from keeper.devnet.drill.forks import constant_code
-from keeper.network.deploy.contracts import NewMarket, account_id, deploy_chain
-from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
+from keeper.network.deploy.contracts import NewMarket, deploy_chain
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchCall, BatchSender, broadcast
 

@@ -21,7 +21,7 @@ from keeper.contracts import artifact, deploy_data
 from keeper.devnet.chains import Anvil
 from keeper.network.deploy import creation
 from keeper.network.deploy.contracts import NewMarket, deploy_chain
-from keeper.settings.network import NetworkSpec
+from keeper.settings.network import NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 
@@ -65,7 +65,7 @@ async def outcome(anvil: Anvil, change: Change | None, lengths: dict[str, int]) 
                 venue=True,
                 markets=[NewMarket(symbol("ETH-USD"), 3_000 * 10**8)],
                 assets=[("USDC", 10**8), ("WETH", 3_000 * 10**8)],
-                receivers=[creation.account_id(NETWORK, at.to_bytes(20)) for at in range(4)],
+                receivers=[account_id(NETWORK, at.to_bytes(20)) for at in range(4)],
             )
         result, spec = (
             "refused",

@@ -11,11 +11,11 @@ from keeper.flows.standing.margin_table import (
     AccountOwner,
     MarginRow,
     MarginTable,
-    account_of,
     address_of,
 )
 from keeper.margin.proof import SealedFact, Struct
 from keeper.margin.tree import WATCH_TYPE
+from keeper.settings.network import account_id
 from keeper.snapshot.header import HEADER_TYPE
 
 NETWORK, EPOCH, VIEW = keccak(b"standing"), 3, 5_000
@@ -34,7 +34,7 @@ def sheet(count: int, *, rich: int = 20, seed: int = 1) -> MarginTable:
     draw, owners, rows = random.Random(seed), dict[bytes, AccountOwner](), []
     for number in range(count):
         key = trader(number).public_key.format()
-        account = account_of(NETWORK, address_of(key), number % 3)
+        account = account_id(NETWORK, address_of(key), number % 3)
         owners[account] = AccountOwner(key, number % 3)
         dollars = draw.randrange(250_000, 900_000) if number < rich else draw.randrange(500, 90_000)
         rows.append(

@@ -18,8 +18,8 @@ from keeper.devnet import playground
 from keeper.devnet.chains import Anvil, mnemonic_key
 from keeper.flows.client import Client
 from keeper.flows.client.connection import ContractCall
-from keeper.network.deploy.contracts import NewMarket, account_id, deploy_chain, install_committee
-from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
+from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
+from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.transactions.batch_sender import BatchSender
 from tests.support.anvil import chain_of

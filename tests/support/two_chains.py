@@ -26,11 +26,11 @@ from keeper.contracts import decode_result, encode_call
 from keeper.contracts.calls import SealTuple, decision_call, execute
 from keeper.contracts.port import Call
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy.contracts import NewMarket, account_id, deploy_chain, install_committee
+from keeper.network.deploy.contracts import NewMarket, deploy_chain, install_committee
 from keeper.network.epoch.member import rules
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
 from keeper.network.runners.auction.bidder import Bidder, DesiredBid
-from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec
+from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec, account_id
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import SnapshotApplication
 from keeper.snapshot.clearing.conservation import imbalances

@@ -106,7 +106,6 @@ class Watcher:
         chain: the chain's client.
         cut: this chain's block in the cut of the newest archived view, or None.
         store: the index on disk; in memory by default.
-        sample: skip headers on a chain with slow finality.
     """
 
     def __init__(
@@ -115,11 +114,9 @@ class Watcher:
         chain: Chain,
         cut: SeenHead | None = None,
         store: IndexStore | None = None,
-        *,
-        sample: bool = True,
     ) -> None:
-        if sample and isinstance(chain, SampledChain):
-            chain.allow_sampling()
+        if isinstance(chain, SampledChain):
+            chain.allow_sampling()  # it then skips headers if its finality is slow
         self.spec, self.chain, self._cut = spec, chain, cut
         self._store = store or IndexStore(Store(":memory:"), spec)
         self._fold_sender, self._fold_receiver = trio.open_memory_channel[int](1)

@@ -18,11 +18,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from keeper.common.files import parse_json
-from keeper.common.hashing import abi_hash, keccak
+from keeper.common.hashing import keccak
 from keeper.common.merkle import merkle_root
 from keeper.flows.standing.statement import Statement
 from keeper.margin.proof import SealedFact, Value, dumps, fault, loads
 from keeper.margin.tree import WATCH_TYPE, watch_leaf
+from keeper.settings.network import account_id
 from keeper.snapshot.seals import is_sealed
 from p2p.frost.group import SECP256K1_GROUP as GROUP
 
@@ -61,7 +62,7 @@ class AccountOwner:
 
     def account(self, network: bytes) -> bytes:
         """Return the id of the account."""
-        return account_of(network, address_of(self.key), self.index)
+        return account_id(network, address_of(self.key), self.index)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,14 +92,9 @@ def address_of(key: bytes) -> bytes:
     return keccak(x.to_bytes(32, "big") + y.to_bytes(32, "big"))[12:]
 
 
-def account_of(network: bytes, owner: bytes, index: int) -> bytes:
-    """Return the id of an owner's account."""
-    return abi_hash(("bytes32", "address", "uint256"), (network, owner, index))
-
-
 def index_of(network: bytes, owner: bytes, account: bytes) -> int | None:
     """Return the account's index among the owner's accounts, or None if it is not the owner's."""
-    matches = (i for i in range(MAX_INDEX) if account_of(network, owner, i) == account)
+    matches = (i for i in range(MAX_INDEX) if account_id(network, owner, i) == account)
     return next(matches, None)
 
 

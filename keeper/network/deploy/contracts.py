@@ -23,7 +23,6 @@ from keeper.network.deploy.creation import (
     Creations,
     Delays,
     NewMarket,
-    account_id,
     chain_creations,
     successor_creations,
 )
@@ -38,7 +37,6 @@ __all__ = [
     "Delays",
     "ExistingContracts",
     "NewMarket",
-    "account_id",
     "breaker_limits",
     "deploy_chain",
     "deploy_successor",

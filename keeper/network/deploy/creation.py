@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from eth_abi.abi import encode
 
 from keeper.common.codec import BigInt, Codec
-from keeper.common.hashing import abi_hash, keccak
+from keeper.common.hashing import keccak
 from keeper.common.units import PPM
 from keeper.contracts import deploy_data, encode_call
-from keeper.settings.network import ChainSpec, Token
+from keeper.settings.network import ChainSpec, Token, account_id
 from keeper.settings.parameters import Parameters
 from keeper.venues.close_contract import create2_address
 
@@ -229,11 +229,6 @@ class Creations:
         """Return `ChainSpec.contracts`. Keepers never call Insurance, so it is left out."""
         named = self.by_name.items()
         return tuple(sorted((name, it.address) for name, it in named if name != "Insurance"))
-
-
-def account_id(network: bytes, owner: bytes, index: int = 0) -> bytes:
-    """Return the id of an owner's account."""
-    return abi_hash(("bytes32", "address", "uint256"), (network, owner, index))
 
 
 def system_receivers(network: bytes) -> list[bytes]:

@@ -40,7 +40,7 @@ class FalseHeadReporter:
         watchers: Mapping[ChainId, Watcher],
         me: int,
     ) -> None:
-        self._network, self._executor, self._watchers, self._me = network, executor, watchers, me
+        self._network, self._executor, self._watchers = network, executor, watchers
         self._sender, self._receiver = trio.open_memory_channel[FalseHead](MAX_QUEUED_REPORTS)
         self._accused: set[int] = {me}
 

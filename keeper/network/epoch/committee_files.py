@@ -21,7 +21,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.common.encrypted_file import KdfCost
 from keeper.common.errors import ConfigError, KeyFileError
-from keeper.common.files import parse_json, read_text
+from keeper.common.files import read_json, read_text
 from keeper.common.hashing import keccak
 from keeper.common.hex_input import read_bytes
 from keeper.settings.keys import Keys
@@ -114,7 +114,7 @@ class Card:
     @classmethod
     def load(cls, path: Path) -> "Card":
         """Read and check a card file. Raises ConfigError."""
-        return cls.of(_json(path), str(path))
+        return cls.of(read_json(path), str(path))
 
     @classmethod
     def of(cls, fields: Any, source: str) -> "Card":
@@ -225,7 +225,7 @@ class CeremonyPlan:
     @classmethod
     def load(cls, path: Path) -> "CeremonyPlan":
         """Read and check a committee file. Raises ConfigError."""
-        raw = _json(path)
+        raw = read_json(path)
         try:
             plan = cls(
                 digest_of(raw["network"], str(path)),
@@ -239,13 +239,6 @@ class CeremonyPlan:
         if config != plan.config:
             raise ConfigError("the config hash does not match the members", where=str(path))
         return plan
-
-
-def _json(path: Path) -> Any:
-    try:
-        return parse_json(read_text(path))
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"cannot read the file: {error}", where=str(path)) from error
 
 
 @dataclass(frozen=True, slots=True)

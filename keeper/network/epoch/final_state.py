@@ -123,7 +123,7 @@ class FinalState:
         """The last snapshot of the epoch, once it is final here."""
         self.closed = trio.Event()
         """Set together with `last`."""
-        self.finals = self.seals = self.sealed_view = 0
+        self.sealed_view = 0
         self.final_at: float | None = None
         self.sealed_at: float | None = None
         self.restored = trio.Event()
@@ -180,7 +180,6 @@ class FinalState:
 
     def on_seal(self, view: int, signature: SealSignature) -> None:
         """Store a verified seal of a view that this node has finalized or soon will."""
-        self.seals += 1
         self.sealed_view = max(self.sealed_view, view)
         self.sealed_at = trio.current_time()
         self.sealed.set()
@@ -203,7 +202,6 @@ class FinalState:
         self._archive.add(digest, snapshot, _now_ms())
         self.final_at = trio.current_time()
         self._advance_to(snapshot)
-        self.finals += 1
         if snapshot.failures != self._rule_failures:
             self._rule_failures = snapshot.failures
             for failure in snapshot.failures:

@@ -137,8 +137,3 @@ class BidPool:
         )
         newest = sorted(digest for _, digest in reveals[max(0, len(reveals) - limit) :])
         return tuple(commitments[max(0, len(commitments) - limit) :]), tuple(newest)
-
-    def body(self, digest: bytes) -> bytes | None:
-        """Return a revealed body by its hash."""
-        entry = self._bodies.get(digest)
-        return None if entry is None else entry[1]

@@ -33,7 +33,6 @@ from policies.backtest.simulators.inventory import InventorySimulator
 from policies.backtest.simulators.market import Margin, MarketSimulator
 from policies.backtest.trial import LiquidationSimulator
 from policies.closer import Closer
-from policies.data import convert
 from policies.data.convert import path_of
 from policies.data.initial_state import ETH, PERPS, POOL, PRICE_UNIT, USDC, generate_view
 from policies.data.series import read as read_series
@@ -48,6 +47,7 @@ from policies.records.format import (
     decisions_bytes,
 )
 from policies.sandbox.process import PolicySpec
+from tests.support import price_records
 from tests.support.policy_views import market_view
 from tests.support.shared_data import shared_path
 
@@ -190,7 +190,7 @@ def test_the_flash_crash_is_kept_in_the_path() -> None:
 )
 def test_the_other_series_convert(name: str, tmp_path: Path) -> None:
     out = tmp_path / "a.fkrec"
-    assert convert.convert(shared_path(f"data/{name}"), out, 5, 1, 600_000) > 100
+    assert price_records.convert(shared_path(f"data/{name}"), out, 5, 1, 600_000) > 100
     start, ticks = load(out)
     assert len(start.accounts) == 5
     assert all(price > 0 for tick in ticks for _, price in tick.prices)

@@ -11,11 +11,12 @@ import pytest
 
 from keeper.common.errors import ConfigError
 from keeper.devnet.feeds import read_series
-from policies.data import convert, table_reader
+from policies.data import table_reader
 from policies.data.convert import merge_by_market, notes_of, path_of, ticks_of, write
 from policies.data.initial_state import ETH, PRICE_UNIT, USDC
 from policies.data.series import ReadOptions, Series, read
 from policies.records.format import RecordedMarket, RecordReader, StartingBook
+from tests.support import price_records
 from tests.support.shared_data import shared_path
 
 CLEAN = """date,unix,low,high,open,close
@@ -288,11 +289,11 @@ def test_conversion_refuses_too_many_ticks_and_overwriting_other_files(
     series = tmp_path / "series.csv"
     series.write_text(CLEAN)
     with pytest.raises(ValueError, match="would be overwritten"):
-        convert.convert(series, series, 5, 1, 1_000)
+        price_records.convert(series, series, 5, 1, 1_000)
     assert series.read_text() == CLEAN
     series.write_text("date,close\n2001-01-01,1\n2031-01-01,1\n")
     with pytest.raises(ValueError, match=r"1,893,369,600 ticks.*a step of at least 95 s"):
-        convert.convert(series, tmp_path / "out", 5, 1, 1_000)
+        price_records.convert(series, tmp_path / "out", 5, 1, 1_000)
     assert not (tmp_path / "out").exists()
     monkeypatch.setattr(table_reader, "MAX_BYTES", 1 << 20)
     for text in (bytes(2 << 20), gzip.compress(bytes(2 << 20))):

@@ -9,9 +9,10 @@ import pyarrow.feather
 import pyarrow.parquet
 import pytest
 
-from policies.data import columnar, convert, export, table
+from policies.data import columnar, export, table
 from policies.data.series import read
 from policies.records.format import RecordError, head_of
+from tests.support import price_records
 from tests.support.shared_data import shared_path
 
 NAMES = ["timestamp", "open", "high", "low", "close", "volume"]
@@ -155,7 +156,7 @@ def test_a_long_repeated_text_in_parquet_is_not_expanded(tmp_path):
 def test_too_many_accounts_are_refused_before_they_are_built(tmp_path):
     (tmp_path / "it").write_text(as_csv(CANDLES))
     with pytest.raises(ValueError, match="the limit is 200,000"):
-        convert.convert(tmp_path / "it", tmp_path / "out", 10**9, 1, 10_000)
+        price_records.convert(tmp_path / "it", tmp_path / "out", 10**9, 1, 10_000)
 
 
 @pytest.mark.parametrize(
