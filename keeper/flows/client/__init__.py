@@ -2,7 +2,7 @@
 
 client.py       `Client`, the public interface
 reader.py       reads of chains and contracts
-connection.py   transactions and waits
+connection.py   endpoints, transactions and waits
 chains.py       the keeper's endpoints, for blocking callers
 account.py      balances, positions and estimated margin
 vault.py, perps.py, settler.py   the operations of each contract

@@ -1,9 +1,9 @@
-"""Send a trader's transactions, and wait for their results."""
+"""Connect a trader to a network's endpoints, send transactions, and wait for their results."""
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
 
@@ -16,6 +16,7 @@ from keeper.common.abi import calldata
 from keeper.common.errors import ConfigError, LocalError, RemoteFault, UnreachableError
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
+from keeper.flows.client.chains import BlockingChain
 from keeper.flows.client.errors import OutcomeUnknownError, RefusedError, StillPendingError, refusal
 from keeper.flows.client.reader import NetworkReader, revert_reason
 from keeper.flows.client.reader import find_token as find_token
@@ -83,11 +84,39 @@ class Connection(NetworkReader):
     timeout_s: float = TIMEOUT_S
     signer: Signer | None = None
     pending: PendingTransactions | None = None
+    _chains: dict[ChainId, BlockingChain] = field(default_factory=dict)
 
     @property
     def account(self) -> bytes:
         """The margin account's id."""
         return self.spec.account(self.owner, self.index)
+
+    def run(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
+        """Run asynchronous work on a chain's endpoints.
+
+        Raises:
+            ConfigError: the chain has no endpoint.
+            UnreachableError: no endpoint answered.
+        """
+
+        async def attempt(client: EvmChain) -> T:
+            try:
+                return await work(client)
+            except RemoteFault as fault:
+                causes = [
+                    health.last_error for health in client.endpoints.health if health.failures
+                ]
+                raise UnreachableError(
+                    f"no endpoint answered: {'; '.join(dict.fromkeys([*causes, str(fault)]))}",
+                    where=f"chain {chain}",
+                    remedy=f"give another endpoint with --rpc {chain}=URL",
+                ) from fault
+
+        if not self.endpoints.get(chain):
+            raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
+        if chain not in self._chains:
+            self._chains[chain] = BlockingChain(chain, self.endpoints[chain])
+        return self._chains[chain].run(attempt)
 
     def approval(
         self, chain: ChainId, token: bytes, spender: bytes, amount: int

@@ -1,5 +1,6 @@
-"""Read a network's chains and contracts for a trader, through the trader's endpoints."""
+"""Read a network's chains and contracts for a trader."""
 
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from types import UnionType
@@ -16,10 +17,9 @@ from keeper.chain.port import Log
 from keeper.chain.rpc import Rpc, RpcError, malformed
 from keeper.chain.web3_contracts import call_data, decode_call_result
 from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError, RemoteFault, UnreachableError
+from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8, symbol_text
-from keeper.flows.client.chains import BlockingChain
 from keeper.flows.client.errors import refusal
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 
@@ -50,8 +50,8 @@ class Head:
 
 
 @dataclass
-class NetworkReader:
-    """The chains of one network, as one owner sees them.
+class NetworkReader(ABC):
+    """The chains of one network, as one owner sees them. A `Connection` carries the requests.
 
     Args:
         spec: the network.
@@ -65,7 +65,6 @@ class NetworkReader:
     owner: bytes
     _: KW_ONLY
     chain_names: Mapping[str, ChainId] = field(default_factory=dict)
-    _chains: dict[ChainId, BlockingChain] = field(default_factory=dict)
     _web3: dict[ChainId, "Web3"] = field(default_factory=dict)
     _feed_decimals: dict[tuple[ChainId, bytes], int] = field(default_factory=dict)
 
@@ -120,32 +119,9 @@ class NetworkReader:
             )
         return address
 
+    @abstractmethod
     def run(self, chain: ChainId, work: Callable[[EvmChain], Awaitable[T]]) -> T:
-        """Run asynchronous work on a chain's endpoints.
-
-        Raises:
-            ConfigError: the chain has no endpoint.
-            UnreachableError: no endpoint answered.
-        """
-
-        async def attempt(client: EvmChain) -> T:
-            try:
-                return await work(client)
-            except RemoteFault as fault:
-                causes = [
-                    health.last_error for health in client.endpoints.health if health.failures
-                ]
-                raise UnreachableError(
-                    f"no endpoint answered: {'; '.join(dict.fromkeys([*causes, str(fault)]))}",
-                    where=f"chain {chain}",
-                    remedy=f"give another endpoint with --rpc {chain}=URL",
-                ) from fault
-
-        if not self.endpoints.get(chain):
-            raise ConfigError(f"chain {chain} has no endpoint", remedy=f"add --rpc {chain}=URL")
-        if chain not in self._chains:
-            self._chains[chain] = BlockingChain(chain, self.endpoints[chain])
-        return self._chains[chain].run(attempt)
+        """Run asynchronous work on a chain's endpoints."""
 
     def web3(self, chain: ChainId) -> "Web3":
         """Return web3 for a chain, without middleware that would make additional requests."""
