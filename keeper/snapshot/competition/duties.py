@@ -59,7 +59,8 @@ PLACES, MAX_EVALUATED = 8, 32
 PAGE_VIEWS = 8
 """Views after which the sources that rotate show their next orders."""
 MAX_OPEN = 4_096
-"""Maximum duties and unclaimed premiums together, which keeps the agreed state below 600 kB."""
+"""Maximum duties and unclaimed premiums together, which keeps the agreed state below 600 kB.
+Only orders that have a duty get the last quarter, so that new orders cannot prevent renewals."""
 MAX_RESULTS = 64
 """Ended duties that the state keeps for display."""
 
@@ -251,7 +252,8 @@ class DutyStep:
         usage = _Usage(cap - roster.value, Counter(roster.locks), Counter(roster.guarded))
         for listed in self.state.tasks if vectors else ():
             order, offers = self._book.get(listed.order), _offers(listed, vectors, cooling_down)
-            has_place = len(roster.duties) + len(roster.premiums) + len(won) < MAX_OPEN
+            places = MAX_OPEN if roster.of(listed.order) else MAX_OPEN * 3 // 4
+            has_place = len(roster.duties) + len(roster.premiums) + len(won) < places
             if (
                 order is None
                 or not has_place

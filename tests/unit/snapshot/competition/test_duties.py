@@ -78,6 +78,7 @@ def test_a_large_budget_raises_the_penalty_but_not_the_owners_part(env):
     charges = {(K0, env.wei(200 * USD), USER), (K0, env.wei(800 * USD), bytes(20))}
     assert set(penalties(env)) == charges
     assert len({task for task, *_ in made(env, "Penalty")}) == 2  # `Bonds` takes each task once
+    assert [record.count for record in env.competition.missed] == [1]
     result = env.standby.results[-1]
     assert (result.penalty, result.compensation) == (1_000 * USD, 100 * USD)
     env.rescue(order, payee(K1))
@@ -354,12 +355,16 @@ def test_locks_are_capped_by_a_quorums_bonds_and_by_each_keepers_bond(env):
     assert (env.standby.capacity // (1_000 * USD), tasks(env)) == (1, set())
 
 
-def test_the_agreed_state_is_bounded(env, monkeypatch):
-    monkeypatch.setattr(duties, "MAX_OPEN", 2)
-    orders = [env.lock() for _ in range(3)]
+def test_the_agreed_state_is_bounded_and_keeps_places_for_renewals(env, monkeypatch):
+    monkeypatch.setattr(duties, "MAX_OPEN", 4)
+    orders = [env.lock() for _ in range(5)]
     env.view()
     env.bid(orders, {K0: 0})
-    assert len(env.standby.roster.duties) == 2
+    env.wait_for_notice()
+    assert len(env.standby.roster.duties) == 3
+    env.wait(DUTY_S - RENEWAL_S)
+    env.bid(orders, {K0: 0})
+    assert sorted(map(len, env.standby.roster.by_order.values())) == [1, 1, 2]
 
 
 def test_orders_without_bids_hide_no_other(env):
