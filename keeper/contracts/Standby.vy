@@ -23,8 +23,8 @@
 
     Anyone can write terms that name a hostile venue or vault. A venue gets an allowance only for the
     order's own tokens, and only during the call. A claim or withdrawal takes effect even if its
-    payout fails. A seal alone moves nothing, so a stolen threshold
-    key cannot reach a lock. The contract has no owner.
+    payout fails. Neither calls a vault, because members pay their gas: shares are paid out by `pay`.
+    A seal alone moves nothing, so a stolen threshold key cannot reach a lock. The contract has no owner.
     Invariant: the balance of a token = the locks' remaining amounts + what is held for loans.
 """
 from ethereum.ercs import IERC20
@@ -239,7 +239,8 @@ def claim(
     self.locks[order].unpaid = balance.unpaid + due
     self.unpaid[order][payee] += due
     log Claimed(order=order, payee=payee, fills=after.fills, premiums=after.premiums)
-    self._try_pay(order, payee)
+    if balance.maxShares == 0:
+        self._try_pay(order, payee)
 
 
 @external
@@ -256,6 +257,8 @@ def withdraw(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF], orde
     )
     assert balance.claimed >= total, "standby: claims are open"
     self._unlock(order, balance)
+    if balance.maxShares == 0:
+        self._try_pay(order, balance.owner)
 
 
 @external
@@ -267,14 +270,15 @@ def escape(order: bytes32):
     balance: Balance = self._open_lock(order)
     assert block.timestamp >= balance.escapeAt, "standby: delay not over"
     self._unlock(order, balance)
+    self._try_pay(order, balance.owner)
 
 
 @external
 @nonreentrant
 def pay(order: bytes32, payee: address):
     """
-    @notice Pay a payee's unpaid claims and, to the owner of a closed lock, its rest, after the token
-        or the vault has refused. Anyone may call.
+    @notice Pay a payee's unpaid claims and, to the owner of a closed lock, its rest, if the lock
+        holds shares or its token has refused. Anyone may call.
     """
     self._pay(order, payee)
 
@@ -428,7 +432,6 @@ def _require_votes(seal: proofs.Seal, proof: DynArray[bytes32, proofs.MAX_PROOF]
 def _unlock(order: bytes32, balance: Balance):
     self.locks[order].closed = True
     log Unlocked(order=order, amount=balance.remaining - self._most_paid(balance, balance.unpaid))
-    self._try_pay(order, balance.owner)
 
 
 @internal

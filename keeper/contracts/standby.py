@@ -31,8 +31,6 @@ SHARE_FLOOR_PPM = 900_000
 FILL_GAS = 1_800_000
 """The gas limit of a fill. The contract accepts a venue's refusal only if the venue had 1,000,000
 gas, so a fill with an estimated limit fails if the venue begins to refuse before it is mined."""
-PAYOUT_GAS = 1_400_000
-"""The gas limit with which a claim or a withdrawal takes effect whatever the lock's vault does."""
 
 _TERMS = (
     "(address,uint256,address,address,uint256,(address,address,bytes32),address,"
@@ -252,7 +250,7 @@ class LockBalance:
         owner, token: as in the terms.
         remaining: the amount of the token that the lock still holds.
         claimed: the sum of all payees' claims, in the asset.
-        unpaid: the part of it that the token or the vault refused to pay; see `pay_data`.
+        unpaid: the part of it that waits for `pay_data`: shares, and what the token has refused.
         limit: the most that they can claim.
         escape_at: as in the terms.
         closed: whether the rest belongs to the owner.
@@ -365,7 +363,7 @@ def escape_data(order: bytes) -> bytes:
 
 
 def pay_data(order: bytes, payee: bytes) -> bytes:
-    """Return the call that retries the payout of a claim, or of the rest to the owner."""
+    """Return the call that pays out a payee's unpaid claims, or the rest to the owner."""
     return selector("Standby", "pay") + _words(order, payee)
 
 

@@ -343,6 +343,9 @@ class StandbyOrders:
     def _check_rest(self, order: Order, balance: LockBalance) -> None:
         env, terms = self.run.chains[order.chains[0]].env, order.terms
         if terms.holds_shares:  # their price never falls below 1
+            for payee in (*order.fills, *order.premiums, terms.owner):
+                env.call("Standby", "pay", order.id, payee)
+            balance = self._balance(order)
             rest = env.call("Shares", "balanceOf", terms.owner).value
         else:
             rest = self.run.wallet(order.chains[0], order.owner)

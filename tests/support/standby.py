@@ -143,6 +143,10 @@ class StandbyChain(OrderChain):
         """Submit a withdrawal with the members' votes."""
         self.decide(STANDBY_WITHDRAWAL, terms.id(NETWORK), total, gas=gas)
 
+    def pay(self, terms: StandbyTerms, payee: int = KEEPER) -> None:
+        """Pay out what a claim or the withdrawal has left in the contract."""
+        self.run(standby.pay_data(terms.id(NETWORK), self.accounts[payee]))
+
     def decide(
         self, kind: LeafKind, *fields: object, votes: bool = True, gas: int | None = None
     ) -> None:

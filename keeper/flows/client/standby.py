@@ -298,7 +298,7 @@ class Standby:
         return self._release(terms, transaction, balance.remaining - self._balance(terms).remaining)
 
     def _pay_rest(self, terms: standby.StandbyTerms) -> str:
-        """Repeat the payout of a closed lock if its token has refused it; return the hash or ""."""
+        """Pay out a closed lock's shares, or what its token has refused; return the hash or ""."""
         connection = self._connection
         if not is_rest_unpaid(terms, self._balance(terms)):
             return ""
@@ -435,7 +435,7 @@ def with_state(order: LockedOrder, duties: Duties | str, now: int) -> LockedOrde
     if not any(order.balance.owner):
         state, detail = "no_duty", "NOBODY IS ON DUTY: the chain shows no lock of this order"
     elif is_rest_unpaid(terms, order.balance):
-        state, detail = "unpaid", "the token has refused to pay out the rest; `escape` tries again"
+        state, detail = "unpaid", "the rest of the lock is not paid out yet; `escape` pays it out"
     elif order.balance.closed:
         state, detail = "closed", "the order has ended, and the rest of the lock was returned"
     elif progress.cancelled_at:

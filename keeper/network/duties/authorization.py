@@ -86,22 +86,22 @@ class Authorizations:
 
     async def store_root_if_needed(
         self, decision: Decision, view: SealedView, deadline: int
-    ) -> None:
+    ) -> bool:
         """Store a view's root with its votes on a chain that does not accept the view's seal.
 
-        If another member was faster, the simulation fails and nothing is paid.
+        Return whether this keeper has paid for it. If another was faster, the simulation fails.
         """
         chain = decision.chain
         snapshots = self._network.chain(chain).contract("Snapshots")
         if view.votes is None or snapshots is None or needs_votes(self._network, decision):
-            return
+            return False
         data = encode_call("Snapshots", "ensure_votes", *view.votes)
         salt = chain.to_bytes(8, "big") + deadline.to_bytes(8, "big")  # differs per decision
         idempotency_key = keccak(b"root" + salt + view.archived.root)
         request = SETTLEMENT_PROFILE.request(
             idempotency_key, Call(chain, snapshots, data), deadline, "keep a root by votes"
         )
-        await self._executor.submit(request, wait_for_finality=False)
+        return bool((await self._executor.submit(request, wait_for_finality=False)).transaction)
 
     def view_with_votes(self, leaf: bytes, from_view: int = 0) -> SealedView | None:
         """Return a view that decided a leaf, with its finality votes; None if there is none."""

@@ -14,7 +14,8 @@ third-party contracts always find a recent one.
 
 After a price shock, hundreds of decisions are outstanding at once. Each sealed view is therefore
 read once for all its decisions, an unsealed decision costs one lookup, concurrency is limited, and
-turns grow with the backlog.
+turns grow with the backlog. The decisions of standby orders go last, one at a time on each chain,
+and within a `StandbyAllowance`.
 
 A header summarizes one view's snapshot. A void is an `Attestation` decision that cancels an award
 because the account is healthy again.
@@ -25,10 +26,11 @@ account, fee cap and default lifetime.
 """
 
 import math
+import random
 import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import structlog
 import trio
@@ -43,8 +45,8 @@ from keeper.common.units import ChainId
 from keeper.contracts import encode_call
 from keeper.contracts.calls import NEEDS_VOTES
 from keeper.contracts.port import Call
-from keeper.contracts.standby import PAYOUT_GAS
 from keeper.network.duties.authorization import Authorizations, build_decision_call, submission_id
+from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
 from keeper.settings.network import GENERATION_2, NetworkSpec
 from keeper.snapshot.competition.state import decode as decode_awards
 from keeper.snapshot.decisions import Decision
@@ -77,10 +79,6 @@ ALREADY_DONE = (
 """Endings of revert reasons that are not failures: another member has relayed the decision, or the
 award that a void cancels was executed or voided first.
 """
-VAULT_CALLING_KINDS = ("StandbyClaim", "StandbyWithdrawal")
-"""These call a vault that a lock's owner chose. It can pass the simulation and fail when mined, and
-the decision would then revert with the estimated gas and hold its place in flight forever.
-"""
 MAX_LOGGED_CAUSES = 256
 """Failure causes remembered as logged: more than the contracts have revert reasons for decisions.
 """
@@ -104,6 +102,8 @@ class _PendingDecision:
     delay_s: float = 0.0
     """The time by which all members' turns are postponed."""
     busy: bool = False
+    is_charged: bool = False
+    """Whether it has counted against the allowance. A later attempt joins the same transactions."""
     refusal: str = ""
     """The cause of the last attempt's failure."""
 
@@ -133,18 +133,23 @@ class HeaderLog:
 
 
 class DecisionRelayer:
-    """Relays the decisions of one epoch, as member `me` of `size`."""
+    """Relays the decisions of one epoch, as member `me` of `size`.
+
+    Outside the committee, `me` is None. Such a keeper relays only its own standby claims, after
+    every member has had its turn.
+    """
 
     def __init__(
         self,
         network: NetworkSpec,
         authorizations: Authorizations,
         executor: Executor,
-        me: int,
+        me: int | None,
         size: int,
         metrics: Metrics,
         clock: Callable[[], float] = time.monotonic,
         headers: HeaderLog | None = None,
+        allowance: StandbyAllowance | None = None,
     ) -> None:
         self._network, self._executor = network, executor
         self._authorizations = authorizations
@@ -153,6 +158,9 @@ class DecisionRelayer:
         self._turns = RoundRobin[bytes](size, batch=MAX_IN_FLIGHT)
         self._slots = {chain.id: trio.CapacityLimiter(MAX_IN_FLIGHT) for chain in network.chains}
         """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
+        self._allowance = allowance or StandbyAllowance()
+        self._unmined_standby: dict[ChainId, _PendingDecision] = {}
+        """One per chain, so that they delay neither other decisions nor the fills of duties."""
         self._wake = trio.Event()
         self._header_view = 0
         """The latest sealed view whose header this member should post."""
@@ -176,6 +184,7 @@ class DecisionRelayer:
             d.leaf: d
             for d in snapshot.state.outstanding
             if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger  # not Bitcoin
+            if self._me is not None or self._allowance.is_own(d)
         }
         now = self._clock()
         self._items = {
@@ -222,19 +231,34 @@ class DecisionRelayer:
     async def _relay_due(self, nursery: trio.Nursery) -> None:
         """Start relaying the decisions that are due longest, while their chains have slots."""
         due = sorted(filter(self._due, self._items.values()), key=self._due_at)
-        for number, item in enumerate(due, 1):
+        standby = [item for item in due if item.decision.kind in DAILY_RELAYS]
+        random.shuffle(standby)  # in a fixed order, chosen ids could take the whole allowance
+        others = [item for item in due if item.decision.kind not in DAILY_RELAYS]
+        for number, item in enumerate([*others, *standby], 1):
             leaf, slots = item.decision.leaf, self._slots[item.decision.chain]
-            if not slots.available_tokens or leaf not in self._items:
+            if not slots.available_tokens or leaf not in self._items or self._is_held_back(item):
                 continue
             view = self._authorizations.view_for_decision(item.decision)
             if view is not None:
                 slots.acquire_on_behalf_of_nowait(item)
                 item.busy = True
+                if item.decision.kind in DAILY_RELAYS:
+                    self._unmined_standby[item.decision.chain] = item
                 now = self._clock()
                 self._turns.record_attempt(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
                 nursery.start_soon(self._relay, item, view)
             elif number % CHECKS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
+
+    def _is_held_back(self, item: _PendingDecision) -> bool:
+        decision = item.decision
+        if decision.kind not in DAILY_RELAYS:
+            return False
+        if decision.chain in self._unmined_standby:
+            return True
+        if cause := self._allowance.refusal(decision, self._clock()):
+            self._log_once(decision, cause)
+        return bool(cause)
 
     def _due(self, item: _PendingDecision) -> bool:
         if item.busy or not self._slots[item.decision.chain].available_tokens:
@@ -243,19 +267,22 @@ class DecisionRelayer:
 
     def _due_at(self, item: _PendingDecision) -> float:
         leaf = item.decision.leaf
-        turn = turn_of(self._me, self._size, int.from_bytes(leaf[:4], "big"))
+        first = int.from_bytes(leaf[:4], "big")
+        turn = self._size if self._me is None else turn_of(self._me, self._size, first)
         return self._turns.due_at(leaf, turn) + item.delay_s
 
     async def _relay(self, item: _PendingDecision, view: SealedView) -> None:
         try:
             try:
-                request, outcome = await self._submit(item.decision, view)
+                request, outcome = await self._submit(item, view)
                 if NEEDS_VOTES in outcome.detail:  # the contract wants votes instead of the seal
                     voted = self._authorizations.view_with_votes(item.decision.leaf)
                     if voted is not None:
-                        request, outcome = await self._submit(item.decision, voted)
+                        request, outcome = await self._submit(item, voted)
             finally:
                 self._slots[item.decision.chain].release_on_behalf_of(item)
+                if item.decision.kind in DAILY_RELAYS:
+                    del self._unmined_standby[item.decision.chain]
                 self._wake.set()
             if outcome.transaction:  # mined: wait for finality without holding a slot
                 outcome = await self._executor.wait(request.key)
@@ -273,9 +300,11 @@ class DecisionRelayer:
         # `MODE_OFF` means that the keeper is not live, and so sends nothing.
         failed = outcome.status in FAILED_STATUSES and outcome.reason is not Reason.MODE_OFF
         item.refusal = (outcome.detail or outcome.reason or outcome.status) if failed else ""
-        if not failed or item.refusal != before or item.refusal.endswith(ALREADY_DONE):
-            return
-        cause = (decision.chain, decision.kind, item.refusal)
+        if failed and item.refusal == before and not item.refusal.endswith(ALREADY_DONE):
+            self._log_once(decision, item.refusal)
+
+    def _log_once(self, decision: Decision, refusal: str) -> None:
+        cause = (decision.chain, decision.kind, refusal)
         if cause not in self._logged:
             self._logged.append(cause)
             log.warning(
@@ -283,19 +312,25 @@ class DecisionRelayer:
                 chain=decision.chain,
                 kind=decision.kind,
                 leaf=decision.leaf.hex(),
-                cause=str(item.refusal),
+                cause=str(refusal),
             )
 
     async def _submit(
-        self, decision: Decision, view: SealedView
+        self, item: _PendingDecision, view: SealedView
     ) -> tuple[TransactionRequest, TaskOutcome]:
-        request = self._request_for(decision, view)
-        await self._authorizations.store_root_if_needed(decision, view, request.deadline)
+        request = self._request_for(item.decision, view)
+        if await self._authorizations.store_root_if_needed(item.decision, view, request.deadline):
+            self._charge(item)
         outcome = await self._executor.submit(request, wait_for_finality=False)
-        if outcome.status is Status.REVERTED and decision.kind in VAULT_CALLING_KINDS:
-            request = replace(request, key=keccak(request.key + b"gas"), min_gas=PAYOUT_GAS)
-            outcome = await self._executor.submit(request, wait_for_finality=False)
+        is_unsent = outcome.status in (Status.REFUSED, Status.DROPPED)
+        if not (is_unsent or outcome.reason is Reason.MODE_OFF):  # a cancellation costs gas too
+            self._charge(item)
         return request, outcome
+
+    def _charge(self, item: _PendingDecision) -> None:
+        if item.decision.kind in DAILY_RELAYS and not item.is_charged:
+            item.is_charged = True
+            self._allowance.charge(item.decision, self._clock())
 
     def _request_for(self, decision: Decision, view: SealedView) -> TransactionRequest:
         call = build_decision_call(self._network, decision, view)

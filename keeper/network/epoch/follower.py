@@ -26,6 +26,7 @@ from keeper.contracts.records.committee import Epoch
 from keeper.network.components import NodeComponents
 from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.awards import AwardRunner
+from keeper.network.duties.relayer import DecisionRelayer
 from keeper.network.epoch.catch_up import EpochCatchUp
 from keeper.network.epoch.derivation_thread import DerivationThread
 from keeper.network.epoch.final_state import FinalState, ViewGauges
@@ -104,9 +105,21 @@ class FollowerWork:
             parts, config, self.setting, self.auction.costs, reserved_tokens, LaneTraffic()
         )
         share_funds(self.auction, self.routing, parts.standby)
+        authorizations = Authorizations(
+            parts.network, parts.archive, self._log, parts.watchers, parts.executor
+        )
+        self.decision_relayer = DecisionRelayer(
+            parts.network,
+            authorizations,
+            parts.executor,
+            None,
+            committee.size,
+            parts.metrics,
+            allowance=parts.standby.allowance,
+        )
         self.award_runner: AwardRunner = AwardRunner(
             parts.network,
-            Authorizations(parts.network, parts.archive, self._log, parts.watchers, parts.executor),
+            authorizations,
             parts.executor,
             parts.watchers,
             parts.keys.address,
@@ -151,6 +164,8 @@ class FollowerWork:
                 nursery.start_soon(self._retry_indexed, watcher)
             nursery.start_soon(follower.run)
             nursery.start_soon(self._compete)
+            relayer = self.decision_relayer
+            nursery.start_soon(self.parts.restarter.run, "decision relayer", relayer.run)
             nursery.start_soon(self._catch_up.cancel_when_left_behind, nursery.cancel_scope)
             await self.state.closed.wait()
             nursery.cancel_scope.cancel()
@@ -167,6 +182,7 @@ class FollowerWork:
         restarter = self.parts.restarter
         restarter.call("recorder", self.parts.recorder.on_final, snapshot)
         restarter.call("standby service", self.parts.standby.on_final, snapshot)
+        restarter.call("decision relayer", self.decision_relayer.on_final, snapshot)
         restarter.call("auction", self.auction.on_final, snapshot)
         if self.routing is not None:
             restarter.call("routing runner", self.routing.on_final, snapshot)

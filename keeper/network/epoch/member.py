@@ -195,6 +195,7 @@ class MemberWork:
             committee.size,
             parts.metrics,
             headers=HeaderLog(parts.store),
+            allowance=parts.standby.allowance,
         )
         # This executes traders' pending orders at the network's own venues, for a fee.
         self.trades = TradeFiller(

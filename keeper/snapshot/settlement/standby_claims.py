@@ -36,7 +36,7 @@ from keeper.snapshot.settlement.standby_book import (
 KINDS = {STANDBY_CLAIM.name: 16, STANDBY_WITHDRAWAL.name: 8}
 """The most of each kind in a view. Both fit into `attest.MAX_PER_VIEW`, so neither waits."""
 MIN_PREMIUMS_UUSD = 10 * 10**6
-"""Smaller premiums wait for a fill's claim or the order's end, because members pay the gas."""
+"""Smaller premiums wait for a fill's claim or the order's end, because a claim costs gas."""
 MAX_WAITING_PREMIUMS = 1_024
 """Premiums that may wait in the agreed state. Beyond that, the smallest are claimed too."""
 

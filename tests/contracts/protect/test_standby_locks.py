@@ -7,7 +7,7 @@ import pytest
 from keeper.common.units import symbol
 from keeper.contracts import standby
 from keeper.contracts.leaves import STANDBY_CLAIM, STANDBY_WITHDRAWAL
-from keeper.contracts.standby import PAYOUT_GAS, Lock
+from keeper.contracts.standby import Lock
 from keeper.settings.network import ChainSpec, NetworkSpec, Token
 from tests.support.contracts import NETWORK, keep_root
 from tests.support.lending import USD
@@ -163,6 +163,7 @@ def test_the_yield_of_shares_goes_to_the_owner(chain):
     chain.lock(terms)
     chain.env.mine(1, 290 * DAY)
     chain.claim(terms, 10_000 * USD)
+    chain.pay(terms)
     shares = chain.balance("vault", KEEPER)
     assert shares < 10_000 * USD - 2
     assert 0 <= 10_000 * USD - chain.read("vault", "convertToAssets(uint256)", shares) <= 2
@@ -172,22 +173,24 @@ def test_a_low_share_price_takes_a_bounded_part_and_leaves_enough_for_all(chain)
     terms = fake_shares(chain)
     chain.send(KEEPER, "fake", "behave(uint256,bool)", 1, False)
     chain.claim(terms, 9_000 * USD)
+    chain.pay(terms)
     assert 0 <= 10_000 * USD - chain.balance("fake", KEEPER) <= 1
     rest = chain.locked(terms).limit - 9_000 * USD
     chain.claim(terms, rest, payee=STRANGER)
+    chain.pay(terms, STRANGER)
     assert chain.balance("fake", STRANGER) >= rest
 
 
 @pytest.mark.parametrize("fault", [(0, False), (10**6, True)], ids=["reverts", "uses up the gas"])
-def test_a_failing_vault_blocks_no_decision_and_changes_no_price(chain, fault):
+def test_a_failing_vault_costs_a_decision_no_gas_and_changes_no_price(chain, fault):
     terms = fake_shares(chain)
     chain.send(OWNER, "fake", "behave(uint256,bool)", *fault)
-    chain.claim(terms, 9_000 * USD, gas=PAYOUT_GAS)
-    chain.withdraw(terms, 9_000 * USD, gas=PAYOUT_GAS)
+    chain.claim(terms, 9_000 * USD, gas=200_000)
+    chain.withdraw(terms, 9_000 * USD, gas=200_000)
     assert (chain.locked(terms).unpaid, chain.locked(terms).closed) == (9_000 * USD, True)
     chain.send(OWNER, "fake", "behave(uint256,bool)", 10**6, False)
-    for who in (chain.owner, chain.keeper, chain.keeper, chain.owner):
-        chain.run(standby.pay_data(terms.id(NETWORK), who))
+    for who in (OWNER, KEEPER, KEEPER, OWNER):
+        chain.pay(terms, who)
     assert [chain.balance("fake", who) for who in (KEEPER, OWNER)] == [9_000 * USD, 51_000 * USD]
 
 
@@ -212,12 +215,12 @@ def test_unpaid_claims_of_several_payees_outlast_an_escape_at_any_price(chain, p
     dues = {KEEPER: limit // 3, STRANGER: 1, OWNER: 7, ADMIN: limit - limit // 3 - 8}
     chain.send(OWNER, "fake", "behave(uint256,bool)", 0, False)
     for payee, due in dues.items():
-        chain.claim(terms, due, payee=payee, gas=PAYOUT_GAS)
+        chain.claim(terms, due, payee=payee)
     chain.env.mine(1, terms.escape_at - chain.env.now)
-    chain.run(standby.escape_data(order), gas=PAYOUT_GAS)
+    chain.run(standby.escape_data(order))
     chain.send(OWNER, "fake", "behave(uint256,bool)", price_ppm, False)
     for payee in (OWNER, *dues, *dues):
-        chain.run(standby.pay_data(order, chain.accounts[payee]))
+        chain.pay(terms, payee)
     for payee in (KEEPER, STRANGER, ADMIN):
         shares = dues[payee] * 10**6 // max(price_ppm, standby.SHARE_FLOOR_PPM)
         assert 0 <= shares - chain.balance("fake", payee) <= 1

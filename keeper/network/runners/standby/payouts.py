@@ -1,7 +1,7 @@
-"""Collect the payouts that a lock's token refused when their claim was mined.
+"""Collect the payouts that a claim has left in `Standby`.
 
-A paused token, or one that blocks the payee, leaves a claimed amount in `Standby` until a caller
-calls `pay`. No event shows that, and it can outlast the lock's records, so the keeper stores the
+Claimed shares stay there until a caller calls `pay`, and so does a token that is paused or blocks
+the payee. No event shows that, and it can outlast the lock's records, so the keeper stores the
 orders that may pay it.
 """
 
@@ -61,6 +61,10 @@ class StandbyPayouts:
             with suppress(StoreBlockedError), self._store.cached() as rows:
                 rows.executemany("INSERT OR IGNORE INTO standby_payers VALUES (?, ?)", new)
 
+    def is_expected(self, order: object, payee: object) -> bool:
+        """Return whether a claim is for this keeper's own work. Anyone can name it as a payee."""
+        return payee == self._payee and order in self._orders
+
     async def run(self) -> None:
         """Check and collect until cancelled."""
         while True:
@@ -81,7 +85,7 @@ class StandbyPayouts:
         for order, output in zip(orders, await read_outputs(watcher.chain, reads), strict=True):
             if any(output):
                 unpaid.append(order)
-                self.refused.setdefault(order, "it was not tried again yet")
+                self.refused.setdefault(order, "it waits for the next check")
             elif output:
                 self.refused.pop(order, None)
                 if order in closed:

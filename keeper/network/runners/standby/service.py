@@ -13,6 +13,7 @@ from keeper.common.round_robin import turn_of
 from keeper.common.store import Store
 from keeper.common.units import ChainId
 from keeper.contracts.standby import MAX_AMOUNT
+from keeper.network.duties.standby_allowance import StandbyAllowance
 from keeper.network.runners.standby.inventory import TYPICAL_GAS, Inventory
 from keeper.network.runners.standby.loan_chain import LoanChain
 from keeper.network.runners.standby.orders import KnownOrder, KnownOrders
@@ -82,6 +83,7 @@ class StandbyService:
                 chain.fills_for_others, chain.turn_of = self._fills_for_others, self._turn_of
         contracts = {at: chain.contract for at, chain in self.chains.items()}
         self.payouts = StandbyPayouts(contracts, watchers, self.known, executor, store, account)
+        self.allowance = StandbyAllowance(self.payouts.is_expected, self._has_gas_to_relay)
         self._selected_for: object = None
         self._policy: object = None
         self._own: list[DutyAward] = []
@@ -90,6 +92,11 @@ class StandbyService:
         if amount and outcome.succeeded:
             self.payouts.expect({order.id: order.terms.funding_chain})
         self.on_sent(order, amount, outcome)
+
+    def _has_gas_to_relay(self, chain: ChainId) -> bool:
+        """Return whether a relayed decision leaves the gas for all duties at the current fee."""
+        held = len(self.duties(chain))
+        return not (held and self.chains[chain].inventory.gas(held + 1).is_short_now)
 
     def _fills_for_others(self) -> bool:
         policy = self._control.kinds.get(KIND)

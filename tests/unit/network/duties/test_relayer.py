@@ -14,10 +14,10 @@ from keeper.common.hashing import keccak
 from keeper.common.metrics import Metrics
 from keeper.common.store import Store
 from keeper.contracts.calls import NEEDS_VOTES, decision_call
-from keeper.contracts.standby import PAYOUT_GAS
 from keeper.network.duties import authorization
 from keeper.network.duties.authorization import Authorizations
 from keeper.network.duties.relayer import HEADER_RETRY_S, DecisionRelayer
+from keeper.network.duties.standby_allowance import DAILY_RELAYS, StandbyAllowance
 from keeper.settings.network import GENERATION_2
 from keeper.snapshot.archive import Archive, ArchivedView
 from keeper.snapshot.competition.state import AwardState, OpenAward
@@ -340,24 +340,67 @@ async def test_a_header_that_was_not_mined_is_posted_again(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
-async def test_a_claim_that_reverts_when_mined_is_sent_again_with_gas_for_a_failing_vault(
-    autojump_clock: object,
-) -> None:
-    fields = (bytes(32), VAULT, 1, 0)
-    claim = Decision("StandbyClaim", CHAIN, VAULT, b"key", keccak(b"claim"), fields, expiry=900)
+OWN = b"k" * 20
+
+
+def claim(number, payee=VAULT):
+    order = keccak(bytes([number]) + payee)
+    return Decision("StandbyClaim", CHAIN, VAULT, order, order, (order, payee, 1, 0), expiry=900)
+
+
+async def relay(decisions, chain, me=0, **checks):
+    """Relay one view's decisions for 90 s; return how many of each kind were sent."""
     first = genesis(setting())
-    state = replace(first.state, outstanding=(claim,))
+    state = replace(first.state, outstanding=tuple(decisions))
     header = replace(first.header, view=1, book_hash=state.hash())
-    snapshot = replace(first, header=header, state=state, decisions=(claim,))
-    archive, chain = CountingArchive(), AsyncMock()
+    snapshot = replace(first, header=header, state=state, decisions=tuple(decisions))
+    archive = CountingArchive()
     archive.add(keccak(b"view"), snapshot, 1)
     archive.add_seal(1, (1, 2, 3), 0)
-    chain.submit.side_effect = lambda request, **_: TaskOutcome(
-        request.key, Status.SUCCEEDED if request.min_gas else Status.REVERTED
+    authorizations = Authorizations(SPEC, archive, MemoryLog(), {}, chain)
+    allowance = StandbyAllowance(lambda _, payee: payee == OWN, **checks)
+    relayer = DecisionRelayer(
+        SPEC, authorizations, chain, me, 1, Metrics(), trio.current_time, allowance=allowance
     )
-    relayer = sole_relayer(archive, chain)
     relayer.on_final(snapshot)
-    with trio.move_on_after(0.5):
+    with trio.move_on_after(90):
         await relayer.run()
-    sent = {call.args[0].key: call.args[0].min_gas for call in chain.submit.call_args_list}
-    assert list(sent.values()) == [0, PAYOUT_GAS]
+    sent = {request.key: request for request in chain.begun}.values()
+    return Counter("own" if OWN in one.data else one.why.removeprefix("relay ") for one in sent)
+
+
+class SlowFinality(Chain):
+    async def wait(self, key):
+        await trio.sleep_forever()
+
+
+async def test_a_flood_of_standby_decisions_costs_a_member_only_its_allowance(autojump_clock):
+    order = bytes(32)
+    withdrawal = Decision("StandbyWithdrawal", CHAIN, VAULT, order, order, (order, 0), expiry=900)
+    flood, own = map(claim, range(100)), (claim(number, OWN) for number in range(30))
+    chain = SlowFinality()
+    sent = await relay([*flood, *own, withdrawal], chain)
+    assert sent == {"StandbyClaim": DAILY_RELAYS["StandbyClaim"], "own": 30, "StandbyWithdrawal": 1}
+    assert chain.most == 1
+
+
+async def test_a_claim_that_another_member_has_relayed_uses_no_allowance(autojump_clock):
+    class Done(Chain):
+        async def submit(self, request, wait_for_finality):
+            self.begun.append(request)
+            return TaskOutcome(request.key, Status.REFUSED, detail="standby: claimed already")
+
+    assert await relay([*map(claim, range(30))], Done()) == {"StandbyClaim": 30}
+
+
+async def test_a_keeper_outside_the_committee_relays_only_its_own_claims(autojump_clock):
+    decisions = [claim(0), claim(1, OWN), *decisions_of(1, 1)]
+    assert await relay(decisions, SlowFinality(), me=None) == {"own": 1}
+
+
+async def test_standby_decisions_wait_while_duties_need_the_gas(autojump_clock):
+    decisions = [claim(0), claim(1, OWN), *decisions_of(1, 1)]
+    with capture_logs() as logs:
+        sent = await relay(decisions, SlowFinality(), has_spare_gas=lambda _: False)
+    assert sent == {"Attestation": 1}
+    assert [row["cause"] for row in logs] == ["this keeper's duties need its gas"]
