@@ -67,7 +67,7 @@ async def test_a_morpho_loan_is_restored_to_its_target_by_one_fill_per_fall(
     addresses = at["morpho"], oracle, at["weth"], at["router"], at["router"]
     spec = parse(CHAIN, MorphoSection(*("0x" + one.hex() for one in addresses)))
     token = SimpleNamespace(address=at["usdc"], asset=symbol("USDC"), decimals=6)
-    duty = SimpleNamespace(keeper=chain.keeper, end=terms.until)
+    duty = SimpleNamespace(keeper=chain.keeper, end=terms.until, penalty=0)
     market = MorphoMarket(node, spec, terms.market)
     order = KnownOrder(terms.id(NETWORK), terms, token, market, (duty,), is_trusted=False)
     inventory = Inventory(node, chain.contract, [token], chain.keeper, node)

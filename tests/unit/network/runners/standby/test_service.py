@@ -498,6 +498,22 @@ async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_clo
         assert not rig.reads
 
 
+async def test_a_keeper_pays_only_for_claims_that_it_earned_and_keeps_its_dutys_gas(autojump_clock):
+    rig = Rig()
+    own, other, allowance = rig.duty(rig.me), rig.duty(rig.other), rig.service.allowance
+    claims = [
+        Mock(kind="StandbyClaim", chain=B, fields=fields)
+        for fields in ((own, ACCOUNT), (own, POOL), (other, ACCOUNT))
+    ]
+    async with rig.running():
+        assert [allowance.is_own(claim) for claim in claims] == [True, False, False]
+        assert not allowance.refusal(claims[0], 0)
+        need = rig.service.chains[B].inventory.gas(2)
+        rig.wei = need.units * need.price - 1
+        await trio.sleep(POLL_S + 1)
+        assert "duties need its gas" in allowance.refusal(claims[0], 0)
+
+
 class InlinePolicy:
     follows_every_view = False
 
