@@ -22,7 +22,7 @@ from keeper.chain.rate_limit import Priority, priority
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.standby import request_amount
-from keeper.common.units import PPM, ceil_div
+from keeper.common.units import PPM, Wei, ceil_div
 from keeper.contracts import standby
 from keeper.contracts.port import Call as ContractCall
 from keeper.contracts.records.events import unsigned
@@ -383,11 +383,14 @@ class LoanChain:
         terms, attempts.key = order.terms, key
         payee = self._balances.account
         data = standby.fill_data(terms, limit, payee) if limit else standby.request_data(terms)
-        request = replace(STANDBY_PROFILE, cap_usd=self.fee_cap_usd(order)).request(
+        request = STANDBY_PROFILE.request(
             key,
             ContractCall(self.chain.id, self.contract, data),
             self.funds.timestamp + STANDBY_PROFILE.lifetime_s,
             f"{'fill' if limit else 'request'} standby order {order.id.hex()[:16]}",
         )
         is_urgent = due.is_mine or self._duty_count > 0  # a duty's fill waits for earlier nonces
-        return replace(request, urgent=is_urgent, min_gas=FILL_GAS if limit else 0)
+        # The executor would convert dollars with the chain's `coin`, which is ether by default.
+        fee_cap = Wei(self._balances.to_wei(self.chain.id, PPM * self.fee_cap_usd(order)))
+        min_gas = FILL_GAS if limit else 0
+        return replace(request, fee_cap=fee_cap, cap_usd=0, urgent=is_urgent, min_gas=min_gas)

@@ -197,7 +197,7 @@ class Rig:
             self.allowance = int.from_bytes(request.data[36:])
         elif self.refusal:
             return TaskOutcome(request.key, Status.REFUSED, detail=self.refusal)
-        elif request.min_gas * self.base_fee > request.fee_cap:
+        elif request.min_gas * self.base_fee > (request.cap_usd * UNPRICED_WEI or request.fee_cap):
             return TaskOutcome(request.key, Status.REFUSED, detail="over the cap")
         elif request.data.startswith(selector("Standby", "pay")):
             self.unpaid = 0
@@ -641,12 +641,16 @@ async def test_the_gas_must_pay_for_the_fills_of_all_duties(autojump_clock):
         assert "for 3 fills in a crash" in rig.report.health().notes[0][1]
 
 
-async def test_a_duty_is_filled_in_a_fee_spike_while_that_costs_less_than_a_miss(autojump_clock):
+@pytest.mark.parametrize("native_price", [3_000 * E8, E8 // 5])
+async def test_a_duty_is_filled_in_a_fee_spike_while_that_costs_less_than_a_miss(
+    autojump_clock, native_price
+):
     rig = Rig()
+    rig.market.native_price, rig.wei = native_price, 10**24
     order = rig.duty(rig.me)
     async with rig.running():
         penalty_usd = rig.report.status()["duties"][0]["penalty_uusd"] // USD
-        highest = (1_000 + 3 * penalty_usd) * UNPRICED_WEI // FILL_GAS
+        highest = (1_000 + 3 * penalty_usd) * 10**18 * E8 // native_price // FILL_GAS
         rig.base_fee = highest * 101 // 100
         await trio.sleep(POLL_S + 1)
         assert "costs more than its cap" in rig.problems()
