@@ -20,6 +20,8 @@ from keeper.transactions.request import Status, TaskState, deadline_passed
 
 _MAX_SIMULATION_AGE_S = 2.0
 """An older simulation is repeated before signing."""
+_MIN_PRICED_OUT_S = 3.0
+"""The least time between two preflights of unaffordable tasks while the base fee stays high."""
 _FOREIGN_WAIT_BLOCKS, _FOREIGN_WAIT_S = 2, 2
 """The least time that signing waits for a command's pending transaction of the same account.
 Using the nonce after it instead would leave a gap for good if that transaction were dropped."""
@@ -161,7 +163,8 @@ class PlannedTasks:
         since = self._priced_out[2] if self._priced_out else trio.current_time()
         keys, self._priced_out = frozenset(task.request.key for task in unsigned), None
         if is_priced_out and not signed:
-            self._priced_out = keys, head.base_fee, since, trio.current_time() + retry_s(since)
+            retry_at = trio.current_time() + max(retry_s(since), _MIN_PRICED_OUT_S)
+            self._priced_out = keys, head.base_fee, since, retry_at
         if not signed:
             return
         await self._journal.write(*signed.values())
