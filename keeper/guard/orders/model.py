@@ -254,11 +254,6 @@ class ProtectionOrder:
         """The asset units that fees and slippage can cost over all uses."""
         return self.cost_of(self.terms.limits.total)
 
-    @property
-    def max_daily_cost(self) -> int:
-        """The asset units that fees and slippage can cost in 24 hours."""
-        return self.cost_of(min(self.terms.limits.daily, self.terms.limits.total))
-
 
 @dataclass(frozen=True, slots=True)
 class BridgeOrder:
@@ -312,11 +307,6 @@ class BridgeOrder:
     def max_cost(self) -> int:
         """The asset units that fees can cost over all uses."""
         return self.cost_of(self.terms.limits.total)
-
-    @property
-    def max_daily_cost(self) -> int:
-        """The asset units that fees can cost in 24 hours."""
-        return self.cost_of(min(self.terms.limits.daily, self.terms.limits.total))
 
 
 Order = ProtectionOrder | BridgeOrder

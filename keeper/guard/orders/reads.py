@@ -23,8 +23,8 @@ from keeper.guard.orders.model import (
 )
 from keeper.guard.orders.typed_data import NAME, contract_address, digest, protection_order
 
-PUBLISHED, PROTECTED, BRIDGED, CANCELLED, REVOKED = (
-    topic(NAME, event) for event in ("Published", "Protected", "Bridged", "Cancelled", "Revoked")
+PUBLISHED, PROTECTED, BRIDGED = (
+    topic(NAME, event) for event in ("Published", "Protected", "Bridged")
 )
 _SHARES = 10**30
 """The shares whose value is read: enough for a precise price, and too few to overflow."""
