@@ -161,7 +161,8 @@ def paused_sources(
             failures.pop(rescue.source, None)
     paused = {}
     for source, (count, last) in failures.items():
-        failed_s = last.ended_s or last.began_s + last.seconds
+        # A failure that was noticed late, such as after a rate limit, has had part of its pause.
+        failed_s = min(last.ended_s, due_s(last)) or last.began_s + min(last.seconds, MIN_LATE_S)
         # A failure in the future means that the clock was set back, which must not prolong a pause.
         since_s = (last.ended_s or last.began_s) - MIN_LATE_S
         if since_s <= now_s < failed_s + BACKOFF_S * 2 ** min(count - 1, MAX_DOUBLINGS):

@@ -69,6 +69,15 @@ class GroupStatus:
     stall: tuple[str, Decimal] | None = None
     closed: bool = False
 
+    def until(self, now_s: int) -> "GroupStatus":
+        """Return the status without times in the future, as after the clock was set back."""
+        return replace(
+            self,
+            open_since_s=self.open_since_s and min(self.open_since_s, now_s),
+            matched_at_s=min(self.matched_at_s, now_s),
+            sighting=self.sighting if self.sighting and self.sighting[0] <= now_s else None,
+        )
+
     def stall_of(self, side: GroupSide) -> tuple[str, Decimal] | None:
         """Return `stall`, unless a side is below the scale at which the larger one stalled."""
         return self.stall if self.stall and micro(self.stall[1] - side.scale) < SHRUNK_PPM else None
@@ -205,7 +214,7 @@ class _Match:
         self.price = self.large.price or self.small.price
         self.keys = self.small.keys | self.large.keys
         self.fresh = all(key in inputs.fresh for key in self.keys)
-        self.previous = inputs.previous.get(group.id, GroupStatus(group))
+        self.previous = inputs.previous.get(group.id, GroupStatus(group)).until(inputs.now_s)
         lot = max(state.lot for state in self.legs)
         self.band = max(group.band, MIN_ORDER, micro(lot * self.price))
         self.reductions = [
@@ -292,7 +301,7 @@ class _Match:
             return replace(status, text=f"{text}; {venues} is left as it is: {cause}")
         # The large side follows to the highest scale that the small one had since the sighting.
         seen_s, scale = self.previous.sighting or (now_s, small.scale)
-        if large.value(large.scale - scale, self.price) <= self.band or seen_s > now_s:
+        if large.value(large.scale - scale, self.price) <= self.band:
             seen_s, scale = now_s, small.scale
         scale, explained = max(scale, small.scale), self._is_explained()
         if not self._is_busy(large.keys) and (explained or self._is_confirmed(seen_s)):

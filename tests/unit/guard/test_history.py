@@ -76,6 +76,16 @@ def test_the_pause_after_failures_doubles_and_is_bounded():
     assert not paused_sources([failed, rescue(REPAY, Phase.DONE)[0]], {}, NOW)
 
 
+def test_a_failure_that_was_noticed_late_is_not_paused_again():
+    failed = rescue(REPAY, Phase.FAILED, 40)[0].changed(ended_s=NOW)
+    assert not paused_sources([failed] * 20, {}, NOW)
+
+
+def test_a_slow_route_whose_transaction_reverted_is_tried_again_soon():
+    reverted, progress = rescue(TRANSFER, Phase.REVERTED, 17)
+    assert not paused_sources([reverted.changed(seconds=1_200)], progress, NOW)
+
+
 async def test_pruning_keeps_every_rescue_that_counts_against_a_limit(monkeypatch):
     monkeypatch.setattr(journal, "MAX_CLOSED", 1)
     store = GuardStore(Store(":memory:"))

@@ -117,3 +117,9 @@ def test_an_earlier_refusal_holds_nothing_back_once_the_trader_has_grown_the_gro
 
 def test_a_reduction_waits_for_a_loan_whose_order_can_sell_nothing():
     assert waits((50, -50), Usage(), capacity=0, threshold_ppm=800_000)
+
+
+def test_times_from_before_the_clock_was_set_back_count_as_now():
+    later = NOW_S + 8 * 3_600
+    status = GroupStatus(PAIR, open_since_s=later, matched_at_s=later, sighting=(later, Decimal(1)))
+    assert status.until(NOW_S) == GroupStatus(PAIR, open_since_s=NOW_S, matched_at_s=NOW_S)
