@@ -95,6 +95,10 @@ RELAYED_KINDS = frozenset(
 """
 
 
+_Name = tuple[bytes, int]
+"""A leaf and its expiry. The view that drops an expired decision can make the same leaf again."""
+
+
 @dataclass(slots=True, eq=False)
 class _PendingDecision:
     decision: Decision
@@ -106,6 +110,10 @@ class _PendingDecision:
     """Whether it has counted against the allowance. A later attempt joins the same transactions."""
     refusal: str = ""
     """The cause of the last attempt's failure."""
+
+    @property
+    def name(self) -> _Name:
+        return self.decision.leaf, self.decision.expiry
 
 
 class HeaderLog:
@@ -154,8 +162,8 @@ class DecisionRelayer:
         self._network, self._executor = network, executor
         self._authorizations = authorizations
         self._me, self._size, self._clock = me, size, clock
-        self._items: dict[bytes, _PendingDecision] = {}
-        self._turns = RoundRobin[bytes](size, batch=MAX_IN_FLIGHT)
+        self._items: dict[_Name, _PendingDecision] = {}
+        self._turns = RoundRobin[_Name](size, batch=MAX_IN_FLIGHT)
         self._slots = {chain.id: trio.CapacityLimiter(MAX_IN_FLIGHT) for chain in network.chains}
         """Unmined decisions per chain. More would wait at the sender, and be simulated twice."""
         self._allowance = allowance or StandbyAllowance()
@@ -181,16 +189,16 @@ class DecisionRelayer:
     def on_final(self, snapshot: Snapshot) -> None:
         """Update the outstanding decisions from a finalized view."""
         current = {
-            d.leaf: d
+            (d.leaf, d.expiry): d
             for d in snapshot.state.outstanding
             if d.kind in RELAYED_KINDS and not self._network.chain(d.chain).ledger  # not Bitcoin
             if self._me is not None or self._allowance.is_own(d)
         }
         now = self._clock()
         self._items = {
-            leaf: self._items.get(leaf)
+            name: self._items.get(name)
             or _PendingDecision(decision, now, self._delay_s(decision, snapshot))
-            for leaf, decision in current.items()
+            for name, decision in current.items()
         }
         self._turns.set_ready(self._items, now)
         self._waiting.set(len(self._items))
@@ -235,8 +243,8 @@ class DecisionRelayer:
         random.shuffle(standby)  # in a fixed order, chosen ids could take the whole allowance
         others = [item for item in due if item.decision.kind not in DAILY_RELAYS]
         for number, item in enumerate([*others, *standby], 1):
-            leaf, slots = item.decision.leaf, self._slots[item.decision.chain]
-            if not slots.available_tokens or leaf not in self._items or self._is_held_back(item):
+            name, slots = item.name, self._slots[item.decision.chain]
+            if not slots.available_tokens or name not in self._items or self._is_held_back(item):
                 continue
             view = self._authorizations.view_for_decision(item.decision)
             if view is not None:
@@ -245,7 +253,7 @@ class DecisionRelayer:
                 if item.decision.kind in DAILY_RELAYS:
                     self._unmined_standby[item.decision.chain] = item
                 now = self._clock()
-                self._turns.record_attempt(leaf, now, min((now - item.since) / 2, MAX_PAUSE_S))
+                self._turns.record_attempt(name, now, min((now - item.since) / 2, MAX_PAUSE_S))
                 nursery.start_soon(self._relay, item, view)
             elif number % CHECKS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
@@ -266,10 +274,9 @@ class DecisionRelayer:
         return self._clock() >= self._due_at(item)
 
     def _due_at(self, item: _PendingDecision) -> float:
-        leaf = item.decision.leaf
-        first = int.from_bytes(leaf[:4], "big")
+        first = int.from_bytes(item.decision.leaf[:4], "big")
         turn = self._size if self._me is None else turn_of(self._me, self._size, first)
-        return self._turns.due_at(leaf, turn) + item.delay_s
+        return self._turns.due_at(item.name, turn) + item.delay_s
 
     async def _relay(self, item: _PendingDecision, view: SealedView) -> None:
         try:
@@ -334,8 +341,11 @@ class DecisionRelayer:
 
     def _request_for(self, decision: Decision, view: SealedView) -> TransactionRequest:
         call = build_decision_call(self._network, decision, view)
-        # A decision that is sealed again in a later view gets a new idempotency key.
-        key = keccak(submission_id(decision.leaf + view.archived.root, view))
+        subject = decision.leaf + view.archived.root
+        # A decision that is made again keeps its first view's proof, but needs a new transaction.
+        if view.prove(decision.leaf).decision.expiry != decision.expiry:
+            subject += decision.expiry.to_bytes(8, "big")
+        key = keccak(submission_id(subject, view))
         deadline = decision.expiry or _deadline(self._network, view)
         return SETTLEMENT_PROFILE.request(key, call, deadline, f"relay {decision.kind}")
 

@@ -340,6 +340,29 @@ async def test_a_header_that_was_not_mined_is_posted_again(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_an_expired_decision_is_relayed_when_it_is_made_again(autojump_clock, restarts):
+    """The view that drops it makes it again, with the same leaf and a later expiry."""
+    archive, (snapshot,) = env(1, 1)
+    archive.add_seal(1, (1, 2, 3), 0)
+    ledger, deadlines = TransactionLedger(Store(":memory:")), set()
+
+    async def submit(request, *, wait_for_finality):
+        ledger.apply([NewTask(request)], 0)  # it refuses a known key with another deadline
+        deadlines.add(request.deadline)
+        return TaskOutcome(request.key, Status.DROPPED)
+
+    chain = SimpleNamespace(submit=submit)
+    relayer = sole_relayer(archive, chain)
+    for expiry in (900, 2_700):
+        outstanding = (replace(snapshot.decisions[0], expiry=expiry),)
+        relayer = sole_relayer(archive, chain) if restarts else relayer
+        relayer.on_final(replace(snapshot, state=replace(snapshot.state, outstanding=outstanding)))
+        with trio.move_on_after(10):
+            await relayer.run()
+    assert deadlines == {900, 2_700}
+
+
 OWN = b"k" * 20
 
 
