@@ -2,8 +2,8 @@
 
 Anyone can cause these decisions cheaply, with false fills on another chain or with dust locks. A
 member therefore relays only a fixed number a day for others. Every keeper, also outside the
-committee, relays its own claims without that limit, so a flood that uses it up costs no keeper its
-repayment.
+committee, relays its own claims without that limit, so a flood that uses it up holds back none of
+them once it is decided.
 """
 
 from collections.abc import Callable

@@ -6,16 +6,18 @@
 Anyone can make large fills with a false vault and a false venue, and a claim that waits until the
 lock's escape is lost. The largest fills, the premiums, and orders drawn at random therefore take
 turns at the free places. So do the largest and the oldest locks for withdrawals, because locks of
-shares come last by size.
+shares come last by size. A claim that nobody relays is due again and again, so each view also draws
+the first premium, and the first payee of a drawn order.
 
 Claims name cumulative totals, so one that is repeated or late pays nothing twice. The contract
 accepts both kinds only with the members' votes. Nothing is attested while one of an order's chains
 has broken finality. See docs/explanation/standby.md.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, islice, zip_longest
 from itertools import chain as concatenate
-from itertools import islice, zip_longest
 from typing import TypeVar
 
 from keeper.common.hashing import keccak
@@ -67,7 +69,7 @@ def standby_decisions(context: Context, roster: Roster) -> Iterator[Decision]:
     sources = [
         new_claims(claim for order in owing for claim in _fills_due(order)),
         new_claims(_premiums_due(context, book, roster)),
-        (one for at in _drawn(context, book) for one in islice(new_claims(_fills_due(at)), 1)),
+        (one for due in _drawn(context, book) for one in islice(new_claims(due), 1)),
     ]
     for order, payee in islice(_in_turns(context, sources), slots[STANDBY_CLAIM.name]):
         premiums = max(roster.premiums.get((order.id, payee), 0), order.claimed(payee)[1])
@@ -100,15 +102,30 @@ def _fills_due(order: StandbyOrder) -> list[_Claim]:
     return [(order, payee) for payee in sorted(unclaimed, key=lambda at: -unclaimed[at])]
 
 
-def _drawn(context: Context, book: StandbyBook) -> Iterator[StandbyOrder]:
-    """Yield the orders that have unclaimed fills, beginning with one that the view selects."""
-    first, count = int.from_bytes(keccak(context.view.to_bytes(8, "big"))[:8]), len(book.owing)
-    return filter(None, (book.get(book.owing[(first + at) % count][1]) for at in range(count)))
+def _lot(context: Context) -> int:
+    """Return the view's pseudo-random number."""
+    return int.from_bytes(keccak(context.view.to_bytes(8, "big")))
+
+
+def _rotated(items: Sequence[_Item], first: int) -> Iterator[_Item]:
+    return (items[(first + at) % len(items)] for at in range(len(items)))
+
+
+def _drawn(context: Context, book: StandbyBook) -> Iterator[Iterator[_Claim]]:
+    """Yield each order's claims of fills, beginning with an order that the view selects.
+
+    A payee is first with a probability that is its part of the order's unclaimed fills.
+    """
+    lot = _lot(context)
+    for order in filter(None, (book.get(order_id) for _, order_id in _rotated(book.owing, lot))):
+        due, unclaimed = _fills_due(order), order.unclaimed()
+        sums = list(accumulate(unclaimed[payee] for _, payee in due))
+        yield _rotated(due, bisect_right(sums, lot // len(book.owing) % sums[-1]))
 
 
 def _premiums_due(context: Context, book: StandbyBook, roster: Roster) -> Iterator[_Claim]:
     least = 0 if len(roster.premiums) > MAX_WAITING_PREMIUMS else MIN_PREMIUMS_UUSD
-    for (order_id, payee), total in roster.premiums.items():
+    for (order_id, payee), total in _rotated(list(roster.premiums.items()), _lot(context)):
         if (order := book.get(order_id)) is None:
             continue
         owed = total - order.claimed(payee)[1]

@@ -9,11 +9,13 @@ from keeper.common.standby import DUTY_S, RENEWAL_S
 from keeper.contracts.standby import REQUEST_LIFE_S
 from keeper.snapshot import breaker_levels
 from keeper.snapshot.bounds import MAX_IN_FLIGHT
+from keeper.snapshot.clock import DEFAULT_LIFETIME_S
 from keeper.snapshot.competition import duties
 from keeper.snapshot.competition.award import REVEAL_VIEWS
 from keeper.snapshot.competition.duties import PAGE_VIEWS, PLACES
 from keeper.snapshot.competition.duty_state import DutyOutcome, StandbyState
 from keeper.snapshot.outstanding import REPEAT_VIEWS
+from keeper.snapshot.settlement import standby_claims
 from keeper.snapshot.settlement.standby_book import StandbyOrder
 from tests.support.clearing_model import USD, WETH, A, B, fields
 from tests.support.order_model import KEEPERS, OUTSIDER, USER, payee
@@ -418,6 +420,23 @@ def test_larger_fills_hold_up_neither_a_smaller_one_nor_premiums(env):
         env.view()
     assert len(made(env, "StandbyClaim")) == MAX_IN_FLIGHT["StandbyClaim"]
     assert {served, honest} <= {order for order, *_ in made(env, "StandbyClaim")}
+
+
+@pytest.mark.parametrize("source", ["premiums", "fills of one order"])
+def test_a_claim_that_nobody_relays_does_not_always_go_first(env, monkeypatch, source):
+    if source == "premiums":
+        for duty in [env.guarded({keeper: 0}) for keeper in (K0, K1)]:
+            env.cancel(duty.order)
+    else:
+        order = env.lock()
+        for to, usd in ((payee(K0), 1_001), (payee(K1), 1_000)):
+            env.request(order, usd * USD)
+            env.rescue(order, to)
+    monkeypatch.setitem(standby_claims.KINDS, "StandbyClaim", 1)
+    monkeypatch.setitem(MAX_IN_FLIGHT, "StandbyClaim", 1)
+    for _ in range(24):
+        env.wait(DEFAULT_LIFETIME_S + 60)
+    assert {to for _, to, *_ in made(env, "StandbyClaim")} == {payee(K0), payee(K1)}
 
 
 def test_later_locks_do_not_hold_up_the_withdrawal_of_shares(env):
