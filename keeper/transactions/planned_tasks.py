@@ -164,7 +164,7 @@ class PlannedTasks:
         keys, self._priced_out = frozenset(task.request.key for task in unsigned), None
         if is_priced_out and not signed:
             retry_at = trio.current_time() + max(retry_s(since), _MIN_PRICED_OUT_S)
-            self._priced_out = keys, head.base_fee, since, retry_at
+            self._priced_out = keys, max(head.base_fee, market.base), since, retry_at
         if not signed:
             return
         await self._journal.write(*signed.values())
