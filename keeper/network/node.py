@@ -20,8 +20,10 @@ from keeper.chain.port import Chain
 from keeper.common.aligned_sleep import aligned_sleep
 from keeper.common.encrypted_file import PRODUCTION_KDF_COST, KdfCost
 from keeper.common.errors import ConfigError
+from keeper.common.formatting import CHAINS
 from keeper.common.json_object import Json
-from keeper.common.units import ChainId
+from keeper.common.units import PRICE_DECIMALS, ChainId, symbol
+from keeper.guard.balances import ASSUMED_DOLLARS
 from keeper.network.components import NodeComponents
 from keeper.network.duties.slashing import Slasher
 from keeper.network.epoch.committee_files import card_addresses
@@ -228,10 +230,14 @@ class Node(BaseNode):
         return None
 
     def _native_price(self, chain: ChainId) -> int:
-        """Return the price of a chain's native token from any feed that has it, or 0."""
+        """Return the price of a chain's native token from any feed, or else its assumed price."""
+        token = CHAINS[chain][1] if chain in CHAINS else "ETH"
         market = self.config.native_token_markets.get(chain)
+        if market == symbol("ETH-USD"):  # the default, also on chains with another native token
+            market = symbol(f"{token}-USD")
         prices = (price for watcher in self.watchers.values() for price in watcher.prices)
-        return next((price.price_e8 for price in prices if price.market == market), 0)
+        fed_price = next((price.price_e8 for price in prices if price.market == market), 0)
+        return fed_price or ASSUMED_DOLLARS[token] * int(10**PRICE_DECIMALS)
 
     def _on_evidence(self, evidence: Evidence) -> None:
         self.equivocations += 1

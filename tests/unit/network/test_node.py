@@ -1,12 +1,15 @@
-"""The readiness of a network node."""
+"""The readiness of a network node, and the prices of its fee caps."""
 
 import json
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
+import pytest
 import trio
 import trio.testing
 
+from keeper.common.units import symbol
 from keeper.guard.rescue import GuardedAccount, GuardSettings
 from keeper.network.node import Node
 from keeper.settings import config, home, network
@@ -35,3 +38,23 @@ async def test_a_guarded_account_that_cannot_be_read_fails_the_readiness(tmp_pat
             nursery.start_soon(node.recorder.run)
             await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("chain", "coin", "dollars"),
+    [
+        (8453, "ETH-USD", 2_000),
+        (A, "ETH-USD", 2_000),
+        (43114, "ETH-USD", 20),
+        (137, "ETH-USD", 1),
+        (137, "WPOL", 2),
+    ],
+)
+def test_a_fee_cap_is_converted_at_the_price_of_the_chains_own_token(chain, coin, dollars):
+    feeds = {"ETH-USD": 2_000, "AVAX-USD": 20, "WPOL": 2}
+    prices = [SimpleNamespace(market=symbol(name), price_e8=feeds[name] * 10**8) for name in feeds]
+    node = SimpleNamespace(
+        config=SimpleNamespace(native_token_markets={chain: symbol(coin)}),
+        watchers={chain: SimpleNamespace(prices=prices)},
+    )
+    assert Node._native_price(node, chain) == dollars * 10**8

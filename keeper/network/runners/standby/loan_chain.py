@@ -390,7 +390,7 @@ class LoanChain:
             f"{'fill' if limit else 'request'} standby order {order.id.hex()[:16]}",
         )
         is_urgent = due.is_mine or self._duty_count > 0  # a duty's fill waits for earlier nonces
-        # The executor would convert dollars with the chain's `coin`, which is ether by default.
+        # The executor's price may be an assumed one, and the readiness uses the lending market's.
         fee_cap = Wei(self._balances.to_wei(self.chain.id, PPM * self.fee_cap_usd(order)))
         min_gas = FILL_GAS if limit else 0
         return replace(request, fee_cap=fee_cap, cap_usd=0, urgent=is_urgent, min_gas=min_gas)
