@@ -20,7 +20,7 @@ import msgspec
 
 from keeper.common.errors import ConfigError
 from keeper.common.files import read_text
-from keeper.settings.config import Config, load, read
+from keeper.settings.config import LIQUIDATION, Config, load, read
 from keeper.settings.home import write_settings
 from keeper.settings.sections import MODES, POLICY_KINDS
 
@@ -95,7 +95,7 @@ def promote_home(
         )
     write_settings(path, text)
     previous = before.policy_modes.get(kind, {}).get("policy", policy)
-    return {
+    change = {
         "kind": kind,
         "policy": policy,
         **({"replaces": previous} if previous != policy else {}),
@@ -104,6 +104,9 @@ def promote_home(
         "node": node_mode,
         "next": "restart the keeper to apply the change",
     }
+    if before.standalone and kind != LIQUIDATION and to != "off":
+        change["warning"] = f"a standalone keeper runs no {kind} policy; join a network first"
+    return change
 
 
 def name_policy(home: Path, kind: str, policy: str, *, write: bool = True) -> None:

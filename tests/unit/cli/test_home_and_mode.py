@@ -155,6 +155,19 @@ def test_a_reload_with_a_misspelt_policy_is_refused(home, monkeypatch):
         reload._load_validated(running)
 
 
+@pytest.mark.parametrize(
+    ("kind", "to", "warns"),
+    [
+        ("protection", "shadow", True),
+        ("protection", "off", False),
+        ("liquidation", "shadow", False),
+    ],
+)
+def test_promote_warns_of_a_kind_that_a_standalone_keeper_does_not_run(home, kind, to, warns):
+    change = keeper("policy", "promote", kind, "--home", str(home), "--to", to, "--json")
+    assert ("join a network" in change.get("warning", "")) == warns
+
+
 def test_amounts_are_read_exactly_or_refused():
     texts = ("1", "1,250.50", ".000001", " 2_000 ", "1.50000000")
     assert [parse_units(text, 6, "") for text in texts] == [
