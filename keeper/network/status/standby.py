@@ -44,7 +44,13 @@ LATE_S = 10.0
 """A duty's order that is due for this long is reported. Its window may be only 30 s."""
 MAX_ROWS = 50
 """Duties that /status and the dashboard list, the weakest loans first."""
+ENDPOINT_FEE_CAP = 10**18
+"""The default of `rpc.txfeecap` in geth and bor, in wei. It applies to the whole gas limit."""
 _CHECK_BALANCES = Remedy("Check the account's balances:", "keeper wallet balances")
+
+
+def _is_fresh(chain: LoanChain) -> bool:
+    return trio.current_time() - chain.polled_at <= FRESH_S
 
 
 def _gas_text(need: GasNeed, fills: int) -> str:
@@ -110,7 +116,7 @@ class StandbyReport:
             yield ('it sends nothing unless keeper.toml has mode = "live"',)
         if error := service.executor.signer_errors().get(service.account):
             yield (f"its account cannot sign: {error}",)
-        if trio.current_time() - chain.polled_at > FRESH_S:
+        if not _is_fresh(chain):
             cause = chain.error or chain.funds.age.stale or "no reading is recent"
             yield (f"it cannot see their requests: {cause}",)
         spendable = inventory.spendable()
@@ -190,6 +196,13 @@ class StandbyReport:
                 yield f"the standby orders on {chain_name(at)} cannot be read: {error}"
             elif could_bid and need.is_short:
                 yield f"it bids for no new duty, because {_gas_text(need, held + 1)}"
+            fill_wei = chain.inventory.gas().crash_wei
+            if (held or service.offers_duty_on(at)) and fill_wei > ENDPOINT_FEE_CAP:
+                yield (
+                    f"in a crash, a fill on {chain_name(at)} offers {gas(fill_wei, at)} for gas,"
+                    " which an endpoint refuses unless its rpc.txfeecap is raised above the default"
+                    f" of {gas(ENDPOINT_FEE_CAP, at)}"
+                )
 
     # history
 
@@ -265,7 +278,7 @@ class StandbyReport:
 
     def _duty_row(self, chain: LoanChain, order: KnownOrder, duty: DutyAward) -> Json[OwnDutyRow]:
         due, uusd = chain.due.get(order.id), self._service.known.uusd
-        health = chain.health_ppm(order)
+        health = chain.health_ppm(order) if _is_fresh(chain) else 0
         state, label = Urgency.FINE, "above its trigger"
         if due is not None:
             state, label = (

@@ -331,6 +331,28 @@ async def test_a_keeper_that_could_not_fill_is_not_ready_until_it_could(
         assert not rig.problems()
 
 
+@pytest.mark.parametrize(("name", "value"), [("is_down", True), ("stale", "the endpoint lags")])
+async def test_a_dutys_row_is_green_only_with_a_recent_reading(autojump_clock, name, value):
+    rig = Rig()
+    rig.duty(rig.me)
+    async with rig.running():
+        for setting, label in ((value, "not read"), (getattr(rig, name), "above its trigger")):
+            setattr(rig, name, setting)
+            await trio.sleep(15)
+            (row,) = rig.report.status()["duties"]
+            assert (row["label"], row["health_ppm"] is None) == (label, label == "not read")
+
+
+async def test_a_fill_above_the_usual_fee_cap_of_an_endpoint_is_noted(autojump_clock):
+    rig = Rig()
+    rig.duty(rig.me)
+    async with rig.running():
+        assert not rig.report.health().notes
+        rig.base_fee = 130 * 10**9  # an ordinary day on Polygon
+        await trio.sleep(POLL_S + 1)
+        assert "rpc.txfeecap" in rig.report.health().notes[0][1]
+
+
 async def test_a_duty_is_not_ready_before_its_first_reading_or_at_an_unknown_market(autojump_clock):
     rig = Rig()
     rig.duty(rig.me, venue=b"v" * 20)
