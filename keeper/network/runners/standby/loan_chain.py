@@ -123,6 +123,7 @@ class LoanChain:
         """The last poll's error, and the time of the last one that read a current block."""
         self.fills_for_others: Callable[[], bool] = bool
         self.turn_of: Callable[[bytes], int | None] = lambda _: None
+        self.before_fill: Callable[[KnownOrder], None] = lambda _: None
         self._sending: dict[bytes, _Sending] = {}
         self._duty_count = 0
         self._request_count: bytes | None = None
@@ -346,6 +347,8 @@ class LoanChain:
     ) -> None:
         """Fill up to a limit, or without one only request."""
         outcome = None
+        if limit:
+            self.before_fill(order)
         try:
             outcome = await submit_attempt(
                 self._executor,

@@ -79,7 +79,8 @@ class StandbyPayouts:
         if not orders or watcher.index.newest is None:
             return
         self._known.update()
-        closed = {order for order in orders if self._known.book.get(order) is None}
+        unlisted = [order for order in orders if self._known.book.get(order) is None]
+        closed = await self._closed(chain, unlisted) if unlisted else set()
         reads = [Call(contract, encode_call("Standby", "unpaid", at, self._payee)) for at in orders]
         unpaid = []
         for order, output in zip(orders, await read_outputs(watcher.chain, reads), strict=True):
@@ -95,6 +96,16 @@ class StandbyPayouts:
         for order in unpaid[:MAX_RETRIES]:
             self._orders[order] = self._orders.pop(order)  # the others go first next time
             await self._pay(order, chain)
+
+    async def _closed(self, chain: ChainId, orders: list[bytes]) -> set[bytes]:
+        """Return the orders whose lock is closed. An index that is catching up lacks open ones."""
+        reads = [Call(self._contracts[chain], standby.balance_data(order)) for order in orders]
+        outputs = await read_outputs(self._watchers[chain].chain, reads)
+        return {
+            order
+            for order, output in zip(orders, outputs, strict=True)
+            if output and standby.LockBalance.decode(output).closed
+        }
 
     async def _pay(self, order: bytes, chain: ChainId) -> None:
         call = ContractCall(chain, self._contracts[chain], standby.pay_data(order, self._payee))

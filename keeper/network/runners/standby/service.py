@@ -81,6 +81,7 @@ class StandbyService:
                     self._on_sent,
                 )
                 chain.fills_for_others, chain.turn_of = self._fills_for_others, self._turn_of
+                chain.before_fill = self._expect_payout
         contracts = {at: chain.contract for at, chain in self.chains.items()}
         self.payouts = StandbyPayouts(contracts, watchers, self.known, executor, store, account)
         self.allowance = StandbyAllowance(self.payouts.is_expected, self._has_gas_to_relay)
@@ -89,9 +90,11 @@ class StandbyService:
         self._own: list[DutyAward] = []
 
     def _on_sent(self, order: KnownOrder, amount: int | None, outcome: TaskOutcome) -> None:
-        if amount and outcome.succeeded:
-            self.payouts.expect({order.id: order.terms.funding_chain})
         self.on_sent(order, amount, outcome)
+
+    def _expect_payout(self, order: KnownOrder) -> None:
+        """Store an order before its fill is sent, because that can be mined after a stop."""
+        self.payouts.expect({order.id: order.terms.funding_chain})
 
     def _has_gas_to_relay(self, chain: ChainId) -> bool:
         """Return whether a relayed decision leaves the gas for all duties at the current fee."""

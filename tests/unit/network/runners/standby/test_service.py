@@ -97,7 +97,7 @@ class Rig:
         self.inventory, self.allowance, self.wei = 3 * BUDGET, 0, 10**19
         self.is_down, self.stale, self.refusal, self.transfer = False, "", "", ANSWERED
         self.reads, self.requests, self.sent, self.market = 0, 0, [], Market(env.token(B))
-        self.unpaid, self.base_fee = 0, 10**7
+        self.unpaid, self.base_fee, self.is_closed = 0, 10**7, True
         policies = {"protection": "protection"} if policy else {}
         config = Config(home=Path(), node=NodeSection("live"), http=Http(8000), policies=policies)
         self.watchers = {
@@ -165,6 +165,8 @@ class Rig:
             return word(self.requests)
         if call.data.startswith(selector("Standby", "unpaid")):
             return word(self.unpaid)
+        if call.data.startswith(selector("Standby", "locks")):
+            return bytes(8 * 32) + word(self.is_closed)
         if call.to == address(B, "Standby"):
             return self.progress.get(call.data[4:], StandbyProgress()).encode(0)
         if call.to != self.env.token(B):
@@ -518,6 +520,23 @@ async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_clo
         rig.reads = 0
         await trio.sleep(CHECK_S)
         assert not rig.reads
+
+
+async def test_a_payout_is_expected_from_the_send_until_the_chain_closes_the_lock(autojump_clock):
+    rig = Rig(policy=True)
+    order, payouts = rig.duty(rig.other), rig.service.payouts
+
+    async def stay_pending(request, wait_for_finality):
+        await trio.sleep_forever()
+
+    async with rig.running():
+        rig.submit, rig.price = stay_pending, CRASH
+        await trio.sleep(20)
+        assert payouts.is_expected(order, ACCOUNT)
+        rig.service.known.book.get = lambda _: None  # as while the index catches up
+        for rig.is_closed in (False, True):
+            await payouts._check(A)
+            assert payouts.is_expected(order, ACCOUNT) != rig.is_closed
 
 
 async def test_a_keeper_pays_only_for_claims_that_it_earned_and_keeps_its_dutys_gas(autojump_clock):
