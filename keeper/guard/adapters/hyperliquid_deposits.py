@@ -121,7 +121,11 @@ class HookDeposits:
             from keeper.guard.order_funding.deposits import OrderedDeposits
 
             funds = self._evm.balances.funds
-            self._ordered = OrderedDeposits(funding, lambda chain: funds[chain].timestamp)
+            self._ordered = OrderedDeposits(
+                funding,
+                lambda chain: funds[chain].timestamp,
+                lambda chain, units: self._transfer_quote(chain, units).seconds,
+            )
         return self._ordered
 
     def _has_funds(self, chain: ChainId) -> bool:

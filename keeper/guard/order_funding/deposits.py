@@ -19,7 +19,7 @@ from keeper.guard.position import TokenPosition
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod
 
 HELD_BACK_PPM = 1_500_000
-"""Another keeper's deposit counts as on its way for this multiple of its route's time."""
+"""Another keeper's deposit counts as on its way for this multiple of its expected time."""
 _USDC = TokenPosition(b"", "USDC", 6, 0, 10**8)
 _NO_ROUTE = FundingSource(RescueMethod.TRANSFER, "deposit", "", capacity=0, seconds=0)
 
@@ -28,10 +28,18 @@ Route = tuple[FundingSource, int]
 
 
 class OrderedDeposits:
-    """The bridge orders of Hyperliquid accounts. `now_on` returns a chain's time."""
+    """The bridge orders of Hyperliquid accounts.
 
-    def __init__(self, funding: OrderFunding, now_on: Callable[[ChainId], int]) -> None:
-        self._funding, self._now_on = funding, now_on
+    `now_on` returns a chain's time, and `seconds_for` the time of a deposit of some units from it.
+    """
+
+    def __init__(
+        self,
+        funding: OrderFunding,
+        now_on: Callable[[ChainId], int],
+        seconds_for: Callable[[ChainId, int], int],
+    ) -> None:
+        self._funding, self._now_on, self._seconds_for = funding, now_on, seconds_for
         self._latest: dict[tuple[bytes, bytes], RouteOrder] = {}
         self._sent: dict[bytes, int] = {}
         """By digest, the number of this keeper's last transfer."""
@@ -53,7 +61,7 @@ class OrderedDeposits:
     ) -> list[FundingSource]:
         """Return a source for each of an account's orders."""
         orders = [self._funding.note(account, one) for one in self._funding.bridge_orders(account)]
-        held_back = next(filter(None, (self._foreign_deposit(one, routes) for one in orders)), "")
+        held_back = next(filter(None, map(self._foreign_deposit, orders)), "")
         sources = []
         for one in orders:
             order, view, digest = one.watched.order, one.view, one.watched.digest
@@ -84,11 +92,11 @@ class OrderedDeposits:
         )
         return sources
 
-    def _foreign_deposit(self, one: RouteOrder, routes: Mapping[ChainId, Route]) -> str:
+    def _foreign_deposit(self, one: RouteOrder) -> str:
         last, chain = one.view.last_transfer, one.watched.order.terms.chain
         if last is None or last.count in (0, self._sent.get(last.digest)):
             return ""
-        held_back_s = ppm_ceil(routes.get(chain, (_NO_ROUTE, 0))[0].seconds, HELD_BACK_PPM)
+        held_back_s = ppm_ceil(self._seconds_for(chain, last.amount), HELD_BACK_PPM)
         if last.digest != one.watched.digest or self._now_on(chain) - last.time > held_back_s:
             return ""
         return f"another keeper's deposit of {approx_dollars(last.amount)} is on its way"

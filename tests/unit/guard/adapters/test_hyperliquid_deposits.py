@@ -374,7 +374,16 @@ async def test_a_bridge_order_for_more_than_the_allowance_has_the_standard_time(
     stage.allowance = 4_999
     source = await stage.ordered()
     assert (source.seconds, source.unusable) == (1_160, "")
-    assert "another keeper" in (await stage.ordered(transfers=1, age_s=900)).unusable
+
+
+@pytest.mark.parametrize(("allowance", "age_s", "waits"), [(899, 900, True), (900, 61, False)])
+async def test_another_keepers_deposit_is_awaited_for_the_time_of_its_own_amount(
+    allowance, age_s, waits
+):
+    stage = OrderEnv()
+    stage.allowance = allowance
+    source = await stage.ordered(transfers=1, age_s=age_s)
+    assert ("another keeper's deposit of $900" in source.unusable) is waits
 
 
 async def test_a_bridge_order_for_another_account_is_not_used():
