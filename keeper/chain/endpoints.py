@@ -426,7 +426,10 @@ class Endpoints:
             if len(votes) > 1:
                 needed = self._quorum
             winners.extend(key for key, voters in votes.items() if len(voters) >= needed)
-            if winners:
+            if winners and any(other.backoffs for other in ranked):
+                # The first answer after a cooldown shows whether the endpoint asks for another.
+                scope.deadline = min(scope.deadline, trio.current_time() + _HEDGE_FLOOR_S)
+            elif winners:
                 scope.cancel()
 
         async def vote(endpoint: EndpointHealth) -> None:
@@ -449,7 +452,8 @@ class Endpoints:
                     refusals.add(endpoint.cooldown_cause)
                 faults.append(fault)
                 return
-            votes.setdefault(key, []).append(endpoint)
+            if not (winners and self.failover):  # a single answer must not outvote a late one
+                votes.setdefault(key, []).append(endpoint)
 
         ranked = self.ranked()
         if self.failover and not all(endpoint.problem for endpoint in ranked):
