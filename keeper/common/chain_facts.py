@@ -20,6 +20,8 @@ GWEI = 10**9
 _MWEI = 10**6
 UNLISTED_CRASH_FACTOR = 20
 """The crash fee of a chain that is not listed, as a multiple of its current fee."""
+ENDPOINT_FEE_CAP = 10**18
+"""The default of `rpc.txfeecap` in geth and bor, in wei. It applies to the whole gas limit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,3 +74,14 @@ def crash_fee(chain: int, current_fee: int) -> int:
     """Return the wei per gas that an account must be able to pay; never below the current fee."""
     facts = FACTS.get(chain)
     return max(facts.crash_fee, current_fee) if facts else UNLISTED_CRASH_FACTOR * current_fee
+
+
+def crash_refusal(chain: int, gas_limit: int, current_fee: int) -> str:
+    """Return why endpoints would refuse a transaction in a crash, or ""."""
+    fee, highest = crash_fee(chain, current_fee), ENDPOINT_FEE_CAP // gas_limit
+    if fee <= highest:
+        return ""
+    return (
+        f"the default rpc.txfeecap allows it {highest // GWEI:,} gwei, and a crash's fee is"
+        f" {ceil(fee / GWEI):,} gwei"
+    )

@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 
 from keeper.cli.main import app
 from keeper.common.abi import calldata
+from keeper.common.chain_facts import FACTS
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.units import ChainId
 from keeper.devnet import launch
@@ -123,6 +124,8 @@ def check_refusals(world, client):
             quote(**changes)
     assert "owes no USDC" in quote(borrower=KEEPER).problems[0]
     assert "the wallet holds 100,000" in client.standby.quote(10**5, venue=world.venue).problems[0]
+    with patch.dict(FACTS, {LOANS: FACTS[137]}):
+        assert "endpoints would refuse a rescue in a crash" in quote().problems[0]
     world.snapshots.capacity = 5_000 * USD
     with pytest.raises(RefusedError, match=r"locks of only \$5,000"):
         client.standby.lock(quote())

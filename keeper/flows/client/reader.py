@@ -42,11 +42,12 @@ _RESULT_TYPES: dict[str, type | UnionType] = {
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """A block's number and timestamp, and whether Ethereum's Amsterdam fork sets its gas costs."""
+    """A block. `amsterdam` is whether Ethereum's fork of that name sets its gas costs."""
 
     number: int
     timestamp: int
     amsterdam: bool = False
+    base_fee: int = 0
 
 
 @dataclass
@@ -214,7 +215,8 @@ class NetworkReader(ABC):
         if block is None:
             raise UnreachableError(f"the endpoint has no block {tag}", where=f"chain {chain}")
         amsterdam = bool(block.get("blockAccessListHash"))  # EIP-7928
-        return Head(int(block["number"], 16), int(block["timestamp"], 16), amsterdam)
+        base_fee = int(block.get("baseFeePerGas") or "0x0", 16)
+        return Head(int(block["number"], 16), int(block["timestamp"], 16), amsterdam, base_fee)
 
     def clock(self, chain: ChainId) -> int:
         """Return the head's timestamp, or its number if the contracts measure time in blocks."""

@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from itertools import count
 
 from keeper.common.amounts import format_units
-from keeper.common.chain_facts import FACTS
+from keeper.common.chain_facts import FACTS, crash_refusal
 from keeper.common.errors import ConfigError
 from keeper.common.hex_input import read_address, read_bytes
 from keeper.common.units import PPM, PRICE_DECIMALS, ceil_div, symbol_text
@@ -223,6 +223,11 @@ def quote_of(
         )
     if target.id in FACTS and terms.window < (least_s := TURN_BLOCKS * FACTS[target.id].block_s):
         problems.append(f"a window below {least_s:g} s gets no duty on the loan's chain")
+    if cause := crash_refusal(target.id, standby.FILL_GAS, connection.head(target.id).base_fee):
+        problems.append(
+            "no keeper bids on the loan's chain, because endpoints would refuse a rescue in a"
+            f" crash: {cause}"
+        )
     if any(terms.market):
         notes.append("only keepers that list this Morpho market bid for the duty, or rescue")
     if terms.holds_shares:

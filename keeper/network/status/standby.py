@@ -44,8 +44,6 @@ LATE_S = 10.0
 """A duty's order that is due for this long is reported. Its window may be only 30 s."""
 MAX_ROWS = 50
 """Duties that /status and the dashboard list, the weakest loans first."""
-ENDPOINT_FEE_CAP = 10**18
-"""The default of `rpc.txfeecap` in geth and bor, in wei. It applies to the whole gas limit."""
 _CHECK_BALANCES = Remedy("Check the account's balances:", "keeper wallet balances")
 
 
@@ -152,6 +150,8 @@ class StandbyReport:
                     yield (f"{name} cannot be read: {error}",)
                 elif not chain.is_sending(order.id):
                     yield (f"{name} has not been read yet",)
+        if refusal := inventory.endpoint_refusal():
+            yield (refusal,)
 
     def _late(self, chain: LoanChain) -> str:
         """Describe the duty whose order has been due longest, if that is too long."""
@@ -194,15 +194,10 @@ class StandbyReport:
             error = chain.error or next(iter(chain.load_errors.values()), "")
             if chain.orders and error and not held:
                 yield f"the standby orders on {chain_name(at)} cannot be read: {error}"
+            elif service.offers_duty_on(at) and (refusal := chain.inventory.endpoint_refusal()):
+                yield f"it bids for no duty on {chain_name(at)}, because {refusal}"
             elif could_bid and need.is_short:
                 yield f"it bids for no new duty, because {_gas_text(need, held + 1)}"
-            fill_wei = chain.inventory.gas().crash_wei
-            if (held or service.offers_duty_on(at)) and fill_wei > ENDPOINT_FEE_CAP:
-                yield (
-                    f"in a crash, a fill on {chain_name(at)} offers {gas(fill_wei, at)} for gas,"
-                    " which an endpoint refuses unless its rpc.txfeecap is raised above the default"
-                    f" of {gas(ENDPOINT_FEE_CAP, at)}"
-                )
 
     # history
 

@@ -8,7 +8,7 @@ the same round.
 
 An owner can request for all its orders in one transaction. Whatever the policy wants, a keeper
 therefore takes no more duties on a chain than it can send fills within their shortest window,
-and pay their gas at a crash's fee.
+and pay their gas at a crash's fee. It takes none where endpoints refuse a fill at that fee.
 """
 
 from collections import Counter
@@ -134,7 +134,8 @@ class DutyBidder(PolicyLoop):
         held = [one for one, _ in service.duties(chain)]
         orders = (order, *held, *filter(None, map(service.known.get, self._bid_for)))
         windows = {one.id: one.terms.window for one in orders if one.terms.loan_chain == chain}
-        if service.chains[chain].inventory.gas(len(windows)).is_short:
+        inventory = service.chains[chain].inventory
+        if inventory.endpoint_refusal() or inventory.gas(len(windows)).is_short:
             return False
         is_renewal = any(one.id == order.id for one in held)
         return is_renewal or len(windows) <= max_duties(chain, min(windows.values()))

@@ -9,6 +9,7 @@ import trio
 from keeper.chain.port import Call, Chain
 from keeper.common.abi import calldata
 from keeper.common.aligned_sleep import aligned_sleep
+from keeper.common.chain_facts import crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name
 from keeper.common.units import symbol_text
@@ -73,6 +74,11 @@ class Inventory:
         pending = min(fills, MAX_IN_FLIGHT)
         units = pending * FILL_GAS + (fills - pending) * TYPICAL_GAS
         return self.balances.gas_need(self._chain.id, units)
+
+    def endpoint_refusal(self) -> str:
+        """Return why endpoints would refuse a fill in a crash, or ""."""
+        cause = crash_refusal(self._chain.id, FILL_GAS, self.funds.base_fee)
+        return cause and f"endpoints would refuse a fill in a crash: {cause}"
 
     def _allowance(self, token: bytes) -> int:
         result = self.funds.views.get(self._allowances[token])

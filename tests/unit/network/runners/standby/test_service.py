@@ -18,7 +18,7 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Fees, Simulation
 from keeper.chain.reads import ReadResults
 from keeper.common.abi import balance_of
-from keeper.common.chain_facts import crash_fee
+from keeper.common.chain_facts import FACTS, crash_fee, crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.metrics import Metrics
 from keeper.common.reasons import Reason
@@ -345,16 +345,6 @@ async def test_a_dutys_row_is_green_only_with_a_recent_reading(autojump_clock, n
             assert (row["label"], row["health_ppm"] is None) == (label, label == "not read")
 
 
-async def test_a_fill_above_the_usual_fee_cap_of_an_endpoint_is_noted(autojump_clock):
-    rig = Rig()
-    rig.duty(rig.me)
-    async with rig.running():
-        assert not rig.report.health().notes
-        rig.base_fee = 130 * 10**9  # an ordinary day on Polygon
-        await trio.sleep(POLL_S + 1)
-        assert "rpc.txfeecap" in rig.report.health().notes[0][1]
-
-
 async def test_a_duty_is_not_ready_before_its_first_reading_or_at_an_unknown_market(autojump_clock):
     rig = Rig()
     rig.duty(rig.me, venue=b"v" * 20)
@@ -626,6 +616,27 @@ async def test_a_keeper_without_gas_for_a_crash_bids_for_no_duty(autojump_clock)
         assert "it bids for no new duty" in rig.report.health().notes[0][1]
 
 
+async def test_a_keeper_takes_no_duty_whose_fill_endpoints_would_refuse_in_a_crash(
+    autojump_clock, monkeypatch
+):
+    assert [chain for chain in FACTS if crash_refusal(chain, FILL_GAS, 0)] == [137]
+    rig = Rig(policy=True)
+    rig.wei = 10**24
+    rig.duty(rig.me)
+    rig.env.lock()
+    rig.env.view()
+    round_, _, _ = duty_bidder(rig)
+    async with rig.running():
+        with monkeypatch.context() as polygon:
+            polygon.setitem(FACTS, B, FACTS[137])
+            assert not await round_()
+            assert "allows it 555 gwei, and a crash's fee is 2,000" in rig.problems()
+            assert "it bids for no duty" in rig.report.health().notes[0][1]
+        rig.env.wait(PERIOD_MS // 1000)
+        assert await round_()
+        assert not rig.problems()
+
+
 @pytest.mark.parametrize("spare_fills", [0, 1])
 async def test_fills_for_others_leave_a_dutys_gas_and_are_as_urgent(autojump_clock, spare_fills):
     rig = Rig(policy=True)
@@ -698,7 +709,7 @@ async def test_a_duty_is_filled_in_a_fee_spike_while_that_costs_less_than_a_miss
         rig.base_fee, rig.price = highest * 99 // 100, CRASH
         await trio.sleep(POLL_S + 2)
         assert [one for one, _ in rig.sent] == [order]
-        assert not rig.problems()
+        assert "costs more than its cap" not in rig.problems()
 
 
 @pytest.mark.parametrize("duties", [2, MAX_IN_FLIGHT])
