@@ -5,6 +5,7 @@ so the error names the first line that is not UTF-8.
 """
 
 import json
+import os
 import re
 import tomllib
 from collections.abc import Callable
@@ -213,3 +214,16 @@ def finite_number(text: str) -> int | float:
 
 def _reject_fraction(text: str) -> int:
     raise ValueError(f"{text[:80]} is not an integer")
+
+
+def replace_file(path: Path, content: bytes) -> None:
+    """Write a file so that a crash or a power loss leaves either its old or its new content."""
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
+    try:
+        with temporary.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)

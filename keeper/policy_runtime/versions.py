@@ -19,6 +19,7 @@ from typing import TypeVar
 
 import msgspec
 
+from keeper.common.files import replace_file
 from policies.sandbox.discovery import installed
 from policies.sandbox.own_files import files_of
 from policies.sandbox.process import PolicySpec
@@ -177,12 +178,7 @@ class VersionStore:
     def write(self, name: str, content: object) -> None:
         """Replace a JSON file in the folder atomically."""
         self.folder.mkdir(exist_ok=True)
-        temporary = self.folder / f".{name}.{os.getpid()}"
-        with temporary.open("wb") as file:
-            file.write(msgspec.json.encode(content))
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(self.folder / name)
+        replace_file(self.folder / name, msgspec.json.encode(content))
 
     def pause_file(self, kind: str) -> Path:
         """Return the file that exists while a kind of policy is paused."""

@@ -30,7 +30,7 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Header, Receipt, Simulation
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import LocalError, RemoteFault
-from keeper.common.files import read_text
+from keeper.common.files import read_text, replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
@@ -145,12 +145,7 @@ class PendingTransactions:
                     rows = {key: row for key, row in rows.items() if key.split("/")[0] != name}
                 elif raw.hex() not in rows.values():
                     rows[f"{name}/{len(self.find(name))}" if name in rows else name] = raw.hex()
-                temporary = self._path.with_suffix(".new")
-                with temporary.open("w") as file:
-                    file.write(json.dumps(rows, indent=2) + "\n")
-                    file.flush()
-                    os.fsync(file.fileno())
-                temporary.replace(self._path)
+                replace_file(self._path, json.dumps(rows, indent=2).encode() + b"\n")
                 os.fsync(folder)
         except OSError as error:
             raise LocalError(

@@ -76,6 +76,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("published-order", "reserve-paused@*@*@0+60"),
         ("swap-order", "approval-withdrawn@base@eth_sendRawTransaction:b62da0b0@20+0"),
         ("swap-order", "http-429@base-2@eth_getTransactionReceipt@20+60"),
+        ("trader", "full-disk@venue@eth_chainId@20+60"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
         ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
     ],

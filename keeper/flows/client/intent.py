@@ -14,8 +14,8 @@ from typing import Any, Literal
 import msgspec
 
 from keeper.common.amounts import dollars
-from keeper.common.errors import ConfigError
-from keeper.common.files import read_text
+from keeper.common.errors import ConfigError, LocalError
+from keeper.common.files import read_text, replace_file
 
 FINAL_STATES = ("completed", "refunded", "failed")
 
@@ -85,11 +85,20 @@ class IntentStore:
         self._folder = folder
 
     def save(self, intent: TraderIntent) -> None:
-        """Write an intent atomically."""
-        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        scratch = self._folder / f"{intent.id}.new"
-        scratch.write_bytes(msgspec.json.encode(intent))
-        scratch.replace(scratch.with_suffix(".json"))
+        """Write an intent durably.
+
+        Raises:
+            LocalError: the file cannot be written.
+        """
+        try:
+            self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+            replace_file(self._folder / f"{intent.id}.json", msgspec.json.encode(intent))
+        except OSError as error:
+            raise LocalError(
+                f"cannot store intent {intent.id}: {error.strerror}",
+                where=str(self._folder),
+                remedy="free some disk space; `keeper trade intent status` shows what was done",
+            ) from error
 
     def ids(self, prefix: str = "") -> list[str]:
         """Return the ids that begin with a prefix."""
