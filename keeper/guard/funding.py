@@ -276,3 +276,16 @@ def transfer(
         amount=debt.value_of(arriving), fee=debt.value_of(units) - debt.value_of(arriving),
     )  # fmt: skip
     return rescue, units
+
+
+def with_refusal(sources: tuple[FundingSource, ...], refusal: str) -> tuple[FundingSource, ...]:
+    """Warn at the sources with large transactions, if `refusal` says why endpoints refuse those."""
+    if not refusal:
+        return sources
+    return tuple(
+        replace(source, warning=source.warning or f"endpoints may refuse {source.name}: {refusal}")
+        if source.method is RescueMethod.UNWIND
+        or (source.order and source.method is RescueMethod.REPAY)
+        else source
+        for source in sources
+    )

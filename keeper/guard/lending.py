@@ -18,9 +18,10 @@ import trio
 
 from keeper.bridges.known import chain_name
 from keeper.chain.concurrent import gather
+from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call
 from keeper.common.abi import calldata
-from keeper.common.chain_facts import FACTS
+from keeper.common.chain_facts import FACTS, crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, ceil_div
@@ -146,6 +147,8 @@ class LendingChain:
             self.chain, self._funds, services.balances, services.routes, seconds
         )
         orders, gas, pause_s = services.orders(), {}, 0.0
+        largest = services.balances.gas.units(self.chain, CallKind.UNWIND)
+        refusal = crash_refusal(self.chain, largest, services.balances.gas_price(self.chain))
         for account in accounts:
             if account.key in self._positions:
                 market, position = self._positions[account.key]
@@ -161,7 +164,10 @@ class LendingChain:
                 ids = tuple(source.id for source in reading.sources)
                 if ids not in gas:
                     gas[ids] = self._gas_needs(reading.sources, finder.reserves)
-                readings[account.key] = replace(reading, gas=(*gas[ids], *reading.gas))
+                warned = funding.with_refusal(reading.sources, refusal)
+                readings[account.key] = replace(
+                    reading, sources=warned, gas=(*gas[ids], *reading.gas)
+                )
         if ordered is not None:
             ordered.follow(progress, self._positions)
             pause_s = UNCHECKED_S if ordered.awaits_first_rehearsal() else pause_s

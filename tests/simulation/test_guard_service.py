@@ -10,6 +10,7 @@ import trio
 from keeper.bridges.port import LaneTiming
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.head_age import HeadClock
+from keeper.common.chain_facts import FACTS
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard import liquidation_watch
@@ -746,3 +747,17 @@ async def test_the_first_check_of_an_order_reaches_the_plan_before_the_next_idle
     async with env.run():
         await trio.sleep(3)
         assert "has no Uniswap" in env.guard.statuses()[0].planned.sources[-1].unusable
+
+
+async def test_an_unwind_that_endpoints_would_refuse_in_a_crash_has_a_warning(
+    autojump_clock, monkeypatch
+):
+    env, tokens = GuardEnv(), (guard_memory_chains.WETH, guard_memory_chains.USDC)
+    monkeypatch.setitem(FACTS, guard_memory_chains.HOME, FACTS[137])
+    order = UnwindOrder(env.accounts[0].owner, *tokens, 1_050_000, 1_200_000, 100, 2**40)
+    env.store.save_order(env.accounts[0], SignedOrder(order, b"", b"", b""))
+    async with env.run():
+        await trio.sleep(3)
+        *others, unwind = env.guard.statuses()[0].planned.sources
+        assert "rpc.txfeecap allows it 924 gwei" in unwind.warning
+        assert not any(source.warning for source in others)
