@@ -13,7 +13,8 @@ A process locks its calls until it ends them, so no other process sends them or 
 
 While a command waits, it sends an unmined transaction again, or replaces it at the current fee if
 the base fee has passed its offer. The note then holds every attempt, all with one nonce. A fee far
-above the one at the command's start is paid only if the user repeats the command.
+above the one at the command's start is paid only if the user repeats the command. The wait ends
+early at a nonce gap, which a reorg leaves when it drops an earlier transaction of the account.
 """
 
 import fcntl
@@ -21,7 +22,7 @@ import json
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import trio
@@ -54,8 +55,11 @@ The total covers the fee spikes of rollups, which are several hundred times thei
 _NONCE_TRIES = 3
 """A running keeper may use the same account, and take the nonce just before the command."""
 _NONCE_CLASH = (Rejection.NONCE_USED, Rejection.UNDERPRICED)
-_LOOKUPS_AFTER_REFUSAL = 8
-"""A refused transaction is looked up this often, `POLL_S` apart, to outlast a node that lags."""
+_LOOKUP_PAUSES_S = (1, 3, 4)
+"""A refused transaction is looked up after each of these pauses, to outlast a node that lags."""
+_RESEND_PAUSES_S = (2, 6, 16)
+"""A refusal that names no defect of the transaction, such as a full pool, may pass. The same bytes
+are sent again after each of these pauses."""
 _FEE_SCHEDULE = Schedule()
 """The default fee settings. `gas_ppm` is the gas limit as a share of the estimate."""
 
@@ -201,6 +205,8 @@ class CliSender:
     report: Callable[[str], None]
     extra_wait_s: float = 0
     extra_gas: int = 0
+    _signed_at: int = field(default=0, init=False)
+    """The head's number when this sender last prepared a transaction."""
 
     @contextmanager
     def lock(self, sends: Sequence[BatchCall]) -> Iterator[None]:
@@ -304,6 +310,7 @@ class CliSender:
             simulation = await self._simulate(send, head)
         if not simulation.ok:
             raise WouldRevert(simulation.reason, simulation.output)
+        self._signed_at = head.ref.number
         wanted = ppm_ceil(simulation.gas, _FEE_SCHEDULE.gas_ppm) + self.extra_gas
         gas = fees.gas_limit(simulation.gas, max(send.min_gas, wanted))
         # `cautious_fees` raises the endpoints' suggested base fee to at least the head's.
@@ -335,14 +342,20 @@ class CliSender:
 
     async def _submit(self, raw: bytes, name: str) -> None:
         self.notes.put(name, raw)
-        try:
-            await self.chain.submit(raw)
-        except RemoteFault as fault:
-            if fault.reason is not Reason.TX_REFUSED:
-                raise
-            if not await self._arrives_despite(fault, raw):
-                self.notes.drop(name)
-                raise
+        for pause_s in (*_RESEND_PAUSES_S, None):
+            try:
+                await self.chain.submit(raw)
+            except RemoteFault as fault:
+                if fault.reason is not Reason.TX_REFUSED:
+                    raise
+                if pause_s and rejection_of(fault.detail) is Rejection.OTHER:
+                    self.report(f"the transaction was refused; sending it again in {pause_s} s")
+                    await trio.sleep(pause_s)
+                    continue
+                if not await self._arrives_despite(fault, raw):
+                    self.notes.drop(name)
+                    raise
+            return
 
     async def _arrives_despite(self, refusal: RemoteFault, raw: bytes) -> bool:
         """Return whether a refused transaction turns out to be pending or mined.
@@ -351,19 +364,37 @@ class CliSender:
         delivered. Signing the call again with the next nonce would execute it twice.
 
         Raises:
-            RemoteFault: the last lookup failed, so the outcome is unknown.
+            RemoteFault: the endpoints lag or the last lookup failed, so the outcome is unknown.
         """
-        if rejection_of(refusal.detail) in (Rejection.NO_FUNDS, Rejection.GAS_TOO_LOW):
+        rejection = rejection_of(refusal.detail)
+        if rejection in (Rejection.NO_FUNDS, Rejection.GAS_TOO_LOW):
             return False
-        for remaining in reversed(range(_LOOKUPS_AFTER_REFUSAL)):
-            await trio.sleep(POLL_S)
+        lags = rejection is Rejection.NONCE_USED and not await self._wait_until_used(nonce_of(raw))
+        doubt = ""
+        for pause_s in _LOOKUP_PAUSES_S:
+            await trio.sleep(pause_s)
             try:
-                if any(await self.chain.known([keccak(raw)])):
+                if await self._is_known([raw]):
                     return True
+                doubt = "the endpoints lag behind the chain" if lags else ""
             except RemoteFault as fault:
-                if not remaining:
-                    detail = f"the result of the broadcast is unknown: {refusal.detail}; {fault}"
-                    raise RemoteFault(fault.culprit, Reason.ENDPOINT_DOWN, detail) from fault
+                doubt = str(fault)
+        if doubt:
+            detail = f"the result of the broadcast is unknown: {refusal.detail}; {doubt}"
+            raise RemoteFault(refusal.culprit, Reason.ENDPOINT_DOWN, detail)
+        return False
+
+    async def _wait_until_used(self, nonce: int) -> bool:
+        """Wait up to `WAIT_S` for the endpoints to count a used nonce; return whether they do.
+
+        Until then, they can neither tell which transaction used it nor give the next nonce.
+        """
+        deadline = trio.current_time() + WAIT_S
+        while trio.current_time() < deadline:
+            with suppress(RemoteFault):
+                if await self.chain.pending_nonce(self.signer.address) > nonce:
+                    return True
+            await trio.sleep(_MAX_POLL_S)
         return False
 
     async def _confirm(self, attempts: _Attempts) -> dict[str, Receipt]:
@@ -391,6 +422,24 @@ class CliSender:
                 where=f"0x{keccak(raws[-1]).hex()}",
                 remedy="look up that nonce in a block explorer, and repeat the command only if it"
                 " made another call, such as a running keeper's",
+            )
+
+    async def _raise_if_nonce_gap(self, raw: bytes) -> None:
+        """End the wait for a transaction that cannot be mined yet. Its note is kept.
+
+        Signing the call with the missing nonce instead would execute it twice, because the first
+        transaction becomes valid when the gap closes.
+        """
+        if (await self.chain.head()).ref.number <= self._signed_at:
+            return  # endpoints that lag show a gap too
+        missing = await self.chain.pending_nonce(self.signer.address)
+        if missing < nonce_of(raw):
+            raise LocalError(
+                f"sent with nonce {nonce_of(raw)}, but the endpoints have no transaction with nonce"
+                f" {missing}; a reorg may have undone this account's last transactions",
+                where=f"0x{keccak(raw).hex()}",
+                remedy="repeat the commands that were undone, or use the missing nonces for other"
+                " transactions, and then repeat this command: nothing is sent twice",
             )
 
     async def _is_known(self, raws: Sequence[bytes]) -> bool:
@@ -456,6 +505,9 @@ class CliSender:
                         nonce = await self.chain.nonce(self.signer.address)
                         displaced = {name for name in unmined if nonce_of(unmined[name][0]) < nonce}
                         check_at = trio.current_time() + _OVERDUE_S
+                        first = min((raws[-1] for raws in unmined.values()), key=nonce_of)
+                        if nonce < nonce_of(first):
+                            await self._raise_if_nonce_gap(first)
                         for name, raws in unmined.items():
                             if name not in displaced:
                                 await self._replace_if_underpriced(name, raws, caps[name])

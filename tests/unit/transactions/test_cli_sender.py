@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from subprocess import PIPE
 from typing import Any, cast
@@ -210,9 +211,65 @@ async def test_a_transaction_that_a_gateway_delivered_and_then_refused_is_not_si
     owner, ledger, autojump_clock, error
 ):
     """The gateway repeated the request, and the node behind it that answers lookups lags."""
-    ledger.arrives, ledger.lookups = True, [None] * 4
-    ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, error)]
+    ledger.arrives, ledger.lookups = True, [None] * 2
+    ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, error)] * 9
     assert await owner.send([DEPOSIT]) == ["0x" + keccak(raw).hex() for raw in ledger.pool]
+
+
+async def test_a_passing_refusal_is_outlasted_and_a_lasting_one_is_reported(
+    owner, ledger, autojump_clock
+):
+    full = RemoteFault("endpoints", Reason.TX_REFUSED, "txpool is full")
+    ledger.faults = [full] * 7
+    with pytest.raises(RemoteFault, match="txpool is full"):
+        await owner.send([DEPOSIT])
+    assert not owner.notes.calls()
+    await owner.send([DEPOSIT])
+    assert (len(ledger.pool), ledger.faults) == (1, [])
+
+
+@pytest.mark.parametrize("lag_s", [60, 600])
+async def test_a_used_nonce_is_not_signed_again_while_the_endpoints_lag(
+    owner, ledger, autojump_clock, lag_s
+):
+    async def pending_nonce(account):
+        return int(trio.current_time() >= lag_s)
+
+    ledger.pending_nonce, ledger.mines = pending_nonce, False
+    ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "nonce too low")]
+    with pytest.raises((LocalError, RemoteFault), match="not mined" if lag_s == 60 else "unknown"):
+        await owner.send([DEPOSIT])
+    assert [nonce_of(raw) for raw in ledger.pool] == ([1] if lag_s == 60 else [])
+    assert len(owner.notes.calls()) == 1
+
+
+@pytest.mark.parametrize(
+    ("blocks", "error"), [(5, "no transaction with nonce 0"), (-5, "not mined")]
+)
+async def test_a_nonce_gap_ends_the_wait_unless_the_endpoints_lag(
+    owner, ledger, autojump_clock, blocks, error
+):
+    await owner.send([APPROVE])
+    before, submit = await ledger.head(), ledger.submit
+
+    async def head():
+        return replace(before, ref=replace(REF, number=REF.number + blocks))
+
+    async def no_transactions(account):
+        return 0
+
+    async def submit_during_reorg(raw):
+        ledger.pool, ledger.head, ledger.pending_nonce = [], head, no_transactions
+        return await submit(raw)
+
+    ledger.submit = submit_during_reorg
+    with pytest.raises(LocalError, match=error):
+        await owner.send([DEPOSIT])
+    del ledger.submit, ledger.pending_nonce
+    ledger.pool = []
+    await owner.send([APPROVE])
+    await owner.send([DEPOSIT])
+    assert [call_of(raw)[1] for raw in ledger.pool] == [APPROVE.data, DEPOSIT.data]
 
 
 async def test_a_refusal_that_cannot_be_confirmed_keeps_the_note(owner, ledger, autojump_clock):
