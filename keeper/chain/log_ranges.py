@@ -5,13 +5,16 @@
 The event index, the commands and the traders' client all size their queries with `LogSpan`.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.provider_limits import NEEDS_SMALLER_RANGE, EndpointRefusal
-from keeper.chain.rpc import RpcError
+from keeper.chain.rpc import Rpc, RpcError, malformed
+
+T = TypeVar("T")
 
 _ROUND_SPANS = tuple(digit * 10**power for power in range(9) for digit in (1, 2, 3, 5))
 """Providers use round limits, so these are tried after a refusal."""
@@ -47,27 +50,40 @@ class LogSpan:
             self.blocks = self.max_blocks = max(span for span in _ROUND_SPANS if span < blocks)
 
 
-async def raw_logs(
-    rpc: Endpoints, query: Mapping[str, Any], first: int, last: int, span: LogSpan | None = None
-) -> list[Any]:
-    """Return any one endpoint's JSON logs of first..last that match a filter without a range.
+async def read_logs(
+    endpoints: Endpoints,
+    query: Mapping[str, Any],
+    first: int,
+    last: int,
+    decode: Callable[[Any], Iterable[T]],
+    span: LogSpan | None = None,
+) -> list[T]:
+    """Return any one endpoint's logs of first..last that match a filter without a range.
 
     The callers check the result against a root that the committee signed or use it as a hint, so
     no quorum is needed. A caller that repeats the query passes its `span`, which keeps the limit.
+    If `decode` raises `ValueError` for an answer, that endpoint has failed and the next is asked.
     """
-    rows: list[Any] = []
+
+    async def fetch(where: Mapping[str, str], rpc: Rpc) -> Iterable[T]:
+        answer = await rpc.call("eth_getLogs", [{**query, **where}])
+        try:
+            return decode(answer)
+        except ValueError as error:
+            raise malformed(rpc.name, str(error)) from error
+
+    logs: list[T] = []
     span = span or LogSpan(last - first + 1)
     while first <= last:
         end = span.end(first, last)
         where = {"fromBlock": hex(first), "toBlock": hex(end)}
         try:
-            answer = await rpc.call("eth_getLogs", [{**query, **where}])
+            logs += await endpoints.first_answer(partial(fetch, where))
         except RpcError as error:
             if error.refusal not in NEEDS_SMALLER_RANGE or end == first:
                 raise
             span.narrow(end - first + 1, {error.refusal})
             continue
         span.accepted(end - first + 1)
-        rows += answer if isinstance(answer, list) else [answer]  # the caller rejects a non-log
         first = end + 1
-    return rows
+    return logs

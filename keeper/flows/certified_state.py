@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -25,7 +26,7 @@ from keeper.chain.evm.connect import with_chain
 from keeper.chain.index.store import IndexStore
 from keeper.chain.index.successors import merge_successors
 from keeper.chain.index.table import IndexedLog, Table, initial_table
-from keeper.chain.log_ranges import raw_logs
+from keeper.chain.log_ranges import read_logs
 from keeper.chain.port import BlockRef, Log
 from keeper.common.errors import ConfigError, StoreError
 from keeper.common.hex_input import read_address, read_bytes
@@ -202,7 +203,7 @@ async def _read_logs(
     """Return the logs of one span, which ends at `last` at the latest."""
     query = {"address": ["0x" + address.hex() for address in contracts]}
     end = min(last.number, first_block + LOG_SPAN - 1)
-    return codec.logs(last.chain, await raw_logs(rpc, query, first_block, end))
+    return tuple(await read_logs(rpc, query, first_block, end, partial(codec.logs, last.chain)))
 
 
 async def _rebuild_tables(

@@ -18,7 +18,7 @@ import trio
 from keeper.chain.endpoints import Endpoints
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
-from keeper.chain.log_ranges import raw_logs
+from keeper.chain.log_ranges import read_logs
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
@@ -97,12 +97,15 @@ async def _escrow_logs(rpc: Endpoints, chain: ChainSpec, ref: CutBlock) -> list[
     ):
         last = min(ref.number, first + LOG_SPAN - 1)
         query = {"address": "0x" + escrow.hex(), "topics": [topics]}
-        rows = await raw_logs(rpc, query, first, last)
-        try:
-            logs += [_parse_log(row) for row in rows]
-        except (AttributeError, KeyError, TypeError, ValueError) as error:
-            raise RemoteFault("endpoints", Reason.MALFORMED, f"a malformed log: {error}") from error
+        logs += await read_logs(rpc, query, first, last, _parse_logs)
     return logs
+
+
+def _parse_logs(rows: Any) -> list[_Log]:
+    try:
+        return [_parse_log(row) for row in rows]
+    except (AttributeError, KeyError, TypeError) as error:
+        raise ValueError(f"a malformed log: {error}") from error
 
 
 def _parse_log(row: dict[str, Any]) -> _Log:

@@ -323,7 +323,10 @@ class Endpoint:
     lie: dict[str, Any]
 
     def __init__(self, url: str) -> None:
-        self.chain = ChainId(int(url))
+        self.name, self.chain = url, ChainId(int(url))
+
+    async def first_answer(self, action: Any) -> Any:
+        return await action(self)
 
     async def call(self, method: str, params: list[Any]) -> Any:
         assert method == "eth_getLogs"

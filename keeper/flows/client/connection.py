@@ -64,6 +64,21 @@ class MinedTransaction:
     block: int
     logs: tuple[Log, ...]
 
+    def log(self, event: bytes) -> Log:
+        """Return the first log of an event that the call must have emitted.
+
+        Raises:
+            OutcomeUnknownError: the endpoint's receipt lacks it.
+        """
+        for log in self.logs:
+            if log.topics[:1] == (event,):
+                return log
+        raise OutcomeUnknownError(
+            "the transaction was mined, but the endpoint's receipt lacks its event",
+            where=self.transaction,
+            remedy="look it up in a block explorer before you repeat the command",
+        )
+
 
 @dataclass
 class Connection(NetworkReader):
@@ -255,8 +270,15 @@ class Connection(NetworkReader):
         """
 
         def count(block: str) -> int:
-            return int(
-                self.request(chain, "eth_getTransactionCount", hex_of(self.owner), block), 16
+            params = hex_of(self.owner), block
+            return self.request(chain, "eth_getTransactionCount", *params, decode=codec.count)
+
+        def input_of(transaction: str) -> bytes | None:
+            return self.request(
+                chain,
+                "eth_getTransactionByHash",
+                transaction,
+                decode=lambda row: None if row is None else codec.data(row["input"]),
             )
 
         self.wait(
@@ -267,11 +289,11 @@ class Connection(NetworkReader):
         for call in calls:
             for log in self.watch(chain, call.to, (event, self.account), first)():
                 transaction = hex_of(log.transaction)
-                fields = self.wait(
+                data = self.wait(
                     f"the endpoint to return transaction {transaction}",
-                    partial(self.request, chain, "eth_getTransactionByHash", transaction),
+                    partial(input_of, transaction),
                 )
-                if call.data in bytes.fromhex(fields["input"][2:]):  # a wallet may wrap the call
+                if call.data in data:  # a wallet may wrap the call
                     with suppress(OutcomeUnknownError):  # the log shows the outcome
                         if self.resumes(chain, [call]):
                             # This removes the note, so that the same call can be sent again later.
@@ -285,17 +307,22 @@ class Connection(NetworkReader):
         Raises:
             RefusedError: the transaction reverted.
         """
-        row = self.wait(
+
+        def decode(row: Any) -> tuple[int, MinedTransaction] | None:
+            if row is None:
+                return None
+            block, logs = codec.count(row["blockNumber"]), codec.logs(chain, row["logs"])
+            return codec.quantity(row["status"]), MinedTransaction(transaction, block, logs)
+
+        status, mined = self.wait(
             f"transaction {transaction} to be mined",
-            lambda: self.request(chain, "eth_getTransactionReceipt", transaction),
+            lambda: self.request(chain, "eth_getTransactionReceipt", transaction, decode=decode),
             "check the transaction before you try again",
             extra_s=_MINING_S,
         )
-        if not int(row["status"], 16):
+        if not status:
             raise RefusedError(f"transaction {transaction} reverted", where=f"chain {chain}")
-        return MinedTransaction(
-            transaction, int(row["blockNumber"], 16), codec.logs(chain, row["logs"])
-        )
+        return mined
 
     def wait(
         self, description: str, poll: Callable[[], T | None], remedy: str = "", extra_s: float = 0

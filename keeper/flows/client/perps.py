@@ -153,8 +153,7 @@ def request_credit(connection: Connection, chain: ChainSpec, limit: int) -> Cred
     venue, account = connection.address(chain, "Perps"), connection.account
     call = ContractCall(venue, call_data("Perps", "request_credit", connection.index, limit))
     receipt = connection.send(chain.id, [call], f"request a credit of {dollars(limit)}")
-    event = topic("Perps", "CreditRequested")
-    nonce = next(unsigned(log.data, 1) for log in receipt.logs if log.topics[0] == event)
+    nonce = unsigned(receipt.log(topic("Perps", "CreditRequested")).data, 1)
 
     def granted() -> Credit | None:
         ((granted_limit, granted_nonce, expiry, _),) = read_venue(
@@ -239,9 +238,9 @@ def order_call(
 
 def trade_of(market: Market, receipt: MinedTransaction) -> Trade:
     """Return the order that a transaction placed."""
-    event = topic("Perps", "Ordered")
-    number = next((unsigned(log.data, 0) for log in receipt.logs if log.topics[0] == event), 0)
-    state = "traded" if market.fill_fee is None else "to be filled"
+    number, state = 0, "traded"
+    if market.fill_fee is not None:
+        number, state = unsigned(receipt.log(topic("Perps", "Ordered")).data, 0), "to be filled"
     return Trade(market.chain.id, market.name, receipt.transaction, receipt.block, number, state)
 
 

@@ -3,21 +3,21 @@
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from types import UnionType
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from eth_abi.abi import decode
+from eth_abi import abi
 from eth_abi.exceptions import DecodingError
 
 from keeper.chain.evm import codec
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.codec import to_hex
-from keeper.chain.log_ranges import LogSpan, raw_logs
+from keeper.chain.log_ranges import LogSpan, read_logs
 from keeper.chain.port import Log
 from keeper.chain.rpc import Rpc, RpcError, malformed
 from keeper.chain.web3_contracts import call_data, decode_call_result
 from keeper.common.abi import calldata
-from keeper.common.errors import ConfigError, UnreachableError
+from keeper.common.errors import ConfigError
 from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, feed_price_e8, symbol_text
 from keeper.flows.client.errors import refusal
@@ -32,12 +32,6 @@ LOG_SPAN = 2_000
 """Blocks in one log query, which public endpoints allow."""
 _REORG_BLOCKS = 64
 _ERROR_SELECTOR = "0x08c379a0"  # Error(string)
-_RESULT_TYPES: dict[str, type | UnionType] = {
-    "eth_blockNumber": str, "eth_call": str, "eth_gasPrice": str, "eth_getBalance": str,
-    "eth_getTransactionCount": str, "eth_getBlockByNumber": dict | None,
-    "eth_getTransactionByHash": dict | None, "eth_getTransactionReceipt": dict | None,
-}  # fmt: skip
-"""An endpoint that answers one of the client's own requests with another type has failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +42,16 @@ class Head:
     timestamp: int
     amsterdam: bool = False
     base_fee: int = 0
+
+
+def _unchanged(result: Any) -> Any:
+    return result
+
+
+def _head_of(block: Any) -> Head:
+    number, timestamp = codec.count(block["number"]), codec.count(block["timestamp"])
+    base_fee = codec.quantity(block.get("baseFeePerGas") or "0x0")
+    return Head(number, timestamp, codec.is_amsterdam(block), base_fee)
 
 
 @dataclass
@@ -134,14 +138,24 @@ class NetworkReader(ABC):
             self._web3[chain] = Web3(ConnectionProvider(self, chain), middleware=[])
         return self._web3[chain]
 
-    def response(self, chain: ChainId, method: str, params: Sequence[object]) -> dict[str, Any]:
-        """Return the `result` of a JSON-RPC request, or the `error` of a revert."""
+    def response(
+        self,
+        chain: ChainId,
+        method: str,
+        params: Sequence[object],
+        decode: Callable[[Any], Any] = _unchanged,
+    ) -> dict[str, Any]:
+        """Return the decoded `result` of a JSON-RPC request, or the `error` of a revert.
+
+        If a result cannot be decoded, its endpoint has failed and the next one is asked.
+        """
 
         async def checked(rpc: Rpc) -> Any:
             result = await rpc.call(method, params)
-            if not isinstance(result, _RESULT_TYPES.get(method, object)):
-                raise malformed(rpc.name, f"{result!r:.40} is no result of {method}")
-            return result
+            try:
+                return decode(result)
+            except (LookupError, TypeError, ValueError) as error:
+                raise malformed(rpc.name, f"{result!r:.40} is no result of {method}") from error
 
         async def ask(client: EvmChain) -> dict[str, Any]:
             try:
@@ -153,22 +167,39 @@ class NetworkReader(ABC):
 
         return self.run(chain, ask)
 
-    def request(self, chain: ChainId, method: str, *params: object) -> Any:
-        """Return the result of a JSON-RPC request.
+    def request(
+        self, chain: ChainId, method: str, *params: object, decode: Callable[[Any], T] = _unchanged
+    ) -> T:
+        """Return the decoded result of a JSON-RPC request.
 
         Raises:
             RefusedError: the call reverted.
             UnreachableError: no endpoint answered.
         """
-        response = self.response(chain, method, params)
+        response = self.response(chain, method, params, decode)
         if "result" not in response:
             raise refusal(revert_reason(response["error"]), chain)
-        return response["result"]
+        result: T = response["result"]
+        return result
 
     def call(self, chain: ChainId, to: bytes, data: bytes) -> bytes:
         """Simulate a call from the owner at the chain's head."""
         call = {"from": to_hex(self.owner), "to": to_hex(to), "data": to_hex(data)}
-        return bytes.fromhex(self.request(chain, "eth_call", call, "latest")[2:])
+        return self.request(chain, "eth_call", call, "latest", decode=codec.data)
+
+    def read_struct(
+        self, chain: ChainId, to: bytes, data: bytes, decode: Callable[[bytes], T]
+    ) -> T:
+        """Return the result of a call as `decode` reads it.
+
+        Raises:
+            ConfigError: `decode` raised `ValueError`, so the address holds no such contract.
+        """
+        raw = self.call(chain, to, data)
+        try:
+            return decode(raw)
+        except ValueError:
+            raise wrong_contract(chain, to, to_hex(data[:4])) from None
 
     def read(
         self, chain: ChainId, to: bytes, contract: str, function: str, *args: object
@@ -211,12 +242,7 @@ class NetworkReader(ABC):
     def head(self, chain: ChainId, number: int | None = None) -> Head:
         """Return the latest block, or the block with a number."""
         tag = "latest" if number is None else hex(number)
-        block = self.request(chain, "eth_getBlockByNumber", tag, False)
-        if block is None:
-            raise UnreachableError(f"the endpoint has no block {tag}", where=f"chain {chain}")
-        amsterdam = bool(block.get("blockAccessListHash"))  # EIP-7928
-        base_fee = int(block.get("baseFeePerGas") or "0x0", 16)
-        return Head(int(block["number"], 16), int(block["timestamp"], 16), amsterdam, base_fee)
+        return self.request(chain, "eth_getBlockByNumber", tag, False, decode=_head_of)
 
     def clock(self, chain: ChainId) -> int:
         """Return the head's timestamp, or its number if the contracts measure time in blocks."""
@@ -225,7 +251,9 @@ class NetworkReader(ABC):
 
     def gas_balance(self, chain: ChainId) -> int:
         """Return the owner's balance of the native token."""
-        return int(self.request(chain, "eth_getBalance", to_hex(self.owner), "latest"), 16)
+        return self.request(
+            chain, "eth_getBalance", to_hex(self.owner), "latest", decode=codec.quantity
+        )
 
     def token_balance(self, chain: ChainId, token: Token) -> int:
         """Return the tokens in the owner's wallet."""
@@ -241,15 +269,15 @@ class NetworkReader(ABC):
         known_logs: list[Log] = []
         start, span = max(0, first), LogSpan(LOG_SPAN)
         query = {"address": to_hex(address), "topics": [one and to_hex(one) for one in topics]}
+        decode = partial(codec.logs, chain)
 
         def poll() -> list[Log]:
             nonlocal start
-            last = int(self.request(chain, "eth_blockNumber"), 16)
-            rows = self.run(
-                chain, lambda client: raw_logs(client.endpoints, query, start, last, span)
-            )
+            last = self.request(chain, "eth_blockNumber", decode=codec.count)
             logs = [log for log in known_logs if log.block.number < start]
-            logs += codec.logs(chain, rows)
+            logs += self.run(
+                chain, lambda client: read_logs(client.endpoints, query, start, last, decode, span)
+            )
             known_logs[:], start = logs, max(start, last - _REORG_BLOCKS)
             return logs
 
@@ -283,7 +311,7 @@ def revert_reason(error: Mapping[str, Any]) -> str:
     data = error.get("data")
     if isinstance(data, str) and data.startswith(_ERROR_SELECTOR):
         try:
-            return str(decode(("string",), bytes.fromhex(data[10:]))[0])
+            return str(abi.decode(("string",), bytes.fromhex(data[10:]))[0])
         except (DecodingError, ValueError, OverflowError):
             pass
     return str(error.get("message", ""))

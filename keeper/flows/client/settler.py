@@ -7,6 +7,7 @@ destination chain from its own funds, and then receives the input.
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from keeper.chain.evm import codec
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.web3_contracts import call_data
 from keeper.common.abi import word
@@ -60,10 +61,8 @@ def gas_cost(
     amsterdam = connection.head(chain.id).amsterdam
     gas = sum(kind.assumed(amsterdam) for kind in _CALLS[action])
     native_e8 = next((prices[name] for name in _NATIVE_MARKETS if name in prices), 0)
-    return ceil_div(
-        gas * int(connection.request(chain.id, "eth_gasPrice"), 16) * native_e8,
-        WEI_PRICE_PER_MICRO_USD,
-    )
+    gas_price = connection.request(chain.id, "eth_gasPrice", decode=codec.quantity)
+    return ceil_div(gas * gas_price * native_e8, WEI_PRICE_PER_MICRO_USD)
 
 
 def default_fee(amount: int, token: Token, price_e8: int, gas_uusd: int) -> int:
@@ -136,9 +135,7 @@ def open_order(
     calls = paying_calls(connection, origin, token, order.input_amount, open_call(settler, opened))
     description = f"lock {amount_text(order.input_amount, token)} in an order"
     receipt = connection.send(origin.id, calls, description)
-    event = topic("Intents", "Open")
-    order_id = next(log.topics[1] for log in receipt.logs if log.topics[:1] == (event,))
-    return order_id, receipt.transaction
+    return receipt.log(topic("Intents", "Open")).topics[1], receipt.transaction
 
 
 def order_status(connection: Connection, origin: ChainSpec, order_id: bytes) -> OnChainOrder:

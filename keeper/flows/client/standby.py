@@ -347,7 +347,9 @@ class Standby:
         connection = self._connection
         contract = connection.address(connection.chain(terms.loan_chain), CONTRACT)
         data = standby.progress_data(terms.id(connection.spec.id))
-        return standby.StandbyProgress.decode(connection.call(terms.loan_chain, contract, data))
+        return connection.read_struct(
+            terms.loan_chain, contract, data, standby.StandbyProgress.decode
+        )
 
     def _is_open(self, terms: standby.StandbyTerms) -> bool:
         balance = self._balance(terms)

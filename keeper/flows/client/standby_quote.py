@@ -155,13 +155,20 @@ def read_loan(connection: Connection, terms: StandbyTerms) -> LoanReading:
     """
     contract = connection.address(connection.chain(terms.loan_chain), CONTRACT)
     try:
-        words = connection.call(terms.loan_chain, contract, standby.loan_data(terms))
+        return connection.read_struct(
+            terms.loan_chain, contract, standby.loan_data(terms), _loan_of
+        )
     except RefusedError as error:
         raise ConfigError(
             f"0x{terms.venue.hex()} is no lending venue, or does not lend the order's token",
             where=f"chain {terms.loan_chain}",
             remedy="check --venue and TOKEN",
         ) from error
+
+
+def _loan_of(words: bytes) -> LoanReading:
+    if len(words) < 3 * 32:
+        raise ValueError("the result is too short")
     health, debt, whole = (unsigned(words, at) for at in range(3))
     return LoanReading(health * PPM // _WAD, debt, whole)
 
@@ -169,8 +176,8 @@ def read_loan(connection: Connection, terms: StandbyTerms) -> LoanReading:
 def read_balance(connection: Connection, chain: ChainSpec, order: bytes) -> standby.LockBalance:
     """Return the state of a lock."""
     contract = connection.address(chain, CONTRACT)
-    return standby.LockBalance.decode(
-        connection.call(chain.id, contract, standby.balance_data(order))
+    return connection.read_struct(
+        chain.id, contract, standby.balance_data(order), standby.LockBalance.decode
     )
 
 

@@ -168,8 +168,7 @@ def withdrawal_of(
     chain: ChainSpec, token: Token, amount: int, to: bytes, receipt: MinedTransaction
 ) -> Withdrawal:
     """Return the withdrawal that a transaction requested."""
-    event = topic("Vault", "WithdrawRequested")
-    log = next(log for log in receipt.logs if log.topics[0] == event)
+    log = receipt.log(topic("Vault", "WithdrawRequested"))
     return Withdrawal(
         chain.id, hex_of(log.address), symbol_text(token.asset), amount, to_checksum_address(to),
         receipt.transaction, receipt.block, unsigned(log.data, 2),

@@ -6,10 +6,15 @@ from unittest.mock import Mock
 import pytest
 
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.log_ranges import raw_logs
+from keeper.chain.log_ranges import read_logs
 from keeper.chain.rpc import RpcError
 
 REFUSAL = "eth_getLogs is limited to a 10 block range"
+
+
+async def logs_from(call, first, last):
+    endpoints = SimpleNamespace(first_answer=lambda action: action(SimpleNamespace(call=call)))
+    return await read_logs(endpoints, {}, first, last, list)
 
 
 def blocks_of(query):
@@ -26,7 +31,7 @@ async def test_every_block_is_read_once(limit, most_calls):
             raise RpcError("node", -32602, REFUSAL)
         return list(calls[-1])
 
-    assert await raw_logs(SimpleNamespace(call=call), {}, 7, 1_006) == list(range(7, 1_007))
+    assert await logs_from(call, 7, 1_006) == list(range(7, 1_007))
     assert len(calls) <= most_calls
 
 
@@ -40,7 +45,7 @@ async def test_the_range_grows_again_after_a_block_with_many_logs():
         widths.append(len(blocks))
         return []
 
-    await raw_logs(SimpleNamespace(call=call), {}, 0, 30)
+    await logs_from(call, 0, 30)
     assert widths == [1, 2, 4, 8, 16]
 
 
@@ -50,7 +55,7 @@ async def test_an_endpoint_that_refuses_every_range_is_reported(message):
         raise RpcError("node", -32602, message)
 
     with pytest.raises(RpcError, match=message):
-        await raw_logs(SimpleNamespace(call=call), {}, 0, 99)
+        await logs_from(call, 0, 99)
 
 
 def test_a_span_that_shrank_in_an_outage_is_not_called_a_limit_of_the_provider():

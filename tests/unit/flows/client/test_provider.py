@@ -16,6 +16,7 @@ from keeper.common.errors import RemoteFault, UnreachableError
 from keeper.common.store import Store
 from keeper.devnet.hyperliquid.server import serve
 from keeper.flows import certified_state
+from keeper.flows.client import OutcomeUnknownError
 from keeper.flows.client.connection import Connection
 from keeper.settings.network import ChainSpec
 from keeper.snapshot.decisions import CutBlock
@@ -74,6 +75,39 @@ async def test_the_traders_client_fails_over_from_unusable_responses_and_urls():
     assert "the text after #" in caught.value.what
     assert "SECRETKEY" not in str(caught.value)
     assert ["0xaa"] in params
+
+
+@pytest.mark.parametrize("bad", [None, [None], "0xzz", {"number": "0x1"}])
+def test_an_answer_that_cannot_be_decoded_is_a_failure_of_its_endpoint(bad):
+    good = {
+        "eth_getLogs": [],
+        "eth_call": "0x01",
+        "eth_getBalance": "0x5",
+        "eth_getBlockByNumber": {"number": "0x1", "timestamp": "0x2"},
+        "eth_getTransactionReceipt": {"status": "0x1", "blockNumber": "0x1", "logs": []},
+    }
+
+    def answer(path, request):
+        result = (good if path == "/good" else dict.fromkeys(good, bad)).get(
+            request["method"], "0x1"
+        )
+        return 200, {"id": request["id"], "result": result}
+
+    reads = [
+        lambda link: link.watch(1, bytes(20), [], 0)() == [],
+        lambda link: link.call(1, bytes(20), b"") == b"\1",
+        lambda link: link.gas_balance(1) == 5,
+        lambda link: link.head(1).timestamp == 2,
+    ]
+    with serve(answer) as url:
+        for read in reads:
+            with pytest.raises(UnreachableError):
+                read(connection_to(f"{url}/bad"))
+            assert read(connection_to(f"{url}/bad", f"{url}/good"))
+        receipt = connection_to(f"{url}/bad", f"{url}/good").receipt
+        if bad:  # null means that the transaction is not mined
+            with pytest.raises(OutcomeUnknownError, match="lacks its event"):
+                receipt(1, "0xaa").log(bytes(32))
 
 
 def test_the_traders_client_keeps_a_log_range_that_the_provider_accepts():

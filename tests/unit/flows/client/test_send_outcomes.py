@@ -116,7 +116,9 @@ def test_a_resumed_step_accepts_the_faster_copy_that_it_finds(chain, connection,
     copy = SimpleNamespace(transaction=b"\xcc")
     monkeypatch.setattr(Connection, "run", run)
     monkeypatch.setattr(Connection, "account", bytes(32))
-    monkeypatch.setattr(Connection, "request", lambda _self, _chain, method, *_: answers[method])
+    monkeypatch.setattr(
+        Connection, "request", lambda _self, _chain, method, *_, decode: decode(answers[method])
+    )
     monkeypatch.setattr(Connection, "watch", lambda *_: lambda: [copy])
     monkeypatch.setattr(Connection, "receipt", lambda _self, _chain, transaction: transaction)
     with pytest.raises(StillPendingError):
