@@ -43,6 +43,7 @@ from keeper.guard.quotes import (
     ORDER_IDLE_S,
     ORDER_NEAR_S,
     ORDER_RETRY_S,
+    ROUTE_RETRY_S,
     RouteQuotes,
     retry_s,
 )
@@ -95,6 +96,8 @@ class OrderFunding:
         """The transfers that have a record, so that they are not recorded again."""
         self._searches: dict[bytes, tuple[Rescue, int]] = {}
         """The foreign transfers whose transaction is unknown, with their chain's time."""
+        self._search_times: dict[bytes, tuple[float, float]] = {}
+        """By id, the monotonic times of the first search and of the next."""
         self._departures: dict[bytes, bytes] = {}
         self._left_before: dict[bytes, int] = {}
         """By id of an open rescue, what was left of its order's total limit when it began."""
@@ -301,7 +304,8 @@ class OrderFunding:
                 progress[rescue_id] = entry = self._followed(entry)
                 if entry.phase in (Phase.DONE, Phase.FAILED):
                     self._tracker.forget(entry.rescue)
-                    for known in (self._searches, self._departures, self._left_before):
+                    searches = self._searches, self._search_times, self._departures
+                    for known in (*searches, self._left_before):
                         known.pop(rescue_id, None)
         # Another loan's attempt with the same number may have failed, and cleared `_recorded`.
         live = [one for one in progress.values() if one.phase not in (Phase.REVERTED, Phase.FAILED)]
@@ -377,9 +381,13 @@ class OrderFunding:
         """
         for rescue, sent_s in list(self._searches.values()):
             chain = self._balances.chains[rescue.chain]
-            if rescue.id not in self._departures and (
-                found := await transfers.find_departure(chain, rescue, sent_s)
-            ):
+            now = self._balances.now()
+            first_at, due_at = self._search_times.get(rescue.id, (now, now))
+            if rescue.id in self._departures or now < due_at:
+                continue
+            pause_s = min((now - first_at) / 2, ROUTE_RETRY_S)  # a search takes about seven calls
+            self._search_times[rescue.id] = first_at, now + pause_s
+            if found := await transfers.find_departure(chain, rescue, sent_s):
                 self._departures[rescue.id] = found
 
     def awaits_first_rehearsal(self) -> bool:
