@@ -379,6 +379,13 @@ class CliSender:
                 doubt = "the endpoints lag behind the chain" if lags else ""
             except RemoteFault as fault:
                 doubt = str(fault)
+        if rejection is Rejection.NONCE_USED:
+            # `known` reads an endpoint's error as no, such as geth's while it is indexing.
+            try:
+                if any(await self.chain.receipts([keccak(raw)])):
+                    return True
+            except RemoteFault as fault:
+                doubt = str(fault)
         if doubt:
             detail = f"the result of the broadcast is unknown: {refusal.detail}; {doubt}"
             raise RemoteFault(refusal.culprit, Reason.ENDPOINT_DOWN, detail)

@@ -216,6 +216,20 @@ async def test_a_transaction_that_a_gateway_delivered_and_then_refused_is_not_si
     assert await owner.send([DEPOSIT]) == ["0x" + keccak(raw).hex() for raw in ledger.pool]
 
 
+@pytest.mark.parametrize("has_receipts", [True, False])
+async def test_a_used_nonce_is_not_signed_again_if_lookups_miss_a_mined_transaction(
+    owner, ledger, autojump_clock, has_receipts
+):
+    """A node that is still indexing answers lookups with an error, which `known` reads as no."""
+    ledger.arrives, ledger.lookups, ledger.disagree = True, [None] * 99, int(not has_receipts)
+    ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "nonce too low")]
+    if not has_receipts:
+        with pytest.raises(RemoteFault, match="unknown"):
+            await owner.send([DEPOSIT])
+    await owner.send([DEPOSIT])
+    assert len(ledger.pool) == 1
+
+
 async def test_a_passing_refusal_is_outlasted_and_a_lasting_one_is_reported(
     owner, ledger, autojump_clock
 ):
@@ -273,11 +287,12 @@ async def test_a_nonce_gap_ends_the_wait_unless_the_endpoints_lag(
 
 
 async def test_a_refusal_that_cannot_be_confirmed_keeps_the_note(owner, ledger, autojump_clock):
-    ledger.arrives = True
+    ledger.arrives, ledger.mines = True, False
     ledger.lookups = [None, *[RemoteFault("endpoints", Reason.ENDPOINT_DOWN, "HTTP 503")] * 99]
     ledger.faults = [RemoteFault("endpoints", Reason.TX_REFUSED, "nonce too low")]
     with pytest.raises(RemoteFault, match="unknown"):
         await owner.send([DEPOSIT])
+    ledger.mines = True
     await owner.send([DEPOSIT])
     assert len(ledger.pool) == 1
 
