@@ -87,7 +87,9 @@ def running_chains(
 def reverting(client: Client) -> Iterator[None]:
     """Undo everything that happens on the chains inside the block."""
     connection = client.connection
-    marks = {chain.id: connection.request(chain.id, "evm_snapshot") for chain in connection.chains}
+    marks: dict[ChainId, str] = {
+        chain.id: connection.request(chain.id, "evm_snapshot") for chain in connection.chains
+    }
     yield
     for chain, mark in marks.items():
         connection.request(chain, "evm_revert", mark)

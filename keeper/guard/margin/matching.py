@@ -70,11 +70,10 @@ class GroupStatus:
     closed: bool = False
 
     def until(self, now_s: int) -> "GroupStatus":
-        """Return the status without times in the future, as after the clock was set back."""
+        """Return the status without waits that begin in the future, as after a clock jump."""
         return replace(
             self,
             open_since_s=self.open_since_s and min(self.open_since_s, now_s),
-            matched_at_s=min(self.matched_at_s, now_s),
             sighting=self.sighting if self.sighting and self.sighting[0] <= now_s else None,
         )
 
@@ -318,13 +317,19 @@ class _Match:
         ordered = sum(
             rescue.amount
             for rescue in self.reductions
-            if rescue.account in self.small.keys
-            and (rescue.ended_s or self.inputs.now_s) >= self.previous.matched_at_s
+            if rescue.account in self.small.keys and self._is_since_match(rescue)
         )
         shrunk = Decimal(self.group.matched_ppm) / PPM - self.small.scale
         return ordered > 0 and (
             self.small.value(shrunk, self.price) <= ordered * FILL_TOLERANCE + self.band
         )
+
+    def _is_since_match(self, rescue: Rescue) -> bool:
+        matched_at_s, now_s = self.previous.matched_at_s, self.inputs.now_s
+        ended_s = rescue.ended_s or now_s
+        if matched_at_s > now_s:  # the clock was set back since
+            return ended_s >= matched_at_s or ended_s <= now_s
+        return matched_at_s <= ended_s <= now_s
 
     def _is_confirmed(self, seen_s: int) -> bool:
         inputs = self.inputs

@@ -119,7 +119,30 @@ def test_a_reduction_waits_for_a_loan_whose_order_can_sell_nothing():
     assert waits((50, -50), Usage(), capacity=0, threshold_ppm=800_000)
 
 
-def test_times_from_before_the_clock_was_set_back_count_as_now():
-    later = NOW_S + 8 * 3_600
-    status = GroupStatus(PAIR, open_since_s=later, matched_at_s=later, sighting=(later, Decimal(1)))
-    assert status.until(NOW_S) == GroupStatus(PAIR, open_since_s=NOW_S, matched_at_s=NOW_S)
+LATER_S = NOW_S + 8 * 3_600
+
+
+def test_waits_from_before_the_clock_was_set_back_begin_again():
+    status = GroupStatus(PAIR, open_since_s=LATER_S, sighting=(LATER_S, Decimal(1)))
+    assert status.until(NOW_S) == GroupStatus(PAIR, open_since_s=NOW_S)
+
+
+@pytest.mark.parametrize(
+    ("matched_at_s", "ended_s", "follows"),
+    [(LATER_S, NOW_S - 1, True), (LATER_S, LATER_S + 1, True), (NOW_S - 3, LATER_S, False)],
+)
+def test_only_a_reduction_since_the_last_match_is_followed_at_once(matched_at_s, ended_s, follows):
+    accounts, readings = {}, {}
+    for leg, size in zip(PAIR.legs, (50, -40), strict=True):
+        holding = MarginHolding("ETH", "ETH", Decimal(size), Decimal(2_000))
+        state = MarginState(MarginAccount(leg.venue, "", (holding,), Decimal(50_000)))
+        own = tuple(state.reductions())
+        accounts[leg.account] = PlannedAccount(GuardSettings(0, AUTO, 0), state, own, Usage())
+        readings[leg.account] = AccountReading(state, (), own)
+    sale = Rescue(b"id", b"s", RescueMethod.UNWIND, 20_000 * USD, 0, "", ended_s - 1, 1)
+    inputs = HedgeInputs(
+        NOW_S, readings, accounts, [sale.ended(RescueState.DONE, ended_s, "")],
+        {PAIR.id: GroupStatus(PAIR, matched_at_s=matched_at_s)},
+    )  # fmt: skip
+    _, decisions, _ = plan_hedged(accounts, {}, [PAIR], inputs)
+    assert bool(decisions[b"l"].actions) is follows
