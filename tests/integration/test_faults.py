@@ -78,6 +78,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("swap-order", "http-429@base-2@eth_getTransactionReceipt@20+60"),
         ("trader", "full-disk@venue@eth_chainId@20+60"),
         ("standby", "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60"),
+        ("standby", "clock-behind@*@*@19+0"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
         ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
     ],

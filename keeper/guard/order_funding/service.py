@@ -365,7 +365,8 @@ class OrderFunding:
         if rescue.departure or rescue.id in self._departures:
             departure = rescue.departure or self._departures[rescue.id]
             return replace(entry, rescue=rescue.changed(departure=departure))
-        if self._clock() - rescue.began_s > SEARCH_S:
+        now = self._balances.now()  # a jump of the wall clock must not end the search
+        if now - self._search_times.setdefault(rescue.id, (now, now))[0] > SEARCH_S:
             return RescueProgress(
                 rescue, Phase.FAILED, detail="the logs do not show its transaction"
             )
