@@ -15,13 +15,13 @@ from keeper.transactions.broadcaster import Hints, TaskBroadcaster
 from keeper.transactions.fees import FeeOffer
 from keeper.transactions.ledger import LedgerTask, SignedTransaction, TransactionLedger
 from keeper.transactions.preparation import PreparedTransaction, Preparer
-from keeper.transactions.progress import retry_s
 from keeper.transactions.request import Status, TaskState, deadline_passed
 
 _MAX_SIMULATION_AGE_S = 2.0
 """An older simulation is repeated before signing."""
-_MIN_PRICED_OUT_S = 3.0
-"""The least time between two preflights of unaffordable tasks while the base fee stays high."""
+_PRICED_OUT_S = 10.0
+"""The time between two preflights of unaffordable tasks, unless the base fee falls or a task
+changes its state. They show a new balance."""
 _FOREIGN_WAIT_BLOCKS, _FOREIGN_WAIT_S = 2, 2
 """The least time that signing waits for a command's pending transaction of the same account.
 Using the nonce after it instead would leave a gap for good if that transaction were dropped."""
@@ -39,9 +39,9 @@ class PlannedTasks:
         self._preparer, self._ledger = preparer, ledger
         self._foreign = -1, 0, 0
         """A pending nonce above ours, and the number and time of the block that first showed it."""
-        self._priced_out: tuple[frozenset[bytes], int, float, float] | None = None
-        """The unsigned tasks if all were too expensive, the base fee then, since when that has been
-        so, and the time of their next preflight."""
+        self._priced_out: tuple[dict[bytes, TaskState], int, float] | None = None
+        """The open tasks if all unsigned ones were too expensive, the base fee then, and the time
+        of their next preflight."""
 
     def take_prepared(self, tasks: Sequence[LedgerTask]) -> dict[bytes, PreparedTransaction]:
         """Return the submitters' simulations that are still fresh, and use them up."""
@@ -79,10 +79,10 @@ class PlannedTasks:
         """Return whether the head alone shows that another preflight is not worth its calls yet."""
         if self._priced_out is None:
             return False
-        keys, base_fee, _, retry_at = self._priced_out
+        states, base_fee, retry_at = self._priced_out
         unsigned = [task.request for task in tasks if not task.attempts]
         return (
-            {request.key for request in unsigned} == keys
+            {task.request.key: task.state for task in tasks} == states
             and 10 * head.base_fee > 9 * base_fee
             and trio.current_time() < retry_at
             and not any(
@@ -160,11 +160,11 @@ class PlannedTasks:
                 self._progress.obstruct(task, Reason.ENDPOINT_DOWN, str(preflight.simulation))
             elif offer is not None:
                 self._progress.obstruct(task, None)
-        since = self._priced_out[2] if self._priced_out else trio.current_time()
-        keys, self._priced_out = frozenset(task.request.key for task in unsigned), None
+        self._priced_out = None
         if is_priced_out and not signed:
-            retry_at = trio.current_time() + max(retry_s(since), _MIN_PRICED_OUT_S)
-            self._priced_out = keys, max(head.base_fee, market.base), since, retry_at
+            states = {task.request.key: task.state for task in tasks}
+            base_fee = max(head.base_fee, market.base)
+            self._priced_out = states, base_fee, trio.current_time() + _PRICED_OUT_S
         if not signed:
             return
         await self._journal.write(*signed.values())

@@ -19,8 +19,8 @@ from keeper.transactions.request import Obstacle, SenderRole, TaskOutcome, TaskS
 log = structlog.get_logger(__name__)
 
 _MAX_RETRY_S = 10.0
-"""A failed round, a lost transaction, or a task that is too expensive is tried again at doubling
-intervals, and at least this often."""
+"""A failed round, a lost transaction, or a signed task that is too expensive is tried again at
+doubling intervals, and at least this often."""
 _STALL_S = 15.0
 """A sender is stalled once a task has been overdue, or has had an obstacle, for this long."""
 
