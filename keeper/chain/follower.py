@@ -140,7 +140,9 @@ class ChainFollower:
     @property
     def block_s(self) -> float:
         """Return the shortest recent time between blocks, 0 before it is known."""
-        return min(self._block_times_s, default=0.0)
+        shortest = min(self._block_times_s, default=0.0)
+        may_be_outage = len(self._block_times_s) == 1 and shortest >= self._stall_s
+        return 0.0 if may_be_outage else shortest
 
     @property
     def is_final_due(self) -> bool:

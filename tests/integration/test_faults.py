@@ -79,6 +79,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("trader", "full-disk@venue@eth_chainId@20+60"),
         ("standby", "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60"),
         ("standby", "clock-behind@*@*@19+0"),
+        ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
         ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
     ],
