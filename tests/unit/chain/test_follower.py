@@ -92,3 +92,28 @@ async def test_finality_resumes_soon_after_a_chain_halt(
     assert head is not None
     assert final is not None
     assert head.ref.number - final.ref.number <= 4
+
+
+class ResumingChain(Blocks):
+    """A chain that makes no block for the first minute, and then one in every interval."""
+
+    OUTAGE_S = 60
+
+    def at(self, number: int) -> Header:
+        header, pause_s = super().at(number), self.OUTAGE_S * (number > BEFORE)
+        return replace(header, timestamp=Timestamp(header.timestamp + pause_s))
+
+    async def head(self, level: Level = Level.UNSAFE) -> Header:
+        return self.at(BEFORE + int(max(0, trio.current_time() - self.OUTAGE_S) / self.block_s))
+
+
+async def test_an_outage_at_the_start_is_not_taken_for_the_block_time(autojump_clock):
+    chain = ResumingChain(2.0)
+    follower = ChainFollower(CHAIN, chain, DepthFinality(2))
+
+    async def emit(event: ChainEvent) -> None: ...
+
+    with trio.move_on_after(chain.OUTAGE_S + 11):
+        await follower.run(emit)
+    assert follower.tracker.head == chain.at(BEFORE + 5)
+    assert follower.block_s == pytest.approx(chain.block_s, abs=0.5)
