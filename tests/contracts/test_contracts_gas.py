@@ -56,7 +56,7 @@ def test_a_plan_prices_gas_by_the_chains_schedule(amsterdam: bool, gas: int) -> 
         {"blockAccessListHash": "0x01"} if amsterdam else {}
     )
     answers = {"eth_getBlockByNumber": block, "eth_gasPrice": hex(10**9)}
-    connection = SimpleNamespace(request=lambda chain, method, *_: answers[method])
+    connection = SimpleNamespace(request=lambda chain, method, *_, decode: decode(answers[method]))
     connection.head = partial(Connection.head, connection)
     prices = {symbol("ETH-USD"): 1_000 * 10**8}
     assert gas_cost(connection, SimpleNamespace(id=1), "order", prices) == gas

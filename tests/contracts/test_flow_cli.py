@@ -19,6 +19,7 @@ from keeper.common.abi import word
 from keeper.common.errors import ConfigError, KeyFileError
 from keeper.common.store import Store
 from keeper.common.units import ChainId, symbol
+from keeper.contracts import topic
 from keeper.contracts.order import OnchainOrder, OrderTerms
 from keeper.contracts.port import Call
 from keeper.contracts.records.escrow import Flow
@@ -150,7 +151,8 @@ def home(
 
         def transact(client, chain, calls, _):
             payer = next(key for key in KEYS if address_of(key) == client.owner)
-            return [MinedTransaction(name, 0, ()) for name in send(None, chain, payer, calls)]
+            logs = (SimpleNamespace(topics=(topic("Perps", "Ordered"),), data=bytes(32)),)
+            return [MinedTransaction(name, 0, logs) for name in send(None, chain, payer, calls)]
 
         def balance(_, chain, token, owner):
             return test_home.net.envs[chain - FIRST].call("DevToken", "balanceOf", owner).value

@@ -16,8 +16,9 @@ from keeper.common.store import Store
 from keeper.common.units import BlockNumber, ChainId
 from keeper.contracts.records.compaction import COMPACTION_TOPIC
 from keeper.contracts.records.vault import ACCOUNT_OWNER_TOPIC, BALANCE_TOPIC
-from keeper.flows.standing.margin_table import AccountOwner, account_of, address_of
+from keeper.flows.standing.margin_table import AccountOwner, address_of
 from keeper.network.status.owner_keys import OwnerKeyStore
+from keeper.settings.network import account_id
 from tests.support.sealed_accounts import trader
 from tests.support.snapshots import CHAIN, SPEC, VAULT
 
@@ -115,8 +116,8 @@ class Vault:
 
 async def test_only_a_key_that_owns_the_account_is_kept(autojump_clock: Any) -> None:
     alice, bob = (trader(number).public_key.format() for number in (1, 2))
-    own_account = account_of(SPEC.id, address_of(alice), 2)
-    other = account_of(SPEC.id, address_of(bob), 0)
+    own_account = account_id(SPEC.id, address_of(alice), 2)
+    other = account_id(SPEC.id, address_of(bob), 0)
     chain = Vault([(own_account, address_of(alice), alice), (other, address_of(bob), alice)])
     newest = SimpleNamespace(table=EMPTY_TABLE, number=9, hash=bytes(32))
     watcher: Any = SimpleNamespace(index=SimpleNamespace(newest=newest))

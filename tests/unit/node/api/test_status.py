@@ -84,6 +84,7 @@ def test_a_follower_exports_its_final_and_sealed_views() -> None:
     follower: Any = FollowerWork.__new__(FollowerWork)
     follower.parts = follower._keygen = follower.snapshots = Mock()
     follower.auction = follower.award_runner = follower.routing = Mock()
+    follower.decision_relayer = Mock()
     follower._gauges, follower.state = ViewGauges(metrics), SimpleNamespace(sealed_view=8)
     follower._on_final(SimpleNamespace(header=SimpleNamespace(view=9)))
     follower._on_seal(8)
