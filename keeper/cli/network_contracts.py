@@ -128,7 +128,12 @@ async def argument_changes(
         if actual != wanted
     ]
     today = await existing_contracts(client, planned)
+    if not {*today.feeds, *plan.ledger_feeds(chain.id)}.issuperset(chain.feeds):
+        changes.append(f"chain {chain.id} lists a feed or a heartbeat that the plan does not have")
     for token, price in zip(today.tokens, today.prices, strict=True):
+        if any(own.address == token.address and own != token for own in chain.tokens):
+            name = symbol_text(token.asset)
+            changes.append(f"{name} on chain {chain.id} is listed with another name or decimals")
         low, high = sorted((price, published.prices.get(token.asset, price)))
         if high > MAX_PRICE_RATIO * low:
             changes.append(
@@ -213,6 +218,10 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         "committee_size": (plan.committee_size, spec.committee_size),
         "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
     }
+    if any(chain.arguments for chain in spec.chains):  # earlier releases had other values
+        pairs["generation"] = GENERATION_2, spec.generation
+        pairs["rule_set"] = max(3, spec.rule_set), spec.rule_set
+        pairs["folds"] = True, all(chain.folds for chain in spec.chains)
     if spec.generation == GENERATION_2:  # generation 1 counts its timelock in blocks
         timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
         pairs["timelock_s"] = plan.timelock_s, timelock

@@ -5,7 +5,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.units import symbol
 from keeper.network.deploy.contracts import ExistingContracts
 from keeper.network.deploy.network_plan import ChainPlan
-from keeper.settings.feed_check import wrong_token
+from keeper.settings.feed_check import wrong_decimals, wrong_token
 from keeper.settings.network import Feed, Token
 from keeper.settings.parameters import Parameters
 
@@ -50,7 +50,8 @@ async def checked_tokens(client: EvmChain, plan: ChainPlan, parameters: Paramete
     """Return each token's name in the plan, with the symbol and decimals that it reports.
 
     Raises:
-        ConfigError: an address is not a token or not a feed, or a token is another known asset.
+        ConfigError: an address is not a token or not a feed, or a token is another known asset or
+            has other decimals than the parameter set.
     """
     from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
@@ -60,6 +61,9 @@ async def checked_tokens(client: EvmChain, plan: ChainPlan, parameters: Paramete
         own_symbol = await call_getter(w3, token.address, "symbol", "string")  # optional in ERC-20
         if wrong := wrong_token(parameters.margin, planned.symbol, own_symbol or ""):
             raise ConfigError(wrong, where=f"chain {plan.id}", remedy="correct its address")
+        if wrong := wrong_decimals(parameters.margin, token.asset, token.decimals):
+            remedy = "remove the token, or give it an asset of its own in a file as `set`"
+            raise ConfigError(wrong, where=f"chain {plan.id}", remedy=remedy)
         reported = f"the symbol {own_symbol[:40]!r}" if own_symbol else "no symbol"
         parts.append(f"{planned.symbol} has {reported} and {token.decimals} decimals")
     return "; ".join(parts) or "none"

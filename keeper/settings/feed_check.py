@@ -30,6 +30,20 @@ def wrong_token(margin: MarginParameters, name: str, own_symbol: str) -> str:
     return f"the token given as {name} has the symbol {own_symbol!r}"
 
 
+def wrong_decimals(margin: MarginParameters, asset: bytes, decimals: int) -> str:
+    """Return why margins would misvalue a token with these decimals, or an empty text.
+
+    A balance enters the margin unscaled, and is valued with the decimals of its asset.
+    """
+    known = margin.asset_of.get(asset)
+    if known is None or known.decimals == decimals:
+        return ""
+    return (
+        f"{symbol_text(asset)} has {decimals} decimals, but the parameter set values it with"
+        f" {known.decimals}"
+    )
+
+
 def wrong_feed(margin: MarginParameters, name: str, description: str, price_e8: int) -> str:
     """Return why a feed cannot be the dollar price of an asset or market, or an empty text.
 

@@ -12,15 +12,23 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
+from keeper.chain.evm.connect import with_chain
 from keeper.cli import network as network_cli
 from keeper.cli import network_contracts
 from keeper.cli.main import app
-from keeper.cli.network_contracts import breaker_changes, committee_row, first_epoch
+from keeper.cli.network_contracts import (
+    argument_changes,
+    breaker_changes,
+    committee_row,
+    first_epoch,
+    plan_changes,
+)
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.records.committee import committee_of
 from keeper.devnet.chains import Anvil
+from keeper.network.deploy import network_plan
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.epoch.ceremony import terms_of
 from keeper.settings import network
@@ -47,12 +55,12 @@ async def invoke(*arguments: str, code: int = 0) -> str:
 
 
 async def others(
-    anvil: Anvil, name: str = "USDC", dollars: int = 1, token: str = "USDC"
+    anvil: Anvil, name: str = "USDC", dollars: int = 1, token: str = "USDC", decimals: int = 6
 ) -> tuple[str, str]:
     """Put a token and a feed on a chain, as somebody else's."""
     wallet = BatchSender(anvil.rpc, anvil.chain, anvil.key(5))
     made, feed = await wallet.send(
-        BatchCall(None, deploy_data("DevToken", "A token", token, 6)),
+        BatchCall(None, deploy_data("DevToken", "A token", token, decimals)),
         BatchCall(None, deploy_data("DevFeed", name, dollars * 10**8)),
     )
     assert made.contract is not None
@@ -168,6 +176,28 @@ async def looser_limits_are_named(hub, spec):
     ]
 
 
+async def an_edited_descriptor_is_named(hub, spec, file):
+    plan, chain = network_plan.read(file), spec.chain(HUB)
+    planned = next(one for one in plan.chains if one.id == HUB)
+    edited = replace(
+        chain,
+        tokens=tuple(replace(token, decimals=18) for token in chain.tokens),
+        feeds=tuple(replace(feed, heartbeat_s=10**9) for feed in chain.feeds),
+    )
+
+    async def changes(client):
+        older = replace(spec, rule_set=1, generation=1)
+        named = await argument_changes(client, plan, edited, planned)
+        return named + await plan_changes(client, plan, older)
+
+    assert await with_chain([hub.url], HUB, changes) == [
+        f"chain {HUB} lists a feed or a heartbeat that the plan does not have",
+        f"USDC on chain {HUB} is listed with another name or decimals",
+        "generation is 1, not 2",
+        "rule_set is 1, not 3",
+    ]
+
+
 async def a_founders_own_committee_is_refused(venue, spec, file):
     before, chain = await venue.rpc.call("evm_snapshot"), spec.chain(VENUE)
     founder = BatchSender(venue.rpc, venue.chain, venue.key(0))
@@ -223,7 +253,9 @@ async def test_a_network_is_deployed_from_one_file(
         _, coin_feed = await others(hub, "BTC / USD", 90_000)
         text += f'[chains.900]\nledger = "bitcoin-signet"\nfeed = "{coin_feed}"\n'
         ether, _ = await others(venue, token="WETH")
+        wide, _ = await others(venue, decimals=18)
         for wrong, cause in (
+            (wide.join(text.rsplit(token, 1)), "USDC has 18 decimals, but the parameter set"),
             (text.replace(feed, dollar_feed), "the feed of ETH-USD describes itself as 'USDC'"),
             (text.replace(token, dollar_feed), "is not an ERC-20 token"),
             (ether.join(text.rsplit(token, 1)), "the token given as USDC has the symbol 'WETH'"),
@@ -255,6 +287,7 @@ async def test_a_network_is_deployed_from_one_file(
         assert "USDC has the symbol 'USDC' and 6 decimals" in verified
         assert "WARNING" not in verified
         await looser_limits_are_named(hub, spec)
+        await an_edited_descriptor_is_named(hub, spec, file)
         await a_founders_own_committee_is_refused(venue, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": None})

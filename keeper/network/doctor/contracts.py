@@ -1,8 +1,8 @@
 """`keeper doctor`: check the contracts that network.json lists for a chain, and the keeper's bond.
 
 Each contract must have code of a known release, at the address that its arguments give.
-The checks also cover the circuit breaker, the
-price feeds and, on the hub, the cost of taking over the committee.
+The checks also cover the circuit breaker, the price feeds, the tokens and, on the hub, the cost of
+taking over the committee.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -19,7 +19,7 @@ from keeper.contracts.releases import release_of
 from keeper.margin.breaker import GLOBAL_SCOPE, BreakerLevel, RestrictedAction
 from keeper.network.deploy.creation import Arguments
 from keeper.network.deploy.provenance import UNPROVEN, creation_fault
-from keeper.network.doctor.feeds import check_feeds
+from keeper.network.doctor.feeds import check_feeds, check_tokens
 from keeper.network.doctor.releases import check_releases
 from keeper.network.doctor.seats import seat_cost
 from keeper.network.epoch.waits import date_text
@@ -74,6 +74,7 @@ async def check_contracts(
         findings.append(grade_breaker(chain.id, levels, paused))
     if chain.contracts:
         findings += await check_feeds(spec, chain, partial(_read, call))
+        findings += await check_tokens(spec, chain, partial(_read, call))
     if chain.id == spec.hub and sizes.get("Bonds") and sizes.get("Committee"):
         findings += await seat_cost(spec, partial(_read, call), read_bonds, POSTED_BONDS_TIMEOUT_S)
     bonds = chain.contract("Bonds")

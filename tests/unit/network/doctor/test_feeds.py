@@ -1,4 +1,4 @@
-"""The doctor warns of a feed that prices another asset."""
+"""The doctor finds a feed that prices another asset, and a token with other decimals."""
 
 from dataclasses import replace
 
@@ -6,8 +6,9 @@ import pytest
 
 from keeper.chain.rpc import RpcError
 from keeper.common.units import symbol
-from keeper.network.doctor.feeds import check_feeds
-from keeper.settings.network import Feed
+from keeper.network.doctor.feeds import check_feeds, check_tokens
+from keeper.node.doctor.finding import Grade
+from keeper.settings.network import Feed, Token
 from keeper.settings.parameters import Parameters
 from tests.support.clearing_model import NETWORK, A, B
 
@@ -23,3 +24,17 @@ async def test_a_feed_without_a_description_is_judged_by_its_price(dollars, warn
         return (18,) if function == "decimals" else (1, dollars * 10**18, 0, 0, 1)
 
     assert len(await check_feeds(spec, chain, read)) == warnings
+
+
+@pytest.mark.parametrize(
+    ("listed", "actual", "fails"), [(6, 6, 0), (18, 18, 1), (6, 18, 1), (18, 6, 1)]
+)
+async def test_a_token_needs_the_decimals_of_its_listing_and_its_asset(listed, actual, fails):
+    spec = replace(NETWORK, parameters=Parameters.devnet([A, B]).encode())
+    chain = replace(spec.chain(A), tokens=(Token(symbol("USDC"), b"\1" * 20, listed),))
+
+    async def read(address, name, function):
+        return (actual,)
+
+    findings = await check_tokens(spec, chain, read)
+    assert [finding.grade for finding in findings] == [Grade.FAILURE] * fails
