@@ -107,7 +107,7 @@ def advance(
     if wait:
         return state
     try:
-        refusal = refused_change(current, _proposed(raw, rule_set))
+        refusal = refused_change(current, _proposed(raw, rule_set), rule_set)
     except ValueError as error:
         refusal = str(error)
     if refusal is not None:

@@ -153,6 +153,16 @@ def test_identifiers_and_fixed_tables_cannot_change(other: Parameters) -> None:
     assert refused_change(BASE, other) is not None
 
 
+def test_only_a_dollar_token_can_become_a_settlement_asset() -> None:
+    usdc, usdt = BASE.margin.assets[0], symbol("USDT")
+    ether = changed("clearing", settlement_assets=(usdc.symbol, symbol("WETH")))
+    assert "settlement_assets" in (refused_change(BASE, ether) or "")
+    assert refused_change(BASE, ether, rule_set=2) is None, "a released rule set must not change"
+    listed = changed("margin", assets=(*BASE.margin.assets, replace(usdc, symbol=usdt)))
+    clearing = replace(BASE.clearing, settlement_assets=(usdc.symbol, usdt))
+    assert refused_change(BASE, replace(listed, clearing=clearing)) is None
+
+
 def test_a_market_may_be_listed() -> None:
     margin = BASE.margin
     more = changed(
