@@ -343,8 +343,10 @@ class Chain(Protocol):
         """Return how many transactions of the account are mined."""
         ...
 
-    async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Return each account's native token balance at the head."""
+    async def balances(
+        self, accounts: Sequence[bytes], at: BlockRef | None = None
+    ) -> tuple[Wei, ...]:
+        """Return each account's native token balance at a block, by default the head."""
         ...
 
     async def submit(self, raw: bytes) -> bytes:

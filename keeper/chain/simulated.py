@@ -252,10 +252,12 @@ class SimulatedChain(SimulatedNode):
         await self._begin_request()
         return self._at(at).state.nonces.get(account, 0)
 
-    async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Return each account's native token balance at the head."""
+    async def balances(
+        self, accounts: Sequence[bytes], at: BlockRef | None = None
+    ) -> tuple[Wei, ...]:
+        """Return each account's native token balance at a block, by default the head."""
         await self._begin_request()
-        balances = self._blocks[-1].state.balances
+        balances = self._at(at).state.balances
         return tuple([Wei(balances.get(account, 0)) for account in accounts])
 
     async def submit(self, raw: bytes) -> bytes:

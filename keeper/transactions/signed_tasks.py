@@ -65,7 +65,8 @@ class SignedTasks:
         actions = self._decide(pairs, None)
         if any(self._needs_balance(*step) for step in actions):
             with suppress(RemoteFault):  # a refusal then shows what the account cannot pay
-                actions = self._decide(pairs, (await self._chain.balances([self._address]))[0])
+                (balance,) = await self._chain.balances([self._address], head.ref)
+                actions = self._decide(pairs, balance)
         # One commit for all: a commit for each would take longer than a block in a backlog.
         await self._broadcaster.write_changes(
             *(action.change for *_, action in actions if isinstance(action, lifecycle.RecordChange))

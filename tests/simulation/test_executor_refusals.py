@@ -251,3 +251,22 @@ async def test_missing_receipts_alone_do_not_close_a_mined_task():
 )
 def test_rejections_are_classified(message, kind):
     assert rejection_of(message) is kind
+
+
+async def test_an_underpriced_transaction_costs_no_second_read_of_the_head(monkeypatch):
+    async with rig() as at, trio.open_nursery() as nursery:
+        await fund(at, 5)
+        nursery.start_soon(at.executor.submit, make_request(1))
+        await sent(at, make_request(1))
+        blocks, balances = [], at.chain.balances
+
+        async def recorded(accounts, block=None):
+            blocks.append(block)
+            return await balances(accounts, block)
+
+        monkeypatch.setattr(at.chain, "balances", recorded)
+        at.chain.base_fee = 20 * GWEI
+        await at.block(8)
+        assert blocks
+        assert None not in blocks
+        nursery.cancel_scope.cancel()

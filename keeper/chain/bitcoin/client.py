@@ -438,7 +438,9 @@ class BitcoinChain:
         """Raise: there are no account nonces."""
         self._unsupported("it has no nonces")
 
-    async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
+    async def balances(
+        self, accounts: Sequence[bytes], at: BlockRef | None = None
+    ) -> tuple[Wei, ...]:
         """Raise: there are no account balances."""
         self._unsupported("it has no accounts")
 

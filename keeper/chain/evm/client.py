@@ -428,11 +428,11 @@ class EvmChain:
         answer: int = await self._read_at(ref, fetch)
         return answer
 
-    async def balances(self, accounts: Sequence[bytes]) -> tuple[Wei, ...]:
-        """Return each account's native token balance at the head."""
-        return await self._balances_at(accounts, (await self.head()).ref)
-
-    async def _balances_at(self, accounts: Sequence[bytes], ref: BlockRef) -> tuple[Wei, ...]:
+    async def balances(
+        self, accounts: Sequence[bytes], at: BlockRef | None = None
+    ) -> tuple[Wei, ...]:
+        """Return each account's native token balance at a block, by default the head."""
+        ref = (await self.head()).ref if at is None else at
         requests = [
             ("eth_getBalance", [codec.to_hex(account), codec.block_parameter(ref)])
             for account in accounts
@@ -480,7 +480,7 @@ class EvmChain:
         """Return the state for signing: in one round trip with failover, otherwise by quorum."""
         if not self.endpoints.failover:
             return await preflight_at_head(
-                self, sender, transactions, views, self.pending_nonce, self._balances_at
+                self, sender, transactions, views, self.pending_nonce, self.balances
             )
         state = await preflight_at_latest(
             self.endpoints, self._headers, self._fees, sender, transactions, views
