@@ -17,13 +17,9 @@ above the one at the command's start is paid only if the user repeats the comman
 early at a nonce gap, which a reorg leaves when it drops an earlier transaction of the account.
 """
 
-import fcntl
-import json
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 
 import trio
 
@@ -31,14 +27,14 @@ from keeper.chain.evm.client import EvmChain
 from keeper.chain.port import Call, Header, Receipt, Simulation
 from keeper.chain.rejections import Rejection, rejection_of
 from keeper.common.errors import LocalError, RemoteFault
-from keeper.common.files import read_text, replace_file
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import ppm_ceil
 from keeper.transactions import fees
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.fees import Schedule
-from keeper.transactions.signer import Sender, UnsignedTransaction, call_of, nonce_of, unsigned_of
+from keeper.transactions.notes import OutcomeUnknown, PendingTransactions
+from keeper.transactions.signer import Sender, UnsignedTransaction, nonce_of, unsigned_of
 
 WAIT_S = 90.0
 """The time to wait for receipts: seven blocks of the slowest chain."""
@@ -70,111 +66,6 @@ class WouldRevert(LocalError):
     def __init__(self, reason: str, output: bytes) -> None:
         super().__init__(f"the transaction would revert: {reason}")
         self.reason, self.output = reason, output
-
-
-class OutcomeUnknown(LocalError):
-    """A call may be executed without leaving a note, so a repeat could send it again."""
-
-
-def _delete_lock(path: Path) -> None:
-    with suppress(OSError):  # the next holder can use the same file
-        path.unlink()
-
-
-class PendingTransactions:
-    """A small file of signed transactions that were not seen mined, keyed by their call."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-
-    @contextmanager
-    def lock(self, name: str) -> Iterator[None]:
-        """Be the only thread or process that makes a call. The system unlocks it if we are killed.
-
-        Each call has a lock of its own, so that a stuck transaction delays no other call. A second
-        caller does not wait, because it would then find no note and send the call again.
-
-        Raises:
-            OutcomeUnknown: another thread or process is making the call.
-        """
-        path = self._path.with_suffix(f".{name}.lock")
-        with ExitStack() as stack:
-            # In a folder that cannot be written, `put` fails too, so nothing new is sent.
-            with suppress(OSError):
-                file = os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)
-                stack.callback(os.close, file)
-                try:
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    is_ours = False
-                else:
-                    is_ours = os.fstat(file).st_nlink > 0  # the last holder deletes the file
-                if not is_ours:
-                    raise OutcomeUnknown(
-                        "another process or thread is making the same call, so this one sent"
-                        " nothing",
-                        remedy="wait for its result, or stop it and then repeat the command",
-                    )
-                stack.callback(_delete_lock, path)
-            yield
-
-    def _read(self) -> dict[str, str]:
-        """Return the notes. A damaged file is an error, because ignoring it could send twice."""
-        try:
-            rows = json.loads(read_text(self._path))
-            return {name: bytes.fromhex(raw).hex() for name, raw in rows.items()}
-        except (FileNotFoundError, NotADirectoryError):
-            return {}
-        except (OSError, ValueError, TypeError, AttributeError) as error:
-            raise LocalError(
-                f"cannot read the file of pending transactions: {error}",
-                where=str(self._path),
-                remedy="check in a block explorer whether your last command was executed, then"
-                " delete the file",
-            ) from error
-
-    def _set(self, name: str, raw: bytes | None) -> None:
-        """Add an attempt to a note, or remove the note. The lock keeps other processes' notes.
-
-        Raises:
-            LocalError: the file cannot be written.
-        """
-        try:
-            with ExitStack() as stack:
-                folder = os.open(self._path.parent, os.O_RDONLY)
-                stack.callback(os.close, folder)
-                fcntl.flock(folder, fcntl.LOCK_EX)
-                rows = self._read()
-                if raw is None:
-                    rows = {key: row for key, row in rows.items() if key.split("/")[0] != name}
-                elif raw.hex() not in rows.values():
-                    rows[f"{name}/{len(self.find(name))}" if name in rows else name] = raw.hex()
-                replace_file(self._path, json.dumps(rows, indent=2).encode() + b"\n")
-                os.fsync(folder)
-        except OSError as error:
-            raise LocalError(
-                f"cannot write the file of pending transactions: {error.strerror}",
-                where=str(self._path),
-                remedy="make it writable, or free some disk space, and repeat the command",
-            ) from error
-
-    def find(self, name: str) -> list[bytes]:
-        """Return the signed attempts of a pending call, oldest first."""
-        rows = self._read().items()
-        return [bytes.fromhex(raw) for key, raw in rows if key.split("/")[0] == name]
-
-    def calls(self) -> list[tuple[bytes, bytes]]:
-        """Return the target and data of every pending call."""
-        return [call_of(bytes.fromhex(raw)) for raw in self._read().values()]
-
-    def put(self, name: str, raw: bytes) -> None:
-        """Store an attempt before it is sent."""
-        self._set(name, raw)
-
-    def drop(self, name: str) -> None:
-        """Remove a call that has ended."""
-        if name in self._read():
-            self._set(name, None)
 
 
 _Attempts = Mapping[str, list[bytes]]

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.flows.client import Client, RefusedError, connection
-from keeper.transactions.cli_sender import PendingTransactions
+from keeper.transactions.notes import PendingTransactions
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
     HUB,

@@ -21,7 +21,8 @@ from keeper.common.units import ChainId
 from keeper.contracts import decode_result, encode_call
 from keeper.settings import config, keys
 from keeper.transactions.batch_sender import BatchCall
-from keeper.transactions.cli_sender import CliSender, PendingTransactions
+from keeper.transactions.cli_sender import CliSender
+from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Sender, sender_of
 from keeper.transactions.web3signer import NotSigned
 

@@ -13,7 +13,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.flows.client import OutcomeUnknownError, RefusedError, StillPendingError
 from keeper.flows.client.connection import Connection, ContractCall
-from keeper.transactions.cli_sender import PendingTransactions
+from keeper.transactions.notes import PendingTransactions
 from keeper.transactions.signer import Signer
 from tests.unit.transactions.test_cli_sender import FaultyChain
 
