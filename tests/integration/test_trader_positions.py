@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keeper.flows.client import Client, RefusedError, connection
+from keeper.transactions import cli_sender
 from keeper.transactions.notes import PendingTransactions
 from tests.support.anvil import anvil_binary
 from tests.support.trader_chains import (
@@ -107,6 +108,23 @@ def test_protection_spends_its_budget_then_reduces_and_reports_failure(net):
     assert sum(balance.wallet for balance in client.show().balances) == before - 10 * USD
     assert protect(3, reduce=True).state == "completed"
     assert 2 * ETH < sizes(client)[VENUE] < 2.4 * ETH  # from a health of 2 to one of 3.6
+
+
+def test_protection_does_not_reduce_again_while_its_order_is_not_mined(net, monkeypatch):
+    client, _ = net
+    client.order("ETH-USD", 4, chain=VENUE)
+    link = client.connection
+    link.request(VENUE, "evm_setAutomine", False, decode=str)
+    monkeypatch.setattr(cli_sender, "WAIT_S", 0)
+    link.timeout_s = 0
+    try:
+        for health, cause in ((4, "not mined"), (5, "earlier orders are still pending")):
+            plan = client.plan_protection(health, duration=0, reduce=True)
+            assert cause in client.execute(plan).detail
+        assert len(link.pending.calls()) == 1
+    finally:
+        link.request(VENUE, "evm_setAutomine", True, decode=str)
+        link.request(VENUE, "evm_mine", decode=str)
 
 
 @pytest.mark.parametrize("was_sent", [True, False])

@@ -256,6 +256,15 @@ class Connection(NetworkReader):
         self.progress(f"sent: {transaction}")
         return self.receipt(chain, transaction)
 
+    def has_unmined(self, chain: ChainId) -> bool:
+        """Return whether the endpoints hold a transaction of the owner that is not mined."""
+
+        def count(block: str) -> int:
+            params = hex_of(self.owner), block
+            return self.request(chain, "eth_getTransactionCount", *params, decode=codec.count)
+
+        return count("pending") > count("latest")
+
     def find_sent(
         self, chain: ChainId, calls: Sequence[ContractCall], event: bytes, first: int
     ) -> MinedTransaction | None:
@@ -264,10 +273,6 @@ class Connection(NetworkReader):
         The owner's pending transactions are awaited first. The call must emit `event` with the
         margin account as its first indexed argument.
         """
-
-        def count(block: str) -> int:
-            params = hex_of(self.owner), block
-            return self.request(chain, "eth_getTransactionCount", *params, decode=codec.count)
 
         def input_of(transaction: str) -> bytes | None:
             return self.request(
@@ -279,7 +284,7 @@ class Connection(NetworkReader):
 
         self.wait(
             f"the wallet's pending transactions on chain {chain} to be mined",
-            lambda: True if count("pending") <= count("latest") else None,
+            lambda: None if self.has_unmined(chain) else True,
             "speed them up or cancel them in the wallet, then try again",
         )
         for call in calls:

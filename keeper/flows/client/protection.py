@@ -73,10 +73,15 @@ def _round(connection: Connection, step: IntentStep, report: Callable[[str], Non
     if health is None or health >= floor:
         return ""
     problems = _deposit(connection, step, inputs, report)
+    # Asked before the account is read, so that an order that is mined meanwhile is seen.
+    is_unmined = step.terms["reduce"] and _has_unmined_order(connection, inputs)
     inputs = read_account(connection)
     health = inputs.state.health_ppm
     if health is not None and health < floor and step.terms["reduce"]:
-        problems += _reduce(connection, step, inputs)
+        if is_unmined or any(venue.pending_orders for venue in inputs.state.venues):
+            problems.append("earlier orders are still pending")
+        else:
+            problems += _reduce(connection, step, inputs)
         health = read_account(connection).state.health_ppm
     if health is None or health >= floor:
         return ""
@@ -142,10 +147,18 @@ def reduction_ppm(equity: int, requirement: int, closing_fees: int, target_ppm: 
     return max(0, min(PPM, ceil_div((scaled - equity) * PPM, scaled - closing_fees)))
 
 
+def _has_unmined_order(connection: Connection, inputs: MarginInputs) -> bool:
+    """Return whether an order that was sent earlier may still be mined, and reduce a position."""
+    targets = {to for to, _ in connection.pending.calls()} if connection.pending else None
+    return any(
+        connection.has_unmined(chain)
+        for chain in {position.chain for position in inputs.state.positions}
+        if targets is None or connection.address(connection.chain(chain), "Perps") in targets
+    )
+
+
 def _reduce(connection: Connection, step: IntentStep, inputs: MarginInputs) -> list[str]:
     state, problems, trades = inputs.state, [], []
-    if any(venue.pending_orders for venue in state.venues):
-        return ["earlier orders are still pending"]
     markets = [
         (
             perps.read_market(connection, connection.chain(position.chain), position.market),
