@@ -23,8 +23,9 @@ from keeper.common.hashing import keccak, type_hash
 from keeper.common.units import ChainId
 from keeper.settings.network import NetworkSpec
 from keeper.settings.parameters import Parameters
-from keeper.settings.parameters.change_limits import refused_change, wait_s
+from keeper.settings.parameters.change_limits import wait_s
 from keeper.settings.parameters.parameter_set import has_optional
+from keeper.settings.parameters.proposals import refused_proposal
 
 PROPOSED_TOPIC = type_hash("ParametersProposed(uint64,bytes)")
 STATE_KEY = "parameters"
@@ -107,7 +108,7 @@ def advance(
     if wait:
         return state
     try:
-        refusal = refused_change(current, _proposed(raw, rule_set), rule_set)
+        refusal = refused_proposal(current, _proposed(raw, rule_set), rule_set)
     except ValueError as error:
         refusal = str(error)
     if refusal is not None:

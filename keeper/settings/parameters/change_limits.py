@@ -5,7 +5,6 @@
     each number   |new − old| ≤ step_ppm of old, or the minimum step
     rows          keep their order; new markets, assets and chains are appended; none is removed
     identifiers   symbols, decimals, groups, chains and classes are fixed for the network
-    settlement    from rule set 3 on, a new settlement asset has the underlying of the first one
 
 The limits come from the set in force, so a proposal cannot loosen the limits that apply to it.
 
@@ -57,17 +56,9 @@ def wait_s(proposed_at: int, now: int, limits: BreakerParameters) -> int | None:
     return max(0, ready - now)
 
 
-def refused_change(old: Parameters, new: Parameters, rule_set: int = 3) -> str | None:
+def refused_change(old: Parameters, new: Parameters) -> str | None:
     """Return the reason for the first change that exceeds its limit, or None."""
-    refusal = next(_refusals("", old, new, old.breakers), None)
-    if refusal is not None or rule_set < 3:
-        return refusal
-    # Transfers value a settlement asset at one dollar, so WETH would pay one ether for each dollar.
-    before, assets = old.clearing.settlement_assets, new.margin.asset_of
-    added = new.clearing.settlement_assets[len(before) :]
-    if any(assets[asset].underlying != assets[before[0]].underlying for asset in added):
-        return "clearing.settlement_assets: a new one needs the underlying of the first"
-    return None
+    return next(_refusals("", old, new, old.breakers), None)
 
 
 def _refusals(name: str, old: object, new: object, limits: BreakerParameters) -> Iterator[str]:

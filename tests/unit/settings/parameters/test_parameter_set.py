@@ -21,6 +21,7 @@ from keeper.settings.parameters.change_limits import (
     refused_step,
     wait_s,
 )
+from keeper.settings.parameters.proposals import refused_proposal
 
 BASE = Parameters.devnet()
 LIMITS = BASE.breakers
@@ -33,6 +34,11 @@ def changed(section: str, **fields: Any) -> Parameters:
 def market(**fields: Any) -> Parameters:
     first, *rest = BASE.margin.markets
     return changed("margin", markets=(replace(first, **fields), *rest))
+
+
+def appended(table: str, **fields: Any) -> Parameters:
+    rows = getattr(BASE.margin, table)
+    return changed("margin", **{table: (*rows, replace(rows[0], **fields))})
 
 
 def test_a_set_round_trips_through_its_encoding() -> None:
@@ -156,11 +162,26 @@ def test_identifiers_and_fixed_tables_cannot_change(other: Parameters) -> None:
 def test_only_a_dollar_token_can_become_a_settlement_asset() -> None:
     usdc, usdt = BASE.margin.assets[0], symbol("USDT")
     ether = changed("clearing", settlement_assets=(usdc.symbol, symbol("WETH")))
-    assert "settlement_assets" in (refused_change(BASE, ether) or "")
-    assert refused_change(BASE, ether, rule_set=2) is None, "a released rule set must not change"
+    assert "settlement_assets" in (refused_proposal(BASE, ether, 3) or "")
+    assert refused_proposal(BASE, ether, 2) is None, "a released rule set must not change"
     listed = changed("margin", assets=(*BASE.margin.assets, replace(usdc, symbol=usdt)))
     clearing = replace(BASE.clearing, settlement_assets=(usdc.symbol, usdt))
-    assert refused_change(BASE, replace(listed, clearing=clearing)) is None
+    assert refused_proposal(BASE, replace(listed, clearing=clearing), 3) is None
+
+
+@pytest.mark.parametrize(
+    ("other", "cause"),
+    [
+        (changed("breakers", step_ppm=LIMITS.step_ppm + 1), "step_ppm"),
+        (changed("breakers", step_delay_s=LIMITS.step_delay_s - 1), "step_delay_s"),
+        (appended("chains", chain=7, transfer_minimum=2**62), "new chain"),
+        (appended("markets", symbol=symbol("USDC"), initial_ppm=1, maintenance_ppm=1), "symbol"),
+        (appended("assets", symbol=symbol("ETH-USD")), "symbol"),
+    ],
+)
+def test_the_governor_cannot_escape_the_step_limit(other: Parameters, cause: str) -> None:
+    assert cause in (refused_proposal(BASE, other, 3) or "")
+    assert refused_proposal(BASE, other, 2) is None, "a released rule set must not change"
 
 
 def test_a_market_may_be_listed() -> None:
@@ -178,7 +199,7 @@ def test_a_market_may_be_listed() -> None:
         ),
     )
     assert Parameters.decode(more.encode()) == more
-    assert refused_change(BASE, more) is None
+    assert refused_proposal(BASE, more, 3) is None
 
 
 @pytest.mark.parametrize(
