@@ -23,6 +23,7 @@ import typer
 
 from keeper.chain.evm.client import EvmChain
 from keeper.chain.evm.connect import with_chain
+from keeper.chain.port import Header, Level
 from keeper.cli import first_committee
 from keeper.cli.common.amounts import with_chain_ids
 from keeper.cli.common.keeper_api import fetch
@@ -46,9 +47,16 @@ from keeper.common.units import ChainId, symbol_text
 from keeper.network.deploy import block_timing, network_plan, plan_parameters
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contracts import deploy_chain
+from keeper.network.deploy.descriptor import (
+    finality_depth,
+    genesis_time_ms,
+    network_id,
+    network_of,
+    with_plan,
+)
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.settings import network as descriptor
-from keeper.settings.network import GENERATION_2, RULE_SETS, ChainSpec, NetworkSpec
+from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.seats import describe_takeover, takeover_cost
 from keeper.transactions.batch_sender import BatchSender
@@ -178,7 +186,7 @@ def verify(
     if _progress_file(path).exists():
         rows["deployment"] = "interrupted: repeat `keeper network deploy` to finish it"
     if _descriptor(path).exists():
-        rows |= deployed_rows(plan, parameters, descriptor.load(_descriptor(path)))
+        rows |= deployed_rows(plan, timings, parameters, descriptor.load(_descriptor(path)))
     warning = plan_parameters.bond_value_warning(plan, timings)
     if as_json:
         print_json(rows | ({"warning": warning} if warning else {}))
@@ -315,53 +323,33 @@ async def _deploy(
                 min_bond=plan.min_bond,
                 existing=existing,
                 start_block=at["block"],
-                finality_depth=max(
-                    2, 1000 * timings[chain_plan.id].final_s // timings[chain_plan.id].block_ms
-                ),
+                finality_depth=finality_depth(timings[chain_plan.id]),
                 sequencer=chain_plan.sequencer,
                 fill_fee=chain_plan.fill_fee,
             )
 
         typer.echo(f"chain {chain.id}: deploying; this takes several blocks", err=True)
         spec = await with_chain(chain.rpc, chain.id, work)
-        feeds = sorted((*spec.feeds, *plan.ledger_feeds(chain.id)), key=lambda feed: feed.market)
-        max_penalty = chain.max_penalty or spec.max_penalty_uusd
-        specs.append(replace(spec, feeds=tuple(feeds), max_penalty_uusd=max_penalty))
+        specs.append(with_plan(plan, chain, spec))
         typer.echo(f"chain {chain.id}: {len(specs[-1].contracts)} contracts are mined", err=True)
-    return NetworkSpec(
-        network,
-        started["genesis_time_ms"],
-        plan.tick_ms,
-        plan.hub,
-        tuple(
-            sorted(
-                (*specs, *(ledger.spec for ledger in plan.ledgers)),
-                key=lambda chain_spec: chain_spec.id,
-            )
-        ),
-        parameters.encode(),
-        plan.committee_size,
-        rule_set=RULE_SETS[-1],
-        generation=GENERATION_2,  # every contract version after the first
-    )
+    return network_of(plan, network, started["genesis_time_ms"], specs, parameters.encode())
 
 
 async def _start_state(plan: NetworkPlan, account: bytes) -> dict[str, Any]:
-    """Return the deployment's nonces, blocks and prices, to save before anything is sent."""
-    chains, now = {}, 0
+    """Return the deployment's id, start blocks and prices, to save before anything is sent."""
+    chains, starts = {}, {}
     for chain in plan.chains:
 
         async def read_start(
             client: EvmChain, chain_plan: ChainPlan = chain
-        ) -> tuple[dict[str, Any], int]:
-            head, existing = await client.head(), await existing_contracts(client, chain_plan)
-            nonce, block = await client.pending_nonce(account), int(head.ref.number)
-            return {"nonce": nonce, "block": block, "prices": existing.prices}, head.timestamp
+        ) -> tuple[Header, tuple[int, ...]]:
+            existing = await existing_contracts(client, chain_plan)
+            return await client.head(Level.FINAL), existing.prices  # no reorg may change the id
 
-        chains[str(chain.id)], time = await with_chain(chain.rpc, chain.id, read_start)
-        now = max(now, time)
-    network = keccak(plan.id + account + json.dumps(chains).encode()).hex()
-    return {"network": network, "genesis_time_ms": 1000 * now, "chains": chains}
+        starts[chain.id], prices = await with_chain(chain.rpc, chain.id, read_start)
+        chains[str(chain.id)] = {"block": int(starts[chain.id].ref.number), "prices": prices}
+    network = network_id(plan, account, starts).hex()
+    return {"network": network, "genesis_time_ms": genesis_time_ms(starts), "chains": chains}
 
 
 @app.command()

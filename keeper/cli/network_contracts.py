@@ -7,9 +7,11 @@ contracts, and its pin is the id of the block from which keepers start.
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
+from itertools import starmap
 from typing import Any
 
 import trio
+from eth_abi.abi import decode
 from eth_utils.address import to_checksum_address
 
 from keeper.chain.evm.client import EvmChain
@@ -17,13 +19,17 @@ from keeper.chain.evm.connect import with_chain
 from keeper.cli.network_tokens import existing_contracts
 from keeper.common.abi import word
 from keeper.common.errors import ConfigError, LocalError
-from keeper.common.units import ChainId, symbol, symbol_text
+from keeper.common.hex_input import read_address
+from keeper.common.units import BlockNumber, ChainId, symbol, symbol_text
 from keeper.contracts import artifact, releases
-from keeper.contracts.records.committee import FIRST_EPOCH
+from keeper.contracts.records.bonds import PEER_TOPIC
+from keeper.contracts.records.committee import FIRST_EPOCH, committee_of
 from keeper.contracts.releases import CURRENT_VERSION, release_of
+from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.contract_calls import view
 from keeper.network.deploy.contracts import wrapped_native
 from keeper.network.deploy.creation import HOURLY_LIMIT_UUSD, NOBODY, Arguments
+from keeper.network.deploy.descriptor import unplanned_fields
 from keeper.network.deploy.network_plan import ChainPlan, NetworkPlan
 from keeper.network.deploy.plan_parameters import bond_value, unplanned
 from keeper.network.deploy.provenance import UNPROVEN, creation_fault
@@ -32,6 +38,7 @@ from keeper.network.posted_bonds import posted_bonds
 from keeper.node.doctor.finding import Finding
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
+from p2p.types import Member
 
 SEATS, NO_BOND, COMPLETE = "a third of the seats", UNBONDED_SEATS.replace("_", " "), "complete"
 REGISTERED = "registered"
@@ -128,12 +135,7 @@ async def argument_changes(
         if actual != wanted
     ]
     today = await existing_contracts(client, planned)
-    if not {*today.feeds, *plan.ledger_feeds(chain.id)}.issuperset(chain.feeds):
-        changes.append(f"chain {chain.id} lists a feed or a heartbeat that the plan does not have")
     for token, price in zip(today.tokens, today.prices, strict=True):
-        if any(own.address == token.address and own != token for own in chain.tokens):
-            name = symbol_text(token.asset)
-            changes.append(f"{name} on chain {chain.id} is listed with another name or decimals")
         low, high = sorted((price, published.prices.get(token.asset, price)))
         if high > MAX_PRICE_RATIO * low:
             changes.append(
@@ -141,6 +143,26 @@ async def argument_changes(
                 f" ${published.prices[token.asset] / 1e8:,.6g}, not ${price / 1e8:,.6g}"
             )
     return changes
+
+
+async def descriptor_changes(
+    plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming], spec: NetworkSpec
+) -> list[str]:
+    """Return the fields of a descriptor with published arguments that differ from the plan."""
+    starts, existing = {}, {}
+    for planned in plan.chains:
+
+        async def read(client: EvmChain, chain: ChainPlan = planned) -> None:
+            number = min(max(0, spec.chain(chain.id).start_block), (await client.head()).ref.number)
+            (starts[chain.id],) = await client.by_number([number])
+            existing[chain.id] = await existing_contracts(client, chain)
+
+        await with_chain(planned.rpc, planned.id, read)
+    founders = {Arguments.of(spec.chain(chain.id)).founder for chain in plan.chains}
+    if len(founders) > 1:
+        return ["the chains have different founders"]
+    names = unplanned_fields(plan, spec, founders.pop(), starts, existing, timings)
+    return [f"other values in the descriptor: {', '.join(names)}"] if names else []
 
 
 async def breaker_changes(client: EvmChain, chain: ChainSpec, parameters: Parameters) -> list[str]:
@@ -193,6 +215,26 @@ async def first_epoch(client: EvmChain, chain: ChainSpec) -> tuple[object, ...] 
     return await read("group_key", FIRST_EPOCH), config, *await read("members", FIRST_EPOCH)
 
 
+async def committee_changes(hub: EvmChain, spec: NetworkSpec) -> list[str]:
+    """Return a message if the first committee's config was computed from another descriptor.
+
+    The config also contains the members' peer ids, which they may have changed since.
+    """
+    chain = spec.chain(spec.hub)
+    if (registered := await first_epoch(hub, chain)) is None:
+        return []
+    config, addresses = registered[1], [read_address(member) for member in registered[2:]]
+    bonds, head = chain.contract("Bonds") or b"", (await hub.head()).ref
+    peers = dict.fromkeys(addresses, b"")
+    for log in await hub.history([bonds], BlockNumber(chain.start_block), head, [PEER_TOPIC]):
+        if (operator := log.topics[1][12:]) in peers:
+            (peers[operator],) = decode(("bytes",), log.data)
+            members = tuple(starmap(Member, peers.items()))
+            if committee_of(spec, FIRST_EPOCH, members, spec.rule_set).config == config:
+                return []
+    return ["the first committee runs with another descriptor"]
+
+
 def committee_row(committees: Mapping[ChainId, tuple[object, ...] | None]) -> str:
     """Return whether every chain has the first committee.
 
@@ -218,10 +260,6 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
         "committee_size": (plan.committee_size, spec.committee_size),
         "min_bond": (plan.min_bond / 10**18, min_bond / 10**18),
     }
-    if any(chain.arguments for chain in spec.chains):  # earlier releases had other values
-        pairs["generation"] = GENERATION_2, spec.generation
-        pairs["rule_set"] = max(3, spec.rule_set), spec.rule_set
-        pairs["folds"] = True, all(chain.folds for chain in spec.chains)
     if spec.generation == GENERATION_2:  # generation 1 counts its timelock in blocks
         timelock = await view(hub.endpoints, "Committee", contract("Committee"), "timelock")
         pairs["timelock_s"] = plan.timelock_s, timelock
@@ -246,8 +284,6 @@ async def plan_changes(hub: EvmChain, plan: NetworkPlan, spec: NetworkSpec) -> l
             changes.append(f"chain {chain.id} has other tokens")
         if feeds != {(feed.market, feed.address) for feed in deployed.feeds}:
             changes.append(f"chain {chain.id} has other feeds")
-        if chain.max_penalty not in (0, deployed.max_penalty_uusd):
-            changes.append(f"chain {chain.id} has another max_penalty")
     if {ledger.spec for ledger in plan.ledgers} != {
         chain_spec for chain_spec in spec.chains if chain_spec.ledger
     }:
@@ -270,16 +306,23 @@ def rule_defects(founded_with: int) -> str:
     return (
         f"founded with rule set {founded_with}. Until governance has moved to rule set 3, a late"
         " final block can liquidate a healthy account, the governor can have any collateral valued"
-        " at one dollar a token, and a keeper can escape a penalty by paying"
+        " at one dollar a token and can shorten its own delay, and a keeper can escape a penalty"
+        " by paying"
         f" a small fine.{lasting if founded_with == 1 else ''} See docs/how-to/upgrade.md"
     )
 
 
-def deployed_rows(plan: NetworkPlan, parameters: Parameters, spec: NetworkSpec) -> dict[str, Any]:
+def deployed_rows(
+    plan: NetworkPlan,
+    timings: Mapping[ChainId, BlockTiming],
+    parameters: Parameters,
+    spec: NetworkSpec,
+) -> dict[str, Any]:
     """Return the rows of `keeper network verify` that describe a deployed network.
 
     Args:
         plan: the network's plan.
+        timings: today's measurements of its chains.
         parameters: those that the plan would give today.
         spec: the deployed network.
 
@@ -310,6 +353,9 @@ def deployed_rows(plan: NetworkPlan, parameters: Parameters, spec: NetworkSpec) 
                 breaker_changes, chain=deployed, parameters=Parameters.decode(spec.parameters)
             )
             changed += trio.run(with_chain, planned.rpc, planned.id, check)
+    if all(chain.arguments for chain in chains):
+        changed += trio.run(descriptor_changes, plan, timings, spec)
+        changed += on_hub(partial(committee_changes, spec=spec))
     if any(chain.arguments for chain in chains) and (  # older releases had other sets
         names := unplanned(plan, parameters, Parameters.decode(spec.parameters))
     ):

@@ -46,6 +46,25 @@ async def existing_contracts(client: EvmChain, plan: ChainPlan) -> ExistingContr
     return ExistingContracts(tuple(tokens), tuple(prices), tuple(feeds.values()))
 
 
+async def _check_sequencer(client: EvmChain, plan: ChainPlan) -> None:
+    """Check the uptime feed. With a wrong one, the venue could never close some positions.
+
+    Raises:
+        ConfigError: the address is not a feed that reports 0 (up) or 1 (down).
+    """
+    from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
+
+    if any(plan.sequencer):
+        w3 = plain_web3(client.endpoints)
+        latest = await call_getter(w3, plan.sequencer, "latestRoundData", *ROUND_DATA)
+        if latest is None or latest[1] not in (0, 1):
+            raise ConfigError(
+                f"0x{plan.sequencer.hex()} is not a sequencer uptime feed",
+                where=f"chain {plan.id}",
+                remedy="correct or remove `sequencer`",
+            )
+
+
 async def checked_tokens(client: EvmChain, plan: ChainPlan, parameters: Parameters) -> str:
     """Return each token's name in the plan, with the symbol and decimals that it reports.
 
@@ -57,6 +76,7 @@ async def checked_tokens(client: EvmChain, plan: ChainPlan, parameters: Paramete
 
     w3, parts = plain_web3(client.endpoints), []
     existing = await existing_contracts(client, plan)
+    await _check_sequencer(client, plan)
     for planned, token in zip(plan.tokens, existing.tokens, strict=True):
         own_symbol = await call_getter(w3, token.address, "symbol", "string")  # optional in ERC-20
         if wrong := wrong_token(parameters.margin, planned.symbol, own_symbol or ""):

@@ -332,6 +332,9 @@ def from_json(value: dict[str, Any], where: str = "network descriptor") -> Netwo
             **_read_added_fields(NetworkSpec, value),
         )
         spec.chain(spec.hub)
+        # Some readers would use the first of two rows, and others the last.
+        if len({chain.id for chain in spec.chains}) < len(spec.chains):
+            raise ValueError("a chain is listed twice")
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise ConfigError(
             f"cannot read the network descriptor: {type(error).__name__} {error}",

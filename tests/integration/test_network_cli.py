@@ -12,23 +12,19 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from keeper.chain.evm.connect import with_chain
 from keeper.cli import network as network_cli
 from keeper.cli import network_contracts
 from keeper.cli.main import app
 from keeper.cli.network_contracts import (
-    argument_changes,
     breaker_changes,
     committee_row,
     first_epoch,
-    plan_changes,
 )
 from keeper.common.errors import LocalError
 from keeper.common.units import symbol
 from keeper.contracts import deploy_data, encode_call
 from keeper.contracts.records.committee import committee_of
 from keeper.devnet.chains import Anvil
-from keeper.network.deploy import network_plan
 from keeper.network.deploy.contracts import install_committee
 from keeper.network.epoch.ceremony import terms_of
 from keeper.settings import network
@@ -145,7 +141,7 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
     assert await state(1) == "complete", "no chain has a committee yet"
     file.write_text(edited)
     assert "min_bond is 1.0, not 5.0; payout_s is 86400, not 60" in (changed := await state(1))
-    assert f"chain {HUB} has another max_penalty" in changed
+    assert f"max_penalty_uusd of chain {HUB}" in changed
     assert changed.endswith("other initial parameters: competition.reward_ticks")
     file.write_text(text)
 
@@ -176,26 +172,16 @@ async def looser_limits_are_named(hub, spec):
     ]
 
 
-async def an_edited_descriptor_is_named(hub, spec, file):
-    plan, chain = network_plan.read(file), spec.chain(HUB)
-    planned = next(one for one in plan.chains if one.id == HUB)
-    edited = replace(
-        chain,
-        tokens=tuple(replace(token, decimals=18) for token in chain.tokens),
-        feeds=tuple(replace(feed, heartbeat_s=10**9) for feed in chain.feeds),
-    )
-
-    async def changes(client):
-        older = replace(spec, rule_set=1, generation=1)
-        named = await argument_changes(client, plan, edited, planned)
-        return named + await plan_changes(client, plan, older)
-
-    assert await with_chain([hub.url], HUB, changes) == [
-        f"chain {HUB} lists a feed or a heartbeat that the plan does not have",
-        f"USDC on chain {HUB} is listed with another name or decimals",
-        "generation is 1, not 2",
-        "rule_set is 1, not 3",
-    ]
+async def an_edited_descriptor_is_named(spec, file):
+    hub = spec.chain(HUB)
+    edited = replace(hub, start_block=hub.start_block + 1, max_penalty_uusd=10**15)
+    chains = tuple(edited if chain is hub else chain for chain in spec.chains)
+    file.with_suffix(".json").write_text(json.dumps(replace(spec, chains=chains).to_json()))
+    named = json.loads(await invoke("verify", str(file), "--json"))["deployment"]
+    assert "founder and start blocks" in named
+    assert f"max_penalty_uusd of chain {HUB}" in named
+    assert "the first committee runs with another descriptor" in named
+    file.with_suffix(".json").write_text(json.dumps(spec.to_json()))
 
 
 async def a_founders_own_committee_is_refused(venue, spec, file):
@@ -257,6 +243,7 @@ async def test_a_network_is_deployed_from_one_file(
         for wrong, cause in (
             (wide.join(text.rsplit(token, 1)), "USDC has 18 decimals, but the parameter set"),
             (text.replace(feed, dollar_feed), "the feed of ETH-USD describes itself as 'USDC'"),
+            (text.replace('# sequencer = "0x…"', f'sequencer = "{coin_feed}"', 1), "uptime feed"),
             (text.replace(token, dollar_feed), "is not an ERC-20 token"),
             (ether.join(text.rsplit(token, 1)), "the token given as USDC has the symbol 'WETH'"),
         ):
@@ -287,7 +274,6 @@ async def test_a_network_is_deployed_from_one_file(
         assert "USDC has the symbol 'USDC' and 6 decimals" in verified
         assert "WARNING" not in verified
         await looser_limits_are_named(hub, spec)
-        await an_edited_descriptor_is_named(hub, spec, file)
         await a_founders_own_committee_is_refused(venue, spec, str(file))
         assert "already deployed" in await invoke("deploy", str(file), "--key", str(key), code=1)
         monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": None})
@@ -298,6 +284,7 @@ async def test_a_network_is_deployed_from_one_file(
         await found_by_record(hub, spec, ("found", str(file), "--key", str(key)), monkeypatch)
         after = json.loads(await invoke("verify", str(file), "--json", "--strict"))
         assert "the 4 members have 400" in after["a third of the seats"]
+        await an_edited_descriptor_is_named(spec, file)
         file.write_text(text.replace('# native_usd = "3000"', 'native_usd = "2000"'))
         assert "WARNING: native_usd is $2,000, but" in await invoke("verify", str(file))
         await invoke("verify", str(file), "--strict", code=1)

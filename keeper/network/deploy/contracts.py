@@ -41,6 +41,7 @@ __all__ = [
     "deploy_chain",
     "deploy_successor",
     "install_committee",
+    "listed_chain",
     "wrapped_native",
 ]
 _DEVNET_DELAYS = Delays()
@@ -59,6 +60,22 @@ def wrapped_native(chain: ChainId, tokens: Sequence[Token]) -> bytes:
     """Return the address of the chain's wrapped native token among these, or zero."""
     asset = symbol(f"W{native_symbol(chain) or 'ETH'}")
     return next((token.address for token in tokens if token.asset == asset), NOBODY)
+
+
+def listed_chain(
+    chain: ChainId, existing: ExistingContracts, finality_depth: int, arguments: str
+) -> ChainSpec:
+    """Return a chain's part of `network.json`, without its contracts and its start block."""
+    return ChainSpec(
+        id=chain,
+        contracts=(),
+        tokens=tuple(sorted(existing.tokens, key=lambda token: token.asset)),
+        feeds=tuple(sorted(existing.feeds, key=lambda feed: feed.market)),
+        finality_depth=finality_depth,
+        folds=True,  # keepers compact finished entries of their event index into one hash
+        version=CURRENT_VERSION,
+        arguments=arguments,
+    )
 
 
 async def deploy_chain(
@@ -118,16 +135,7 @@ async def deploy_chain(
         sequencer=sequencer,
         fill_fee=fill_fee,
     )
-    chain = ChainSpec(
-        id=wallet.chain,
-        contracts=(),
-        tokens=tuple(sorted(existing.tokens, key=lambda token: token.asset)),
-        feeds=tuple(sorted(existing.feeds, key=lambda feed: feed.market)),
-        finality_depth=finality_depth,
-        folds=True,  # keepers compact finished entries of their event index into one hash
-        version=CURRENT_VERSION,
-        arguments=arguments.publish(),
-    )
+    chain = listed_chain(wallet.chain, existing, finality_depth, arguments.publish())
     made = chain_creations(network, parameters, chain, hub=hub, receivers=receivers)
     chain = replace(chain, contracts=made.listed())
     calls += await _unsent(wallet, made)

@@ -237,10 +237,13 @@ def _chain(chain: str, row: Mapping[str, Any]) -> ChainPlan:
     rpc = row["rpc"]
     if not isinstance(rpc, list) or not rpc:
         raise ValueError(f'chains.{chain}.rpc must be a list of endpoints, such as ["https://…"]')
+    tokens = tuple(_token(name, entry) for name, entry in sorted(row.get("tokens", {}).items()))
+    if len({token.address for token in tokens}) < len(tokens):
+        raise ValueError(f"two tokens of chain {chain} have the same address")
     return ChainPlan(
         ChainId(int(chain)),
         tuple(map(str, rpc)),
-        tuple(_token(name, entry) for name, entry in sorted(row.get("tokens", {}).items())),
+        tokens,
         tuple(_market(name, entry) for name, entry in sorted(row.get("markets", {}).items())),
         _address(row["sequencer"], "sequencer") if "sequencer" in row else bytes(20),
         _bounded_integer(row.get("fill_fee", FILL_FEE), "fill_fee"),
@@ -271,6 +274,8 @@ def read(path: Path) -> NetworkPlan:
             for chain, row in rows
             if "ledger" in row
         )
+        if len({int(chain) for chain, _ in rows}) < len(rows):
+            raise ValueError("a chain is listed twice")
         if len({ledger.feed.market for ledger in ledgers}) < len(ledgers):
             raise ValueError("two Bitcoin chains have the same coin")
         plan = NetworkPlan(

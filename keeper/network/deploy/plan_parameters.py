@@ -21,7 +21,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, 
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import with_ledger
 from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.settings.feed_check import wrong_feed
+from keeper.settings.feed_check import DOLLAR, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.json_format import parse
 
@@ -61,14 +61,14 @@ def unplanned(plan: NetworkPlan, planned: Parameters, deployed: Parameters) -> l
     names = {
         name
         for name, wanted, actual in _differences("", planned, deployed)
-        if plan.set != "main" or not _could_be_measured(name, wanted, actual)
+        if plan.set != "main" or not could_be_measured(name, wanted, actual)
     }
     if plan.set == "main" and deployed.liquidation.public_after_blocks < _MIN_OUTAGE_S:
         names.add("liquidation.public_after_blocks")
     return sorted(names)
 
 
-def _could_be_measured(name: str, wanted: Any, actual: Any) -> bool:
+def could_be_measured(name: str, wanted: Any, actual: Any) -> bool:
     """Return whether another day's measurement explains a difference. Two minutes always do."""
     factor = _MEASURED.get(name.rpartition(".")[2])
     return factor is not None and max(wanted, actual) <= factor * min(wanted, actual) + _MARGIN_S
@@ -237,6 +237,12 @@ def faults(
     native = native_symbol(plan.hub)
     if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, timings):
         yield f"bonds are in {native}, for which the plan has no feed: set native_usd to its price"
+    for asset in clearing.settlement_assets:
+        if parameter_set.margin.asset_of[asset].underlying != symbol(DOLLAR):
+            yield (
+                f"transfers would value the settlement asset {symbol_text(asset)} at one dollar,"
+                f" but its underlying is not {DOLLAR}"
+            )
     for chain in plan.chains:
         timing = timings[chain.id]
         where = f"chain {chain.id}"

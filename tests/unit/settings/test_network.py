@@ -88,3 +88,10 @@ def test_unknown_fields_are_ignored_with_a_warning() -> None:
         value["chains"][0]["rollup"] = "zk"
         assert network.from_json(value) == SPEC
     assert [line["fields"] for line in logs] == [["comment", "rollup"]]
+
+
+def test_a_chain_that_is_listed_twice_is_refused() -> None:
+    value = SPEC.to_json()
+    value["chains"].append(value["chains"][0] | {"start_block": 10**9})
+    with pytest.raises(ConfigError, match="listed twice"):
+        network.from_json(value)

@@ -118,6 +118,29 @@ def test_a_parameter_set_without_one_of_the_chains_is_a_fault(tmp_path):
     assert "chain 1: the parameter set has no entry for it in margin.chains" in faults
 
 
+def test_a_settlement_asset_that_is_no_dollar_token_is_a_fault(tmp_path):
+    planned(tmp_path, ETHEREUM, "WETH")
+    plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 60)}
+    numbers = plan_parameters.parameters(plan, timings)
+    clearing = replace(numbers.clearing, settlement_assets=(symbol("WETH"),))
+    (fault,) = plan_parameters.faults(plan, timings, replace(numbers, clearing=clearing))
+    assert "settlement asset WETH" in fault
+
+
+@pytest.mark.parametrize(
+    ("extra", "cause"),
+    [
+        ('[chains.01]\nrpc = ["/ipc"]', "listed twice"),
+        (f'DAI = {{ address = "0x{"01" * 20}", feed = "0x{FEED.hex()}" }}', "the same address"),
+    ],
+)
+def test_a_repeated_chain_or_token_is_refused(tmp_path, extra, cause):
+    planned(tmp_path, ETHEREUM, "WETH")
+    (tmp_path / "plan").write_text((tmp_path / "plan").read_text() + extra)
+    with pytest.raises(ConfigError, match=cause):
+        network_plan.read(tmp_path / "plan")
+
+
 def test_a_time_limit_that_is_too_short_is_named_with_a_sufficient_value(tmp_path):
     planned(tmp_path, ETHEREUM, "WETH")
     plan, timings = network_plan.read(tmp_path / "plan"), {ETHEREUM: BlockTiming(2_000, 900)}
