@@ -182,6 +182,15 @@ def test_an_optional_parameter_is_set_only_under_rule_set_2(rule_set, dollars, w
     assert in_force(net) == (BASE if why else wanted)
 
 
+@pytest.mark.parametrize("rule_set", [2, 3])
+def test_the_delay_can_be_shortened_only_before_rule_set_3(rule_set) -> None:
+    wanted = replace(BASE, breakers=replace(BASE.breakers, step_delay_s=DELAY - 1))
+    net = ClearingEnv(parameters=BASE, rule_set=rule_set)
+    propose(net, wanted.encode())
+    wait(net, DELAY)
+    assert in_force(net) == (wanted if rule_set == 2 else BASE)
+
+
 def test_a_parameter_file_without_optional_parameters_opens_unchanged() -> None:
     written = to_json(BASE)
     for chain in written["margin"]["chains"]:

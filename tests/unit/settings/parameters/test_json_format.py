@@ -122,6 +122,11 @@ def test_show_lists_the_current_and_the_proposed_set(net: ClearingEnv) -> None:
     assert "do not decode" in run_command("show")["refused"]
 
 
+def test_show_does_not_call_refused_what_rule_set_2_will_adopt(net: ClearingEnv) -> None:
+    logged(net, replace(BASE, breakers=replace(BASE.breakers, step_ppm=100_001)).encode())
+    assert run_command("show")["proposed"]["refused"] is None
+
+
 def test_propose_sends_only_changes_that_keepers_would_accept(
     net: ClearingEnv, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
