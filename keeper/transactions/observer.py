@@ -19,6 +19,9 @@ _SLOW_FINALITY_S, _SLOW_FINALITY_BLOCKS = 60, 30
 """If the final block is at least this far behind the head, it is not read in every round."""
 _FINAL_REREAD_S = 30.0
 _FEW_ATTEMPTS = 2
+_RELAY_BLOCKS = 3
+"""No node shows what a private relay holds, and a relay drops transactions without notice. After
+this many blocks a task counts as unknown there, so it is sent again at growing intervals."""
 
 
 class SenderObserver:
@@ -83,16 +86,22 @@ class SenderObserver:
                 displaced.remove(task.request.key)
         pending = [task for task in unmined if task.request.key not in used]
         known, market = set[bytes](), Fees(head.base_fee, Wei(0))
-        if pending:
+        relayed: list[LedgerTask] = []
+        if isinstance(chain, RelayingChain) and chain.has_relays:
+            relayed = [task for task in pending if task.attempts[-1].hash in accepted]
+            since = head.ref.number - _RELAY_BLOCKS
+            known = {task.attempts[-1].hash for task in relayed if task.attempts[0].block > since}
+        elif pending:
             newest = [task.attempts[-1].hash for task in pending]
             known = {
                 tx_hash
                 for tx_hash, is_known in zip(newest, await chain.known(newest), strict=True)
                 if is_known
             }
+        if pending:
             # The endpoints' suggested fees, with a base fee of at least the head's.
             market = fees.cautious_fees(await chain.fees(), head.base_fee)
-        revert_reasons = await self._revert_reasons(pending, nonce, head)
+        revert_reasons = await self._revert_reasons(relayed, nonce, head)
         # A released task would revert, and has offered its nonce to other tasks.
         held_nonces = {task.nonce or 0 for task in tasks if not task.released}
         return [
@@ -139,15 +148,13 @@ class SenderObserver:
         return dict(zip(hashes, await self._chain.receipts(hashes), strict=True))
 
     async def _revert_reasons(
-        self, pending: Sequence[LedgerTask], nonce: int, head: Header
+        self, relayed: Sequence[LedgerTask], nonce: int, head: Header
     ) -> dict[bytes, str]:
         """Return why the next transaction would now revert, if a private relay holds it.
 
         A public mempool needs no such check: the transaction is mined and frees its nonce.
         """
-        if not (isinstance(self._chain, RelayingChain) and self._chain.has_relays):
-            return {}
-        for task in pending:
+        for task in relayed:
             if task.nonce == nonce and not task.released and not task.attempts[-1].cancels:
                 request = task.request
                 call = Call(request.to, request.data, self._address, request.value)

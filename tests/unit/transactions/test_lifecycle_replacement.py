@@ -115,6 +115,18 @@ class Relay(Mempool):
 async def test_only_the_next_transaction_at_a_relay_is_simulated_again(changes, blocks, reason):
     chain = Relay()
     chain.number = SENT_AT + blocks
-    task = replace(TASK, **changes)
-    (facts,) = await SenderObserver(chain, KEEPER).observe([task], chain.header, chain.header, ())
+    task, head = replace(TASK, **changes), chain.header
+    (facts,) = await SenderObserver(chain, KEEPER).observe([task], head, head, [FIRST.hash])
     assert facts.would_revert == reason
+
+
+@pytest.mark.parametrize(
+    ("accepted", "blocks", "known"),
+    [([FIRST.hash], 2, True), ([FIRST.hash], 3, False), ([], 1, False)],
+)
+async def test_a_relay_is_not_trusted_to_keep_a_transaction(accepted, blocks, known):
+    chain = Relay()
+    chain.number, chain.known = SENT_AT + blocks, None  # the endpoints are not asked
+    head = chain.header
+    (facts,) = await SenderObserver(chain, KEEPER).observe([TASK], head, head, accepted)
+    assert (facts.known, bool(facts.would_revert)) == (known, bool(accepted))
