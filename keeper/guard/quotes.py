@@ -56,6 +56,8 @@ class BridgeRoute:
     inputs: tuple[int, ...] = ()
     unusable_since: float | None = None
     ordered: int = 0
+    limited_since: float | None = None
+    """Since when its quotes have had a warning, such as a slow transfer or a high minimum."""
 
 
 class RouteQuotes:
@@ -106,6 +108,8 @@ class RouteQuotes:
         faulty = bool(route.quote.reason and (held or route.ordered))
         # `urgent`: an account was recently near its trigger, or a transfer was leaving.
         if self._balances.urgent:
+            if route.limited_since is not None and not faulty:
+                return age >= retry_s(route.limited_since, route.checked_at, ROUTE_URGENT_S)
             return age >= (ROUTE_RETRY_S if faulty else ROUTE_URGENT_S)
         if faulty:
             return age >= retry_s(route.unusable_since, route.checked_at, ROUTE_FAULTY_S)
@@ -140,6 +144,7 @@ class RouteQuotes:
         for (route, _), quote in zip(amounts, quotes, strict=True):
             route.quote, route.checked_at, route.inputs = quote, self._clock(), self._inputs(route)
             route.unusable_since = _since(route.unusable_since, quote.reason, route.checked_at)
+            route.limited_since = _since(route.limited_since, quote.warning, route.checked_at)
 
 
 def _since(since: float | None, reason: str, now: float) -> float | None:

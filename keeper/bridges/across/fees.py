@@ -3,7 +3,8 @@
 The sender deposits on the origin, and one of Across's relayers fills the deposit: it pays the
 recipient from its own funds. Relayers do so only if the fee covers their gas and capital costs, and
 an unfilled deposit is refunded hours later. The quote therefore offers 125 % of the suggested fee,
-never more than the configured ceiling, and takes only amounts that relayers fill at once.
+and a reserve for gas that becomes dearer before the fill. It never offers more than the configured
+ceiling, and takes only amounts that relayers fill at once.
 
 Only the legacy API prices such a deposit (`suggested-fees`) and reports how much relayers fill at
 once (`limits`). The current API (`POST /v1/quotes`), which needs a key, prices Across's own route,
@@ -25,6 +26,9 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PPM, ceil_div
 
 _OFFERED_FEE_PERCENT = 125
+_GAS_RESERVE_PPM = 1_000
+"""A deposit offers at least this share of its amount for gas, up to `fee_fixed`. When a crash
+begins, a rollup's fee can rise a hundredfold between the quote and the fill."""
 CALL_GAS_FACTOR = 5
 """The service prices a plain fill. A fill that also repays a loan uses up to this multiple."""
 _MAX_RELAYER_FILL_S = 60
@@ -189,15 +193,16 @@ async def quote(
         return unusable(f"relayers ask {rate_ppm} ppm, above fee_ppm = {ceiling.fee_ppm}")
     gas_fee *= CALL_GAS_FACTOR if with_calls else 1
     fixed_fee = min(ceil_div(gas_fee * _OFFERED_FEE_PERCENT, 100), max(gas_fee, ceiling.fee_fixed))
+    fixed_fee = max(fixed_fee, min(size * _GAS_RESERVE_PPM // PPM, ceiling.fee_fixed))
     rate_ppm = min(ceil_div(rate_ppm * _OFFERED_FEE_PERCENT, 100), ceiling.fee_ppm)
     if fixed_fee > ceiling.fee_fixed:  # only a large deposit then stays below the ceiling
         spare_ppm = ceiling.fee_ppm - rate_ppm
         excess = (fixed_fee - ceiling.fee_fixed) * PPM
+        reason = f"relayers ask {gas_fee} for gas, above fee_fixed = {ceiling.fee_fixed}"
         if spare_ppm * capacity < excess:
-            return unusable(
-                f"relayers ask {gas_fee} for gas, above fee_fixed = {ceiling.fee_fixed}"
-            )
+            return unusable(reason)
         minimum = max(minimum, ceil_div(excess, spare_ppm))
+        warning = warning or f"{reason}, so the smallest deposit is larger"
     if price.is_lower_bound:
         warning = warning or "the relayers' rate is not known; the configured rate is offered"
         rate_ppm, fixed_fee = ceiling.fee_ppm, min(fixed_fee, ceiling.fee_fixed)

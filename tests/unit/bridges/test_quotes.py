@@ -8,7 +8,7 @@ import trio
 from eth_abi.abi import decode
 
 from keeper.bridges import known
-from keeper.bridges.port import Crossing, Transfer, amount_after_fees
+from keeper.bridges.port import Crossing, LaneTerms, Transfer, amount_after_fees
 from keeper.bridges.quotes import GasFunds, amount_text, check_routes, token_mismatch
 from keeper.bridges.services import ServiceAnswer, fetch_json, fetch_proof
 from keeper.bridges.settings import bridges_of
@@ -126,8 +126,16 @@ async def test_an_unusable_route_is_named(kind, origin, situation, reason):
 async def test_across_offers_the_suggested_fee_and_needs_no_gas_at_the_destination():
     quote = await check(bridge_of("across"), gas=GAS | {BASE: GasFunds(0, 10**9)})
     assert (quote.reason, quote.seconds, quote.capacity) == ("", 45, 20_000 * USD - 1)
-    assert (quote.terms.fee_ppm, quote.terms.fee_fixed) == (375, 62_500)
+    assert (quote.terms.fee_ppm, quote.terms.fee_fixed) == (375, 2 * USD)
     assert amount_after_fees(quote.terms, quote.min_amount) > 0
+
+
+@pytest.mark.parametrize(("dollars", "offered"), [(1, 62_500), (500, USD // 2), (9_000, 2 * USD)])
+async def test_an_across_deposit_has_a_reserve_for_dearer_gas(dollars, offered):
+    bridge = bridge_of("across")
+    crossing, ceiling = Crossing(ARBITRUM, BASE, bridge.asset), LaneTerms(2 * USD, 2_000)
+    quote = await bridge.service_quote(crossing, dollars * USD, ceiling, service())
+    assert quote.terms.fee_fixed == offered
 
 
 def current_across(seen, quote_status=200, legacy_status=200, fill_ms=40_500):
@@ -185,10 +193,10 @@ async def across_quote(fetch, **changes):
 @pytest.mark.parametrize(
     ("quote_status", "legacy_status", "fill_ms", "expected"),
     [
-        (200, 200, 40_500, (375, 62_500, 45)),
-        (401, 200, 40_500, (375, 62_500, 45)),
-        (200, 410, 40_500, (2_000, 125_000, 41)),
-        (200, None, 40_500, (2_000, 125_000, 41)),
+        (200, 200, 40_500, (375, USD, 45)),
+        (401, 200, 40_500, (375, USD, 45)),
+        (200, 410, 40_500, (2_000, USD, 41)),
+        (200, None, 40_500, (2_000, USD, 41)),
         (200, 410, 1_200_000, (2_000, 2 * USD, 30)),
     ],
 )
@@ -251,6 +259,7 @@ async def test_an_across_fee_never_exceeds_the_ceiling():
             amount - amount_after_fees(quote.terms, amount) <= 2 * USD + amount * 2_000 // 10**6 + 1
         )
     assert quote.min_amount > 1_000 * USD
+    assert "the smallest deposit is larger" in quote.warning
 
 
 async def test_an_across_section_without_a_service_falls_back_to_its_fee_and_warns():
@@ -261,7 +270,7 @@ async def test_an_across_section_without_a_service_falls_back_to_its_fee_and_war
 
 async def test_a_weth_route_requires_the_handler():
     quote = await check(bridge_of("across", "WETH"))
-    deposit = decode(DEPOSIT_TYPES, quote.sends(USD)[-1].data[4:])
+    deposit = decode(DEPOSIT_TYPES, quote.sends(500 * USD)[-1].data[4:])
     assert deposit[1][12:] == quote.bridge.handler(quote.crossing)
     assert decode(["((address,bytes,uint256)[],address)"], deposit[-1]) == (((), "0x" + ME.hex()),)
     row = known.section("across", "WETH", (BASE, ARBITRUM)) | {"service": "http://127.0.0.1:9"}
@@ -270,7 +279,7 @@ async def test_a_weth_route_requires_the_handler():
 
 
 async def test_a_leftover_allowance_is_reset_first():
-    reset, approve, _ = (await check(bridge_of("across", "USDT"), approved=5)).sends(USD)
+    reset, approve, _ = (await check(bridge_of("across", "USDT"), approved=5)).sends(9 * USD)
     assert (reset.to, reset.data[:36], reset.data[36:]) == (
         approve.to,
         approve.data[:36],

@@ -46,6 +46,25 @@ def test_a_route_is_unusable_until_it_was_checked(balances):
     assert (source.capacity, source.unusable) == (0, "it was not checked yet")
 
 
+@pytest.mark.parametrize(("warning", "checks"), [("", [0, 60]), ("dear", [0, 10, 20, 80])])
+async def test_a_route_with_a_warning_is_checked_again_soon(balances, monkeypatch, warning, checks):
+    times = []
+
+    async def check_routes(_, requests, *__, **___):
+        times.append(now)
+        quote = SimpleNamespace(reason="", warning=warning * (now < 15), token_in=USDC)
+        return [quote] * len(requests)
+
+    monkeypatch.setattr("keeper.guard.quotes.check_routes", check_routes)
+    routes = RouteQuotes([MemoryBridge()], balances, lambda: now, None)
+    routes.routes[0].needed = True
+    balances.funds = {chain: replace(one, read_at=0) for chain, one in balances.funds.items()}
+    balances.poll_faster()
+    for now in range(90):  # noqa: B007
+        await routes.refresh()
+    assert times == checks
+
+
 def test_a_route_for_another_token_of_the_same_name_is_listed_as_unusable(balances):
     (source,) = transfers(balances, debt=replace(DEBT, token=b"\x99" * 20))
     assert source.capacity == 0
