@@ -1,7 +1,7 @@
 """Across on local chains: unmodified SpokePools, and the test as their relayer."""
 
 import json
-from typing import Any
+from typing import Any, NamedTuple
 
 import trio
 from eth_abi.abi import decode
@@ -18,6 +18,35 @@ _DEPOSIT = (
     *("bytes32", "bytes32", "uint256", "uint256", "uint32", "uint32", "uint32"),
     *("bytes32", "bytes32", "bytes"),
 )
+
+
+class RelayData(NamedTuple):
+    """A deposit, as `fillRelay` takes it."""
+
+    depositor: bytes
+    recipient: bytes
+    exclusive_relayer: bytes
+    input_token: bytes
+    output_token: bytes
+    input_amount: int
+    output_amount: int
+    origin: int
+    number: int
+    fill_deadline: int
+    exclusivity_deadline: int
+    message: bytes
+
+
+def relay_data(log: dict[str, Any], origin: int) -> RelayData:
+    """Return the deposit of a `FundsDeposited` log."""
+    *_, number, depositor = (bytes.fromhex(topic[2:]) for topic in log["topics"])
+    sent, arriving, paid, amount, _, until, exclusive_until, to, relayer, message = decode(
+        _DEPOSIT, bytes.fromhex(log["data"][2:])
+    )
+    return RelayData(
+        depositor, to, relayer, sent, arriving, paid, amount, origin, int.from_bytes(number),
+        until, exclusive_until, message,
+    )  # fmt: skip
 
 
 async def deploy_across(harness: ContractHarness, name: str, *args: Any) -> Contract:
@@ -50,37 +79,8 @@ async def fill(
                 break
             await trio.sleep(0.05)
     (log,) = logs
-    topics = [bytes.fromhex(topic[2:]) for topic in log["topics"]]
-    data = bytes.fromhex(log["data"][2:])
-    (
-        input_token,
-        output_token,
-        input_amount,
-        output_amount,
-        _,
-        until,
-        exclusivity_deadline,
-        to,
-        exclusive_relayer,
-        message,
-    ) = decode(_DEPOSIT, data)
-    number = int.from_bytes(topics[2], "big")
-    chain = int(there.anvil.chain)
-    relay = (
-        topics[3],
-        to,
-        exclusive_relayer,
-        input_token,
-        output_token,
-        input_amount,
-        output_amount,
-        chain,
-        number,
-        until,
-        exclusivity_deadline,
-        message,
-    )
-    await token.tx("mint", relayer, output_amount)
+    relay = relay_data(log, there.anvil.chain)
+    await token.tx("mint", relayer, relay.output_amount)
     await token.tx("approve", target.address, MAX_UINT, sender=relayer)
     paid = bytes(12) + bytes.fromhex(relayer[2:])
-    await target.tx("fillRelay", relay, chain, paid, sender=relayer)
+    await target.tx("fillRelay", tuple(relay), relay.origin, paid, sender=relayer)

@@ -73,6 +73,7 @@ async def deploy_morpho(
     cache: Path,
     oracle: Contract | None = None,
     at: str = "",
+    lltv: int = LLTV,
 ) -> Morpho:
     """Deploy Morpho Blue and lend an amount in one market, by default with a mock oracle.
 
@@ -92,9 +93,9 @@ async def deploy_morpho(
         oracle or await make("OracleMock"),
     )
     blue = await harness.copy_to(blue, at) if at else blue
-    market = (loan.address, collateral.address, oracle.address, rates.address, LLTV)
+    market = (loan.address, collateral.address, oracle.address, rates.address, lltv)
     await blue.tx("enableIrm", rates.address)
-    await blue.tx("enableLltv", LLTV)
+    await blue.tx("enableLltv", lltv)
     await blue.tx("createMarket", market)
     await loan.tx("mint", harness.deployer, lent)
     await loan.tx("approve", blue.address, MAX_UINT)

@@ -8,7 +8,7 @@ event loop, so no virtual time passes in them.
 
 import socket
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import cache
@@ -30,6 +30,8 @@ from tests.support.faults import clock
 from tests.support.faults.forks import PROCESS
 
 GWEI = 10**9
+TX_FEE_CAP = 10**18
+"""The default of geth's `rpc.txfeecap`, in wei. It applies to the gas limit at the max fee."""
 _PARENT, _NUMBER, _GAS_USED, _TIMESTAMP, _EXTRA, _BASE_FEE = 0, 8, 10, 11, 12, 15
 """Positions in a header's RLP."""
 _BLOCK_PARAMETER = {
@@ -121,6 +123,7 @@ class SignedTransaction:
     gas: int
     value: int
     data: bytes
+    to: str
 
     @staticmethod
     @cache
@@ -133,7 +136,8 @@ class SignedTransaction:
         sender = signer_of(keccak(encoded[:1] + rlp.encode(fields[:9])), signature) or b""
         nonce, tip, max_fee, gas, value = (int.from_bytes(fields[at]) for at in (1, 2, 3, 4, 6))
         names = "0x" + keccak(encoded).hex(), "0x" + sender.hex()
-        return SignedTransaction(raw, *names, nonce, tip, max_fee, gas, value, fields[7])
+        to = "0x" + fields[5].hex()
+        return SignedTransaction(raw, *names, nonce, tip, max_fee, gas, value, fields[7], to)
 
 
 def _request(method: str, params: Sequence[Any]) -> bytes:
@@ -158,6 +162,8 @@ class WorldChain:
         self.id, self.rules = anvil.chain, rules
         self.base_fee, self.halted = rules.calm_fee, False
         self.pool: dict[tuple[str, int], SignedTransaction] = {}
+        self.relayed: Callable[[], Sequence[SignedTransaction]] = tuple
+        """Returns the transactions that a private relay offers for the next block, best first."""
         self.reverted: list[str] = []
         """The selectors of the story's own calls that failed."""
         self._socket = socket.create_connection(("127.0.0.1", anvil.port))
@@ -299,7 +305,7 @@ class WorldChain:
     def _mine(self, timestamp: int) -> None:
         included: list[SignedTransaction] = []
         for sender in sorted({sender for sender, _ in self.pool}):
-            nonce, funds = self._nonce(sender), self.balance(sender)
+            nonce, funds = self.nonce(sender), self.balance(sender)
             while (next_one := self.pool.get((sender, nonce))) is not None:
                 funds -= next_one.gas * next_one.max_fee + next_one.value
                 if next_one.max_fee < self.base_fee or funds < 0:
@@ -307,7 +313,11 @@ class WorldChain:
                 included.append(self.pool.pop((sender, nonce)))
                 nonce += 1
         if not included and not self._actions:
-            return
+            # Alone in its block, a relay's transaction has the result of its simulation.
+            included = [one for one in self.relayed() if self._succeeds(one, timestamp)][:1]
+            if not included:
+                return
+            self.pool.pop((included[0].sender, included[0].nonce), None)
         self.anvil("anvil_setNextBlockBaseFeePerGas", hex(self.base_fee))
         fees = {"maxFeePerGas": hex(10**13), "maxPriorityFeePerGas": hex(10**12)}
         fees["gas"] = hex(4_000_000)
@@ -321,6 +331,18 @@ class WorldChain:
         self._mined_actions[len(self._mined)], self._actions = self._actions, []
         self._mined.append(self.anvil("eth_getBlockByNumber", "latest", False))
         self._reads.clear()
+
+    def _succeeds(self, one: SignedTransaction, timestamp: int) -> bool:
+        """Return whether a transaction is valid and does not revert first in the next block."""
+        if one.nonce != self.nonce(one.sender) or one.max_fee < self.base_fee:
+            return False
+        call = {"from": one.sender, "to": one.to, "data": "0x" + one.data.hex()}
+        call |= {"gas": hex(one.gas), "value": hex(one.value)}
+        try:
+            self._ask(-1, "eth_call", call, "latest", {}, {"time": hex(timestamp)})
+        except NodeError:
+            return False
+        return one.gas * one.max_fee + one.value <= self.balance(one.sender)
 
     def number_at(self, moment: float) -> int:
         """Return the number of the newest block at a unix time."""
@@ -388,16 +410,20 @@ class WorldChain:
             raise NodeError("header not found")
         return number
 
-    def _nonce(self, sender: str) -> int:
+    def nonce(self, sender: str) -> int:
+        """Return the number of an account's mined transactions."""
         return int(self._at_newest("eth_getTransactionCount", sender), 16)
 
     def accept(self, transaction: SignedTransaction) -> str:
         """Add a transaction to the pool by geth's rules, or raise its error."""
         key = transaction.sender, transaction.nonce
         cost, funds = transaction.gas * transaction.max_fee, self.balance(transaction.sender)
+        if cost > TX_FEE_CAP:
+            ether = cost / 10**18
+            raise NodeError(f"tx fee ({ether:.2f} ether) exceeds the configured cap (1.00 ether)")
         if self.halted:
             raise NodeError("sequencer is temporarily unavailable")
-        if transaction.nonce < self._nonce(transaction.sender):
+        if transaction.nonce < self.nonce(transaction.sender):
             raise NodeError("nonce too low")
         if not self.rules.has_pool and transaction.max_fee < self.base_fee:
             raise NodeError("max fee per gas less than block base fee")

@@ -16,6 +16,7 @@ from keeper.bridges.cctp.lane import MESSAGE_SENT_TOPIC
 from keeper.devnet.aave import RATES
 from keeper.devnet.cctp_attester import CctpAttester
 from keeper.devnet.contract_harness import automining
+from keeper.guard.orders.model import Loan
 from tests.support.base_arbitrum_chains import ARBITRUM, ATTESTER, BASE, Stage, staged
 from tests.support.faults import clock
 from tests.support.faults.catalog import BRIEF_S, Event, Fault
@@ -91,6 +92,7 @@ class LocalRescue(Story):
     funds = (30_000, 0)
     """Dollars on Base and on Arbitrum."""
     limit, trigger, target = 30_000, 1.12, 1.5
+    venue = "aave_v3@base"
     other_debt = DEBT // 3
     daily_calls: tuple[str, int] | None = ("base", 20_000)
     base_endpoints: tuple[str, ...] = ("base",)
@@ -104,9 +106,7 @@ class LocalRescue(Story):
         self.owner, self.bystander = harness.accounts[OWNER], harness.accounts[BYSTANDER]
         async with automining(harness.anvil):
             for borrower, debt in ((self.owner, DEBT), (self.bystander, self.other_debt)):
-                await stage.aave.borrow(
-                    borrower, stage.weth, COLLATERAL * ETHER, stage.usdc[BASE], debt * USD
-                )
+                await self.open_loan(borrower, debt)
             self._listing = await _listing(stage)
             await self.deploy()
         self.base = world.add_chain(harness.anvil, BASE_RULES)
@@ -120,7 +120,7 @@ class LocalRescue(Story):
             f"--http-port={keeper.http_port}",
         )  # fmt: skip
         stage.localize(keeper.home)
-        options = "--venue=aave_v3@base", f"--max={self.limit}", "--json"
+        options = f"--venue={self.venue}", f"--max={self.limit}", "--json"
         await keeper.command("guard", "add", self.bystander, *options)
         rows = json.loads(await keeper.command("guard", "add", self.owner, *options))
         self.account = next(row["says"] for row in rows if row["name"] == "funds at")
@@ -133,6 +133,11 @@ class LocalRescue(Story):
         self.price = self.lowest_price = float(CALM_PRICE)
         self._owner_repaid, self._drift = 0, 1.0
         self._allowed_usd: float | None = None
+
+    async def open_loan(self, borrower: str, dollars: int) -> None:
+        """Borrow USDC against ether."""
+        stage, supplied = self.stage, COLLATERAL * ETHER
+        await stage.aave.borrow(borrower, stage.weth, supplied, stage.usdc[BASE], dollars * USD)
 
     async def deploy(self) -> None:
         """Deploy further contracts on Base."""
@@ -179,13 +184,17 @@ class LocalRescue(Story):
 
     async def _owner_repays(self, world: World, fault: Fault) -> None:
         """Repay a third of the debt, which ends the danger."""
-        pool, amount = self.stage.aave.pool.address, OWNER_REPAYS * USD
+        self._owner_repaid = OWNER_REPAYS * USD
+        self.repay_as_owner(self._owner_repaid)
+        if world.elapsed() < self.incident_at_s - 1 and len(world.injections) == 1:
+            self._allowed_usd = 0
+
+    def repay_as_owner(self, amount: int) -> None:
+        """Send the owner's approval and repayment."""
+        pool = self.stage.aave.pool.address
         self.base.send(self.owner, self.usdc, "approve(address,uint256)", raw(pool), amount)
         repay = "repay(address,uint256,uint256,address)"
         self.base.send(self.owner, pool, repay, raw(self.usdc), amount, 2, raw(self.owner))
-        self._owner_repaid = amount
-        if world.elapsed() < self.incident_at_s - 1 and len(world.injections) == 1:
-            self._allowed_usd = 0
 
     async def _new_listing(self, world: World, fault: Fault) -> None:
         for contract, data in self._listing:
@@ -204,6 +213,10 @@ class LocalRescue(Story):
         pool = self.stage.aave.pool.address
         words = self.base.read(pool, "getUserAccountData(address)", raw(borrower))
         return words[0] / E8, words[1] / E8, words[5] / ETHER
+
+    def loan_in_order(self, borrower: str) -> Loan:
+        """Return a loan as an order names it."""
+        return Loan(self.stage.aave.pool.raw, raw(borrower))
 
     def dollars(self, chain: WorldChain, account: str) -> float:
         """Return an account's USDC."""

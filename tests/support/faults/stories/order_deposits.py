@@ -57,6 +57,8 @@ class OrderDeposit(Story):
         self.exchange.open(self.owner.lower(), "ETH", -SIZE)
         self._worst, self._delay_s, self._is_approved = 0.0, FORWARD_S, True
         self._burned, self._burned_at = 0.0, 0.0
+        self._has_allowance, self._was_used_up = True, False
+        """Whether Circle has allowance for fast transfers, and whether it has ever said no."""
         self._forwarded: set[str] = set()
         await keeper.command(
             "init", "--standalone", "--quick-keys", "--mode=live",
@@ -83,15 +85,18 @@ class OrderDeposit(Story):
         return json_reply(answer, status)
 
     def _circle(self, request: HttpRequest) -> HttpReply:
+        if request.path.endswith("/allowance") and not self._has_allowance:
+            self._was_used_up = True
+            return json_reply({"allowance": 0})
         status, answer = forwarder.fees(f"{request.path}?{request.query}")
         return json_reply(answer, status)
 
     async def background(self, world: World) -> None:
-        """Forward each burn once it is old enough."""
+        """Forward each burn once it is old enough, and the fast allowance covers it."""
         chain, topics = self.chain, ["0x" + forwarder.BURNED_TOPIC.hex()]
         while True:
             await trio.sleep(1)
-            if self._in_bridge():
+            if self._has_allowance and self._in_bridge():
                 head = max(chain.number_at(clock.now() - self._delay_s), chain.settled)
                 for log in chain.logs({"fromBlock": hex(chain.settled), "topics": topics}, head):
                     if log["transactionHash"] not in self._forwarded:
@@ -116,6 +121,7 @@ class OrderDeposit(Story):
         return {
             "price-moves": self._price_moves,
             "slow-bridge": self._slow_bridge,
+            "allowance-used-up": self._use_up_allowance,
             "approval-withdrawn": self._withdraw_approval,
         }
 
@@ -127,6 +133,11 @@ class OrderDeposit(Story):
         self._delay_s = 3_600
         await trio.sleep(fault.lasts_s or BRIEF_S)
         self._delay_s = FORWARD_S
+
+    async def _use_up_allowance(self, world: World, fault: Fault) -> None:
+        self._has_allowance = False
+        await trio.sleep(fault.lasts_s or BRIEF_S)
+        self._has_allowance = True
 
     async def _withdraw_approval(self, world: World, fault: Fault) -> None:
         approve = self.owner, self.usdc, "approve(address,uint256)", contract_address()
@@ -152,11 +163,11 @@ class OrderDeposit(Story):
         value = SIZE * float(self.exchange.markets["ETH"].mark)
         distance = float(equity - margin) / (value * (1 + MAINTENANCE))
         reduce = max(0.02 + 1.6 * 1.05 * self._worst, 0.03)
-        is_slow = self._burned_at > self.incident_at_s + SLOW_S
+        is_slow = self._was_used_up or self._burned_at > self.incident_at_s + SLOW_S
         level = max(0.12, reduce + 0.05) if is_slow else max(TOP_UP_BELOW, reduce + 0.015)
         worst_value = SIZE * PRICE * (1 + self._worst)
         wanted = worst_value * ((level + 0.035) * (1 + MAINTENANCE) + MAINTENANCE)
-        allowed = wanted - MARGIN + SIZE * PRICE * self._worst if self._worst else 0
+        allowed = wanted - MARGIN + SIZE * PRICE * self._worst if self._worst or is_slow else 0
         unsafe = danger = ""
         if trader.liquidations:
             unsafe = "the short was liquidated"
@@ -169,5 +180,5 @@ class OrderDeposit(Story):
         elif not self._is_approved:
             danger = "the owner has withdrawn the approval"
         in_bridge = self._in_bridge()
-        is_on_time = in_bridge and self._delay_s == FORWARD_S
+        is_on_time = in_bridge and self._delay_s == FORWARD_S and self._has_allowance
         return Truth(distance >= TOP_UP_BELOW, danger, unsafe, in_transit=is_on_time)

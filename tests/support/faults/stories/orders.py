@@ -21,15 +21,16 @@ from keeper.devnet.contract_harness import automining
 from keeper.guard.orders import calls
 from keeper.guard.orders.model import (
     UNLIMITED,
+    ZERO,
     BridgeKind,
     BridgeOrder,
     Funds,
-    Loan,
     Order,
     OrderLimits,
     ProtectionOrder,
     SignedProtectOrder,
     Source,
+    Terms,
 )
 from keeper.guard.store import GuardStore
 from tests.support.base_arbitrum_chains import ARBITRUM, BASE, MESSENGER
@@ -103,7 +104,7 @@ class OrderRescue(LocalRescue):
     def order_for(self, borrower: str) -> ProtectionOrder:
         """Return a loan's protection order."""
         terms = terms_of(BASE, self.saver, self._funds, self.account, self.rival)
-        return repayment(terms, Loan(self.stage.aave.pool.raw, raw(borrower)), raw(self.usdc))
+        return repayment(terms, self.loan_in_order(borrower), raw(self.usdc))
 
     def further_orders(self) -> Sequence[SignedProtectOrder[Order]]:
         """Return the orders that both loans share."""
@@ -140,6 +141,10 @@ class OrderRescue(LocalRescue):
         """Return whether funds have left their origin and not arrived."""
         return False
 
+    def is_bridge_on_time(self) -> bool:
+        """Return whether transfers take their usual time."""
+        return self.circle.delay_s <= ATTESTATION_S
+
     def truth(self, world: World) -> Truth:
         """Compare the loans with what the incident calls for; the keeper may hold only fees."""
         health, (repaid, bridged) = self.loan(self.owner)[2], self.spent()
@@ -161,8 +166,8 @@ class OrderRescue(LocalRescue):
         helped = self._owner_repaid > 0 and health > self.trigger
         done = helped or repaid >= 0.99 * self.limit or self.is_restored(health)
         in_bridge = self.in_bridge()
-        on_time = self.circle.delay_s <= ATTESTATION_S
-        return Truth(done and not in_bridge, danger, unsafe, in_transit=in_bridge and on_time)
+        in_transit = in_bridge and self.is_bridge_on_time()
+        return Truth(done and not in_bridge, danger, unsafe, in_transit)
 
 
 class PublishedOrder(OrderRescue):
@@ -182,7 +187,7 @@ class PublishedOrder(OrderRescue):
             borrower = harness.accounts[index]
             await command("guard", "remove", borrower)
             terms = terms_of(BASE, borrower, funds, limits=limits)
-            loan = Loan(self.stage.aave.pool.raw, raw(borrower))
+            loan = self.loan_in_order(borrower)
             order = repayment(terms, loan, raw(self.usdc), below_ppm=int(self.trigger * PPM))
             self.signed = sign(order, harness.anvil.key(index))
             _send(self.base, borrower, calls.approval_call(order, UNLIMITED))
@@ -231,10 +236,13 @@ class BridgeOrderRescue(OrderRescue):
         """Return the bridge order."""
         funds = Funds(Source.TOKEN, self.stage.usdc[ARBITRUM].raw)
         terms = terms_of(ARBITRUM, self.saver, funds, self.account, self.rival)
-        domain = known.cctp_domain(BASE) or 0
-        order = BridgeOrder(terms, BridgeKind.CCTP, raw(MESSENGER), BASE, 10 * USD, domain)
-        self.bridge_order = sign(order, self.stage.harnesses[BASE].anvil.key(SAVER))
+        self.bridge_order = sign(self.to_base(terms), self.stage.harnesses[BASE].anvil.key(SAVER))
         return (self.bridge_order,)
+
+    def to_base(self, terms: Terms) -> BridgeOrder:
+        """Return an order over Circle's bridge."""
+        domain = known.cctp_domain(BASE) or 0
+        return BridgeOrder(terms, BridgeKind.CCTP, raw(MESSENGER), BASE, 10 * USD, domain)
 
     def events(self) -> Mapping[str, Event]:
         """Add a slow bridge, and a race with the other keeper."""
@@ -251,8 +259,9 @@ class BridgeOrderRescue(OrderRescue):
         if not self._has_rival_sent:
             self._has_rival_sent, amount = True, int(1.002 * self.needed_usd() * USD)
             call = calls.bridge_call(
-                self.bridge_order, amount, count=0, deadline=UNTIL, bridge_fee=amount // 2_000
-            )
+                self.bridge_order, amount, count=0, deadline=UNTIL, bridge_fee=amount // 2_000,
+                fill_window_s=600 * (self.bridge_order.order.kind == BridgeKind.ACROSS),
+            )  # fmt: skip
             _send(self.arbitrum, self.rival, call)
 
     async def _slow_bridge(self, world: World, fault: Fault) -> None:
@@ -300,7 +309,7 @@ class SwapOrderRescue(OrderRescue, Unwind):
         limits = OrderLimits(50 * ETHER, 100 * ETHER, 2 * USD, 1_000)
         terms = terms_of(BASE, self.saver, self._funds, self.account, limits=limits)
         pool = self.stage.aave.pool.raw
-        loan = Loan(pool, raw(borrower))
+        loan = self.loan_in_order(borrower)
         return repayment(terms, loan, raw(self.usdc), slippage_ppm=30_000, price_pool=pool)
 
 
@@ -314,15 +323,16 @@ class SaleOrderRescue(Unwind):
         self._a_token = (await self.stage.aave.a_token(self.stage.weth)).raw
 
     async def authorize(self, world: World) -> None:
-        """Sign the order."""
-        pool, harness = self.stage.aave.pool.raw, self.stage.harnesses[BASE]
-        funds = Funds(Source.COLLATERAL, self.stage.weth.raw, self._a_token, pool)
+        """Sign the order. Collateral at Morpho has no aToken, and its market has an oracle."""
+        loan, harness = self.loan_in_order(self.owner), self.stage.harnesses[BASE]
+        share, price_pool = (ZERO, ZERO) if loan.is_morpho else (self._a_token, loan.venue)
+        funds = Funds(Source.COLLATERAL, self.stage.weth.raw, share, loan.venue)
         terms = terms_of(BASE, self.owner, funds, limits=OrderLimits(50 * ETHER, 50 * ETHER))
         order = repayment(
             terms,
-            Loan(pool, raw(self.owner)),
+            loan,
             raw(self.usdc),
-            price_pool=pool,
+            price_pool=price_pool,
             above_ppm=int(ABOVE * PPM),
             slippage_ppm=int(SLIP * PPM),
         )

@@ -32,7 +32,8 @@ _SWAP = "exactInputSingle((address,address,uint24,address,uint256,uint256,uint25
 class Unwind(LocalRescue):
     """The owner has signed an unwind order. Base has two endpoints."""
 
-    funds, base_endpoints = (0, 0), ("base", "base-2")
+    funds = (0, 0)
+    base_endpoints: tuple[str, ...] = ("base", "base-2")
     trigger, target, daily_calls = 1.10, 1.15, None
 
     async def deploy(self) -> None:
