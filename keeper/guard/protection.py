@@ -50,6 +50,7 @@ class AccountProtection:
         sudden_fall_ppm: the price fall that it survives if that leaves no time for a rescue.
         slow: a pending transfer takes longer than the account would survive in a crash, or the
             account is still below its trigger after the usual time of a fast one.
+        read_only: the guard can only raise alerts at its venue.
     """
 
     state: ProtectionState
@@ -62,15 +63,18 @@ class AccountProtection:
     open_delta: int = 0
     sudden_fall_ppm: int = 0
     slow: bool = False
+    read_only: bool = False
 
     @property
     def is_failing(self) -> bool:
         """Whether the guard cannot do its work, which fails /readyz and stops the heartbeat.
 
-        An account above its trigger that only lacks funds or live mode does not count.
+        An account above its trigger that only lacks funds or live mode, or that the guard can only
+        read, does not count.
         """
         if self.state is ProtectionState.UNPROTECTED:
-            return self.endangered or self.shortage in (Shortage.SOURCE, Shortage.GAS)
+            is_cut_off = self.shortage in (Shortage.SOURCE, Shortage.GAS) and not self.read_only
+            return self.endangered or is_cut_off
         is_late = self.slow or self.state in (ProtectionState.UNKNOWN, ProtectionState.OVERDUE)
         return self.liquidatable or is_late
 
@@ -159,6 +163,7 @@ def assess(
     return AccountProtection(
         state, reason, covered, shortage, endangered, health < PPM, deadline,
         sudden_fall_ppm=covered_fall(account.state, 0), slow=slow,
+        read_only=isinstance(account.state, MarginState) and account.state.read_only,
     )  # fmt: skip
 
 

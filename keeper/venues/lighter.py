@@ -3,57 +3,77 @@
 The formats are those of the sample answers in ccxt 4.5.98.
 """
 
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
+import trio
 from eth_utils.address import to_checksum_address
 
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
-from keeper.venues.exchanges.client import parsing
+from keeper.venues.answer_dates import AnswerDates
+from keeper.venues.exchanges.client import MAX_RETRY_AFTER_S, parsing
 from keeper.venues.margin_account import ZERO, MarginAccount, MarginHolding, decimal_of
 from keeper.venues.underlyings import underlying_of
 from keeper.web.client import request
 
 MAINNET_URL = "https://mainnet.zklighter.elliot.ai"
 READ_ONLY = "the guard only reads Lighter; add margin or reduce the position yourself"
+RATES_S = 3
+"""How long a reading waits for the markets' maintenance rates."""
 _OK, _NO_ACCOUNT, _ISOLATED = 200, 21_100, 1
 
 
 class LighterReader:
     """Reads addresses. It keeps the markets' maintenance rates until it meets a new market."""
 
-    def __init__(self, venue: str, url: str = "") -> None:
+    def __init__(self, venue: str, url: str = "", clock: Callable[[], float] = time.time) -> None:
         self._venue, self._url = venue, url or MAINNET_URL
         self._rates: dict[int, Decimal] = {}
+        self._dates, self._paused_until = AnswerDates(venue, clock), 0.0
 
     async def _get(self, path: str, **query: str) -> Any:
+        if (sent_at := trio.current_time()) < self._paused_until:
+            raise RemoteFault(self._venue, Reason.ENDPOINT_DOWN, "its rate limit was reached")
         response = await request("GET", self._url, path=f"/api/v1/{path}", params=query)
+        if (asked := response.headers.get("retry-after", "")).isdecimal():
+            self._paused_until = trio.current_time() + min(float(asked), MAX_RETRY_AFTER_S)
         answer = response.json()
-        if answer["code"] not in (_OK, _NO_ACCOUNT):
+        if answer.get("code") not in (_OK, _NO_ACCOUNT):
             detail = printable(f"HTTP {response.status}: {answer.get('message')}"[:200])
             raise RemoteFault(response.origin, Reason.ENDPOINT_DOWN, detail)
+        if path == "account":  # the list of markets may be cached
+            self._dates.check(response, sent_at)
         return answer
 
-    async def accounts(self, owner: bytes) -> list[MarginAccount]:
+    async def _read_rates(self) -> None:
+        """Without a market's rate, its position follows the venue's liquidation price."""
+        with suppress(RemoteFault), parsing(self._venue), trio.move_on_after(RATES_S):
+            self._rates |= {
+                market["market_id"]: decimal_of(market["maintenance_margin_fraction"]) / 10_000
+                for market in (await self._get("orderBookDetails"))["order_book_details"]
+            }
+
+    async def accounts(self, owner: bytes, *, exists: bool = False) -> list[MarginAccount]:
         """Return the cross account and the isolated positions. Sub-accounts are named INDEX:NAME.
 
         Raises:
-            RemoteFault: the venue cannot be read.
+            RemoteFault: the venue cannot be read, or does not list an owner that `exists`.
         """
         with parsing(self._venue):
             answer = await self._get("account", by="l1_address", value=to_checksum_address(owner))
             rows = [] if answer["code"] == _NO_ACCOUNT else answer["accounts"]
+            if exists and not rows:
+                raise RemoteFault(self._venue, Reason.MALFORMED, "it lists no account of the owner")
             held = [
                 [each for each in row["positions"] if decimal_of(each["position"])] for row in rows
             ]
             if any(each["market_id"] not in self._rates for part in held for each in part):
-                self._rates = {
-                    market["market_id"]: decimal_of(market["maintenance_margin_fraction"]) / 10_000
-                    for market in (await self._get("orderBookDetails"))["order_book_details"]
-                }
+                await self._read_rates()
             accounts = []
             for row, positions in zip(rows, held, strict=True):
                 prefix, cross = f"{int(row['index'])}:" if row["account_type"] else "", []

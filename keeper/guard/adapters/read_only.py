@@ -14,6 +14,7 @@ from keeper.guard.margin.venue import MarginVenue, VenueContext, account_name
 from keeper.guard.port import AccountReading, FundingSource, VenueReading
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.venues import gmx, lighter
+from keeper.venues.answer_dates import AnswerDates
 from keeper.venues.margin_account import ZERO, MarginAccount
 
 POLL_S = 10.0
@@ -62,6 +63,7 @@ class ReadOnlyVenue(MarginVenue):
             for account in owner_accounts:
                 name = account_name(account)
                 state = self.observe(by_name.get(name, MarginAccount(self.name, name, (), ZERO)))
+                state = replace(state, read_only=True)
                 readings[account.key] = AccountReading(
                     state, (manual_top_up,), state.reductions(self.read_only)
                 )
@@ -84,10 +86,11 @@ class GmxVenue(ReadOnlyVenue):
                 f"{self.name} needs [chains.{deployment.chain}] with rpc in keeper.toml"
             )
         self._chain = context.evm.balances.chains[ChainId(deployment.chain)]
+        self._dates = AnswerDates(self.name, self.clock)
 
     async def accounts_of(self, owner: bytes) -> list[MarginAccount]:
         """Read an owner's positions."""
-        return await gmx.read_positions(self._chain, self._gmx, self.name, owner)
+        return await gmx.read_positions(self._chain, self._gmx, self.name, owner, self._dates)
 
 
 class LighterVenue(ReadOnlyVenue):
@@ -97,8 +100,8 @@ class LighterVenue(ReadOnlyVenue):
 
     def __init__(self, context: VenueContext) -> None:
         super().__init__(context)
-        self._reader = lighter.LighterReader(self.name, self.url)
+        self._reader = lighter.LighterReader(self.name, self.url, self.clock)
 
     async def accounts_of(self, owner: bytes) -> list[MarginAccount]:
-        """Read an owner's accounts and those of its sub-accounts."""
-        return await self._reader.accounts(owner)
+        """Read an owner's accounts and its sub-accounts'. An unknown owner is an error."""
+        return await self._reader.accounts(owner, exists=True)

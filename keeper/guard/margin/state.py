@@ -38,7 +38,8 @@ class MarginState:
     `loses_margin` is set for an isolated position whose released margin could not be added back. A
     reduction then leaves its distance as it is. `outdated` is set if the reading lacks one of the
     guard's own actions, so its distance justifies no reduction. `siblings` are the owner's other
-    accounts at the venue, as far as they were read.
+    accounts at the venue, as far as they were read. `read_only` is set if the guard can only raise
+    alerts at its venue.
     """
 
     account: MarginAccount
@@ -47,6 +48,7 @@ class MarginState:
     loses_margin: bool = False
     siblings: tuple[MarginAccount, ...] = ()
     outdated: bool = False
+    read_only: bool = False
 
     @cached_property
     def health_ppm(self) -> int:

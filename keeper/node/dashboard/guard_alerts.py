@@ -3,6 +3,7 @@
 `live` is whether the keeper may send transactions.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
@@ -92,7 +93,8 @@ class GuardAlerts:
     """The alerts of all guarded accounts.
 
     An urgent alert stays until its account is above the trigger with nothing pending. Otherwise
-    the start of a rescue would be announced as the end of the danger.
+    the start of a rescue would be announced as the end of the danger. If an owner has several
+    accounts, an alert names the venue, so that one account's alert does not hide another's.
     """
 
     def __init__(self) -> None:
@@ -105,8 +107,10 @@ class GuardAlerts:
         """Yield the alerts that apply now."""
         self._started = now if self._started is None else self._started
         previous, self._urgent = self._urgent, {}
+        accounts_of = Counter(status.account.owner for status in statuses)
         for status in statuses:
-            protection, name = status.protection, short(status.account.owner)
+            protection, owner = status.protection, status.account.owner
+            name = short(owner) + f" at {status.account.venue}" * (accounts_of[owner] > 1)
             if protection.state is ProtectionState.PROTECTED:
                 continue
             reason = f"for {name}, {protection.reason}"[:MAX_REASON_LENGTH]

@@ -5,11 +5,9 @@ it signs fee approvals with one by itself.
 """
 
 import importlib
-import math
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -18,6 +16,7 @@ import trio
 from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.reasons import Reason
 from keeper.common.text import printable
+from keeper.venues.answer_dates import AnswerDates
 from keeper.web.client import HttpResponse, request
 
 TIMEOUT_S = 6.0
@@ -26,9 +25,6 @@ MAX_BYTES = 16 << 20
 RECEIVE_WINDOW_MS = 5_000
 FIRST_PAUSE_S, MAX_PAUSE_S, MAX_RETRY_AFTER_S = 3.0, 20.0, 3_600.0
 """Without a `Retry-After`, the pause after a rate limit error doubles between the first two."""
-OLD_S, CLOCK_RATE = 5, 0.99
-"""An answer is old if its `Date` is this far behind what earlier answers imply. The exchange's
-clock is assumed to run at least at that rate, relative to the monotonic clock."""
 Call = tuple[str, Mapping[str, Any]]
 """The name of one of ccxt's implicit methods, which stands for an endpoint, and its parameters."""
 Send = Callable[[str, str, Mapping[str, str], bytes], Awaitable[HttpResponse]]
@@ -122,10 +118,7 @@ class ExchangeClient:
         self._offset_ms = 0
         self._pauses: dict[str, tuple[float, float]] = {}
         """By rate limit, when its pause ends, and how long that pause is."""
-        self._date_lead_s = -math.inf
-        """How far the `Date` of an answer is at least ahead of the monotonic clock."""
-        self._first_old = -math.inf, 0.0
-        """The `Date` of the first old answer with the present delay, and when it was requested."""
+        self._dates = AnswerDates(venue, clock)
 
     def now_ms(self) -> int:
         """Estimate the exchange's current time."""
@@ -168,29 +161,6 @@ class ExchangeClient:
         refusal.code = code
         return refusal
 
-    def _check_date(self, response: HttpResponse, sent_at: float) -> None:
-        """Refuse an answer that a cache has repeated. The local clock can only confirm a date.
-
-        A repeated answer keeps its date. Old dates that advance with a constant delay show only
-        that the clocks of the exchange's servers differ, so they are accepted after `OLD_S`.
-        """
-        try:
-            date_s = parsedate_to_datetime(response.headers.get("date", "")).timestamp()
-        except (ValueError, OverflowError):
-            return
-        lead_s = date_s - trio.current_time() * CLOCK_RATE
-        behind_s = self._date_lead_s + sent_at * CLOCK_RATE - date_s
-        if abs(date_s - self.clock()) < OLD_S:
-            self._date_lead_s = lead_s
-        elif behind_s > OLD_S:
-            first_date_s, first_at = self._first_old
-            if abs(date_s - first_date_s - (sent_at - first_at)) > OLD_S:
-                self._first_old = date_s, sent_at
-            if date_s - self._first_old[0] < OLD_S:
-                detail = f"an answer is {behind_s:.0f} s old"
-                raise RemoteFault(self.venue, Reason.MALFORMED, detail)
-        self._date_lead_s = max(self._date_lead_s, lead_s)
-
     async def _call_once(self, method: str, parameters: Mapping[str, Any] | None) -> Any:
         limit = next(filter(method.startswith, self._api.separate_limits), "")
         until, pause_s = self._pauses.get(limit, (0.0, 0.0))
@@ -214,7 +184,7 @@ class ExchangeClient:
             if trio.current_time() >= self._pauses.get(limit, (0.0, 0.0))[0] + MAX_PAUSE_S:
                 self._pauses.pop(limit, None)
             if "public" not in method.lower():  # lists of markets may be cached
-                self._check_date(response, sent_at)
+                self._dates.check(response, sent_at)
             return answer
         code, text = found or ("", "no usable answer")
         detail = printable(f"HTTP {response.status}: {code} {text}".replace(":  ", ": ")[:200])
