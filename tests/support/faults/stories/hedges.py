@@ -37,6 +37,54 @@ def _kind_at_hyperliquid(request: HttpRequest) -> str:
     return str(body.get("type") or body["action"]["type"])
 
 
+async def create_home(world: World, account: StandInAccount) -> None:
+    """Create a home that guards an exchange account. Each of Binance's APIs is a service."""
+
+    def handle(request: HttpRequest) -> HttpReply:
+        target, headers = f"{request.path}?{request.query}", dict(request.headers)
+        status, fields, answer = account.handle(request.method, target, headers, request.body)
+        reply = json_reply(answer, status)
+        return replace(reply, headers=(*reply.headers, *fields.items()))
+
+    sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
+    keeper = world.machine
+    await keeper.command(
+        "init", "--standalone", "--quick-keys", "--mode=live", f"--http-port={keeper.http_port}"
+    )
+    (keeper.home / "key.toml").write_text(KEY_FILE)
+    (keeper.home / "key.toml").chmod(0o600)
+    if account.kind == "binance":
+        ports = {prefix: free_port() for prefix in ("fapi", "papi", "sapi", "api")}
+        for prefix, port in ports.items():
+            world.add_service(Service(f"binance-{prefix}", handle), port)
+        services = world.network.services
+        services[port := free_port()] = lambda request: services[ports[request.path.split("/")[1]]](
+            request
+        )
+        url = f"http://127.0.0.1:{port}"
+    else:
+        url = world.add_service(Service(account.kind, handle))
+    keeper.configure(f'[exchanges.{account.kind}]\nurl = "{url}"\napi_key_file = "key.toml"')
+    await keeper.command("guard", "add", OWNER, f"--venue={account.kind}")
+
+
+async def add_hyperliquid(world: World, venue: StandInExchange) -> None:
+    """Guard the trader's account on Hyperliquid, and approve the guard's agent wallet."""
+
+    def handle(request: HttpRequest) -> HttpReply:
+        status, answer = venue.handle(request.path, json.loads(request.body))
+        return json_reply(answer, status)
+
+    keeper = world.machine
+    url = world.add_service(Service("hyperliquid", handle, _kind_at_hyperliquid))
+    keeper.configure(f'[exchanges.hyperliquid]\nurl = "{url}"\ntestnet = true')
+    await keeper.command("guard", "add", OWNER, "--venue=hyperliquid")
+    key = json.loads(await keeper.command("guard", "key", "hyperliquid", "--json"))
+    signature = TRADER.sign_message(encode_typed_data(full_message=key["approval"])).signature
+    approval = f"--nonce={key['nonce']}", f"--signature={signature.hex()}"
+    await keeper.command("guard", "key", "hyperliquid", *approval)
+
+
 class HyperliquidPair(Story):
     """The price rises by 2 %, which leaves the short on Hyperliquid 2 % from liquidation."""
 
@@ -46,7 +94,6 @@ class HyperliquidPair(Story):
 
     async def build(self, world: World, stack: AsyncExitStack) -> None:
         """Open both legs, and declare the pair."""
-        sys.path.append(str(installed("ccxt", "--no-deps", CCXT)))
         long, short = self.long, self.short = (
             self.exchange_kind(clock.now),
             StandInExchange(clock.now),
@@ -56,48 +103,11 @@ class HyperliquidPair(Story):
         short.deposit(OWNER, self.short_margin)
         short.open(OWNER, "ETH", -SIZE)
         self._forced, self._worst = 0.0, 0.0
-        keeper = world.machine
-        await keeper.command(
-            "init", "--standalone", "--quick-keys", "--mode=live", f"--http-port={keeper.http_port}"
-        )
-        (keeper.home / "key.toml").write_text(KEY_FILE)
-        (keeper.home / "key.toml").chmod(0o600)
-        url = world.add_service(Service("hyperliquid", self._hyperliquid, _kind_at_hyperliquid))
-        keeper.configure(f'[exchanges.hyperliquid]\nurl = "{url}"\ntestnet = true')
-        url = self._add_exchange(world)
-        keeper.configure(f'[exchanges.{long.kind}]\nurl = "{url}"\napi_key_file = "key.toml"')
         limit, long.limit = long.limit, (1_000, 1)  # the commands follow each other at once
-        for venue in ("hyperliquid", long.kind):
-            await keeper.command("guard", "add", OWNER, f"--venue={venue}")
-        key = json.loads(await keeper.command("guard", "key", "hyperliquid", "--json"))
-        signature = TRADER.sign_message(encode_typed_data(full_message=key["approval"])).signature
-        approval = f"--nonce={key['nonce']}", f"--signature={signature.hex()}"
-        await keeper.command("guard", "key", "hyperliquid", *approval)
-        await keeper.command("guard", "pair", "hyperliquid:ETH", f"{long.kind}:ETH")
+        await create_home(world, long)
+        await add_hyperliquid(world, short)
+        await world.machine.command("guard", "pair", "hyperliquid:ETH", f"{long.kind}:ETH")
         long.limit = limit
-
-    def _add_exchange(self, world: World) -> str:
-        """Binance's futures, wallet and spot APIs are services with their own rate limits."""
-        if self.long.kind != "binance":
-            return world.add_service(Service(self.long.kind, self._exchange))
-        ports = {prefix: free_port() for prefix in ("fapi", "sapi", "api")}
-        for prefix, port in ports.items():
-            world.add_service(Service(f"binance-{prefix}", self._exchange), port)
-        services = world.network.services
-        services[port := free_port()] = lambda request: services[ports[request.path.split("/")[1]]](
-            request
-        )
-        return f"http://127.0.0.1:{port}"
-
-    def _hyperliquid(self, request: HttpRequest) -> HttpReply:
-        status, answer = self.short.handle(request.path, json.loads(request.body))
-        return json_reply(answer, status)
-
-    def _exchange(self, request: HttpRequest) -> HttpReply:
-        target, headers = f"{request.path}?{request.query}", dict(request.headers)
-        status, fields, answer = self.long.handle(request.method, target, headers, request.body)
-        reply = json_reply(answer, status)
-        return replace(reply, headers=(*reply.headers, *fields.items()))
 
     def _set_move(self, move: float) -> None:
         """Set the price. No outsider acts here, so it stops before a leg would be liquidated."""
