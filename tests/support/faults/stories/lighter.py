@@ -103,7 +103,11 @@ class LighterPair(Story):
             unread = unread and ("read again" not in title or "cannot be read" in text)
             unread = unread or (is_named and "cannot be read" in title)
             stopped = "writes fail" in title or (stopped and "written again" not in title)
-        is_silent = world.machine.running and not (in_danger or unread or stopped)
+        can_send = world.machine.running and not any(
+            each.fault.service == "owner" and each.began and world.elapsed() < each.ended
+            for each in world.injections
+        )
+        is_silent = can_send and not (in_danger or unread or stopped)
         self._silent_s = self._silent_s + 1 if is_silent else 0
         self._longest_silent_s = max(self._longest_silent_s, self._silent_s)
         return Truth(in_danger, "the short on Lighter is near liquidation", unsafe)
