@@ -3,9 +3,9 @@
     call(7) call(8) ──▶ one stream ──▶ responses in any order, matched by id
                                   └──▶ eth_subscription: new heads, and logs
 
-`run` connects, reads, and reconnects after a pause. A call waits for the first attempt to connect,
-and fails at once with the cause while attempts fail. A subscription's first notification may arrive
-before its own reply.
+`run` connects, reads, and reconnects after a pause, which grows until a connection has answered.
+A call waits for the first attempt to connect, and fails at once with the cause while attempts fail.
+A subscription's first notification may arrive before its own reply.
 
 Networks can drop a connection silently. A connection is therefore closed if it does not open in
 time, or if nothing arrives for too long after a request.
@@ -24,7 +24,8 @@ import trio
 import trio_websocket
 
 from keeper.chain import rpc
-from keeper.chain.http import dial
+from keeper.chain.http import dial, retry_after_s
+from keeper.chain.provider_limits import NEEDS_COOLDOWN
 from keeper.chain.rpc import Poke, Request
 from keeper.common import endpoint_url
 from keeper.common.endpoint_url import EndpointUrl
@@ -34,8 +35,14 @@ from keeper.common.text import printable
 
 _RECONNECT_PAUSE_S = 0.2
 _MAX_RECONNECT_PAUSE_S = 5.0
+_MAX_RETRY_AFTER_S = 3600.0
+_RETRY_AT = trio.lowlevel.RunVar[dict[str, float]]("websocket_retry_at")
+"""By URL, the end of a refused handshake's Retry-After. A node has several clients of one URL."""
 _OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a websocket, enough for TLS and one request over any distance."""
+_SUBSCRIBE_TIMEOUT_S = 5.0
+_LIMITED_PAUSE_S = 60.0
+"""The pause after a provider's limits have refused the subscription to heads."""
 _READ_TIMEOUT_S = 20.0
 """The read timeout. It exceeds the slowest response, and heads are polled every few seconds."""
 _UNSUBSCRIBE_S = 1.0
@@ -143,7 +150,9 @@ async def _websocket(at: EndpointUrl, tls: ssl.SSLContext | None) -> AsyncIterat
             nursery.cancel_scope.cancel()
     except* trio_websocket.ConnectionRejected as refusals:
         status = getattr(refusals.exceptions[0], "status_code", 0)
-        fault = rpc.endpoint_down(at.name, f"HTTP status {status} instead of a websocket")
+        headers = dict(getattr(refusals.exceptions[0], "headers", ()))
+        pause_s = retry_after_s(headers.get(b"retry-after", b""))
+        fault = rpc.HttpStatusError(at.name, status, " instead of a websocket", pause_s)
     except* Exception as group:  # noqa: BLE001 the library's reader fails on invalid data
         fault = rpc.endpoint_down(at.name, f"no websocket: {group.exceptions[0]}")
     finally:
@@ -186,7 +195,8 @@ class SocketRpc:
             raise ConfigError(
                 "endpoint must be a ws(s) URL or a socket path", where=endpoint_url.redact_url(url)
             )
-        self._ids = itertools.count(1)
+        self._url, self._ids = url, itertools.count(1)
+        self._pause_s = _RECONNECT_PAUSE_S
         self._link: MessageSocket | None = None
         self._connected, self._closed = trio.Event(), trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Any]]] = {}
@@ -199,21 +209,28 @@ class SocketRpc:
 
     async def run(self) -> None:
         """Stay connected until cancelled."""
-        pause = _RECONNECT_PAUSE_S
+        _RETRY_AT.set(retry_at := _RETRY_AT.get({}))
         while True:
+            while trio.current_time() < retry_at.get(self._url, -math.inf):
+                self._last_error = "it refused a websocket, and its Retry-After has not passed"
+                self._drop()
+                await trio.sleep_until(retry_at[self._url])
             try:
                 async with self._open() as link:
-                    self._link, pause = link, _RECONNECT_PAUSE_S
+                    self._link = link
                     self._connected.set()
                     await self._read(link)
             except _CONNECTION_ERRORS as error:
                 self._last_error = printable(self._redact(str(error))) or type(error).__name__
             except RemoteFault as fault:
                 self._last_error = fault.detail
+                if isinstance(fault, rpc.HttpStatusError) and fault.retry_after_s:
+                    wait_s = min(fault.retry_after_s, _MAX_RETRY_AFTER_S)
+                    retry_at[self._url] = trio.current_time() + wait_s
             finally:
                 self._drop()
-            await trio.sleep(pause)
-            pause = min(2 * pause, _MAX_RECONNECT_PAUSE_S)
+            await trio.sleep(self._pause_s)
+            self._pause_s = min(2 * self._pause_s, _MAX_RECONNECT_PAUSE_S)
 
     def _drop(self) -> None:
         """Fail all pending calls, because their responses can no longer arrive."""
@@ -254,6 +271,7 @@ class SocketRpc:
                 self._on_notification(message)
                 continue
             if waiter is not None:
+                self._pause_s = _RECONNECT_PAUSE_S
                 waiter[1].append(message)
                 waiter[0].set()
 
@@ -328,9 +346,13 @@ class SocketRpc:
         """Call `on_result` for each notification, and unsubscribe when cancelled.
 
         Raises:
-            RemoteFault: the subscription was refused, or with ENDPOINT_DOWN, the connection ended.
+            RemoteFault: the subscription was refused; or with ENDPOINT_DOWN, it got no answer or
+                the connection ended.
         """
-        key = await self.call("eth_subscribe", params)
+        with trio.move_on_after(_SUBSCRIBE_TIMEOUT_S) as waiting:
+            key = await self.call("eth_subscribe", params)
+        if waiting.cancelled_caught:
+            raise rpc.endpoint_down(self.name, f"no subscription within {_SUBSCRIBE_TIMEOUT_S:g} s")
         closed = self._closed
         if self._link is None:
             raise rpc.endpoint_down(self.name, self._last_error)
@@ -356,7 +378,9 @@ class SocketRpc:
             try:
                 await self.subscribe(["newHeads"], lambda _: poke())
             except RemoteFault as fault:
-                if fault.reason is not Reason.ENDPOINT_DOWN:
+                if isinstance(fault, rpc.RpcError) and fault.refusal in NEEDS_COOLDOWN:
+                    await trio.sleep(_LIMITED_PAUSE_S)
+                elif fault.reason is not Reason.ENDPOINT_DOWN:
                     return
             if self._link is not None:
                 await trio.sleep(_RECONNECT_PAUSE_S)

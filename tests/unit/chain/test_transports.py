@@ -4,7 +4,7 @@ import datetime
 import json
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -369,6 +369,61 @@ async def test_a_websocket_that_is_refused_is_tried_again(
             await trio.testing.wait_all_tasks_blocked(0.01)
         with pytest.raises(RemoteFault, match=r"cannot connect: (?!not connected)"):
             await rpc.call("eth_x")
+        nursery.cancel_scope.cancel()
+
+
+async def test_every_client_obeys_the_retry_after_of_a_handshake(autojump_clock, monkeypatch):
+    visits = []
+
+    async def dial(*_):
+        visits.append(trio.current_time())
+        stream, server = trio.testing.memory_stream_pair()
+        await server.send_all(response(b"busy", "429 Too Many", b"Retry-After: 30\r\n"))
+        return stream
+
+    monkeypatch.setattr(socket_rpc, "dial", dial)
+    async with trio.open_nursery() as nursery:
+        for _ in range(2):
+            rpc = SocketRpc("ws://127.0.0.1:1")
+            nursery.start_soon(rpc.run)
+            await trio.sleep(1)
+            with pytest.raises(RemoteFault, match="Retry-After"):
+                await rpc.call("eth_x")
+        await trio.sleep(40)
+        nursery.cancel_scope.cancel()
+    assert set(visits) == {0, 30}
+
+
+async def test_connections_that_close_unanswered_are_opened_less_often(autojump_clock):
+    opened = []
+
+    @asynccontextmanager
+    async def connect():
+        opened.append(trio.current_time())
+        stream, server = trio.testing.memory_stream_pair()
+        await server.aclose()
+        yield socket_rpc.IpcLink(stream)
+
+    rpc = SocketRpc("ipc:///nowhere")
+    rpc._open = connect
+    with trio.move_on_after(60):
+        await rpc.run()
+    assert 12 <= len(opened) <= 20
+
+
+@pytest.mark.parametrize("error", [None, {"code": 429, "message": "Too Many Requests"}])
+async def test_an_unanswered_or_limited_subscription_is_repeated(autojump_clock, error):
+    (stream, server), rpc = trio.testing.memory_stream_pair(), SocketRpc("ipc:///nowhere")
+    rpc._open = lambda: nullcontext(socket_rpc.IpcLink(stream))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(rpc.follow_heads, lambda: None)
+        await trio.sleep(1)
+        nursery.start_soon(rpc.run)
+        with trio.fail_after(70):
+            (first,) = await receive_lines(server, 1)
+            reply = {"id": first["id"], "error": error} if error else {"id": 0, "result": "0x1"}
+            await server.send_all(json.dumps(reply).encode() + b"\n")
+            assert (await receive_lines(server, 1))[0]["method"] == "eth_subscribe"
         nursery.cancel_scope.cancel()
 
 
