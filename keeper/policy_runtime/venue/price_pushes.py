@@ -4,6 +4,9 @@ Polling continues beside the subscription. A feed whose answer has changed witho
 that the subscription does not work. The feeds are then looked up again, because Chainlink replaces
 aggregators, and the next WebSocket or IPC endpoint is used. Some feeds never log, so that feed ends
 no further subscription until a log of it arrives.
+
+A log that a reorg has removed, or that is older than its feed's last one, leaves that feed's answer
+in doubt. The pushed answer is then dropped, and a poll starts at once.
 """
 
 from collections import Counter, deque
@@ -25,7 +28,9 @@ from keeper.venues.price_feeds import ANSWER_UPDATED, SECONDARY_UPDATED, OracleF
 FEEDS_S = 3600.0
 """How often the feeds behind the prices are looked up."""
 MIN_RESUBSCRIBE_S, MAX_RESUBSCRIBE_S = 5.0, 300.0
-"""The pause after a subscription has failed. It doubles while no log arrives."""
+"""The pause after a subscription was silent or had no feeds. It doubles while no log arrives."""
+MAX_RETRY_S = 15.0
+"""The longest pause after a fault of the endpoint. Each try is one call."""
 MAX_DELAY_S = 2.0
 """A log that has not arrived this long after a poll showed its answer counts as lost."""
 MAX_LOGS_A_MINUTE = 120
@@ -57,8 +62,8 @@ class PricePushes:
         self.block: BlockRef | None = None
         """The newest block with a log."""
         self._feeds: Mapping[bytes, OracleFeed] = {}
-        self._answers: dict[bytes, tuple[int, int]] = {}
-        """By emitter: the block and the answer of its last log."""
+        self._answers: dict[bytes, tuple[tuple[int, int], int | None]] = {}
+        """By emitter: the block and position of its last log, and its answer unless in doubt."""
         self._arrived = trio.Event()
         self._logged: deque[tuple[bytes, int]] = deque(maxlen=_REMEMBERED_ANSWERS)
         self._polled: dict[bytes, int] = {}
@@ -87,7 +92,7 @@ class PricePushes:
         """Stay subscribed to a venue's current feeds. A fault only sets `problem`."""
         pause_s = MIN_RESUBSCRIBE_S
         while True:
-            received = self.received
+            received, max_pause_s = self.received, MAX_RESUBSCRIBE_S
             try:
                 feeds = await venue.find_feeds(head())
                 async with trio.open_nursery() as nursery:
@@ -95,9 +100,9 @@ class PricePushes:
                     await self._subscribe(feeds)
                     nursery.cancel_scope.cancel()
             except* RemoteFault as faults:
-                self.problem = str(faults.exceptions[0])
+                self.problem, max_pause_s = str(faults.exceptions[0]), MAX_RETRY_S
             has_failed = self.problem and self.received == received
-            pause_s = min(2 * pause_s, MAX_RESUBSCRIBE_S) if has_failed else MIN_RESUBSCRIBE_S
+            pause_s = min(2 * pause_s, max_pause_s) if has_failed else MIN_RESUBSCRIBE_S
             await trio.sleep(pause_s if self.problem else 0)
 
     async def _renew_later(self, venue: IndexedVenue) -> None:
@@ -109,24 +114,27 @@ class PricePushes:
         self._unsubscribe()
 
     async def _subscribe(self, feeds: Mapping[bytes, OracleFeed]) -> None:
-        """Receive the logs of these feeds, and return when the subscription must be renewed.
-
-        Raises:
-            RemoteFault: the endpoint refused the subscription, or the connection was lost.
-        """
+        """Receive the logs of these feeds, and return when they must be looked up again."""
         self._feeds = {at: feed for at, feed in feeds.items() if at not in self._noisy}
         self._silent &= self._feeds.keys()
         if not self._feeds:
             self.problem = "no price of this venue comes from a feed that logs its answers"
             return
         query = codec.log_filter(sorted(self._feeds), (ANSWER_UPDATED, SECONDARY_UPDATED))
-        socket = self._sockets[0]
-        self._sockets.rotate()
-        try:
-            with trio.CancelScope() as self._subscription:
-                await socket.subscribe(["logs", query], self._on_log, self._on_subscribed)
-        finally:
-            self.subscribed = False
+        pause_s = 0.0
+        with trio.CancelScope() as self._subscription:
+            while True:
+                socket, began = self._sockets[0], trio.current_time()
+                self._sockets.rotate()
+                try:
+                    await socket.subscribe(["logs", query], self._on_log, self._on_subscribed)
+                except RemoteFault as fault:
+                    self.problem = str(fault)
+                finally:
+                    self.subscribed = False
+                has_lasted = trio.current_time() - began > MAX_RETRY_S
+                pause_s = 0 if has_lasted else min(max(1, 2 * pause_s), MAX_RETRY_S)
+                await trio.sleep(pause_s)
 
     def _unsubscribe(self) -> None:
         """End the subscription. No log arrives during the request to unsubscribe."""
@@ -138,9 +146,10 @@ class PricePushes:
         self.problem = SILENT if self.problem == SILENT else ""
 
     def _on_log(self, entry: Any) -> None:
+        is_removed = isinstance(entry, dict) and bool(entry.get("removed"))
         try:
-            (log,) = codec.logs(self._chain, [entry])
-        except ValueError:  # malformed, or removed by a reorg; the next poll has the true price
+            (log,) = codec.logs(self._chain, [entry | {"removed": False} if is_removed else entry])
+        except ValueError:  # the next poll has the true price
             return
         emitter, minute = log.address, int(trio.current_time() // 60)
         feed = self._feeds.get(emitter)
@@ -152,11 +161,14 @@ class PricePushes:
         if self._counts[emitter] > MAX_LOGS_A_MINUTE:
             self._noisy.add(emitter)
             self._unsubscribe()
-        answer = int.from_bytes(log.topics[1])
+        answer, position = int.from_bytes(log.topics[1]), (log.block.number, log.position)
         if feed.is_svr:
             self._poll_now()
         elif log.topics[0] == ANSWER_UPDATED:
-            self._answers[emitter] = log.block.number, answer
+            is_in_doubt = is_removed or position < self._answers.get(emitter, (position,))[0]
+            self._answers[emitter] = position, None if is_in_doubt else answer
+            if is_in_doubt:
+                self._poll_now()
         self._logged.append((emitter, answer))
         self._awaited.pop((emitter, answer), None)
         self._silent.discard(emitter)
@@ -172,7 +184,11 @@ class PricePushes:
 
     def answers_after(self, block: int) -> dict[bytes, int]:
         """Return, by emitter, the answers that were logged after a block."""
-        return {at: answer for at, (number, answer) in self._answers.items() if number > block}
+        return {
+            emitter: answer
+            for emitter, ((number, _), answer) in self._answers.items()
+            if number > block and answer is not None
+        }
 
     def on_poll(self, outputs: Mapping[Read, bytes]) -> None:
         """Compare the answers that a poll has read with the logs."""
