@@ -19,11 +19,12 @@ PINNED = {
 
 @dataclass
 class UniswapV4:
-    """A deployment. `positions` adds liquidity, and `weth` is the router's wrapped token."""
+    """A deployment. `positions` adds liquidity, `swaps` trades, and the router uses `weth`."""
 
     deployment: V4Deployment
     manager: Contract
     positions: Contract
+    swaps: Contract
     weth: Contract
 
     async def pay(self, contract: Contract, wei: int, *call: Any) -> None:
@@ -58,8 +59,11 @@ class UniswapV4:
         await self.pay(self.positions, wei, signature, key, (lower, upper, liquidity, b""), b"")
 
 
-async def deploy_uniswap_v4(harness: ContractHarness) -> UniswapV4:
-    """Deploy the pool manager, the quoter, the router and a wrapped native token."""
+async def deploy_uniswap_v4(harness: ContractHarness, at: V4Deployment | None = None) -> UniswapV4:
+    """Deploy the pool manager, the quoter, the router and a wrapped native token.
+
+    `at` is a known deployment: the first three then stand where it says.
+    """
     with fetched():
         periphery = package(PERIPHERY, CACHE, PINNED) / "foundry-out"
         routers = package(ROUTER, CACHE, PINNED) / "artifacts/contracts"
@@ -68,13 +72,28 @@ async def deploy_uniswap_v4(harness: ContractHarness) -> UniswapV4:
         compiled = json.loads((periphery / f"{name}.sol/{name}{profile}.json").read_text())
         return await harness.deploy(compiled["abi"], compiled["bytecode"]["object"], *args)
 
+    async def move(contract: Contract, address: bytes) -> Contract:
+        """Copy a contract, and correct its own address in its code."""
+        copy, call = (
+            await harness.copy_to(contract, "0x" + address.hex(), 1),
+            harness.anvil.rpc.call,
+        )
+        code = await call("eth_getCode", [copy.address, "latest"])
+        await call("anvil_setCode", [copy.address, code.replace(contract.raw.hex(), address.hex())])
+        return copy
+
     weth = await make("WETH", ".default")
     manager = await make("PoolManager", ".default", harness.deployer)
+    if at is not None:
+        manager = await move(manager, at.manager)
+    swaps = await make("PoolSwapTest", ".default", manager.address)
     positions = await make("PoolModifyLiquidityTest", ".default", manager.address)
     quoter = await make("V4Quoter", "", manager.address)
     compiled = json.loads((routers / "UniversalRouter.sol/UniversalRouter.json").read_text())
     none, no_hash = ZERO_ADDRESS, bytes(32)
     parameters = (none, weth.address, none, none, no_hash, no_hash, manager.address, none, none)
     router = await harness.deploy(compiled["abi"], compiled["bytecode"], parameters)
+    if at is not None:
+        quoter, router = await move(quoter, at.quoter), await move(router, at.router)
     deployment = V4Deployment(manager.raw, quoter.raw, router.raw, weth.raw)
-    return UniswapV4(deployment, manager, positions, weth)
+    return UniswapV4(deployment, manager, positions, swaps, weth)

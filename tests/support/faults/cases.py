@@ -14,6 +14,7 @@ from tests.support.faults import catalog
 from tests.support.faults.catalog import ANY, Fault
 from tests.support.faults.runner import Runner
 from tests.support.faults.services import Endpoint
+from tests.support.faults.websocket import PUSH, WebSocketEndpoint
 
 LONG_S = 60
 STORM_MINUTES = 6
@@ -48,6 +49,9 @@ def sweep(runner: Runner) -> list[Fault]:
     for name in dict.fromkeys(name for name, _ in occurrences):
         names = [*_request_faults(runner, name), *_call_faults(runner, name, "")]
         faults += [Fault(fault, name, ANY, incident_at - 5, LONG_S) for fault in names]
+        if isinstance(runner.world.services[name], WebSocketEndpoint):
+            for kind, after_s in ((PUSH, incident_at), (ANY, incident_at - 3)):
+                faults += [Fault(event, name, kind, after_s) for event in catalog.WEBSOCKET_EVENTS]
     instant = catalog.INSTANT | runner.story.instant_events
     faults += [replace(f, lasts_s=LONG_S) for f in faults if not (f.lasts_s or f.name in instant)]
     return sorted(faults, key=lambda fault: random.Random(str(fault)).random())

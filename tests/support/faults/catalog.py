@@ -17,6 +17,7 @@ from tests.support.faults.forks import PROCESS
 from tests.support.faults.machine import RESTART_S
 from tests.support.faults.services import Endpoint, Tamper
 from tests.support.faults.transport import LATENCY_S, HttpReply, json_reply
+from tests.support.faults.websocket import WebSocketEndpoint, WebSocketStream
 
 if TYPE_CHECKING:
     from tests.support.faults.world import World
@@ -171,6 +172,36 @@ async def _full_disk(world: "World", fault: Fault) -> None:
     world.machine.disk_full = False
 
 
+def _websocket(world: "World", fault: Fault) -> WebSocketEndpoint:
+    endpoint = world.services[fault.service]
+    assert isinstance(endpoint, WebSocketEndpoint)
+    return endpoint
+
+
+async def _each_connection(
+    change: Callable[[WebSocketStream], None], world: "World", fault: Fault
+) -> None:
+    for connection in list(_websocket(world, fault).connections):
+        change(connection)
+
+
+async def _push_fault(name: str, world: "World", fault: Fault) -> None:
+    faults = _websocket(world, fault).push_faults
+    faults.append(name)
+    await trio.sleep(fault.lasts_s or BRIEF_S)
+    faults.remove(name)
+
+
+_CONNECTION_EVENTS: dict[str, Event] = {
+    "connection-closes": partial(_each_connection, WebSocketStream.close),
+    "connection-silent": partial(_each_connection, WebSocketStream.silence),
+    "subscription-silent": partial(_each_connection, WebSocketStream.end_subscriptions),
+}
+WEBSOCKET_EVENTS: dict[str, Event] = {
+    **_CONNECTION_EVENTS,
+    **{f"push-{name}": partial(_push_fault, name) for name in ("late", "twice", "reordered")},
+}
+"""These happen to a WebSocket endpoint. What has become silent stays so until it is replaced."""
 ENDPOINT_EVENTS: dict[str, Event] = {
     "lag": partial(_lag, (LAG_S,)),
     "alternating-nodes": partial(_lag, (0, 20)),
@@ -188,5 +219,5 @@ EVENTS: dict[str, Event] = {
     "clock-behind": partial(_clock_jump, -8 * 3600),
     "full-disk": _full_disk,
 }
-INSTANT = {"reorg", "crash-fees"}
+INSTANT = {"reorg", "crash-fees", *_CONNECTION_EVENTS}
 """The events that have no duration."""

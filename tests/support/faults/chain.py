@@ -267,8 +267,11 @@ class WorldChain:
         self.advance()
         self.halted = halted
 
-    def reorganize(self, seconds: float) -> None:
-        """Replace the newest blocks that are not final. Only the story's calls are kept."""
+    def reorganize(self, seconds: float, without: str = "") -> None:
+        """Replace the newest blocks that are not final. Only the story's calls are kept.
+
+        `without` is the data, in hex, of a story's call that is dropped too.
+        """
         self.advance()
         final = self._number("finalized", len(self.blocks) - 1)
         keep = max(self.number_at(clock.now() - seconds), final) + 1
@@ -279,6 +282,7 @@ class WorldChain:
             self.anvil("anvil_rollback", depth)
         undone = range(source + 1, len(self._mined))
         self._actions[:0] = [action for at in undone for action in self._mined_actions.pop(at)]
+        self._actions = [action for action in self._actions if action["data"] != without]
         for block_hash in self._hashes[keep:]:
             del self._numbers[block_hash]
         del self.blocks[keep:], self._hashes[keep:], self._mined[source + 1 :]

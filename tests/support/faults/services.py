@@ -8,7 +8,7 @@ import re
 import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from msgspec import json
@@ -91,15 +91,16 @@ class Endpoint(Service):
         self._turn += 1
         head = chain.number_at(clock.now() - self.lags_s[self._turn % len(self.lags_s)])
         for call, tamper in zip(calls, tampers, strict=True):
-
-            def execute(call: Any = call) -> Any:
-                return chain.answer(call["method"], call.get("params") or (), head)
-
+            execute = partial(self.execute, request, call, head)
             try:
                 rows.append({"jsonrpc": "2.0", "id": call["id"], "result": tamper(call, execute)})
             except NodeError as error:
                 rows.append({"jsonrpc": "2.0", "id": call["id"], "error": error.error})
         return HttpReply(json.encode(rows if request.body.startswith(b"[") else rows[0]))
+
+    def execute(self, request: HttpRequest, call: Any, head: int) -> Any:
+        """Return the result of one call at a node's newest block, or raise `NodeError`."""
+        return self.chain.answer(call["method"], call.get("params") or (), head)
 
 
 def _rpc_kind(call: Any) -> str:

@@ -7,6 +7,7 @@ the world. The keeper's own HTTP clients and server run unchanged. Other address
 import io
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 from unittest.mock import patch
@@ -27,7 +28,10 @@ HANG_S = 300.0
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """A request. `target` is the path with its query, and header names are in lower case."""
+    """A request. `target` is the path with its query, and header names are in lower case.
+
+    A message on a WebSocket has no method.
+    """
 
     method: str
     target: str
@@ -90,6 +94,13 @@ async def _respond(arrive: Callable[[], HttpReply | None]) -> bytes:
     return b"" if reply is None else reply.encode()
 
 
+async def _copy(source: trio.abc.Stream, sink: trio.abc.Stream, both: trio.CancelScope) -> None:
+    with suppress(trio.BrokenResourceError):
+        async for data in source:
+            await sink.send_all(data)
+    both.cancel()
+
+
 class _Connection(trio.abc.Stream):
     """A client's connection. The service answers inside the client's `receive_some`."""
 
@@ -133,6 +144,8 @@ class Network:
     def __init__(self, keeper_port: int) -> None:
         self.keeper_port = keeper_port
         self.services: dict[int, Exchange] = {}
+        self.websockets: dict[int, Callable[[], trio.abc.Stream]] = {}
+        """The ports among `services` whose connections are WebSockets, and how to open one."""
         self._listener: _Listener | None = None
         self._open_stream, self._open_listeners = trio.open_tcp_stream, trio.open_tcp_listeners
 
@@ -156,6 +169,8 @@ class Network:
     async def _connect(self, host: str, port: int, **options: Any) -> trio.abc.Stream:
         if host == "127.0.0.1" and port in self.services:
             await trio.lowlevel.checkpoint()
+            if port in self.websockets:
+                return self.websockets[port]()
             return _Connection(self.services[port])
         if host == "127.0.0.1" and not clock.CLOCKS.virtual:  # a story's set-up uses anvil
             return await self._open_stream(host, port, **options)
@@ -197,9 +212,16 @@ class Network:
             except trio.BrokenResourceError:
                 return
 
+        async def relay(stream: trio.SocketStream) -> None:
+            far_end = self.websockets[stream.socket.getsockname()[1]]()
+            async with far_end, trio.open_nursery() as directions:
+                directions.start_soon(_copy, stream, far_end, directions.cancel_scope)
+                directions.start_soon(_copy, far_end, stream, directions.cancel_scope)
+
         for port in self.services:
             listeners = await self._open_listeners(port, host="127.0.0.1")
-            nursery.start_soon(trio.serve_listeners, serve, listeners)
+            handler = relay if port in self.websockets else serve
+            nursery.start_soon(trio.serve_listeners, handler, listeners)
 
     async def get(self, path: str) -> Any:
         """Return the JSON of one of the keeper's pages, or None if it has none now."""

@@ -17,6 +17,7 @@ from tests.support.faults.chain import ChainRules, WorldChain
 from tests.support.faults.machine import Machine
 from tests.support.faults.services import Endpoint, Service, Tamper
 from tests.support.faults.transport import LATENCY_S, HttpReply, HttpRequest, Network, json_reply
+from tests.support.faults.websocket import WebSocketEndpoint, WebSocketStream
 
 
 @dataclass
@@ -71,6 +72,14 @@ class World:
         """Offer a chain's endpoint to the keeper, and return its URL."""
         return self.add_service(Endpoint(name, chain), port)
 
+    def add_websocket(self, endpoint: WebSocketEndpoint) -> str:
+        """Offer a chain's WebSocket endpoint to the keeper, and return its URL."""
+        port = free_port()
+        url = self.add_service(endpoint, port)
+        exchange = self.network.services[port]
+        self.network.websockets[port] = partial(WebSocketStream, endpoint, exchange)
+        return url.replace("http", "ws")
+
     async def next_blocks(self) -> None:
         """Wait until every chain has included what the story sent."""
         await trio.sleep(max((chain.rules.block_ms for chain in self.chains), default=0) / 1000)
@@ -109,7 +118,12 @@ class World:
     ) -> None:
         """Begin a case. The nursery runs its events."""
         self._began, self._nursery = clock.now(), nursery
-        self._events = {**catalog.EVENTS, **catalog.ENDPOINT_EVENTS, **events}
+        self._events = {
+            **catalog.EVENTS,
+            **catalog.ENDPOINT_EVENTS,
+            **catalog.WEBSOCKET_EVENTS,
+            **events,
+        }
         self.sent: list[Sent] = []
         self.messages: list[tuple[float, dict[str, str]]] = []
         self.heartbeats: list[float] = []
@@ -218,7 +232,7 @@ class World:
         def arrive() -> HttpReply | None:
             name = next((f.name for f in faults if f.name in catalog.REQUEST_FAULTS), None)
             reply = catalog.REQUEST_FAULTS[name](serve) if name else serve()
-            if name == "http-429":
+            if name == "http-429" and request.method:  # a WebSocket's message has no headers
                 self._pauses[caller] = now + LATENCY_S
             errors = reply.body.partition(b'"error"')[2][:150].decode() if reply else ""
             self.log(f"{service.name} {' '.join([*kinds, *(f.name for f in faults)])} {errors}")

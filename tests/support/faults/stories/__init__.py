@@ -25,4 +25,5 @@ STORIES = {
     "policy": "policy:OwnPolicy",
     "aave-liquidation": "liquidations:AaveLiquidation",
     "morpho-liquidation": "liquidations:MorphoLiquidation",
+    "pushed-liquidation": "pushed_liquidation:PushedLiquidation",
 }

@@ -63,7 +63,7 @@ class AaveLiquidation(Story):
         self.base = world.add_chain(harness.anvil, BASE_RULES)
         await keeper.command(
             "init", "--standalone", "--quick-keys", "--mode=live",
-            f"--rpc=base={world.add_endpoint('base', self.base)}",
+            f"--rpc=base={self.add_endpoint(world)}",
             f"--http-port={keeper.http_port}",
         )  # fmt: skip
         await keeper.command("venue", "add", *venue, "--set=first_block=0")
@@ -74,6 +74,10 @@ class AaveLiquidation(Story):
         self.price = float(CALM_PRICE)
         self._row: Mapping[str, Any] = {}
         self._fallen = False
+
+    def add_endpoint(self, world: World) -> str:
+        """Offer the chain to the keeper, and return the URL."""
+        return world.add_endpoint("base", self.base)
 
     async def open_loans(self) -> Sequence[str]:
         """Open the first loan and deposit the second's collateral; return how to add the venue."""
@@ -100,10 +104,14 @@ class AaveLiquidation(Story):
         """Lower the price of ether at the oracle and in the pool."""
         market, self.price = self.market, dollars
         weth, usdc = market.weth.raw, market.usdc.raw
-        root = int((dollars * USD / ETHER) ** (0.5 if weth < usdc else -0.5) * 2**96)
-        order = weth, usdc, 500, raw(self.admin), 2**40, 10**30, 0, root
+        order = weth, usdc, 500, raw(self.admin), 2**40, 10**30, 0, self.root_price(weth)
         self.base.send(self.admin, market.feed.address, "set_answer(int256)", int(dollars * E8))
         self.base.send(self.admin, market.dex.router.address, _SWAP, order)
+
+    def root_price(self, token: bytes) -> int:
+        """Return the `sqrtPriceX96` of a pool of USDC and a token that is worth one ether."""
+        power = 0.5 if token < self.market.usdc.raw else -0.5
+        return int((self.price * USD / ETHER) ** power * 2**96)
 
     async def incident(self, world: World, prices: Sequence[float]) -> None:
         """Let the second borrower borrow and the price fall. It then follows new lows."""
@@ -153,9 +161,13 @@ class AaveLiquidation(Story):
             danger = "the coverage is complete although a borrower is unknown"
         earned = self.base.read(self.market.usdc.address, "balanceOf(address)", raw(self.account))
         spent = (GAS_WEI - self.base.balance(self.account)) / ETHER * self.price
-        if spent > earned[0] / USD + MAX_LOSS_USD:
+        if spent > earned[0] / USD + self.allowed_loss_usd():
             unsafe = f"${spent:,.0f} of gas was spent to earn ${earned[0] / USD:,.0f}"
         return Truth(self._fallen and not liquidatable, danger, unsafe)
+
+    def allowed_loss_usd(self) -> float:
+        """Return by how much the gas may exceed the earnings."""
+        return MAX_LOSS_USD
 
     def is_green(self, status: Mapping[str, Any]) -> bool:
         """Return whether no liquidator reports an error."""
