@@ -106,7 +106,8 @@ class WebSocketEndpoint(Endpoint):
                 if request.subscriptions.pop(key, None) is None:
                     raise NodeError("subscription not found")
                 return True
-        return super().execute(request, call, head)
+            case _:
+                return super().execute(request, call, head)
 
 
 class WebSocketStream(trio.abc.Stream):
