@@ -31,9 +31,10 @@ from tests.support.lending import E8, ETHER, USD
 from tests.support.price_oracles import feed_proxy
 from tests.support.uniswap_v4 import deploy_uniswap_v4
 
-LOST_GAS_USD = 60
+LOST_GAS_USD = 50
 """One liquidation's highest possible fee fits this limit, and a few reverts use it up."""
-FALSE_PRICE_EVERY_S = 10
+FALSE_PRICE_EVERY_S = 7
+"""A minute of false prices would lose more than the limit, at about $8 for each revert."""
 _SWAP = "swap((address,address,uint24,int24,address),(bool,int256,uint160),(bool,bool),bytes)"
 
 
@@ -118,12 +119,13 @@ class PushedLiquidation(AaveLiquidation):
 
     async def _price_removed(self, world: World, fault: Fault) -> None:
         """Report a deep fall, and replace its block as soon as its log has been pushed."""
-        block_s = self.base.rules.block_ms / 1000
+        block_ms = self.base.rules.block_ms
         for count in range(max(1, int(fault.lasts_s // FALSE_PRICE_EVERY_S))):
             await trio.sleep(FALSE_PRICE_EVERY_S * bool(count))
             data = self._report_price(0.85)
-            await trio.sleep(block_s - clock.now() % block_s + 0.6 * LATENCY_S)
-            self.base.reorganize(block_s / 2, without=data)
+            mined_in_ms = block_ms - int(1000 * clock.now()) % block_ms
+            await trio.sleep(mined_in_ms / 1000 + 0.6 * LATENCY_S)
+            self.base.reorganize(block_ms / 2000, without=data)
 
     # The truth
 
