@@ -356,7 +356,8 @@ class ActDispatcher:
             reverted = status in (Status.REFUSED, Status.REVERTED)
             self._failed(started, reason, reverted=reverted, simulated=bool(failure))
         if self._live:
-            self.hastener.settle(result.task, result.lost_uusd(native_price_of(self._venue)))
+            lost_uusd = result.lost_uusd(native_price_of(self._venue))
+            self.hastener.settle(result.task, lost_uusd, was_sent=not failure)
         if failure != HEALTHY:
             self._record_decision(account, started.view, result.predicted, failure)
         if self._scoreboard is not None:

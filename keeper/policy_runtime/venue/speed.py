@@ -141,9 +141,10 @@ class Hastener:
         assumed = PreparedTransaction(state, Simulation(True, b"", gas), False, now)
         return replace(haste, assumed=assumed, needs_call=needs_call)
 
-    def settle(self, task: bytes, lost_uusd: int) -> None:
+    def settle(self, task: bytes, lost_uusd: int, *, was_sent: bool = True) -> None:
         """Replace an act's reservation, if it has one, with its loss."""
         if self.speed.lost_gas_usd or self.speed.tip_ppm:
             with self._store.cached() as rows:
                 rows.execute("UPDATE venue_lost_gas SET uusd = ? WHERE task = ?", (lost_uusd, task))
-        self._read_at = min(self._read_at, trio.current_time() - SIGNING_STATE_S)  # a new nonce
+        if was_sent:  # the nonce and the balance have changed
+            self._read_at = min(self._read_at, trio.current_time() - SIGNING_STATE_S)

@@ -85,3 +85,11 @@ def test_polling_buys_speed_with_calls_and_a_websocket_does_not():
     assert [row["reaction_ms"] for row in pushed.values()] == [100, 100, 50]
     assert polled["fast"]["calls_a_day"] > 10 * pushed["fastest"]["calls_a_day"]
     assert "poll_s" not in EndpointTiming(12, 0.05, False).choices()["fast"]["settings"]
+
+
+async def test_the_nonce_is_read_again_only_after_an_act_that_was_sent(autojump_clock):
+    fast = hastener(Store(":memory:"), tip_ppm=50_000)
+    fast.settle(b"refused", 0, was_sent=False)
+    assert not fast.is_due
+    fast.settle(b"sent", 0)
+    assert fast.is_due
