@@ -218,6 +218,19 @@ def _progress_file(path: Path) -> Path:
     return path.with_suffix(".begun")
 
 
+def _can_resume(progress_file: Path) -> bool:
+    """Return whether there is an interrupted deployment that this release can finish.
+
+    Earlier releases saved nonces. They sent other contracts, and `verify` would reject their id.
+    """
+    if not progress_file.exists():
+        return False
+    if any("nonce" in at for at in json.loads(progress_file.read_text())["chains"].values()):
+        typer.echo("An earlier release began this deployment, so it starts anew.", err=True)
+        return False
+    return True
+
+
 def _digest(plan: NetworkPlan) -> str:
     """Return a hash of everything in a plan that the deployment depends on."""
     chains = tuple(replace(chain, rpc=()) for chain in plan.chains)
@@ -264,20 +277,18 @@ def deploy(
     secret, progress_file = read_secret(key), _progress_file(path)
     deployer = BatchSender.account(secret)
     fingerprint = {"plan": _digest(plan), "key": deployer.hex()}
-    if not progress_file.exists():
+    if not _can_resume(progress_file):
         start = trio.run(_start_state, plan, deployer) | {"parameters": parameters.encode().hex()}
         progress_file.write_text(json.dumps(start | fingerprint) + "\n")
     started = json.loads(progress_file.read_text())
-    if changed := [
-        name for name, value in fingerprint.items() if started.get(name, value) != value
-    ]:
+    if changed := [name for name, value in fingerprint.items() if started[name] != value]:
         raise ConfigError(
             f"the interrupted deployment had another {' and '.join(changed)}",
             where=str(progress_file),
             remedy="restore it, or delete this file to pay for a new deployment",
         )
-    if "parameters" in started:  # they depend on measurements, and sent contracts contain some
-        parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
+    # The parameters depend on measurements, and sent contracts contain some of them.
+    parameters = Parameters.decode(bytes.fromhex(started["parameters"]))
     typer.echo(
         f"bond value: {plan_parameters.describe_bond_value(plan, timings, parameters)}", err=True
     )
@@ -306,8 +317,7 @@ async def _deploy(
             client: EvmChain, chain_plan: ChainPlan = chain, at: Mapping[str, Any] = at
         ) -> ChainSpec:
             existing = await existing_contracts(client, chain_plan)
-            if "prices" in at:  # the addresses depend on them
-                existing = replace(existing, prices=tuple(at["prices"]))
+            existing = replace(existing, prices=tuple(at["prices"]))  # addresses depend on them
             wallet = BatchSender(
                 client.endpoints.ranked()[0].rpc, chain_plan.id, secret, MINING_TIMEOUT_S
             )

@@ -93,7 +93,7 @@ class ChainSpec:
         contracts: sorted (name, 20-byte address) pairs; names from `CONTRACTS`.
         tokens: the collateral that this chain's vault accepts, sorted by asset.
         feeds: price feeds keepers read on this chain, sorted by market.
-        start_block: block the contracts were deployed in; logs are read from here on.
+        start_block: the block from which logs are read; no contract was deployed before it.
         finality_depth: confirmations after which a block is final, if the chain has no `finalized`
             block tag.
         folds: whether the index of contract events prunes finished entries into one hash

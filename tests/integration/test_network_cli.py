@@ -130,6 +130,9 @@ async def deploy_with_an_interruption(file, key, monkeypatch):
         return json.loads(done.stdout)["deployment"]
 
     assert "can take all deposited coins" in await invoke(*deploy[:-1], code=1)
+    chains = {chain: {"nonce": 0, "block": 80} for chain in (HUB, VENUE)}
+    earlier_release = {"network": "07" * 32, "genesis_time_ms": 10**12, "chains": chains}
+    file.with_suffix(".begun").write_text(json.dumps(earlier_release))
     with monkeypatch.context() as patch:
         patch.setattr(network_cli, "deploy_chain", hub_only)
         await invoke(*deploy, code=1)
