@@ -21,7 +21,7 @@ from keeper.common.units import PPM, PRICE_DECIMALS, ChainId, ceil_div, symbol, 
 from keeper.network.deploy.block_timing import BlockTiming
 from keeper.network.deploy.ledger_plan import with_ledger
 from keeper.network.deploy.network_plan import NetworkPlan
-from keeper.settings.feed_check import DOLLAR, wrong_feed
+from keeper.settings.feed_check import DOLLAR, DOLLAR_RANGE_E8, wrong_feed
 from keeper.settings.parameters import ChainParameters, Parameters
 from keeper.settings.parameters.json_format import parse
 
@@ -238,10 +238,18 @@ def faults(
     if plan.set == "main" and native not in ("", "ETH") and not native_price(plan, timings):
         yield f"bonds are in {native}, for which the plan has no feed: set native_usd to its price"
     for asset in clearing.settlement_assets:
-        if parameter_set.margin.asset_of[asset].underlying != symbol(DOLLAR):
+        prices = [
+            timings[chain.id].prices_e8.get(token.feed, 0)
+            for chain in plan.chains
+            for token in chain.tokens
+            if symbol(token.symbol) == asset
+        ]
+        # A set may give a dollar token an underlying of its own. `wrong_feed` checks the others.
+        is_near_dollar = prices and all(price in DOLLAR_RANGE_E8 for price in prices)
+        if parameter_set.margin.asset_of[asset].underlying != symbol(DOLLAR) and not is_near_dollar:
             yield (
                 f"transfers would value the settlement asset {symbol_text(asset)} at one dollar,"
-                f" but its underlying is not {DOLLAR}"
+                f" but its underlying is not {DOLLAR}, and its feeds do not report about $1"
             )
     for chain in plan.chains:
         timing = timings[chain.id]

@@ -127,6 +127,24 @@ def test_a_settlement_asset_that_is_no_dollar_token_is_a_fault(tmp_path):
     assert "settlement asset WETH" in fault
 
 
+@pytest.mark.parametrize(("dollars", "faults"), [(1, 0), (4_000, 1)])
+def test_a_settlement_asset_with_another_underlying_is_judged_by_its_feed(
+    tmp_path, dollars, faults
+):
+    planned(tmp_path, ETHEREUM, "USDC")
+    plan = network_plan.read(tmp_path / "plan")
+    timings = {ETHEREUM: BlockTiming(2_000, 60, prices_e8={FEED: dollars * 10**8})}
+    numbers = plan_parameters.parameters(plan, timings)
+    margin, usdc = numbers.margin, symbol("USDC")
+    margin = replace(
+        margin,
+        underlyings=(*margin.underlyings, replace(margin.underlyings[-1], symbol=usdc)),
+        assets=(replace(margin.asset_of[usdc], underlying=usdc),),
+    )
+    found = plan_parameters.faults(plan, timings, replace(numbers, margin=margin))
+    assert ["settlement asset USDC" in fault for fault in found] == [True] * faults
+
+
 @pytest.mark.parametrize(
     ("extra", "cause"),
     [
