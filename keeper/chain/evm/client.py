@@ -69,8 +69,9 @@ _CALL_GAS = 8_000_000
 _AGGREGATE_TIMEOUT_S = 5.0
 """Timeout of an aggregated read; geth ends an `eth_call` after the same time."""
 _EMPTY_REVERT_TRIES = 3
-"""A revert without data is simulated this often. A mining node occasionally returns one while
-it installs the new state, and a valid task would be dropped."""
+"""`simulate` tries this often while a call reverts without data; a preflight's own simulation is
+not counted. A mining node occasionally returns such a revert while it installs the new state, and a
+valid task would be dropped."""
 
 
 class _UncachedHeaders:

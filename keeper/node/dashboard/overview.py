@@ -152,6 +152,8 @@ class Overview:
         self._gauge = (metrics or Metrics()).gauge(
             "keeper_trouble", "1 for each active alert.", ("kind", "about")
         )
+        self._exported: dict[str, tuple[str, str]] = {}
+        """By key, the labels of the alerts in the gauge. Several alerts can share their labels."""
         self._tracker = AlertTracker(event_log.announced_alerts())
         self._setup, self._starting = setup, starting
         self._polled, self._has_polled = trio.Event(), False
@@ -165,7 +167,7 @@ class Overview:
         announced = self._event_log.announced_alerts()
         self._tracker = AlertTracker(announced, trio.current_time())
         for alert in announced:
-            self._gauge.labels(alert.kind, alert.about).set(1)
+            self._export(alert)
         async with trio.open_nursery() as nursery:
             if self._notifier is not None:
                 nursery.start_soon(self._notifier.run)
@@ -208,15 +210,19 @@ class Overview:
         key = f"{alert.key} {'over' if resolved else 'began'} {at_ms}"
         self._event_log.add(DashboardEvent(key, state, text, explanation), at_ms)
 
+    def _export(self, alert: Alert) -> None:
+        self._exported[alert.key] = alert.labels
+        self._gauge.labels(*alert.labels).set(1)
+
     def _publish(self, change: AlertRaised | AlertResolved) -> None:
         """Export an alert change to Prometheus, and send a notification."""
-        labels = change.alert.kind, change.alert.about
+        alert = change.alert
         if isinstance(change, AlertRaised):
-            self._gauge.labels(*labels).set(1)
-            if change.alert.definition.urgency in SERIOUS_URGENCIES:
-                log.warning("alert", kind=labels[0], about=labels[1], why=change.alert.cause)
-        else:
-            self._gauge.remove(*labels)
+            self._export(alert)
+            if alert.definition.urgency in SERIOUS_URGENCIES:
+                log.warning("alert", kind=alert.kind, about=alert.labels[1], why=alert.cause)
+        elif self._exported.pop(alert.key, None) and alert.labels not in self._exported.values():
+            self._gauge.remove(*alert.labels)
         if self._notifier is not None:
             self._notifier.notify(self._name(), change)
 

@@ -80,12 +80,15 @@ class AlertTracker:
                 tracked.announced = True
                 changes.append(AlertRaised(alert))
         present = {(alert.kind, alert.about) for alert in seen.values()}
+        # An alert about an address has not ended while it continues with the name of a venue.
+        present |= {alert.labels for alert in seen.values()}
         is_starting = any(kind == "starting" for kind, _ in present)
         for key in sorted(self._tracked.keys() - seen.keys()):
             tracked = self._tracked[key]
             alert, tracked.absent = tracked.alert, True
             if (is_starting and alert.kind != "starting") or any(
-                (kind, alert.about) in present for kind in HIDDEN_BY.get(alert.kind, ())
+                (kind, alert.about) in present
+                for kind in (alert.kind, *HIDDEN_BY.get(alert.kind, ()))
             ):
                 tracked.last_hidden = now
             absent_s = now - max(tracked.last_seen, tracked.last_hidden)

@@ -208,7 +208,8 @@ class Alert:
 
     Args:
         kind: a key of `ALERT_KINDS`.
-        about: the chain, account or keeper; empty if there is only one.
+        about: the chain, account or keeper; empty if there is only one. An account may be
+            "ADDRESS at VENUE".
         cause: a clause with the values: "chain 1 has made no block for 40 s".
         remedies: the operator's remedies; see `steps` for an alert without any.
     """
@@ -222,6 +223,11 @@ class Alert:
     def key(self) -> str:
         """The identity of the alert, which stays the same while its values change."""
         return f"{self.kind} {self.about}".strip()
+
+    @property
+    def labels(self) -> tuple[str, str]:
+        """Its labels in `keeper_trouble`. They omit the venue, because rules match the address."""
+        return self.kind, self.about.partition(" at ")[0]
 
     @property
     def steps(self) -> tuple[Remedy, ...]:

@@ -98,3 +98,11 @@ def test_no_alert_says_that_there_is_nothing_to_do() -> None:
         alert = Alert(kind, "", "it is so")
         assert "nothing to do" not in text_of("K", AlertRaised(alert))[1]
         assert "nothing to do" not in str(overall_status([alert, GAS], ""))
+
+
+def test_a_stored_alert_does_not_end_while_it_continues_with_a_venue() -> None:
+    stored, named = Alert("floor", "0x22", "it is so"), Alert("floor", "0x22 at okx", "it is so")
+    watch = AlertTracker([stored])
+    assert announcements(watch, range(0, 90, 3), lambda _: [named]) == [AlertRaised(named)]
+    ended = announcements(watch, range(90, 180, 3), lambda _: [])
+    assert ended == [AlertResolved(stored), AlertResolved(named)]
