@@ -65,12 +65,18 @@ class SenderObserver:
             return []
         chain = self._chain
         # With many attempts, one call for the nonce shows which receipts cannot exist.
-        is_crowded = any(len(task.attempts) > _FEW_ATTEMPTS for task in tasks)
+        # Nor can a task have one while another task with its nonce is mined.
+        taken = {task.nonce for task in tasks if task.request.key in self._mined}
+        is_crowded = any(
+            len(task.attempts) > _FEW_ATTEMPTS and task.nonce not in taken for task in tasks
+        )
         nonce = await chain.nonce(self._address, head.ref) if is_crowded else 0
         possible = [
             task
             for task in tasks
-            if not is_crowded or (task.nonce or 0) < nonce or task.state is TaskState.MINED
+            if task.state is TaskState.MINED
+            or task.request.key in self._mined
+            or (task.nonce not in taken and (not is_crowded or (task.nonce or 0) < nonce))
         ]
         await self._read_receipts(possible, head, final)
         receipts = [self._mined.get(task.request.key) for task in tasks]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from keeper.chain.port import Fees
+from keeper.chain.port import Fees, Receipt
 from keeper.transactions import admission, lifecycle
 from keeper.transactions.fees import FeeOffer, Schedule
 from keeper.transactions.ledger import Attempt, LedgerTask
@@ -75,6 +75,30 @@ async def test_only_the_newest_attempt_counts_as_known_to_the_chain(held, known)
     task = replace(TASK, attempts=(FIRST, replace(FIRST, hash=b"second")))
     (facts,) = await SenderObserver(chain, KEEPER).observe([task], chain.header, chain.header, ())
     assert facts.known is known
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+async def test_a_mined_nonce_costs_one_receipt_however_many_attempts_it_had(is_taken):
+    chain, asked = Mempool(), []
+    attempts = tuple(replace(FIRST, hash=bytes([index])) for index in range(5))
+    tasks = [replace(TASK, attempts=attempts)]
+    tasks += [replace(TASK, request=replace(REQUEST, key=b"next"))] * is_taken
+    head, mined = chain.header, tasks[-1].attempts[-1].hash
+    final = replace(head, ref=replace(head.ref, number=head.ref.number - 1))
+
+    async def receipts(hashes):
+        asked.extend(hashes)
+        return [Receipt(one, head.ref, True, 1, 1, ()) if one == mined else None for one in hashes]
+
+    async def nonce(account, at):
+        asked.append("nonce")
+        return NONCE + 1
+
+    chain.receipts, chain.nonce, observer = receipts, nonce, SenderObserver(chain, KEEPER)
+    await observer.observe(tasks, head, final, ())
+    asked.clear()
+    assert (await observer.observe(tasks, head, final, ()))[-1].receipt.transaction == mined
+    assert asked == [mined] + ["nonce"] * is_taken
 
 
 @pytest.mark.parametrize("size", [0, 19, 21, 32])
