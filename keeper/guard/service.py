@@ -18,7 +18,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
-from keeper.guard.formatting import approx_dollars
+from keeper.guard.formatting import USD, approx_dollars
 from keeper.guard.history import paused_sources, phase_of, route_health, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
 from keeper.guard.margin.carry import CarryMonitor
@@ -54,6 +54,9 @@ EARLY_READ_S = 6.0
 """The least time between two readings that directly follow an order. They then add at most half to
 an exchange's requests, which fits into Hyperliquid's rate limit."""
 RETRY_S = 2.0
+BLOCKED_S = 2.0
+"""The least time between two readings while a rescue only waits for a transaction that is stuck.
+The end of that wait starts a reading."""
 READ_TIMEOUT_S = 30.0
 RELOAD_S = 1.0
 """How often `guard.db` is checked for accounts that a command added, changed or removed."""
@@ -267,8 +270,26 @@ class Guard:
             for status in statuses
             if status.planned and status.decision
         )
-        busy = self.live and any(map(self._is_busy, statuses))
-        return reading.pause_s or (min(reading.interval_s, IDLE_S) if busy else self._idle_s)
+        busy = [status for status in statuses if self.live and self._is_busy(status)]
+        interval_s = max(reading.interval_s, BLOCKED_S * all(map(self._only_waits, busy)))
+        return reading.pause_s or (min(interval_s, IDLE_S) if busy else self._idle_s)
+
+    def _only_waits(self, status: AccountStatus) -> bool:
+        """Return whether any further action for an account would queue behind a stuck one."""
+        rescues = (one for one in self.journal.open() if one.account == status.account.key)
+        if status.planned is None or not any(map(self._is_blocked, rescues)):
+            return False
+        funded = {key for key, reserve in self.reserves().items() if reserve.value >= USD}
+        return not any(
+            one.method is RescueMethod.TRANSFER and not one.unusable and one.reserve in funded
+            for one in status.planned.sources
+        )
+
+    def _is_blocked(self, rescue: Rescue) -> bool:
+        """Return whether a rescue's transaction on its loan's chain is stuck."""
+        progress = self.progress.get(rescue.id)
+        is_local = bool(rescue.sends) and rescue.crossing is None
+        return bool(is_local and progress and progress.blocked and progress.phase is Phase.SENDING)
 
     async def _end_finished_rescues(self, statuses: Sequence[AccountStatus]) -> None:
         """Record that accounts are at their target, so that they wait for the trigger again."""
@@ -482,6 +503,8 @@ class Guard:
                     await loop.venue.execute(rescue)
                     if rescue.venue and rescue.method is RescueMethod.UNWIND:
                         loop.read_early()  # the hedge is open until a reading shows the fill
+                    elif self._is_blocked(rescue):
+                        loop.woken.set()
                 except Exception as error:  # noqa: BLE001 the next round starts it again
                     log.warning("guard_waits", rescue=rescue.id.hex(), error=str(error))
                     if not isinstance(error, RemoteFault):  # such as a full disk, which lasts

@@ -203,6 +203,26 @@ async def test_an_inspection_never_overlaps_a_reading_of_the_running_guard(autoj
         assert (overlaps, dollars(env.repaid())) == ([], NEED)
 
 
+@pytest.mark.parametrize(("has_route", "readings"), [(False, 10), (True, 20)])
+async def test_a_stuck_rescue_is_read_less_often_unless_a_transfer_could_follow(
+    autojump_clock, has_route, readings
+):
+    async with GuardEnv(5_000, 5_000).run() as env:
+        env.home.congested, env.away.down, env.price = True, not has_route, FALL
+        env.guard._is_busy = lambda _: True  # as while an unwind may soon be due
+        (loop,) = env.guard._loops.values()
+        loop.venue._block_s, read, times = 1, loop.venue.read, []
+
+        async def counted(*arguments, **options):
+            times.append(trio.current_time())
+            return await read(*arguments, **options)
+
+        await trio.sleep(40)
+        loop.venue.read = counted
+        await trio.sleep(20)
+        assert len(times) == pytest.approx(readings, abs=1)
+
+
 async def test_a_stuck_transaction_raises_an_alert_that_lasts_until_the_rescue(autojump_clock):
     async with GuardEnv(5_000).run() as env:
         env.home.congested, env.price = True, FALL
