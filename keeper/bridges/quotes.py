@@ -27,7 +27,7 @@ from keeper.bridges.port import (
     amount_after_fees,
 )
 from keeper.bridges.reader import read_all, read_heads
-from keeper.bridges.services import Fetch, QuotingBridge, fetch_json
+from keeper.bridges.services import Fetch, QuotingBridge, ServiceQuote, fetch_json
 from keeper.chain.gas_estimates import CallKind, GasEstimates
 from keeper.chain.port import BlockRef, Call, Chain
 from keeper.common.abi import balance_of, calldata
@@ -58,6 +58,7 @@ class RouteQuote:
         balance, allowance: the account's tokens on the origin, and its approval to the bridge.
         decimals: of the token on both chains.
         warning: a limitation that leaves the route usable.
+        plain: the quote for a transfer without calls on arrival, if the fee here pays for some.
     """
 
     bridge: Bridge
@@ -70,6 +71,7 @@ class RouteQuote:
     allowance: int = 0
     decimals: int = 0
     warning: str = ""
+    plain: "RouteQuote | None" = None
 
     @property
     def reason(self) -> str:
@@ -127,7 +129,8 @@ class RouteQuote:
 
     def unusable(self, reason: str) -> "RouteQuote":
         """Return this quote with a reason; an earlier reason is kept."""
-        return replace(self, terms=replace(self.terms, fault=self.reason or reason))
+        terms = replace(self.terms, fault=self.reason or reason)
+        return replace(self, terms=terms, plain=self.plain and self.plain.unusable(reason))
 
 
 def amount_text(units: int, decimals: int) -> str:
@@ -254,14 +257,19 @@ def _quote_from_contracts(
 
 
 async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQuote:
+    offer = ServiceQuote(quote.terms, quote.seconds)
     if isinstance(quote.bridge, QuotingBridge):
         offer = await quote.bridge.service_quote(
             quote.crossing, amount or quote.balance, quote.terms, fetch
         )
-        quote = replace(
-            quote, terms=offer.terms, seconds=offer.seconds, min_amount=offer.min_amount,
-            warning=offer.warning,
-        )  # fmt: skip
+    return _with_offer(quote, offer)
+
+
+def _with_offer(quote: RouteQuote, offer: ServiceQuote) -> RouteQuote:
+    quote = replace(
+        quote, terms=offer.terms, seconds=offer.seconds, min_amount=offer.min_amount,
+        warning=offer.warning, plain=_with_offer(quote, offer.plain) if offer.plain else None,
+    )  # fmt: skip
     terms = quote.terms
     covers_fee = ceil_div((terms.fee_fixed + 1) * PPM, max(PPM - terms.fee_ppm, 1))
     if amount_after_fees(terms, quote.min_amount) < 1:

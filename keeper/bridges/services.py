@@ -49,12 +49,16 @@ Fetch = Callable[..., Awaitable[ServiceAnswer]]
 
 @dataclass(frozen=True, slots=True)
 class ServiceQuote:
-    """The fee, capacity and time that a service offers. `terms.fault` is why it offers none."""
+    """The fee, capacity and time that a service offers. `terms.fault` is why it offers none.
+
+    If the fee pays for calls on arrival, `plain` is the offer for a transfer without them.
+    """
 
     terms: LaneTerms
     seconds: int
     min_amount: int = 1
     warning: str = ""
+    plain: "ServiceQuote | None" = None
 
 
 @runtime_checkable

@@ -15,7 +15,7 @@ from vyper import compile_code
 from keeper.bridges.across.lane import Across, AcrossDeployment
 from keeper.bridges.port import LaneTiming
 from keeper.chain.evm.client import EvmChain
-from keeper.common.errors import LocalError
+from keeper.common.errors import LocalError, RemoteFault
 from keeper.common.store import Store
 from keeper.common.units import PPM, symbol
 from keeper.devnet.aave_vault import save
@@ -334,6 +334,9 @@ async def test_a_vault_that_reports_no_liquidity_counts_as_far_as_it_pays_out(an
                 await usdc.tx("mint", vault.address, liquidity * USD)
                 watched.rehearsal = await transfers.rehearse(watched, watched.view(reading), chain)
                 assert watched.view(reading).usable == pytest.approx(usable * USD, rel=0.01)
+        ahead = replace(watched.view(reading), block=10**9)  # the vault lacks liquidity again
+        with pytest.raises(RemoteFault, match="behind the order's last reading"):
+            await transfers.rehearse(watched, ahead, chain)
 
         await it.env.fall(FALLEN)
         assert health((await it.rescue(signed))[1]) == 1.22

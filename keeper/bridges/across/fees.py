@@ -188,10 +188,21 @@ async def quote(
         return unusable("Across sent a quote in an unknown format")
     if isinstance(price, ServiceAnswer):
         return unanswered(price)
-    gas_fee, rate_ppm = price.gas, ceil_div(max(price.total - price.gas, 0) * PPM, size)
+    bounds = ServiceQuote(replace(ceiling, capacity=capacity), seconds, minimum, warning)
+    plain = _offer(price, price.gas, size, bounds)
+    if not with_calls:
+        return plain
+    return replace(_offer(price, price.gas * CALL_GAS_FACTOR, size, bounds), plain=plain)
+
+
+def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote) -> ServiceQuote:
+    """Return the offer for a deposit of `size`, within the fee ceiling and limits of `bounds`."""
+    ceiling, seconds = bounds.terms, bounds.seconds
+    minimum, capacity, warning = bounds.min_amount, ceiling.capacity, bounds.warning
+    rate_ppm = ceil_div(max(price.total - price.gas, 0) * PPM, size)
     if rate_ppm > ceiling.fee_ppm:
-        return unusable(f"relayers ask {rate_ppm} ppm, above fee_ppm = {ceiling.fee_ppm}")
-    gas_fee *= CALL_GAS_FACTOR if with_calls else 1
+        reason = f"relayers ask {rate_ppm} ppm, above fee_ppm = {ceiling.fee_ppm}"
+        return ServiceQuote(replace(ceiling, fault=reason), seconds)
     fixed_fee = min(ceil_div(gas_fee * _OFFERED_FEE_PERCENT, 100), max(gas_fee, ceiling.fee_fixed))
     fixed_fee = max(fixed_fee, min(size * _GAS_RESERVE_PPM // PPM, ceiling.fee_fixed))
     rate_ppm = min(ceil_div(rate_ppm * _OFFERED_FEE_PERCENT, 100), ceiling.fee_ppm)
@@ -200,11 +211,11 @@ async def quote(
         excess = (fixed_fee - ceiling.fee_fixed) * PPM
         reason = f"relayers ask {gas_fee} for gas, above fee_fixed = {ceiling.fee_fixed}"
         if spare_ppm * capacity < excess:
-            return unusable(reason)
+            return ServiceQuote(replace(ceiling, fault=reason), seconds)
         minimum = max(minimum, ceil_div(excess, spare_ppm))
         warning = warning or f"{reason}, so the smallest deposit is larger"
     if price.is_lower_bound:
         warning = warning or "the relayers' rate is not known; the configured rate is offered"
         rate_ppm, fixed_fee = ceiling.fee_ppm, min(fixed_fee, ceiling.fee_fixed)
-    terms = replace(ceiling, fee_fixed=fixed_fee, fee_ppm=rate_ppm, capacity=capacity)
+    terms = replace(ceiling, fee_fixed=fixed_fee, fee_ppm=rate_ppm)
     return ServiceQuote(terms, max(seconds, price.fill_s), minimum, warning)

@@ -5,8 +5,10 @@ from dataclasses import dataclass, replace
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall
 from keeper.chain.gas_estimates import CallKind
-from keeper.chain.port import Call
+from keeper.chain.port import Call, Chain, Simulation
 from keeper.chain.sequence import in_sequence
+from keeper.common.errors import RemoteFault
+from keeper.common.reasons import Reason
 from keeper.common.units import PPM, ceil_div
 from keeper.guard import funding
 from keeper.guard.balances import Balances
@@ -312,14 +314,29 @@ async def rehearse(loan: LoanOrder, *, receives: bool) -> OrderRehearsal:
         except ValueError as error:
             return OrderRehearsal(str(error))
         steps = [Call(call.to, call.data, owner, call.value) for call in sends]
-        simulation = await loan.market.chain.simulate(
-            in_sequence(owner, steps) if len(steps) > 1 else steps[0]
+        simulation = await simulate(
+            loan.market.chain, in_sequence(owner, steps) if len(steps) > 1 else steps[0], view
         )
         if simulation.ok:
             capacity = size // divisor if failure else result.capacity
             return replace(result, capacity=capacity, gas=simulation.gas)
         failure = failure_text(simulation.reason)
     return replace(result, failure=failure)
+
+
+async def simulate(chain: Chain, call: Call, view: OrderView) -> Simulation:
+    """Simulate a call whose amount rests on a view of an order.
+
+    Raises:
+        RemoteFault: the chain cannot be read, or the call failed at a block before the view's,
+            where the funds may not have arrived yet.
+    """
+    block = (await chain.head()).ref
+    simulation = await chain.simulate(call, block)
+    if not simulation.ok and block.number < view.block:
+        cause = f"the endpoint is at block {block.number}, behind the order's last reading"
+        raise RemoteFault(chain_name(chain.id), Reason.MISSING_BLOCK, cause)
+    return simulation
 
 
 def failure_text(revert: str) -> str:

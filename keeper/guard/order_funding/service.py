@@ -24,6 +24,7 @@ from keeper.guard.order_funding.transfers import RouteOrder
 from keeper.guard.order_funding.watched import OrderRehearsal, OrderView, WatchedOrder
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.model import (
+    UNLIMITED,
     BridgeOrder,
     Order,
     ProtectionOrder,
@@ -435,6 +436,7 @@ class OrderFunding:
             is_doubtful = watched.failing_since is not None or not before.name
             return age_s >= (ORDER_FAULTY_S if is_doubtful else ORDER_IDLE_S)
         varies = view.is_estimate or (isinstance(current, LoanOrder) and current.order.swaps)
+        varies |= (watched.rehearsal or OrderRehearsal()).capacity < UNLIMITED
         is_near = self._balances.urgent and (varies or watched.failing_since is not None)
         # A pool moves before the oracle does, so a swap that was too expensive may fit now.
         is_limited = (watched.rehearsal or OrderRehearsal()).failure and view.price != before.price

@@ -12,13 +12,19 @@ from keeper.bridges.across.lane import Across
 from keeper.bridges.cctp.lane import Cctp
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall, LaneTerms, amount_after_fees, build_lane
+from keeper.bridges.quotes import RouteQuote
 from keeper.chain.gas_estimates import CallKind
 from keeper.chain.port import Call, Chain
 from keeper.common.hashing import keccak
 from keeper.common.units import PPM, BlockNumber, ceil_div
 from keeper.guard.balances import Balances
 from keeper.guard.formatting import approx_dollars
-from keeper.guard.order_funding.rescues import REHEARSED_DIVISORS, LoanOrder, failure_text
+from keeper.guard.order_funding.rescues import (
+    REHEARSED_DIVISORS,
+    LoanOrder,
+    failure_text,
+    simulate,
+)
 from keeper.guard.order_funding.watched import OrderRehearsal, OrderView, WatchedOrder
 from keeper.guard.orders import reads
 from keeper.guard.orders.calls import bridge_call, contract_address
@@ -48,6 +54,12 @@ class RouteOrder:
     def source_id(self) -> str:
         """The id of its funding source."""
         return f"order {self.watched.digest.hex()}"
+
+    @property
+    def quote(self) -> RouteQuote | None:
+        """Its route's last quote for a transfer that makes no calls on arrival."""
+        quote = self.route.quote if self.route else None
+        return quote and (quote.plain or quote)
 
 
 def serves(route: BridgeRoute, order: BridgeOrder) -> bool:
@@ -95,7 +107,7 @@ def _fee(terms: LaneTerms, amount: int) -> int:
 
 def _obstacle(bridged: RouteOrder, receiving: FundingSource | None) -> str:
     order, route, receiver = bridged.watched.order, bridged.route, bridged.receiver
-    destination = chain_name(order.destination)
+    destination, quote = chain_name(order.destination), bridged.quote
     if bridged.view.unusable:
         return bridged.view.unusable
     if route is None:
@@ -104,13 +116,13 @@ def _obstacle(bridged: RouteOrder, receiving: FundingSource | None) -> str:
         return f"no protection order uses the token that would arrive on {destination}"
     if receiving.unusable:
         return f"the protection order on {destination} could not use the funds"
-    if route.quote is None or route.quote.reason:
-        return route.quote.reason if route.quote else "it was not checked yet"
-    if route.quote.terms.unwraps:
+    if quote is None or quote.reason:
+        return quote.reason if quote else "it was not checked yet"
+    if quote.terms.unwraps:
         return "the token would arrive as ether, which no order can take"
-    amount = min(largest_amount(order, bridged.view), route.quote.capacity)
+    amount = min(largest_amount(order, bridged.view), quote.capacity)
     failure = bridged.watched.rehearsal.failure if bridged.watched.rehearsal else ""
-    return fee_obstacle(order, amount, _fee(route.quote.terms, amount)) or failure
+    return fee_obstacle(order, amount, _fee(quote.terms, amount)) or failure
 
 
 def source_of(
@@ -125,9 +137,9 @@ def source_of(
         RescueMethod.TRANSFER, bridged.source_id, name, capacity=0, seconds=0,
         unusable=_obstacle(bridged, receiving), order=bridged.watched.digest, warning=view.warning,
     )  # fmt: skip
-    if source.unusable or not (route and route.quote and receiver and receiver.asset and receiving):
+    quote, asset = bridged.quote, receiver and receiver.asset
+    if source.unusable or not (route and quote and receiver and asset and receiving):
         return source
-    quote, asset = route.quote, receiver.asset
     terms, (origin, destination) = quote.terms, (order.terms.chain, order.destination)
     arriving = amount_after_fees(terms, min(largest_amount(order, view), quote.capacity))
     # The receiving order first spends what the owner has there.
@@ -168,7 +180,7 @@ def prepare(bridged: RouteOrder, draft: Rescue, balances: Balances, deadline: in
         ValueError: the route or the order does not take this transfer.
     """
     order, route, receiver = bridged.watched.order, bridged.route, bridged.receiver
-    quote, asset = route and route.quote, receiver and receiver.asset
+    quote, asset = bridged.quote, receiver and receiver.asset
     if not (route and quote and receiver and asset) or quote.reason or bridged.view.unusable:
         raise ValueError(bridged.view.unusable or (quote and quote.reason) or "it has no route")
     terms, wanted = quote.terms, asset.units(draft.amount)
@@ -234,7 +246,7 @@ async def rehearse(
         if units > largest:
             break
         call, _ = send(watched, view, units, 0, 0, UNLIMITED, fill_window_s=60)
-        result = await chain.simulate(Call(call.to, call.data, order.terms.owner))
+        result = await simulate(chain, Call(call.to, call.data, order.terms.owner), view)
         if result.ok or problem_of(result.reason) is OrderProblem.RACE:
             return OrderRehearsal(capacity=units if failure else UNLIMITED, gas=result.gas)
         failure = failure_text(result.reason)

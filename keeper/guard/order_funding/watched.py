@@ -54,6 +54,7 @@ class OrderView:
         left, total_left: what its limits allow now, and over its remaining life.
         price: the units of its token that `PRICE_SCALE` asset units are worth.
         last_transfer: of its owner to its destination; for a bridge order only.
+        block: the number of that block.
     """
 
     name: str
@@ -68,6 +69,7 @@ class OrderView:
     price: int = PRICE_SCALE
     last_transfer: reads.LastTransfer | None = None
     is_estimate: bool = False
+    block: int = 0
 
     @property
     def funds(self) -> int:
@@ -202,7 +204,7 @@ class WatchedOrder(Generic[OrderT]):
             approved=available.allowance, is_estimate=available.is_estimate,
             allowance=UNLIMITED if self.is_own else available.allowance,
             left=min(standing.daily_left, standing.total_left), total_left=standing.total_left,
-            unusable=self._obstacle(standing, available, is_blocked=is_blocked),
+            unusable=self._obstacle(standing, available, is_blocked=is_blocked), block=funds.number,
         )  # fmt: skip
         if 0 <= (left_s := terms.until - funds.timestamp) < EXPIRY_WARNING_S:
             view = replace(view, warning=f"the order for {view.name} expires in {duration(left_s)}")

@@ -138,6 +138,15 @@ async def test_an_across_deposit_has_a_reserve_for_dearer_gas(dollars, offered):
     assert quote.terms.fee_fixed == offered
 
 
+async def test_an_across_deposit_without_calls_does_not_pay_for_their_gas():
+    quote = await check(bridge_of("across"))
+    assert quote.can_call
+    bridge = quote.bridge
+    offer = await bridge.service_quote(quote.crossing, USD, LaneTerms(2 * USD, 2_000), service())
+    assert (offer.terms.fee_fixed, offer.plain.terms.fee_fixed) == (62_500, 12_500)
+    assert (quote.plain.reason, quote.unusable("no gas").plain.reason) == ("", "no gas")
+
+
 def current_across(seen, quote_status=200, legacy_status=200, fill_ms=40_500):
     """Return Across's two APIs. Both need the key, and the legacy one needs the integrator ID too.
 
