@@ -149,6 +149,8 @@ class SignedTasks:
                     self._progress.has_faulted = True
                 else:
                     await self._replace(task, lowered, gas, head, cancels=True)
+                    if not task.attempts[-1].cancels:  # the submitter may wait for its receipt
+                        self.lost_since = math.inf
 
     async def _cancel_gas(self) -> int:
         """Return the gas of a self-transfer; a rollup may charge its data as gas."""

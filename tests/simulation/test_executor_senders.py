@@ -664,6 +664,20 @@ async def test_a_released_nonce_that_blocks_another_task_is_cancelled_publicly()
         assert at.state(lost) is TaskState.SUPERSEDED
 
 
+async def test_the_cancellation_of_a_lost_transaction_is_followed_without_a_pause() -> None:
+    lost = make_request(41, to=FUSED, deadline=6)
+    async with rig() as at, trio.open_nursery() as nursery:
+        behind_a_relay(at.chain)
+        nursery.start_soon(at.executor.submit, lost)
+        await sent(at, lost)
+        worker = at.executor._workers[CHAIN, lost.role]
+        while not at.ledger.task(lost.key).attempts[-1].cancels:
+            lost_since = worker._signed.lost_since
+            await at.block()
+        assert worker._signed.lost_since > lost_since
+        nursery.cancel_scope.cancel()
+
+
 async def test_a_released_transaction_that_is_mined_after_all_is_recorded() -> None:
     lost = make_request(40, to=FUSED)
     async with rig() as at, trio.open_nursery() as nursery:
