@@ -1,7 +1,7 @@
 """Send notifications about raised and resolved alerts through Apprise.
 
 alert change ─▶ one queue per receiver ─▶ thread: Apprise ─▶ Telegram, mail, webhooks and others
-                                                  └─ failure ─▶ retry with exponential backoff
+                                                  └─ failure ─▶ retry for ten minutes
 
 A failing receiver does not delay the others or cause duplicates for them.
 """
@@ -28,9 +28,10 @@ log = structlog.get_logger(__name__)
 
 MAX_QUEUED_MESSAGES = 64
 """Messages queued for an unresponsive service. More would flood the reader when it recovers."""
-MAX_ATTEMPTS = 8
-FIRST_RETRY_S = 5.0
-"""The first retry delay. It doubles, so the last attempt comes ten minutes after the first."""
+MAX_ATTEMPTS = 42
+FIRST_RETRY_S, MAX_RETRY_S = 5.0, 15.0
+"""The retry delay doubles up to a limit, so that a warning arrives soon after an outage ends. The
+last attempt comes ten minutes after the first."""
 LEVELS = {Urgency.ACT: "failure", Urgency.SOON: "warning"}
 """Apprise's notification type for critical alerts and for warnings."""
 
@@ -141,7 +142,7 @@ class Notifier:
             for attempt in range(MAX_ATTEMPTS):
                 if attempt:
                     log.warning("message_waits", receiver=receiver, title=title)
-                    await trio.sleep(FIRST_RETRY_S * 2 ** (attempt - 1))
+                    await trio.sleep(min(FIRST_RETRY_S * 2 ** (attempt - 1), MAX_RETRY_S))
                 accepted = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # older stubs
                     send, (url,), title, body, level, abandon_on_cancel=True
                 )

@@ -42,7 +42,7 @@ async def test_a_failing_receiver_neither_delays_nor_duplicates_messages_to_othe
         await trio.sleep(1)
         good = ["K: The disk is full", "K: Your keeper lacks gas"]
         assert received["good://"] == good
-        await trio.sleep(2 * 635)  # the retries of both messages, with no pause after the last
+        await trio.sleep(2 * 600)  # the retries of both messages, with no pause after the last
         nursery.cancel_scope.cancel()
     assert received == {
         "good://": good,
@@ -64,3 +64,27 @@ async def test_a_mistyped_url_is_reported_without_its_token(url, caplog):
     (alert,) = messenger.active_alerts()
     assert "not a supported notification URL" in alert.cause
     assert "SECRET" not in f"{alert} {logs} {caplog.text}"
+
+
+@pytest.mark.parametrize("outage_s", [20, 80, 400])
+async def test_a_message_arrives_soon_after_an_outage(monkeypatch, autojump_clock, outage_s):
+    arrived = trio.Event()
+
+    def send(*_):
+        if trio.current_time() >= outage_s:
+            arrived.set()
+        return arrived.is_set()
+
+    async def here(work, *args, **_):
+        return work(*args)
+
+    monkeypatch.setattr(notifier, "send", send)
+    monkeypatch.setattr(notifier, "receivers_of", lambda _: None)
+    monkeypatch.setattr(trio.to_thread, "run_sync", here)
+    messenger = Notifier(Notify(("slow://",)), Metrics())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(messenger.run)
+        messenger.notify("K", AlertRaised(Alert("disk", "", "it is so")))
+        with trio.fail_after(outage_s + 15):
+            await arrived.wait()
+        nursery.cancel_scope.cancel()
