@@ -15,6 +15,8 @@ IDLE_S = 4.8
 """The time between two readings while no rescue is pending: 18,000 readings a day."""
 BACKGROUND_IDLE_S = 12.0
 """The same for other people's accounts."""
+RETRY_S, QUICK_RETRIES = 2.0, 5
+"""The time until a failed reading is repeated, and how often that holds for safe accounts."""
 MIN_WOKEN_S = 1.0
 """The least time between two readings that `wake` causes."""
 EARLY_READ_S, EARLY_READ_BURST = 6.0, 3
@@ -55,6 +57,14 @@ class ReadTimer:
         if self._bucket_full_at - now <= (EARLY_READ_BURST - 1) * EARLY_READ_S:
             self._bucket_full_at = max(self._bucket_full_at, now) + EARLY_READ_S
             self._waiting.cancel()
+
+
+def retry_s(failures: int, *, urgent: bool) -> float:
+    """Return the time until the next reading after so many failed ones in a row.
+
+    A failed reading is billed too, so a long outage slows the readings of safe accounts.
+    """
+    return RETRY_S if urgent or failures <= QUICK_RETRIES else IDLE_S
 
 
 def busy_interval_s(

@@ -46,7 +46,6 @@ from keeper.transactions.request import Mode
 
 log = structlog.get_logger(__name__)
 
-RETRY_S = 2.0
 READ_TIMEOUT_S = 30.0
 RELOAD_S = 1.0
 """How often `guard.db` is checked for accounts that a command added, changed or removed."""
@@ -209,14 +208,18 @@ class Guard:
                 loop.timer.wake(at_once=at_once and not loop.lock.locked())
 
     async def _run_loop(self, loop: _VenueLoop, nursery: trio.Nursery) -> None:
+        failures = 0
         while True:
             loop.timer.restart()
             try:
                 async with loop.lock:
-                    pause = await self._round(loop, nursery)
+                    pause, failures = await self._round(loop, nursery), 0
             except Exception as error:  # noqa: BLE001 one venue's failure must not end the guard
                 self._record_failure(loop, error)
-                pause = RETRY_S
+                failures += 1
+                # The other leg of a hedge cannot be reduced until this venue is read again.
+                hedged = any(self.hedging.groups_of(account.key) for account in loop.accounts)
+                pause = polling.retry_s(failures, urgent=loop.urgent or hedged)
             await loop.timer.wait(pause)
 
     def _record_failure(self, loop: _VenueLoop, error: Exception) -> None:

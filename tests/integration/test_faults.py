@@ -82,6 +82,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
         ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
+        ("sudden-liquidation", "http-503@base@eth_call:many-7c3e@0+60"),
     ],
 )
 def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(story, fault):
