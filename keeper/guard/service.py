@@ -19,6 +19,7 @@ from keeper.common.json_object import Json
 from keeper.common.metrics import Metrics
 from keeper.common.units import PPM
 from keeper.guard import polling
+from keeper.guard.account_record import AccountRecord
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.history import paused_sources, phase_of, remaining_s, route_health, usage_of
 from keeper.guard.journal import Blocking, RescueJournal
@@ -27,9 +28,8 @@ from keeper.guard.margin.hedging import HedgeMonitor
 from keeper.guard.margin.matching import HedgeInputs
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.margin.venue import MarginVenue
-from keeper.guard.planner import ANY_OWN_FUNDS, AccountPlan, PlannedAccount, has_reached, plan
+from keeper.guard.planner import AccountPlan, PlannedAccount, has_reached, plan
 from keeper.guard.port import (
-    AccountReading,
     GuardedVenue,
     LiquidationEvent,
     Phase,
@@ -38,7 +38,7 @@ from keeper.guard.port import (
     VenueDirectory,
     VenueReading,
 )
-from keeper.guard.protection import STALE_S, assess, unknown
+from keeper.guard.protection import STALE_S
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, RescueState
 from keeper.guard.status import AccountStatus, GuardMetrics, GuardRow, draft_of, status_row
 from keeper.guard.store import GuardStore
@@ -70,24 +70,6 @@ class _VenueLoop:
     running: bool = False
     lock: trio.Lock = field(default_factory=trio.Lock)
     timer: polling.ReadTimer = field(default_factory=polling.ReadTimer)
-
-
-@dataclass(slots=True)
-class _AccountRecord:
-    """One account's last reading and plan.
-
-    `recorded` are the methods logged outside live mode since the account fell below its trigger.
-    `read_at` is on the monotonic clock.
-    """
-
-    account: GuardedAccount
-    reading: AccountReading | None = None
-    read_at: float = 0.0
-    planned: PlannedAccount | None = None
-    decision: AccountPlan | None = None
-    error: str = ""
-    fault: RemoteFault | None = None
-    recorded: set[RescueMethod] = field(default_factory=set)
 
 
 class Guard:
@@ -126,7 +108,7 @@ class Guard:
         self.carry = CarryMonitor(self.hedging, venues, self.status_of, clock, blocking)
         self.progress: dict[bytes, RescueProgress] = {}
         self.liquidations: deque[LiquidationEvent] = deque(maxlen=KEPT_LIQUIDATIONS)
-        self._records: dict[bytes, _AccountRecord] = {}
+        self._records: dict[bytes, AccountRecord] = {}
         self._loops: dict[GuardedVenue, _VenueLoop] = {}
         self._executing: dict[bytes, trio.CancelScope] = {}
         self._due_at: dict[bytes, float] = {}
@@ -161,7 +143,7 @@ class Guard:
         for loop in self._loops.values():
             loop.accounts = []
         for account in accounts:
-            record = self._records[account.key] = previous.pop(account.key, _AccountRecord(account))
+            record = self._records[account.key] = previous.pop(account.key, AccountRecord(account))
             record.account = account
             try:
                 self._loop_of(self.venues.for_account(account)).accounts.append(account)
@@ -365,27 +347,11 @@ class Guard:
         for key, record in self._records.items():
             if record.reading is None:
                 continue
-            account_rescues, sources = by_account.get(key, ()), []
-            paused = paused_sources(account_rescues, self.progress, now_s)
-            state = record.reading.state
-            trigger, _ = state.rule.trigger_and_target(record.account.settings, 0)
-            lacks = bool(routes.last_resort) and state.health_ppm < trigger
-            missing = max(state.needs(ANY_OWN_FUNDS, trigger), 1) if lacks else 0
-            blocked = routes.obstacles(record.reading.sources, values, missing)
-            # Reductions are unwinds that are used only for the legs of a hedged pair.
-            for source in (*record.reading.sources, *record.reading.reductions):
-                reason = blocked.get(source.id) or source.unusable or paused.get(source.id, "")
-                seconds = max(source.seconds, routes.seconds.get(source.id, 0))
-                same = (reason, seconds) == (source.unusable, source.seconds)
-                sources.append(
-                    source if same else replace(source, unusable=reason, seconds=seconds)
-                )
-            # The usage is what the account's earlier rescues have spent or still have under way.
-            usage = usage_of(account_rescues, self.progress, now_s, on_time)
             readings[key] = record.reading
-            inputs[key] = PlannedAccount(
-                record.account.settings, record.reading.state, sources, usage
-            )
+            rescues = by_account.get(key, ())
+            usage = usage_of(rescues, self.progress, now_s, on_time)
+            paused = paused_sources(rescues, self.progress, now_s)
+            inputs[key] = record.planner_input(usage, paused, routes, values)
         oldest = trio.current_time() - STALE_S
         fresh = {key for key in inputs if self._records[key].read_at >= oldest}
         hedge_inputs = HedgeInputs(now_s, readings, fresh, self.journal.rescues.values())
@@ -399,7 +365,7 @@ class Guard:
                 self.wake(record.account.venue, at_once=polling.shows_fill(reading))
             record.planned, record.decision = inputs[key], decision
 
-    def _accounts_with_actions(self, loop: _VenueLoop) -> list[_AccountRecord]:
+    def _accounts_with_actions(self, loop: _VenueLoop) -> list[AccountRecord]:
         """Return the accounts of the venue's last reading for which the plan has actions."""
         assert loop.reading is not None
         records = []
@@ -413,7 +379,7 @@ class Guard:
                 record.recorded.clear()
         return records
 
-    async def _finds_reorg(self, loop: _VenueLoop, acting: Sequence[_AccountRecord]) -> bool:
+    async def _finds_reorg(self, loop: _VenueLoop, acting: Sequence[AccountRecord]) -> bool:
         """Before an account is rescued again, verify the outcomes of its earlier rescues.
 
         After a reorg, a transaction is mined again and can succeed, even if it reverted before.
@@ -437,7 +403,7 @@ class Guard:
     async def _start_rescues(
         self,
         loop: _VenueLoop,
-        acting: Sequence[_AccountRecord],
+        acting: Sequence[AccountRecord],
         nursery: trio.Nursery,
         *,
         transfers: bool,
@@ -540,26 +506,9 @@ class Guard:
         """Return the current status of every account."""
         return [self._status(record) for record in self._records.values()]
 
-    def _status(self, record: _AccountRecord) -> AccountStatus:
-        if record.planned is None or record.decision is None:
-            reason = record.error or "the account has not been read yet"
-            return AccountStatus(
-                record.account, unknown(reason), None, None, record.error, record.fault
-            )
-        now = self._clock()
-        age = trio.current_time() - record.read_at
-        gas = record.reading.gas if record.reading else ()
-        protection = assess(
-            record.planned, record.decision, self.progress,
-            age_s=age, now_s=int(now), live=self.live, error=record.error, gas=gas,
-        )  # fmt: skip
-        error = protection.reason if age > STALE_S else ""
-        protection = self.hedging.apply_pair_status(
-            record.account.key, protection, int(now), live=self.live
-        )
-        orders = record.reading.orders if record.reading else ()
-        return AccountStatus(
-            record.account, protection, record.planned, record.decision, error, None, gas, orders
+    def _status(self, record: AccountRecord) -> AccountStatus:
+        return record.status(
+            self.progress, self.hedging, trio.current_time(), int(self._clock()), live=self.live
         )
 
     def status(self) -> list[Json[GuardRow]]:
