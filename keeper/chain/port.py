@@ -53,6 +53,8 @@ class Header:
     base_fee: Wei
     gas_limit: int
     gas_used: int
+    logs_bloom: int = field(default=0, compare=False, repr=False)
+    """The bloom filter of this block's logs, or 0 if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -130,6 +130,8 @@ def header(chain: ChainId, block: Any, *, verify: bool = True) -> Header:
         claimed = data(block["hash"], 32)
         if verify and keccak(header_rlp(block)) != claimed:
             raise ValueError(f"header fields do not hash to {claimed.hex()}")
+        # Avalanche executes a block after its header is made, so no bloom can describe its logs.
+        bloom = None if block.get("settledHeight") else block.get("logsBloom")
         return Header(
             BlockRef(chain, BlockNumber(count(block["number"])), claimed),
             data(block["parentHash"], 32),
@@ -139,6 +141,7 @@ def header(chain: ChainId, block: Any, *, verify: bool = True) -> Header:
             Wei(quantity(block.get("baseFeePerGas") or "0x0")),
             count(block["gasLimit"]),
             count(block["gasUsed"]),
+            int.from_bytes(data(bloom, 256)) if bloom else 0,
         )
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"block lacks a field: {error}") from error

@@ -28,7 +28,7 @@ UNVERIFIED = (
     " them"
 )
 CACHE_SIZE = 8192
-"""Headers cached (6 MB): 27 minutes of Base, which covers the time until finality."""
+"""Headers cached (8 MB): 27 minutes of Base, which covers the time until finality."""
 CACHE_S = 3600
 """The maximum age of a cached header. A slower chain is final by then, and needs less memory."""
 _MAX_BATCH_HEADERS, _SMALL_BATCH_HEADERS = 100, 10
@@ -104,6 +104,15 @@ class HeaderCache:
             if fault.refusal is EndpointRefusal.NO_BLOCK:
                 return None
             raise
+
+    def cached_ancestors(self, last: BlockRef, first: int) -> list[Header]:
+        """Return the headers from a block down to a height, as far as they are cached."""
+        headers: list[Header] = []
+        block_hash = last.hash
+        while len(headers) <= last.number - first and (header := self._cache.get(block_hash)):
+            headers.append(header)
+            block_hash = header.parent
+        return headers
 
     async def at_heights(self, numbers: Sequence[int]) -> list[Header]:
         """Return the headers at these heights, as a quorum has them."""

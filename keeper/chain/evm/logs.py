@@ -4,6 +4,11 @@
 
 A span is the block range of one query. It grows and shrinks with the provider's limits.
 
+A node whose log index is behind its blocks answers with too few logs and no error. The event index
+reads each block once, so its queries, which name no topics, are confirmed. If the blocks after the
+last returned log may hold another (`bloom.py`), the endpoint must show some log of one of them, and
+is then asked again. That costs at most two more calls for each query.
+
 With proven logs, a block's receipts are verified against its header's root (`receipts.py`). This
 covers the new blocks that the event index follows; older history relies on the endpoints' quorum.
 """
@@ -12,6 +17,7 @@ from collections.abc import Sequence
 
 from keeper.chain.endpoints import HEAVY_TIMEOUT_S, Endpoints, TooFewAnswers
 from keeper.chain.evm import codec, mpt, receipts
+from keeper.chain.evm.bloom import control_block
 from keeper.chain.evm.decoding import decoded, missing_block, result_or_raise
 from keeper.chain.evm.headers import HeaderCache
 from keeper.chain.log_ranges import LogSpan
@@ -86,8 +92,7 @@ class Logs:
         while True:
             end = self._span.end(first, last.number)
             try:
-                at = last if end == last.number else None
-                logs = await self._read_range(addresses, first, end, topics, at)
+                logs = await self._read_range(addresses, first, end, topics, last)
             except TooFewAnswers as fault:
                 if fault.refusals & NEEDS_SMALLER_RANGE and end > first:
                     self._span.narrow(end - first + 1, fault.refusals)
@@ -110,9 +115,10 @@ class Logs:
         first: int,
         end: int,
         topics: Sequence[bytes],
-        at: BlockRef | None,
+        last: BlockRef,
     ) -> tuple[Log, ...]:
-        """Return a quorum's logs of first..end. Each endpoint must have block `at`, if given."""
+        """Return a quorum's logs of first..end. If `end` is `last`, each must have that block."""
+        at = last if end == last.number else None
         block_filter: dict[str, str] = {"fromBlock": hex(first), "toBlock": hex(end)}
         check: list[Request] = []
         if at is not None:
@@ -127,6 +133,15 @@ class Logs:
             for block in blocks:
                 if result_or_raise(block) is None or self._headers.read(rpc, block).ref != at:
                     raise missing_block(rpc, at)
+            logs = checked(rpc, result)
+            if topics:
+                return logs
+            empty = range(logs[-1].block.number + 1 if logs else first, end + 1)
+            headers = self._headers.cached_ancestors(last, empty.start)
+            control = control_block(addresses, empty, headers)
+            return logs if control is None else checked(rpc, await _repeat(rpc, query, control))
+
+        def checked(rpc: Rpc, result: object) -> tuple[Log, ...]:
             result_or_raise(result)
             logs = decoded(rpc, lambda: codec.logs(self._chain, result))
             if any(not first <= log.block.number <= end for log in logs):
@@ -183,6 +198,18 @@ class Logs:
                 raise RemoteFault(rpc.name, Reason.MALFORMED, str(error)) from error
 
         return await self._endpoints.first_answer(fetch, HEAVY_TIMEOUT_S)
+
+
+async def _repeat(rpc: Rpc, query: Request, control: BlockRef) -> object:
+    """Return a query's second answer, unless the endpoint denies the logs of a block that has some.
+
+    Some providers refuse a query without an address. Their second answer is accepted.
+    """
+    every_log: Request = ("eth_getLogs", [{"blockHash": codec.to_hex(control.hash)}])
+    shown, result = await rpc.batch([every_log, query])
+    if not shown:
+        raise missing_block(rpc, f"the endpoint returns no logs of {control}, which has some")
+    return result
 
 
 def _checked_against_filter(

@@ -348,10 +348,13 @@ class Watcher:
         """
         addresses, first = self._addresses, BlockNumber(newest.number + 1)
         try:
+            # The headers come first, because the client checks an empty answer by their blooms.
+            headers = await self.chain.ancestors(ref, ref.number - HEADS_PER_CHAIN + 1)
             read = await self.chain.history(addresses, first, ref)
             until, new_logs = await self._with_successors(ref.number, read)
-            last = ref if until == ref.number else (await self.chain.by_number([until]))[0].ref
-            headers = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
+            if until != ref.number:
+                last = (await self.chain.by_number([until]))[0].ref
+                headers = await self.chain.ancestors(last, max(first, until - HEADS_PER_CHAIN + 1))
         except RemoteFault:
             self._addresses = addresses
             raise
@@ -359,7 +362,7 @@ class Watcher:
         known = {
             int(header.ref.number): (header.ref.hash, int(header.timestamp)) for header in headers
         }
-        self._store.add(until, new_logs, last.hash)
+        self._store.add(until, new_logs, headers[-1].ref.hash)
         for number in range(first, until + 1):
             self.index.append(number, *known.get(number, (b"", 0)), logs.get(number, ()))
         self._notify()
