@@ -130,6 +130,10 @@ class HyperliquidVenue(base.MarginVenue):
         self._symbols: dict[bytes, set[str]] = {}
         self._balance_at, self._balance_error = float("-inf"), ""
 
+    async def run_in_background(self) -> None:
+        """Find out whether the venue has closed the positions that shrank."""
+        await self._users.watch_fills()
+
     async def _open_keys(self) -> None:
         if self._operator_key:
             return

@@ -17,6 +17,8 @@ from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import Any
 
+import trio
+
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
 from keeper.guard.margin.store import MarginStore
@@ -42,17 +44,18 @@ from the venue's."""
 FROZEN_S, BEHIND_MS = 10, 2_000
 """A state is an old answer if its time has not advanced for the first, or has gone back by the
 second."""
+FILLS_CHECK_S = 1
+"""How often `watch_fills` checks whether a request is due."""
 MISSING_APPROVAL_S = 5
 """How often a missing approval is requested. Several take turns, within 240 weight a minute."""
 
 
 @dataclass(slots=True)
 class HyperliquidUser:
-    """One address at its last reading. `fills_from_ms` is set after a position has shrunk."""
+    """One address at its last reading, with the forced fills found since the one before."""
 
     state: UserState
     accounts: dict[str, MarginAccount]
-    fills_from_ms: int = 0
     forced_fills: list[Any] = field(default_factory=list)
 
 
@@ -81,6 +84,9 @@ class HyperliquidUsers:
         self._advanced_at = 0.0
         self._holds_coins: set[str] = set()
         """The addresses whose spot balances are guarded or are collateral."""
+        self._fills_from_ms: dict[str, int] = {}
+        """By address whose position has shrunk, the time from which its fills are unread."""
+        self._forced_fills: dict[str, list[Any]] = {}
 
     def now_ms(self) -> int:
         """Estimate the venue's current time."""
@@ -175,7 +181,7 @@ class HyperliquidUsers:
         return mode, dexes, len(dexes) + (mode not in STANDARD_MODES)
 
     async def read(self, user: str, mode: str, dexes: Sequence[str]) -> HyperliquidUser:
-        """Read an address, and look for liquidation or deleveraging fills if a position shrank."""
+        """Read an address, and have `watch_fills` read its fills if a position has shrunk."""
         coins = user in self._holds_coins
         state = await accounts.read_user(
             self._client, user, mode, dexes, spot=coins or mode not in STANDARD_MODES
@@ -205,29 +211,41 @@ class HyperliquidUsers:
             raise RemoteFault(self._venue, Reason.MALFORMED, "its answers are outdated")
         before = self.users.get(user)
         current = self.users[user] = HyperliquidUser(
-            state, by_name, before.fills_from_ms if before else 0
+            state, by_name, self._forced_fills.pop(user, [])
         )
-        if before is not None and not current.fills_from_ms and _shrank(before, current):
-            current.fills_from_ms = min(
+        if before is not None and user not in self._fills_from_ms and _shrank(before, current):
+            self._fills_from_ms[user] = min(
                 dex_state["time"] for dex_state in before.state.dexes.values()
             )
         if times and max(times) >= self.time_ms:
             self.time_ms = max(times)
             self._offset_ms = max(times) - int(self._clock() * 1000)
-        asked_at = self._cache.get(("fills", user), (float("-inf"), None))[0]
-        due = current.fills_from_ms and self._clock() - asked_at >= FILLS_S
-        if due and self._client.has_headroom("userFillsByTime"):
-            self._cache["fills", user] = self._clock(), None
-            try:
-                fills = await self._client.info(
-                    "userFillsByTime", user=user, startTime=current.fills_from_ms
-                )
-                with parsing():
-                    current.forced_fills = [fill for fill in fills if _is_forced(fill, user)]
-            except RemoteFault:
-                return current  # the reading is still good, and the fills are requested again
-            current.fills_from_ms = 0
         return current
+
+    async def watch_fills(self) -> None:
+        """Look for liquidation or deleveraging fills, until cancelled.
+
+        They only cause a notification. No reading waits for them, because a hedge may be open.
+        """
+        due_at: dict[str, float] = {}
+        while True:
+            await trio.sleep(FILLS_CHECK_S)
+            for user in list(self._fills_from_ms):
+                now = trio.current_time()
+                if due_at.get(user, now) <= now and self._client.has_headroom("userFillsByTime"):
+                    due_at[user] = now + FILLS_S
+                    await self._read_fills(user)
+
+    async def _read_fills(self, user: str) -> None:
+        from_ms = self._fills_from_ms.pop(user)  # a reading may set it again during the request
+        try:
+            fills = await self._client.info("userFillsByTime", user=user, startTime=from_ms)
+            with parsing():
+                forced = [fill for fill in fills if _is_forced(fill, user)]
+        except RemoteFault:
+            self._fills_from_ms[user] = from_ms
+        else:
+            self._forced_fills.setdefault(user, []).extend(forced)
 
 
 def _sizes(user: HyperliquidUser) -> dict[str, Decimal]:
