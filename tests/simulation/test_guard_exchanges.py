@@ -17,6 +17,7 @@ from keeper.common.reasons import Reason
 from keeper.devnet.exchanges.ledger import CoinListing
 from keeper.devnet.exchanges.okx import StandInOkx
 from keeper.devnet.hyperliquid import ledger
+from keeper.guard.adapters import exchange_order_tests
 from keeper.guard.formatting import USD
 from keeper.guard.margin.groups import GroupLeg, HedgeGroup
 from keeper.guard.port import Phase
@@ -352,7 +353,7 @@ async def test_a_market_that_okx_withholds_holds_back_the_other_side_from_the_fi
     assert abs(left + env.size(SHORT)) < 0.25
 
 
-async def test_a_refusal_ends_a_minute_after_the_exchange_last_gave_it(autojump_clock, env):
+async def test_a_refusal_stops_reductions_for_a_minute_after_it_was_given(autojump_clock, env):
     exchange, leg = long_at(env, StandInOkx)
     exchange.key_lacks = {"ETH"}
     await hedge(env, leg, margin=10_000)
@@ -370,6 +371,61 @@ async def test_a_refusal_ends_a_minute_after_the_exchange_last_gave_it(autojump_
         await trio.sleep(15)
     assert exchange.size("ETH") < 50
     assert matched(env, exchange)
+
+
+@pytest.mark.parametrize(
+    ("before", "spot"), [("silent", False), ("silent", True), ("refused", False), ("passed", False)]
+)
+async def test_a_group_is_degraded_until_an_order_test_passes(
+    autojump_clock, env, monkeypatch, before, spot
+):
+    for name, seconds in (("PASSED_S", 6), ("PASS_VALID_S", 12), ("REFUSAL_S", 12)):
+        monkeypatch.setattr(exchange_order_tests, name, seconds)
+    exchange, leg = long_at(env, StandInOkx, name="/spot" * spot)
+    exchange.coins["ETH"] = Decimal(50 * spot)
+    exchange.key_lacks = {"ETH"} if before == "refused" else set()
+    await hedge(env, structs.replace(leg, spot=spot))
+    if before != "silent":
+        async with env.running():
+            await trio.sleep(2)
+    exchange.intercept = lambda request: (503, {}, None) if "cancel" in request.path else None
+    cause = "50123" if before == "refused" else "no order test has passed"
+    async with env.running() as guard:
+        await trio.sleep(16)
+        for status in guard.statuses():
+            assert status.protection.state == "degraded"
+            assert cause in status.protection.reason
+    async with env.running(Mode.SHADOW) as guard:  # it has only the stored result, as a command
+        await trio.sleep(2)
+        assert cause in guard.hedging.statuses[0].cannot_reduce_reason
+    async with env.running() as guard:
+        await trio.sleep(2)
+        assert alerts(guard) == {"degraded"}
+        exchange.intercept, exchange.key_lacks = lambda _: None, set()
+        await trio.sleep(15)
+        assert not alerts(guard)
+
+
+async def test_the_other_leg_does_not_wait_for_hyperliquids_list_of_fills(autojump_clock, env):
+    exchange, leg = long_at(env, StandInOkx)
+    await hedge(env, leg, margin=10_000)
+    post, asked = env.wire.post, trio.Event()
+
+    async def without_fills(path, body):
+        if body.get("type") == "userFillsByTime":
+            asked.set()
+            await trio.sleep(7)
+        return await post(path, body)
+
+    env.wire.post = without_fills
+    async with env.running():
+        await trio.sleep(5)
+        env.set_mark("ETH", 2_100)
+        with trio.fail_after(30):
+            await asked.wait()
+        await trio.sleep(1)
+        assert env.size(SHORT) > -50
+        assert matched(env, exchange)
 
 
 @pytest.mark.parametrize("kind", [StandInBinance, StandInOkx], ids=lambda kind: kind.kind)

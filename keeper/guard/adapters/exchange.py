@@ -22,7 +22,7 @@ from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
 from keeper.common.reasons import Reason
 from keeper.common.units import PPM
-from keeper.guard.adapters.exchange_order_tests import Leg, OrderTests
+from keeper.guard.adapters.exchange_order_tests import Leg, LegVerdict, OrderTests
 from keeper.guard.margin import venue as base
 from keeper.guard.margin.settings import TradingSection, section_of
 from keeper.guard.margin.state import SELL, MarginState
@@ -271,14 +271,14 @@ class ExchangeVenue(base.MarginVenue):
     async def _tested(
         self, readings: Mapping[bytes, AccountReading]
     ) -> dict[bytes, AccountReading]:
-        """Mark the reductions of legs as unusable where a market's rules or a test refuse them."""
+        """Mark the reductions of legs with the verdict of their markets' rules and their tests."""
         legs = {
             (leg.account, (SELL if leg.spot else "reduce ") + group.asset_of(leg))
             for group in self.context.store.groups()
             for leg in group.legs
         }
         orders: dict[Leg, ExchangeOrder] = {}
-        obstacles: dict[Leg, str] = {}
+        verdicts: dict[Leg, LegVerdict] = {}
         for key, reading in readings.items():
             state = reading.state
             assert isinstance(state, MarginState)
@@ -287,12 +287,14 @@ class ExchangeVenue(base.MarginVenue):
                     try:
                         orders[leg] = await self._order(state, source.id, source.capacity // 10, "")
                     except (ValueError, RemoteFault) as error:
-                        obstacles[leg] = str(error)
-        obstacles |= await self._tests.refusals(orders)
+                        verdicts[leg] = LegVerdict(str(error))
+        verdicts |= await self._tests.verdicts(orders)
         tested = {}
         for key, reading in readings.items():
             reductions = tuple(
-                replace(source, unusable=obstacles.get((key, source.id), source.unusable))
+                replace(source, unusable=verdict.refusal, warning=verdict.warning)
+                if (verdict := verdicts.get((key, source.id)))
+                else source
                 for source in reading.reductions
             )
             tested[key] = replace(reading, reductions=reductions)

@@ -7,7 +7,8 @@ Each test runs in a task of its own, and ends in one of three ways:
 | a refusal  | cannot, for `REFUSAL_S`     | `RETRY_S`                  |
 | no verdict | stays as it was             | `RETRY_S`                  |
 
-A refusal therefore stops reductions only while the exchange keeps repeating it.
+A refusal therefore stops reductions only while the exchange keeps repeating it. A leg without a
+recent pass has a warning, which lowers its group's status and stops no reduction.
 """
 
 import math
@@ -24,6 +25,8 @@ from keeper.venues.exchanges.base import RETRY_S, Exchange, ExchangeOrder, Order
 log = structlog.get_logger(__name__)
 
 PASSED_S, REFUSAL_S = 300, 60
+PASS_VALID_S = PASSED_S + 25
+"""How long a pass counts. One lost answer and its retry fit into the difference."""
 LATE_TEST_WAIT_S = 1
 """How long a reading waits for tests that are late, such as the first after a start or an outage.
 The other side of a group could otherwise be reduced on that reading. It waits for no other test."""
@@ -31,13 +34,36 @@ Leg = tuple[bytes, str]
 """An account's key, and the id of the source that reduces it."""
 
 
-@dataclass(slots=True)
-class _TestState:
-    """The times are on the monotonic clock."""
+@dataclass(frozen=True, slots=True)
+class LegVerdict:
+    """Why a leg cannot be reduced, and why it is not known that it can. Both may be empty."""
 
     refusal: str = ""
-    refused_until: float = -math.inf
+    warning: str = ""
+
+
+@dataclass(slots=True)
+class _TestState:
+    """The last verdict, and the `error` of a later test. The times are on the monotonic clock.
+
+    `verdict_at` is None until a live keeper has started the test.
+    """
+
+    refusal: str = ""
+    verdict_at: float | None = None
+    error: str = ""
     due_at: float = -math.inf
+
+    def verdict(self, now: float) -> LegVerdict:
+        if self.verdict_at is None:
+            return LegVerdict()
+        age_s = now - self.verdict_at
+        if age_s < (REFUSAL_S if self.refusal else PASS_VALID_S):
+            return LegVerdict(self.refusal)
+        if self.refusal:
+            return LegVerdict(warning=f"no order test has passed since a refusal ({self.refusal})")
+        cause = f" ({self.error})" if self.error else ""
+        return LegVerdict(warning=f"no order test has passed recently{cause}")
 
 
 class OrderTests:
@@ -49,7 +75,7 @@ class OrderTests:
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
-        """Let `refusals` start tests, until cancelled."""
+        """Let `verdicts` start tests, until cancelled."""
         try:
             async with trio.open_nursery() as self._nursery:
                 await trio.sleep_forever()
@@ -61,13 +87,16 @@ class OrderTests:
         for state in self._states.values():
             state.due_at = min(state.due_at, trio.current_time())
 
-    async def refusals(self, orders: Mapping[Leg, ExchangeOrder]) -> dict[Leg, str]:
-        """Start the tests that are due, and return why the exchange refuses some of the orders."""
+    async def verdicts(self, orders: Mapping[Leg, ExchangeOrder]) -> dict[Leg, LegVerdict]:
+        """Start the tests that are due, and return the verdict of each leg that has tests."""
         now, states, late = trio.current_time(), [], []
         for leg, order in orders.items():
             for name, test in self._exchange.order_tests(order).items():
                 key = f"test {self._key_id} {leg[0].hex()} {leg[1]} {name}"
                 states.append((leg, state := self._state(key)))
+                if self._context.live and state.verdict_at is None:
+                    state.verdict_at = -math.inf
+                    self._context.store.cache_response(key, 0, "")  # commands then warn too
                 if self._context.live and self._nursery is not None and state.due_at <= now:
                     ended = trio.Event()
                     late += [ended] * (now - state.due_at > RETRY_S)
@@ -76,27 +105,32 @@ class OrderTests:
         with trio.move_on_after(LATE_TEST_WAIT_S):
             for ended in late:
                 await ended.wait()
-        return {
-            leg: each.refusal for leg, each in states if each.refusal and now < each.refused_until
-        }
+        verdicts: dict[Leg, LegVerdict] = {}
+        for leg, state in states:
+            old, new = verdicts.get(leg, LegVerdict()), state.verdict(now)
+            warning = "; ".join(dict.fromkeys(filter(None, (old.warning, new.warning))))
+            verdicts[leg] = LegVerdict(new.refusal or old.refusal, warning)
+        return verdicts
 
     def _state(self, key: str) -> _TestState:
         if key not in self._states:
-            at, refusal = self._context.store.cached_response(key) or (0.0, "")
-            left_s = REFUSAL_S - abs(self._context.clock() - at)
-            self._states[key] = _TestState(refusal, trio.current_time() + left_s)
+            state = self._states[key] = _TestState()
+            if stored := self._context.store.cached_response(key):
+                at, state.refusal = stored
+                state.verdict_at = trio.current_time() - abs(self._context.clock() - at)
         return self._states[key]
 
     async def _run_test(self, key: str, test: OrderTest, ended: trio.Event) -> None:
         state, passed = self._states[key], False
         try:
             state.refusal = await test()
-            state.refused_until, passed = trio.current_time() + REFUSAL_S, not state.refusal
+            state.verdict_at, state.error, passed = trio.current_time(), "", not state.refusal
             if state.refusal:  # the market's rules may have changed
                 self._exchange.doubt("market")
             self._context.store.cache_response(key, self._context.clock(), state.refusal)
         except Exception as error:
             expected = isinstance(error, RemoteFault)
+            state.error = error.detail if isinstance(error, RemoteFault) else "internal error"
             log.debug("order_untested", error=str(error), exc_info=not expected)
         if not passed:
             state.due_at = trio.current_time() + RETRY_S

@@ -52,7 +52,7 @@ class GroupStatus:
         delta: the value of the unmatched size in µUSD; positive if it is long.
         open_since_s: since when the delta has been outside the band; None while it is inside.
         text: a clause about the open delta, or an empty string.
-        cannot_reduce_reason: why a leg could not follow, or an empty string.
+        cannot_reduce_reason: why a leg could not or might not follow, or an empty string.
         is_rebalancing: the guard is closing the delta, or is about to.
         matched_at_s: when it was last seen matched.
         sighting: since when readings have shown the smaller side at or below some scale.
@@ -157,6 +157,17 @@ def _obstacle(state: LegState, fresh: Collection[bytes]) -> str:
     return state.obstacle or ("" if state.leg.account in fresh else "it has no current reading")
 
 
+def _follow_problem(state: LegState, fresh: Collection[bytes]) -> str:
+    """Return a clause about a leg that cannot follow, or not fully, or not certainly."""
+    venue = state.leg.venue
+    if obstacle := _obstacle(state, fresh):
+        return f"{venue} cannot follow its partner: {obstacle}"
+    if state.is_loan:
+        return state.loan_limit and f"{venue} cannot fully follow its partner: {state.loan_limit}"
+    warning = state.source.warning if state.source else ""
+    return warning and f"{venue} may be unable to follow its partner: {warning}"
+
+
 def _limited(
     group: HedgeGroup,
     state: LegState,
@@ -251,15 +262,11 @@ class _Match:
                 group, matched_ppm=scale, peak_ppm=max(group.peak_ppm, scale),
                 reduced_ppm=group.reduced_ppm + closed,
             )  # fmt: skip
-        obstacles = [
-            (state, _obstacle(state, self.inputs.fresh))
+        reason = "; ".join(
+            text
             for state in self.legs
             if state.size * state.leg.size > 0
-        ]
-        reason = "; ".join(
-            f"{state.leg.venue} cannot {'' if obstacle else 'fully '}follow its partner: {text}"
-            for state, obstacle in obstacles
-            if (text := obstacle or state.loan_limit)
+            and (text := _follow_problem(state, self.inputs.fresh))
         )
         matched_at_s = self.inputs.now_s if self.fresh else self.previous.matched_at_s
         status = GroupStatus(group, delta, cannot_reduce_reason=reason, matched_at_s=matched_at_s)
