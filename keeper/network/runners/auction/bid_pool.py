@@ -24,7 +24,9 @@ from keeper.snapshot.competition.state import AwardState
 
 COMMIT_TAG, REVEAL_TAG = b"C", b"R"
 ROUNDS_KEPT = 8
-"""Views whose bids are kept: a round takes commitments for three views, and reveals for four."""
+"""Views whose bids are kept: a round takes commitments for three views, and reveals for four.
+Failed views make a round last longer, so the agreed state's open rounds are kept at any age.
+`COMMIT_VIEWS` and `MAX_REVEALING` bound their number."""
 MAX_VIEWS_AHEAD = 4
 """Views ahead of this node's for which bids are accepted, because peers may be slightly ahead."""
 
@@ -49,6 +51,7 @@ class BidPool:
         self._bodies: dict[bytes, tuple[int, bytes]] = {}
         self._to_freeze = self._to_open = 0
         self._closed: frozenset[int] = frozenset()
+        self._unconcluded: frozenset[int] = frozenset()
         self._frozen: frozenset[bytes] = frozenset()
         self._opened: frozenset[bytes] = frozenset()
         self.view = 0
@@ -76,9 +79,12 @@ class BidPool:
             for bidder, commitment in round_.frozen
             if bidder in dict(round_.opened)
         )
-        oldest = self.view - ROUNDS_KEPT
-        self._commitments = {k: v for k, v in self._commitments.items() if k[0] >= oldest}
-        self._bodies = {k: v for k, v in self._bodies.items() if v[0] >= oldest}
+        self._unconcluded = self._closed.union(waiting)
+        self._commitments = {k: v for k, v in self._commitments.items() if self._keeps(k[0])}
+        self._bodies = {k: v for k, v in self._bodies.items() if self._keeps(v[0])}
+
+    def _keeps(self, view: int) -> bool:
+        return view in self._unconcluded or -ROUNDS_KEPT <= view - self.view <= MAX_VIEWS_AHEAD
 
     def add(self, frame: bytes) -> Reason | None:
         """Add a frame of the bids topic; return the reason if it is rejected, or None."""
@@ -94,7 +100,7 @@ class BidPool:
         commit = decode_commit(raw)
         if commit is None:
             return Reason.MALFORMED
-        if not self.view - ROUNDS_KEPT <= commit.view <= self.view + MAX_VIEWS_AHEAD:
+        if not self._keeps(commit.view):
             return Reason.STALE if commit.view <= self.view else Reason.TOO_FAR_AHEAD
         if commit.epoch != self._epoch:
             return Reason.OTHER_EPOCH

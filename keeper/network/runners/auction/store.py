@@ -25,12 +25,14 @@ class BidStorage:
         )
 
     def save(self, epoch: int, vector: BidVector) -> None:
-        """Store a vector durably, and delete old ones."""
+        """Store a vector durably, and keep the newest by count, since views can fail."""
         with self._store.durable() as rows:
             place = (epoch, vector.view)
             rows.execute("INSERT OR REPLACE INTO bids VALUES (?, ?, ?)", (*place, vector.encode()))
             rows.execute(
-                "DELETE FROM bids WHERE epoch < ? OR view <= ?", (epoch, vector.view - MAX_ROUNDS)
+                "DELETE FROM bids WHERE epoch < ? OR (epoch = ? AND view NOT IN"
+                " (SELECT view FROM bids WHERE epoch = ? ORDER BY view DESC LIMIT ?))",
+                (epoch, epoch, epoch, MAX_ROUNDS),
             )
 
     def load(self, epoch: int) -> list[BidVector]:

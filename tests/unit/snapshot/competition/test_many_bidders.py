@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 from keeper.chain.index.observation import HEADS_PER_CHAIN, SeenHead, SeenPrice, decode
 from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId
 from keeper.network.epoch.observer import ChainObserver
 from keeper.network.runners.auction.bid_pool import COMMIT_TAG, REVEAL_TAG, BidPool
@@ -75,6 +76,19 @@ def test_a_round_that_waits_for_slow_keepers_is_still_reported() -> None:
     pool = pool_with_bids((1, 2, 3), SIGNERS[:3])
     pool.advance(3, AwardState(collecting=3, late=(2,)))
     assert {commitment.view for commitment in pool.report()[0]} == {2, 3}
+
+
+def test_a_round_keeps_its_bids_through_failed_views_until_it_concludes() -> None:
+    pool, slow = pool_with_bids((1,), SIGNERS[:1]), SIGNERS[1]
+    reveal, round_ = REVEAL_TAG + vector_of(slow, 1).encode(), frozen(1, SIGNERS[:2])
+    pool.advance(50, AwardState(collecting=50, late=(1,)))
+    assert pool.add(commit_frame(slow, 1)) is None
+    assert pool.add(commit_frame(slow, 2)) is Reason.STALE
+    pool.advance(100, AwardState(revealing=(round_,)))
+    assert pool.add(reveal) is None
+    assert set(pool.report()[1]) == {commitment for _, commitment in round_.frozen}
+    pool.advance(101, AwardState())
+    assert pool.add(reveal) is Reason.MISSING_BODY
 
 
 def test_only_the_bidders_with_the_largest_bonds_are_reported_per_round() -> None:

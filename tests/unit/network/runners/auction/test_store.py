@@ -55,6 +55,15 @@ def test_old_rounds_and_epochs_are_forgotten() -> None:
     assert len(book.load(2)) == 1
 
 
+def test_failed_views_do_not_delete_the_bid_of_an_open_round() -> None:
+    book = BidStorage(Store(":memory:"))
+    bidder = life(book)
+    for view in (1, 100):
+        assert commit(bidder, view) is not None
+        book.save(1, bidder.vectors[view])
+    assert [vector.view for vector in book.load(1)] == [1, 100]
+
+
 def test_a_damaged_row_is_ignored() -> None:
     store = Store(":memory:")
     book, bidder = BidStorage(store), life(BidStorage(store))
