@@ -10,10 +10,12 @@ A tick is Uniswap's price step.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 import structlog
 
 from keeper.bridges.port import Bridge, BridgeRead, Crossing, LaneTerms, build_lane
+from keeper.chain.concurrent import gather
 from keeper.chain.port import BlockRef, Call, Chain, Level
 from keeper.common.abi import calldata, decode_output
 from keeper.common.errors import RemoteFault
@@ -97,7 +99,8 @@ async def read_all(
     answer. One chain that is down does not hide the others.
     """
     results: list[bytes | None] = [None] * len(reads)
-    for chain in sorted({read.chain for read in reads} & heads.keys()):
+
+    async def read_chain(chain: ChainId) -> None:
         indices = [index for index, read in enumerate(reads) if read.chain == chain]
         try:
             replies = await _calls(
@@ -105,9 +108,12 @@ async def read_all(
             )
         except RemoteFault as fault:
             log.debug("chain_not_read", chain=chain, error=str(fault))
-            continue
+            return
         for index, reply in zip(indices, replies, strict=True):
             results[index] = reply
+
+    readable = sorted({read.chain for read in reads} & heads.keys())
+    await gather([partial(read_chain, chain) for chain in readable])
     return results
 
 
@@ -115,13 +121,18 @@ async def read_heads(
     chains: Mapping[ChainId, Chain], level: Level = Level.UNSAFE
 ) -> dict[ChainId, BlockRef]:
     """Return the head of each chain that answers; `Level.UNSAFE` is JSON-RPC's `latest`."""
-    heads = {}
-    for chain, client in sorted(chains.items()):
-        try:
-            heads[chain] = (await client.head(level)).ref
-        except RemoteFault as fault:
-            log.debug("chain_not_read", chain=chain, error=str(fault))
-    return heads
+    heads: dict[ChainId, BlockRef] = {}
+
+    async def read_head(chain: ChainId) -> None:
+        for _ in range(2):  # after a timeout, an endpoint that has become slow gets more time
+            try:
+                heads[chain] = (await chains[chain].head(level)).ref
+                return
+            except RemoteFault as fault:
+                log.debug("chain_not_read", chain=chain, error=str(fault))
+
+    await gather([partial(read_head, chain) for chain in sorted(chains)])
+    return dict(sorted(heads.items()))
 
 
 async def read_terms(

@@ -23,6 +23,7 @@ from keeper.chain.provider_limits import NEEDS_COOLDOWN, EndpointRefusal
 from keeper.chain.rate_limit import Priority, RateLimiter, current_priority
 from keeper.chain.rpc import Request, Rpc, RpcError, endpoint_down
 from keeper.common.metrics import Metrics
+from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId
 
 log = structlog.get_logger(__name__)
@@ -31,6 +32,8 @@ MAX_BATCH = 100
 """The initial batch size, which most providers accept over HTTP."""
 _LEARNED_SIZE_TTL_S = 3600.0
 """How long a learned batch size is kept. A permanent limit costs one refused batch per period."""
+_MAX_TIMEOUT_S = 8.0
+"""A slow endpoint gets up to this time. A lost request delays a recovery by as much."""
 _WARM_UP_S = 300.0
 """No daily figure is reported before this time, because a keeper makes many calls at startup."""
 
@@ -43,7 +46,7 @@ class AdaptiveBatcher:
 
     def __init__(self, rpc: Rpc) -> None:
         self.inner, self.name, self.max_batch = rpc, rpc.name, MAX_BATCH
-        self.limiter = RateLimiter()
+        self.limiter, self.timeout = RateLimiter(), AdaptiveTimeout(_MAX_TIMEOUT_S)
         self.is_last_resort: Callable[[], bool] = lambda: False
         """Returns True if a CLI command has no fallback endpoint; it then waits and retries."""
         self.calls: Counter[str] = Counter()
@@ -167,10 +170,13 @@ class AdaptiveBatcher:
         await self.limiter.acquire(len(requests))
         self._since = trio.current_time() if self._since is None else self._since
         self.calls.update(method for method, _ in requests)
-        timeout_s = request_timeout_s.get()
-        with trio.move_on_after(timeout_s):
-            return await send(requests)
-        raise endpoint_down(self.name, f"no answer within {timeout_s} s")
+        timeout_s, started = request_timeout_s.get(), trio.current_time()
+        try:
+            with trio.move_on_after(timeout_s):
+                return await send(requests)
+        finally:
+            self.timeout.record(started)
+        raise endpoint_down(self.name, f"no answer within {round(timeout_s, 2)} s")
 
 
 def _rate_limited(answer: Any) -> bool:

@@ -121,7 +121,7 @@ class Endpoints:
     Args:
         rpcs: at least one.
         quorum: equal answers needed where endpoints vote; a majority by default.
-        attempt_s: the timeout of one request to one endpoint.
+        attempt_s: the timeout of one request to one endpoint. It grows while the endpoint is slow.
         failover: lower the quorum to the number of endpoints that work. Contradicting answers
             still give no result.
     """
@@ -273,7 +273,10 @@ class Endpoints:
             self._admit_during_cooldown(endpoint)
         started = trio.current_time()
         endpoint.requests += 1
-        token = request_timeout_s.set(attempt_s or self._attempt_s)
+        timeout_s = attempt_s or self._attempt_s
+        if not endpoint.failures or self._is_needed(endpoint):  # a silent spare gets no more time
+            timeout_s = endpoint.rpc.timeout.seconds(timeout_s)
+        token = request_timeout_s.set(timeout_s)
         try:
             answer = await action(endpoint.rpc)
         except RpcError as error:
@@ -316,18 +319,20 @@ class Endpoints:
             log.warning("endpoint_failover", endpoint=endpoint.rpc.name, error=f"lags {lag_s} s")
         endpoint.lag_s = lag_s
 
+    def _is_needed(self, endpoint: EndpointHealth) -> bool:
+        others = [other for other in self.health if other is not endpoint]
+        usable = sum(not (other.problem or other.has_erred) for other in others)
+        return self.is_behind or usable < (1 if self.failover else self._quorum)
+
     def _admit_during_cooldown(self, endpoint: EndpointHealth) -> None:
         """Let a request through as a probe, or raise the cause of the cooldown."""
         now = trio.current_time()
-        others = [other for other in self.health if other is not endpoint]
-        usable = sum(not (other.problem or other.has_erred) for other in others)
-        is_needed = self.is_behind or usable < (1 if self.failover else self._quorum)
         cannot_wait = (
             endpoint.cooldown_cause is EndpointRefusal.RATE
             and current_priority() is Priority.EXECUTOR
         )
         next_at = endpoint.backoff_until
-        if is_needed or cannot_wait:
+        if self._is_needed(endpoint) or cannot_wait:
             due_at = now if cannot_wait else endpoint.probe_at
             next_at = min(next_at, max(endpoint.retry_after, due_at))
         if now < next_at:

@@ -24,6 +24,7 @@ from keeper.common.abi import calldata
 from keeper.common.chain_facts import FACTS, crash_refusal
 from keeper.common.errors import RemoteFault
 from keeper.common.reasons import Reason
+from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId, ceil_div
 from keeper.guard import funding, repay_helper
 from keeper.guard.balances import NEVER, Balances, ChainFunds
@@ -43,7 +44,14 @@ from keeper.guard.port import (
 )
 from keeper.guard.position import Position, find_token
 from keeper.guard.protocols import PlugInMarket
-from keeper.guard.quotes import BridgeRoute, OrderQuotes, RouteQuotes
+from keeper.guard.quotes import (
+    CHECK_TIMED_OUT,
+    MAX_PREPARE_S,
+    PREPARE_S,
+    BridgeRoute,
+    OrderQuotes,
+    RouteQuotes,
+)
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, reserve_id
 from keeper.guard.simulation import simulate_in_order
 from keeper.guard.unwind_order import SignedOrder
@@ -61,8 +69,6 @@ UNCHECKED_S = 1.0
 """The time between two readings until every order has had its first check."""
 PLUG_IN_S = 8.0
 """How long the other markets of a chain wait while a plug-in loads its caches."""
-PREPARE_S = 8.0
-"""How long a transfer waits for the check of its route before it is sent."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +96,7 @@ class LendingChain:
         self.chain, self._services, self.liquidations = chain, services, liquidations
         self.has_repay_helper = False
         """Whether `ConditionalRepay`, which repays only below a health factor, is deployed here."""
-        self._block_s = 0
+        self._block_s, self._check_timeout = 0, AdaptiveTimeout(MAX_PREPARE_S)
         self._funds = ChainFunds()
         self._last_new_block_at = 0.0
         self._last_final_repayment_block = 0
@@ -413,12 +419,12 @@ class LendingChain:
         if not largest:
             return free
         requests = [(routes.by_id[source], units) for source, units in largest.items()]
-        with trio.move_on_after(PREPARE_S) as timeout:
+        with self._check_timeout.move_on_after(PREPARE_S) as timeout:
             await routes.check(requests)
         for route, _ in requests:
             assert route.quote is not None
             if timeout.cancelled_caught:
-                route.quote = route.quote.unusable(f"its check took over {PREPARE_S:.0f} s")
+                route.quote = route.quote.unusable(CHECK_TIMED_OUT)
             free[reserve_id(route.crossing.origin, route.quote.token_in)] = route.quote.balance
         return free
 

@@ -31,6 +31,10 @@ log = structlog.get_logger(__name__)
 ROUTE_IDLE_S, ROUTE_URGENT_S, ROUTE_RETRY_S = 1_800, 60, 10
 ROUTE_FAULTY_S = 900
 ORDER_IDLE_S, ORDER_FAULTY_S, ORDER_NEAR_S, ORDER_RETRY_S = 3_600, 600, 60, 4
+PREPARE_S, MAX_PREPARE_S = 14.0, 28.0
+"""How long a rescue waits for its route's check or its swap's quote: usually, and on slow services.
+The accounts of its chain are not read meanwhile."""
+CHECK_TIMED_OUT = "its check took too long, because a service answers slowly"
 PRICE_MOVE_PPM = 5_000
 """A change of the health factor after which an unusable order is quoted again at once."""
 HEDGE_MOVE_PPM = 50_000

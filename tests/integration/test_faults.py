@@ -126,3 +126,11 @@ def test_a_restart_after_a_full_disk_repeats_no_withdrawal():
 def test_a_networks_only_member_survives_a_jump_of_its_clock(fault):
     (outcome,) = harness("--story=member", "--replay", fault)
     assert outcome["struck"] == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("story", ["local-rescue", "bridged-rescue", "bridge-order"])
+def test_a_loan_is_rescued_while_every_service_is_slow(story):
+    faults = (f"slow@{service}@*@5+150" for service in ("base", "arbitrum", "circle"))
+    (outcome,) = harness(f"--story={story}", "--replay", *faults)
+    assert outcome["handled_s"] < 90

@@ -5,7 +5,7 @@ event happens in the world or on the machine, and a story can add its own.
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +27,7 @@ RETRY_AFTER_S = 5
 BRIEF_S = 5.0
 """The duration of an event that happens once."""
 LAG_S = 90.0
+SLOW_S = 2.5
 GAS_CAP = 2_000_000
 
 
@@ -70,6 +71,7 @@ _HTML = (("Content-Type", "text/html"),)
 REQUEST_FAULTS: dict[str, Callable[[Callable[[], HttpReply]], HttpReply | None]] = {
     "no-answer": lambda _: None,
     "answer-lost": _lose_answer,
+    "slow": lambda serve: replace(serve(), delay_s=SLOW_S),
     "http-401": lambda _: _error(401, -32600, "Must be authenticated!"),
     "http-403": lambda _: HttpReply(b"<h1>403 Forbidden</h1>", 403, _HTML),
     "http-429": lambda _: HttpReply(b"slow down", 429, (("Retry-After", str(RETRY_AFTER_S)),)),

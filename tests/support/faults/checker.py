@@ -29,6 +29,8 @@ class Outcome:
     violations: dict[str, str] = field(default_factory=dict)
     false_green_s: float = 0.0
     recovery_s: float = 0.0
+    handled_s: float = 0.0
+    """The time from the incident until it was handled, or until the end of the case."""
     calls: int = 0
     struck: int = 0
     """How many of the faults happened."""
@@ -131,6 +133,7 @@ class Checker:
     def _check_recovery(self, now: float, calm_at: float) -> None:
         late_s = max(0.0, min(self._done_at, now) - calm_at - self._story.outside_s)
         self.outcome.recovery_s = round(late_s, 1)
+        self.outcome.handled_s = round(min(self._done_at, now) - self._story.incident_at_s, 1)
         if self._world.machine.exits:
             self._fail("recovery", f"the node exited: {self._world.machine.exits[0]}")
         if late_s > RECOVERY_S:

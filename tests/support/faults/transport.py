@@ -51,11 +51,12 @@ class HttpRequest:
 
 @dataclass(frozen=True, slots=True)
 class HttpReply:
-    """A response."""
+    """A response. It arrives `delay_s` later than usual."""
 
     body: bytes
     status: int = 200
     headers: tuple[tuple[str, str], ...] = (("Content-Type", "application/json"),)
+    delay_s: float = 0.0
 
     def encode(self) -> bytes:
         """Return it in HTTP/1.1."""
@@ -90,7 +91,7 @@ def _take_request(buffer: bytearray) -> HttpRequest | None:
 async def _respond(arrive: Callable[[], HttpReply | None]) -> bytes:
     await trio.sleep(LATENCY_S / 2)
     reply = arrive()
-    await trio.sleep(HANG_S if reply is None else LATENCY_S / 2)
+    await trio.sleep(HANG_S if reply is None else LATENCY_S / 2 + reply.delay_s)
     return b"" if reply is None else reply.encode()
 
 
@@ -194,7 +195,7 @@ class Network:
         if reply is None:
             clock.block((timeout[1] if isinstance(timeout, tuple) else timeout) or HANG_S)
             raise requests.ReadTimeout("no answer")
-        clock.block(LATENCY_S)
+        clock.block(LATENCY_S + reply.delay_s)
         return urllib3.HTTPResponse(
             io.BytesIO(reply.body), dict(reply.headers), reply.status, preload_content=False
         )

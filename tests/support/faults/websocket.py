@@ -196,7 +196,8 @@ class WebSocketStream(trio.abc.Stream):
 
         def execute() -> None:
             if not self._is_silent:
-                self._after(LATENCY_S / 2, partial(answer, arrive()))
+                reply = arrive()
+                self._after(LATENCY_S / 2 + (reply.delay_s if reply else 0), partial(answer, reply))
 
         self._after(LATENCY_S / 2, execute)
 
@@ -258,7 +259,9 @@ class WebSocketStream(trio.abc.Stream):
             return
         if "late" in faults or "twice" in faults:
             self._after(LATE_S, partial(self._write, message))
-        if "late" not in faults:
+        if reply.delay_s:
+            self._after(reply.delay_s, partial(self._write, message))
+        elif "late" not in faults:
             self._write(message)
         self._release()
 

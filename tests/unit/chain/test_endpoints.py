@@ -292,3 +292,33 @@ def test_impossible_quorums_are_refused() -> None:
         with pytest.raises(ConfigError):
             Endpoints([Fake("a"), Fake("b")], quorum=quorum)
     assert [Endpoints([Fake("x")] * n).quorum for n in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+@pytest.mark.parametrize(("delay", "timeouts"), [(1.9, 0), (2.2, 1), (7.5, 2)])
+async def test_endpoints_that_are_all_slow_are_used(autojump_clock, count, delay, timeouts):
+    endpoints = Endpoints([Fake(str(at), delay=delay) for at in range(count)])
+    for _ in range(timeouts):
+        with pytest.raises(RemoteFault, match="no answer within"):
+            await endpoints.agree(value)
+    assert [await endpoints.agree(value) for _ in range(40)] == [1] * 40
+
+
+async def test_the_timeout_is_bounded_and_falls_again(autojump_clock):
+    endpoints = Endpoints([only := Fake("only", delay=100)])
+    for seconds in (2, 4, 8, 8):
+        with pytest.raises(RemoteFault, match=f"within {seconds}.0 s"):
+            await endpoints.call("eth_x")
+    await trio.sleep(60)
+    only.delay = 0.01
+    await endpoints.call("eth_x")
+    only.delay = 100
+    with pytest.raises(RemoteFault, match=r"within 2\.0 s"):
+        await endpoints.call("eth_x")
+
+
+async def test_a_silent_spare_endpoint_gets_no_more_time(autojump_clock):
+    endpoints = Endpoints([Fake("good"), Fake("silent", delay=100)], failover=True)
+    for _ in range(3):
+        await endpoints.poll(value)
+    assert trio.current_time() == pytest.approx(3 * 2)
