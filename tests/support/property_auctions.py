@@ -5,6 +5,7 @@ varies. Its earnings are summed over all three, from the sealed decisions and th
 """
 
 from collections.abc import Callable, Iterator
+from unittest.mock import patch
 
 from keeper.common.abi import word
 from keeper.common.hashing import keccak
@@ -24,6 +25,7 @@ from tests.support.clearing_model import (
     USD,
     A,
     B,
+    ClearingEnv,
     address,
     fields,
     trader,
@@ -35,11 +37,14 @@ CHEAT, SECOND, RIVAL = KEEPERS
 OWN = {CHEAT, SECOND, OUTSIDER, payee(CHEAT), payee(SECOND)}
 OWN_ACCOUNTS = {NETWORK.account(owner) for owner in OWN}
 HONEST, EARLY, RUSH = "honest play", "an early bid", "closing every round before a slow rival"
+BOUNCE = "a late fill, with a price bounce before it is final"
+FINALITY_S = 30
+"""The delay of a liquidation's finality: longer than a turn, and too short to count as stale."""
 LAG_VIEWS = 2
 """The views by which a slow rival's commitment is late, and its reveal too."""
 DEVIATIONS = (
     *("another payee", "a second identity", "a self-made order", EARLY, RUSH),
-    *("a late fill", "a partial fill", "a late and partial fill", "silence"),
+    *("a late fill", "a partial fill", "a late and partial fill", BOUNCE, "silence"),
 )
 GIVES, ASKS = 1_000 * USD, 990 * USD
 EARLY_PRICE = 20 * USD
@@ -123,6 +128,17 @@ def order_earnings(play: str, rival_percent: int) -> int:
     return int(earned) - _penalties(env)
 
 
+def finalize_late(env: ClearingEnv, price: int) -> None:
+    """Finalize chain B's next block after `FINALITY_S`. One view before that has another price."""
+    chain = env.chains[B]
+    with patch.object(chain, "head", return_value=chain.head()):
+        for model in env.chains.values():
+            model.elapse(FINALITY_S)
+        with patch.dict(env.prices, {ETH: price}):
+            env.view()
+    env.view()
+
+
 def liquidation_earnings(play: str, rival_percent: int) -> int:
     """Return the cheat's µUSD from a liquidation, for which the rival bids a share of the bonus."""
     env, venue = _env(), address(B, "Perps")
@@ -158,7 +174,7 @@ def liquidation_earnings(play: str, rival_percent: int) -> int:
     # close less than half of the award.
     env.execute(award, ranks[rank], -(-size // 2) if "partial" in play else None)
     bonuses = sum(env.chains[B].realised.get(NETWORK.account(at), 0) for at in (CHEAT, SECOND))
-    env.view()
+    finalize_late(env, (2_000 if play == BOUNCE else 1_810) * E8)
     return bonuses - task.bonus * (owner in OWN_ACCOUNTS) - _penalties(env)
 
 

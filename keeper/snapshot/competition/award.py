@@ -234,7 +234,8 @@ class CompetitionStep:
         # Any fall of a position's value takes its bonus below the highest valid bid. If that
         # excused the winner, an owner could hold all ranks and let every award expire for free.
         least = min(1, award.price) if self._owes_price else award.price
-        if award.liable and not self._healthy(award) and self._remaining_bonus(award) >= least:
+        recovered = award.void_until or self._healthy(award)  # a void ends the winner's retries
+        if award.liable and not recovered and self._remaining_bonus(award) >= least:
             self._charge_no_show(award, bytes(20))
 
     @property
@@ -246,13 +247,8 @@ class CompetitionStep:
         """Return the largest bonus for closing the rest of an awarded position, µUSD."""
         target, rules = award.task.target, self.context.parameters
         price, market = self.context.prices[target.market], rules.margin.market_of[target.market]
-        position_size = sum(
-            abs(leg.size)
-            for leg in self.context.legs.get(target.account, ())
-            if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
-        )
         unit: int = 10 ** (market.decimals + 2)
-        value = min(position_size, award.task.size) * price.price_e8 // unit
+        value = min(self._position_size(award), award.task.size) * price.price_e8 // unit
         return value * self._max_bonus_ppm(award.task) // PPM
 
     def _max_bonus_ppm(self, task: LiquidationTask) -> int:
@@ -268,6 +264,25 @@ class CompetitionStep:
         margin = self.context.margins.get(award.task.target.account)
         return margin is None or margin.healthy
 
+    def _recovery_excuses(self, award: OpenAward) -> bool:
+        """Return whether a recovery that this view shows can be why the winner missed its turn.
+
+        A later price cannot, and would let the winner execute as the next rank without paying. A
+        closed position can, because the cut shows it only after finality.
+        """
+        if not self._owes_price:
+            return True
+        now = clock.now_on(self.context, award.task.target.chain)
+        return now <= award.start + award.exclusive or not self._position_size(award)
+
+    def _position_size(self, award: OpenAward) -> int:
+        target = award.task.target
+        return sum(
+            abs(leg.size)
+            for leg in self.context.legs.get(target.account, ())
+            if (leg.chain, leg.venue, leg.market) == (target.chain, target.venue, target.market)
+        )
+
     def _update_award(self, award: OpenAward, now: int) -> OpenAward:
         """Update an open award, and void it if the account has become healthy."""
         healthy, target = self._healthy(award), award.task.target
@@ -275,7 +290,8 @@ class CompetitionStep:
         blocked = age_s(self.context, target.chain) > soft_age_s or stopped(
             self.context, RestrictedAction.LIQUIDATE, target.chain, target.market
         )
-        award = replace(award, liable=award.liable and not healthy and not blocked)
+        is_excused = blocked or (healthy and self._recovery_excuses(award))
+        award = replace(award, liable=award.liable and not is_excused)
         if not healthy and not award.void_until:
             return award
         if now > award.void_until and self.voids_left:

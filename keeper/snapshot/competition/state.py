@@ -69,7 +69,8 @@ class OpenAward:
         open_at: the end of the last rank's turn.
         last: the award's expiry.
         liable: whether the winner can be slashed: in every view since the award, the account was
-            unhealthy, liquidations were allowed, and the state of its chain was not stale.
+            unhealthy, liquidations were allowed, and the state of its chain was not stale. From
+            rule set 3 on, a recovery after the winner's turn counts only if the position is closed.
         void_until: the expiry of a pending decision that voids the award because the account has
             recovered, or 0 if there is none.
     """
