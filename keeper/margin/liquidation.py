@@ -91,6 +91,8 @@ def size_position(
     freed_ppm: int,
     parameters: LiquidationParameters,
     window_left: int | None = None,
+    *,
+    bonus: int | None = None,
 ) -> Size:
     """Return how much of a position's notional to close.
 
@@ -101,8 +103,10 @@ def size_position(
         freed_ppm: requirement one unit of its notional frees.
         parameters: the liquidation parameters in force.
         window_left: the µUSD that may still be liquidated in this market in the current period.
+        bonus: ppm, if it does not follow from `equity` and `requirement`.
     """
-    bonus = bonus_ppm(equity, requirement, parameters)
+    if bonus is None:
+        bonus = bonus_ppm(equity, requirement, parameters)
     needed = close_to_target(equity, requirement, freed_ppm, bonus, parameters.target_health_ppm)
     if needed == 0:
         return Size(0, bonus, Bound.TARGET)

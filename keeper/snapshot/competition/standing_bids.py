@@ -53,8 +53,9 @@ def standing_tasks(
     tasks: list[LiquidationTask] = []
     for _, account in near:
         if account not in system:
-            for leg in legs.get(account, ()):
-                tasks += _task(network, parameters, prices, account, leg, margins[account])
+            held = legs.get(account, ())
+            for leg in held:
+                tasks += _task(network, parameters, prices, account, leg, held, margins[account])
         if len(tasks) >= MAX_STANDING:
             break
     return tasks[:MAX_STANDING]
@@ -66,6 +67,7 @@ def _task(
     prices: Mapping[bytes, AgreedPrice],
     account: bytes,
     leg: Leg,
+    held: tuple[Leg, ...],
     margin: AccountMargin,
 ) -> Iterator[LiquidationTask]:
     """Yield a leg's hypothetical task, or nothing if the leg cannot be liquidated."""
@@ -80,7 +82,9 @@ def _task(
     if not notional:
         return
     requirement, rules = margin.requirement, parameters.liquidation
-    freed_ppm = ceil_div(requirement * PPM, notional)  # closing a leg frees no more than all of it
+    net = sum(other.size for other in held if (other.kind, other.market) == (leg.kind, leg.market))
+    unhedged = min(notional, ceil_div(abs(net) * price.price_e8, divisor)) or notional
+    freed_ppm = ceil_div(requirement * PPM, unhedged)  # closing that frees no more than all of it
     close = size_position(
         notional, equity=requirement, requirement=requirement, freed_ppm=freed_ppm, parameters=rules
     )

@@ -2,8 +2,7 @@
 
 A task is auctioned, and the award names the keepers that may execute it.
 
-    unhealthy account ──▶ its legs, ordered by the requirement that closing them frees
-                          └─▶ smallest size that reaches the target ──▶ next leg, while unhealthy
+    unhealthy account ──▶ the closes that reach the target (close_plan.py) ──▶ one task each
     subject = keccak(chain, account, venue, market)              the position's id in bids
     task    = keccak(type, network, epoch, view, subject, kind)  view: first in which it is open
 
@@ -19,7 +18,7 @@ price / divisor.
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import Annotated
 
@@ -34,14 +33,19 @@ from keeper.margin.liquidation import Bound, size_position
 from keeper.settings.network import GENERATION_2
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import stopped
+from keeper.snapshot.competition.close_plan import (
+    Close,
+    ClosePlan,
+    after_close,
+    notional_of,
+    shortfall_basis,
+)
 from keeper.snapshot.decisions import Context
 
 LIQUIDATE = 1
 """The one kind of task so far: reduce a perp position."""
 MAX_LEGS = 4
 """Maximum positions of one account that are tasks at once. The rest follow when these close."""
-SMALL_DIVISOR = 100
-"""A position is small if its account's largest one is worth more than this many times as much."""
 MAX_TASKS = 256
 """Maximum tasks that are not yet awarded: as many as eight keepers cover with 32 bids each."""
 Market = tuple[ChainId, bytes, bytes]
@@ -133,7 +137,7 @@ def required_closes(
     context: Context,
     engine: Engine,
     windows: Mapping[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, int],
+    awarded: Mapping[Target, Close],
     max_value: Callable[[Target], int | None],
 ) -> list[RequiredClose]:
     """Return the parts of positions that must be closed now, riskiest first.
@@ -146,7 +150,7 @@ def required_closes(
         context: the view's inputs.
         engine: its margin engine.
         windows: µUSD that may still be closed per (chain, market); no entry means no limit.
-        awarded: the sizes that awards are already closing, which use no further capacity.
+        awarded: the closes of the open awards, which use no further capacity.
         max_value: a task's maximum µUSD, since no keeper can win a task that no bond covers.
     """
     system = system_accounts(context.network)
@@ -176,8 +180,9 @@ def required_closes(
     largest.sort(key=lambda account: (context.exposed_margins[account].health_ppm, account))
     capacity_left = dict(windows)
     closes: list[RequiredClose] = []
+    account_closes = _account_closes if context.rule_set >= 3 else _closes_before_rule_set_3
     for account in largest:
-        closes += _account_closes(
+        closes += account_closes(
             context, engine, account, markets, capacity_left, awarded, max_value
         )
         if len(closes) >= MAX_TASKS:
@@ -216,14 +221,49 @@ def _account_closes(
     account: bytes,
     markets: AbstractSet[Market],
     capacity_left: dict[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, int],
+    awarded: Mapping[Target, Close],
     max_value: Callable[[Target], int | None],
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
+    legs, margin = context.legs[account], context.exposed_margins[account]
+    targets = {at: _target(account, leg) for at, leg in enumerate(legs) if leg.kind is LegKind.PERP}
+    pending = {at: awarded[target] for at, target in targets.items() if target in awarded}
+    plan = ClosePlan(engine, context.parameters.liquidation, legs, margin, pending)
+    limits = {
+        at: _capacity(target, capacity_left, max_value)
+        for at, target in targets.items()
+        if at not in pending and _is_closable(legs[at], markets)
+    }
+    for index, (size, bonus) in plan.closes(limits, MAX_LEGS).items():
+        leg = legs[index]
+        value = notional_of(engine, leg, size)
+        if (leg.chain, leg.market) in capacity_left:
+            capacity_left[leg.chain, leg.market] -= value
+        yield RequiredClose(targets[index], size, value, bonus)
+
+
+def _capacity(
+    target: Target,
+    capacity_left: Mapping[tuple[ChainId, bytes], int],
+    max_value: Callable[[Target], int | None],
+) -> int | None:
+    """Return the largest value of a position's task, µUSD; None if unlimited."""
+    limits = capacity_left.get((target.chain, target.market)), max_value(target)
+    return min((limit for limit in limits if limit is not None), default=None)
+
+
+def _closes_before_rule_set_3(
+    context: Context,
+    engine: Engine,
+    account: bytes,
+    markets: AbstractSet[Market],
+    capacity_left: dict[tuple[ChainId, bytes], int],
+    awarded: Mapping[Target, Close],
+    max_value: Callable[[Target], int | None],
+) -> Iterator[RequiredClose]:
+    """Like `_account_closes`, but judge each leg as a whole, which closes too much of a hedge."""
     legs = list(context.legs[account])
     closable_legs = [index for index, leg in enumerate(legs) if _is_closable(leg, markets)]
-    if context.rule_set >= 3 and len(closable_legs) > MAX_LEGS:
-        closable_legs = _without_small(engine, legs, closable_legs)
     for _ in range(MAX_LEGS):
         margin = engine.margin(engine.rows(legs))
         best = None if margin.healthy else _best_leg(engine, legs, closable_legs, margin)
@@ -232,11 +272,10 @@ def _account_closes(
         index, freed = best
         leg, target = legs[index], _target(account, legs[index])
         if target in awarded:
-            size = min(abs(leg.size), awarded[target])
+            size = min(abs(leg.size), awarded[target].size)
         else:
             place = (leg.chain, leg.market)
-            limits = capacity_left.get(place), max_value(target)
-            capacity = min((limit for limit in limits if limit is not None), default=None)
+            capacity = _capacity(target, capacity_left, max_value)
             value, size, bonus = _size(context, engine, leg, freed, margin, capacity)
             if size == 0:
                 return
@@ -244,37 +283,7 @@ def _account_closes(
                 capacity_left[place] -= value
             yield RequiredClose(target, size, value, bonus)
         closable_legs.remove(index)
-        legs[index] = _after_close(engine, leg, size)
-
-
-def _without_small(engine: Engine, legs: Sequence[Leg], closable_legs: list[int]) -> list[int]:
-    """Return the legs without the small ones, unless closing those would restore the health.
-
-    Closing one side of a hedge can free no requirement. Tiny positions, for which no keeper bids,
-    would therefore take all tasks of the account, however large its loss becomes.
-    """
-    notionals = {index: _notional(engine, legs[index]) for index in closable_legs}
-    largest = max(notionals.values())
-    small = {index for index, value in notionals.items() if value * SMALL_DIVISOR < largest}
-    after = (
-        _after_close(engine, leg, abs(leg.size)) if index in small else leg
-        for index, leg in enumerate(legs)
-    )
-    if engine.margin(engine.rows(after)).healthy:
-        return closable_legs
-    return [index for index in closable_legs if index not in small]
-
-
-def _notional(engine: Engine, leg: Leg) -> int:
-    rate = engine.marks.rate(leg)
-    return ceil_div(abs(leg.size) * rate.price, rate.divisor)
-
-
-def _after_close(engine: Engine, leg: Leg, size: int) -> Leg:
-    """Return the leg after closing `size` at the agreed price. `quote` is its cash balance."""
-    rate = engine.marks.rate(leg)
-    part = size if leg.size > 0 else -size
-    return replace(leg, size=leg.size - part, quote=leg.quote + part * rate.price // rate.divisor)
+        legs[index] = after_close(engine, leg, size)
 
 
 def _best_leg(
@@ -284,25 +293,12 @@ def _best_leg(
     best: tuple[int, Leg, int] | None = None
     for index in closable_legs:
         leg = legs[index]
-        without = [*legs[:index], _after_close(engine, leg, abs(leg.size)), *legs[index + 1 :]]
+        without = [*legs[:index], after_close(engine, leg, abs(leg.size)), *legs[index + 1 :]]
         after = engine.margin(engine.rows(without))
-        freed = max(0, _shortfall_basis(margin, leg)[1] - _shortfall_basis(after, leg)[1])
+        freed = max(0, shortfall_basis(margin, leg)[1] - shortfall_basis(after, leg)[1])
         if best is None or (freed, leg.key) > (best[0], best[1].key):
             best = (freed, leg, index)
     return None if best is None else (best[2], best[0])
-
-
-def _shortfall_basis(margin: AccountMargin, leg: Leg) -> tuple[int, int]:
-    """Return (equity, requirement) that closing this leg is meant to repair.
-
-    If the account as a whole is healthy, it fails a venue's own requirement, so those figures are
-    the equity and maintenance margin at the leg's venue.
-    """
-    if margin.healthy_global:
-        for part in margin.venues:
-            if (part.chain, part.venue) == (leg.chain, leg.venue):
-                return part.equity, part.mmr
-    return margin.equity, margin.requirement
 
 
 def _size(
@@ -314,10 +310,10 @@ def _size(
     capacity: int | None,
 ) -> tuple[int, int, int]:
     """Return µUSD and size to close of a leg, and the bonus that this was computed for, ppm."""
-    rate, notional = engine.marks.rate(leg), _notional(engine, leg)
+    rate, notional = engine.marks.rate(leg), notional_of(engine, leg)
     if notional == 0:
         return 0, abs(leg.size), 0
-    equity, requirement = _shortfall_basis(margin, leg)
+    equity, requirement = shortfall_basis(margin, leg)
     close = size_position(
         notional,
         equity,

@@ -1,0 +1,275 @@
+"""Choose how much of each position of one unhealthy account to close, from rule set 3 on.
+
+    1. count every open award as executed
+    2. close net exposure, first in the position where that frees the most requirement
+    3. close equal values of both sides of a hedge, if closing all net exposure cannot be enough
+
+An underlying's net exposure is its long less its short notional over all venues. Closing more than
+that, or closing the smaller side, usually raises the requirement. Every bonus follows from the
+account's actual health, and is deducted before the next step. Values are in µUSD, and an `index`
+names a leg.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM, ceil_div, ppm_ceil
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.liquidation import bonus_ppm, close_limit, size_position
+from keeper.settings.parameters import LiquidationParameters
+
+MAX_STEPS = 8
+"""Steps that close net exposure: two for each task. They bound the work for one account."""
+MAX_HALVINGS = 6
+"""Bounds the search for the part of a position whose closing lowers a scenario's loss."""
+
+
+class Close(NamedTuple):
+    """A size to close, and the share of its value that the account pays for that."""
+
+    size: int
+    bonus_ppm: int
+
+
+def notional_of(engine: Engine, leg: Leg, size: int | None = None) -> int:
+    """Return the value of a position or of `size` of it, rounded up."""
+    rate = engine.marks.rate(leg)
+    return ceil_div((abs(leg.size) if size is None else size) * rate.price, rate.divisor)
+
+
+def after_close(engine: Engine, leg: Leg, size: int, bonus: int = 0) -> Leg:
+    """Return the leg after closing `size` at the agreed price for a `bonus` in ppm."""
+    rate = engine.marks.rate(leg)
+    part = size if leg.size > 0 else -size
+    cash = part * rate.price // rate.divisor
+    return replace(leg, size=leg.size - part, quote=leg.quote + cash - ppm_ceil(abs(cash), bonus))
+
+
+def shortfall_basis(margin: AccountMargin, leg: Leg) -> tuple[int, int]:
+    """Return (equity, requirement) that closing this leg is meant to repair.
+
+    If the account as a whole is healthy, it fails a venue's own requirement, so those figures are
+    the equity and maintenance margin at the leg's venue.
+    """
+    if margin.healthy_global:
+        for part in margin.venues:
+            if (part.chain, part.venue) == (leg.chain, leg.venue):
+                return part.equity, part.mmr
+    return margin.equity, margin.requirement
+
+
+class ClosePlan:
+    """Plans the closes of one account. `_legs` and `_margin` are the account after those so far.
+
+    Args:
+        engine: the view's margin engine.
+        rules: the liquidation parameters in force.
+        legs, margin: the account in the snapshot.
+        awarded: index → the close of an open award.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        rules: LiquidationParameters,
+        legs: Sequence[Leg],
+        margin: AccountMargin,
+        awarded: Mapping[int, Close],
+    ) -> None:
+        self._engine, self._rules, self._actual = engine, rules, margin
+        self._legs = list(legs)
+        for index, (size, bonus) in awarded.items():
+            leg = legs[index]
+            self._legs[index] = after_close(engine, leg, min(size, abs(leg.size)), bonus)
+        self._margin = self._evaluate(self._legs) if awarded else margin
+        self._underlyings = {
+            index: engine.marks.rate(leg).underlying
+            for index, leg in enumerate(self._legs)
+            if leg.kind is LegKind.PERP and notional_of(engine, leg) > 0
+        }
+        self._has_both_sides = len({legs[index].size > 0 for index in self._underlyings}) > 1
+        self._sizes: dict[int, int] = {}
+        self._allowed: dict[int, int] = {}  # the sizes that may still be closed
+
+    def closes(self, limits: Mapping[int, int | None], max_legs: int) -> dict[int, Close]:
+        """Return index → close for at most `max_legs` positions. Call it once.
+
+        Args:
+            limits: the positions that can get a task, each with its maximum value or None.
+            max_legs: the maximum number of tasks.
+        """
+        self._allowed = {
+            index: self._size_within(self._legs[index], limit)
+            for index, limit in limits.items()
+            if index in self._underlyings
+        }
+        unwinds = self._has_both_sides and any(self._hedges()) and not self._net_is_enough()
+        # Tiny net exposures, for which no keeper bids, must leave places for a hedge.
+        self._close_net_exposure(max_legs // 2 if unwinds else max_legs)
+        for pair in sorted(self._hedges(), key=self._hedged_value, reverse=True) if unwinds else ():
+            if len({*self._sizes, *pair}) <= max_legs and not self._net_is_enough():
+                self._close_hedge(pair)
+        return {index: Close(size, self._bonus(index)) for index, size in self._sizes.items()}
+
+    # --- net exposure
+
+    def _close_net_exposure(self, max_legs: int) -> None:
+        candidates = set(self._allowed)
+        for _ in range(MAX_STEPS):
+            if self._margin.healthy:
+                return
+            if len(self._sizes) >= max_legs:
+                candidates &= self._sizes.keys()
+            best = max(self._useful_parts(candidates), default=None)
+            if best is None:
+                return
+            freed, index, part = best
+            if size := self._size_to_target(index, part, freed):
+                self._close(self._cheaper_close(candidates, index, size) or {index: size})
+            else:
+                candidates.remove(index)
+
+    def _useful_parts(self, candidates: Iterable[int]) -> Iterator[tuple[int, int, int]]:
+        """Yield (requirement freed, index, size) for each part whose closing does no harm."""
+        failing = {(part.chain, part.venue) for part in self._margin.venues if not part.healthy}
+        for index in candidates:
+            leg = self._legs[index]
+            if not self._allowed[index]:
+                continue
+            if self._margin.healthy_global:  # a venue's own requirement has no offsets
+                size = abs(leg.size) if (leg.chain, leg.venue) in failing else 0
+            else:
+                size = self._net_size(self._legs, index)
+            if not size:
+                continue
+            freed = self._freed({index: size})
+            # In a scenario, other underlyings offset this one, so the first half may free the most.
+            for _ in range(MAX_HALVINGS if self._has_both_sides else 0):
+                by_half = self._freed({index: size // 2})
+                if size == 1 or 5 * by_half <= 3 * freed:
+                    break
+                size, freed = size // 2, by_half
+            if freed >= 0:
+                yield freed, index, size
+
+    def _cheaper_close(self, candidates: Iterable[int], best: int, size: int) -> dict[int, int]:
+        """Return a smaller, whole position that frees twice as much per dollar as `size` of `best`.
+
+        An underlying takes the largest ratio of its positions, so a small one on a slow chain can
+        cause most of the requirement. A position below `full_value` might get no bid.
+        """
+        planned = notional_of(self._engine, self._legs[best], size)
+        for index in sorted(candidates) if not self._margin.healthy_global else ():
+            leg = self._legs[index]
+            whole, value = {index: abs(leg.size)}, notional_of(self._engine, leg)
+            if (
+                self._rules.full_value <= value < planned
+                and self._allowed[index] == abs(leg.size)
+                and self._freed(whole) * planned > 2 * max(0, self._freed({best: size})) * value
+            ):
+                return whole
+        return {}
+
+    def _net_size(self, legs: Sequence[Leg], index: int) -> int:
+        """Return the size of a position that no opposite position in its underlying offsets."""
+        leg = legs[index]
+        if not self._has_both_sides:
+            return abs(leg.size)
+        net = sum(
+            notional_of(self._engine, legs[other]) * (1 if legs[other].size * leg.size > 0 else -1)
+            for other, underlying in self._underlyings.items()
+            if underlying == self._underlyings[index]
+        )
+        return self._size_within(leg, max(0, net))
+
+    def _size_to_target(self, index: int, part: int, freed: int) -> int:
+        """Return how much to close of a position's `part`, which as a whole frees `freed`."""
+        engine, leg = self._engine, self._legs[index]
+        held, freed_ppm = notional_of(engine, leg), freed * PPM // notional_of(engine, leg, part)
+        equity, requirement = shortfall_basis(self._margin, leg)
+        value = size_position(
+            held, equity, requirement, freed_ppm, self._rules, bonus=self._bonus(index)
+        ).value
+        if index in self._sizes:  # the close factor applies to the sum of the steps
+            closed = notional_of(engine, leg, self._sizes[index])
+            limit = close_limit(held + closed, *shortfall_basis(self._actual, leg), self._rules)
+            value = min(value, max(0, limit - closed))
+        return min(self._size_for(index, value), part)
+
+    # --- hedges
+
+    def _net_is_enough(self) -> bool:
+        """Return whether closing all net exposure, now or later, would restore the health."""
+        if self._margin.healthy_global:
+            return True
+        legs = list(self._legs)
+        for index in self._underlyings:
+            size = self._net_size(legs, index)
+            legs[index] = after_close(self._engine, legs[index], size, self._bonus(index))
+        return self._evaluate(legs).healthy_global
+
+    def _hedges(self) -> Iterator[tuple[int, int]]:
+        """Yield each long and short position in one underlying that can both be reduced."""
+        indices = [index for index, size in self._allowed.items() if size]
+        for long in indices:
+            for short in indices:
+                is_opposite = self._legs[long].size > 0 > self._legs[short].size
+                if is_opposite and self._underlyings[long] == self._underlyings[short]:
+                    yield long, short
+
+    def _hedged_value(self, pair: tuple[int, int]) -> int:
+        return min(notional_of(self._engine, self._legs[at], self._allowed[at]) for at in pair)
+
+    def _close_hedge(self, pair: tuple[int, int]) -> None:
+        if not (side := self._hedged_value(pair)):
+            return
+        freed = max(0, self._freed({index: self._size_for(index, side) for index in pair}))
+        both = size_position(
+            2 * side,
+            self._margin.equity,
+            self._margin.requirement,
+            freed * PPM // (2 * side),
+            self._rules,
+            bonus=max(map(self._bonus, pair)),
+        )
+        self._close({index: self._size_for(index, ceil_div(both.value, 2)) for index in pair})
+
+    # --- the effects of closing
+
+    def _close(self, sizes: Mapping[int, int]) -> None:
+        self._legs = self._after(sizes)
+        self._margin = self._evaluate(self._legs)
+        for index, size in sizes.items():
+            self._sizes[index] = self._sizes.get(index, 0) + size
+            self._allowed[index] -= size
+
+    def _freed(self, sizes: Mapping[int, int]) -> int:
+        """Return by how much closing `sizes` lowers the requirement that the account fails."""
+        before, after = self._margin, self._evaluate(self._after(sizes))
+        if before.healthy_global:
+            return before.mmr - after.mmr
+        return before.requirement - after.requirement
+
+    def _after(self, sizes: Mapping[int, int]) -> list[Leg]:
+        legs = list(self._legs)
+        for index, size in sizes.items():
+            legs[index] = after_close(self._engine, legs[index], size, self._bonus(index))
+        return legs
+
+    def _evaluate(self, legs: Sequence[Leg]) -> AccountMargin:
+        return self._engine.margin(self._engine.rows(legs))
+
+    def _bonus(self, index: int) -> int:
+        return bonus_ppm(*shortfall_basis(self._actual, self._legs[index]), self._rules)
+
+    def _size_for(self, index: int, value: int) -> int:
+        """Return the size that is worth `value`, rounded up, as far as it may be closed."""
+        rate = self._engine.marks.rate(self._legs[index])
+        return min(self._allowed[index], ceil_div(value * rate.divisor, rate.price))
+
+    def _size_within(self, leg: Leg, value: int | None) -> int:
+        """Return the largest size of a position that is worth at most `value`."""
+        rate, size = self._engine.marks.rate(leg), abs(leg.size)
+        return size if value is None else min(size, value * rate.divisor // rate.price)

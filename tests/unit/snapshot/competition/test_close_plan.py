@@ -1,0 +1,223 @@
+"""The tasks of accounts with several positions under rule set 3, and their winners' excuses."""
+
+from dataclasses import replace
+from itertools import combinations, product
+from random import Random
+
+import pytest
+
+from keeper.common.legs import Leg, LegKind
+from keeper.common.units import PPM
+from keeper.margin.engine import AccountMargin, Engine
+from keeper.margin.liquidation import bonus_ppm
+from keeper.margin.marks import Marks
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.competition.close_plan import Close, ClosePlan, after_close, notional_of
+from keeper.snapshot.competition.standing_bids import standing_tasks
+from tests.support.clearing_model import (
+    BTC,
+    E8,
+    ETH,
+    UNIT,
+    USD,
+    USDC,
+    WETH,
+    A,
+    B,
+    ClearingEnv,
+    address,
+    fields,
+    trader,
+)
+from tests.support.property_auctions import finalize_late
+
+PARAMETERS = Parameters.devnet([A, B])
+RULES, OWNER = PARAMETERS.liquidation, trader(1)
+PRICES = {ETH: 2_000 * E8, BTC: 40_000 * E8, USDC: E8, WETH: 2_000 * E8}
+PLACES = ((A, ETH), (B, ETH), (A, BTC), (B, BTC))
+FAST, OTHER = PARAMETERS.margin.chains
+SEEDS = range(25)
+MODELS = {
+    "devnet": {},
+    "a slow chain": {"chains": (FAST, replace(OTHER, finality_s=900))},
+    "a risky bridge": {"bridge_class_ppm": (20_000,) * 4},
+    "correlated markets": {"scenarios": ((200_000, 0, 0), (-200_000, 0, 0)) * 8},
+}
+
+
+class Account:
+    """An account with positions of so many thousand dollars at `PLACES`, and a health factor."""
+
+    def __init__(self, thousands, health=0.995, asset=USDC, **changes):
+        funding = {(chain, address(chain, "Perps"), market): 0 for chain, market in PLACES}
+        marks = Marks(PRICES, funding, replace(PARAMETERS.margin, **changes), {A: 0, B: 0})
+        self.engine = Engine(marks)
+        self.legs = [
+            Leg(
+                kind=LegKind.PERP,
+                chain=chain,
+                venue=address(chain, "Perps"),
+                market=market,
+                size=value * 1_000 * UNIT * E8 // PRICES[market],
+                quote=-value * 1_000 * USD,
+            )
+            for (chain, market), value in zip(PLACES, thousands, strict=False)
+        ]
+        self.limits = dict.fromkeys(range(len(self.legs)))
+        collateral = Leg(
+            kind=LegKind.COLLATERAL, chain=A, venue=address(A, "Vault"), market=asset, size=10**18
+        )
+        worth = self.engine.margin(self.engine.rows([collateral])).equity
+        size = int(health * self.after({}).requirement) * collateral.size // worth
+        self.legs.append(replace(collateral, size=size))
+        self.margin = self.after({})
+
+    def after(self, closes) -> AccountMargin:
+        legs = (
+            after_close(self.engine, leg, *closes[at]) if at in closes else leg
+            for at, leg in enumerate(self.legs)
+        )
+        return self.engine.margin(self.engine.rows(legs))
+
+    def closes(self, limits=None, awarded=None) -> dict[int, Close]:
+        plan = ClosePlan(self.engine, RULES, self.legs, self.margin, awarded or {})
+        return plan.closes(limits or self.limits, 4)
+
+    def value(self, closes) -> int:
+        return sum(notional_of(self.engine, self.legs[at], closes[at].size) for at in closes)
+
+    def can_reach_target_with(self, value: int, bonus: int) -> bool:
+        """Try every division of up to `value` among the positions, in sixths."""
+        for shares in product(range(7), repeat=len(self.limits)):
+            if sum(shares) in (1, 3, 6):
+                closes = {
+                    at: Close(
+                        min(abs(leg.size), value * share * 100 * UNIT // (6 * PRICES[leg.market])),
+                        bonus,
+                    )
+                    for at, (leg, share) in enumerate(zip(self.legs, shares, strict=False))
+                    if share
+                }
+                if self.after(closes).health_ppm >= RULES.target_health_ppm:
+                    return True
+        return False
+
+
+@pytest.mark.parametrize("model", MODELS)
+def test_brute_force_cannot_restore_the_health_with_much_less(model):
+    for seed in SEEDS:
+        random = Random(seed)
+        values = [random.choice((1, -1)) * random.randint(10, 999) for _ in range(2 + seed % 3)]
+        health, asset = random.choice((0.999, 0.97, 0.9, 0.6)), random.choice((USDC, WETH))
+        account = Account(values, health, asset, **MODELS[model])
+        before, closes = account.margin, account.closes()
+        bonus = bonus_ppm(before.equity, before.requirement, RULES)
+        assert {close.bonus_ppm for close in closes.values()} == {bonus}, seed
+        # The plan prefers one large task to several small ones that free more per dollar.
+        divisor = 1.25 if model in ("devnet", "a risky bridge") else 4
+        assert not account.can_reach_target_with(int(account.value(closes) / divisor), bonus), seed
+        if any(values[at] * sum(values[at // 2 * 2 :][:2]) <= 0 for at in closes):
+            assert account.after(closes).requirement < before.requirement, seed
+            continue  # the smaller side of a hedge is closed too
+        assert account.after(closes).healthy, seed
+        for count in range(1, len(closes)) if model != "correlated markets" else ():
+            for executed in combinations(closes.items(), count):
+                assert account.after(dict(executed)).health_ppm >= before.health_ppm, seed
+
+
+@pytest.mark.parametrize("health", [0.995, 0.01])
+@pytest.mark.parametrize("limits", [{1: None}, {0: 0, 1: None}, {0: 1_000 * USD, 1: None}])
+def test_the_smaller_side_stays_open_while_the_larger_cannot_be_closed(limits, health):
+    assert 1 not in Account([1_000, -600], health).closes(limits)
+
+
+def test_a_perfect_hedge_is_closed_equally_on_both_sides():
+    account = Account([1_000, -1_000])
+    closes = account.closes({0: None, 1: 100_000 * USD})
+    assert closes[0] == closes[1]
+    assert account.value(closes) == 200_000 * USD
+    assert account.closes({1: None}, awarded={0: closes[0]}) == {1: closes[1]}
+
+
+def test_a_hedge_that_frees_more_than_its_bonus_is_closed_in_part():
+    account = Account([1_000, -1_000], **MODELS["a risky bridge"])
+    assert account.after(account.closes()).health_ppm == pytest.approx(1_020_000, abs=100)
+
+
+def test_a_venues_own_requirement_closes_only_positions_there():
+    account = Account([1_000, 100], 2, local_ppm=PPM)
+    for at, profit in enumerate((100_000, 6_000)):
+        account.legs[at] = replace(account.legs[at], quote=account.legs[at].quote + profit * USD)
+    account.margin = account.after({})
+    closes = account.closes()
+    assert list(closes) == [1]
+    assert account.after(closes).healthy
+    assert account.value(closes) < 10_000 * USD
+
+
+def network_with(thousands, health=0.995, rule_set=3) -> ClearingEnv:
+    env = ClearingEnv(rule_set=rule_set)
+    *positions, collateral = Account(thousands, health).legs
+    for leg in positions:
+        env.chains[leg.chain].set_position(OWNER, leg.market, leg.size, leg.quote)
+    env.deposit(OWNER, A, collateral.size)
+    for member in env.addresses:
+        env.bond(member)
+    env.view()
+    return env
+
+
+def auction(env: ClearingEnv):
+    (task,) = env.competition.tasks
+    env.auction({member: {task.target.subject: task.bonus // 2} for member in env.addresses})
+    return next(decision for decision in env.sealed if decision.kind == "Award")
+
+
+def test_a_partial_hedge_loses_only_enough_of_its_larger_side():
+    assert len(network_with([1_000, -600], rule_set=2).competition.tasks) == 2
+    env = network_with([1_000, -600])
+    award = auction(env)
+    env.chains[A].elapse(4)
+    env.execute(award, fields(award)[6][0])
+    assert env.view().margins[OWNER].health_ppm == pytest.approx(1_020_000, abs=2_000)
+
+
+def test_a_standing_bid_for_a_hedge_assumes_no_more_than_the_real_bonus():
+    near = network_with([1_000, -600], 1.01).snapshot
+    env = network_with([1_000, -600], 0.999)
+    (real,) = env.competition.tasks
+    tasks = standing_tasks(env.network, PARAMETERS, near.state.prices, near.legs, near.margins)
+    assert next(task for task in tasks if task.target == real.target).bonus <= real.bonus
+
+
+@pytest.mark.parametrize(("rule_set", "tasks"), [(2, 1), (3, 0)])
+def test_an_open_award_counts_after_another_position_has_become_the_largest(rule_set, tasks):
+    env = network_with([0, 400, 0, 400], 0.97, rule_set)
+    auction(env)
+    env.prices |= {ETH: 1_900 * E8, BTC: 42_000 * E8}
+    assert not env.view().margins[OWNER].healthy
+    assert len(env.competition.tasks) == tasks
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "event", "is_fined"),
+    [(2, "", False), (3, "", True), (3, "recovery in its turn", False), (3, "closed", False)],
+)
+def test_a_price_after_the_winners_turn_is_no_excuse(rule_set, event, is_fined):
+    env = network_with([0, 400], rule_set=rule_set)
+    award, chain = auction(env), env.chains[B]
+    if event == "recovery in its turn":
+        chain.elapse(10)
+        env.prices[ETH] = 2_004 * E8
+        env.view()
+        env.prices[ETH] = 2_000 * E8
+    chain.elapse(15)
+    if event == "closed":
+        position = chain.positions[OWNER, ETH]
+        env.close(OWNER)
+        env.view()
+        chain.set_position(OWNER, ETH, *position)
+    env.execute(award, fields(award)[6][1])
+    finalize_late(env, 2_100 * E8)
+    assert not env.competition.awards
+    assert any(decision.kind == "Penalty" for decision in env.sealed) is is_fined
