@@ -21,11 +21,10 @@ from keeper.bridges import known
 from keeper.bridges.cctp.fees import BURN_LIMIT, FastAllowance, read_allowance
 from keeper.bridges.cctp.message import FAST_THRESHOLD
 from keeper.bridges.port import BridgeCall, LaneTerms
-from keeper.bridges.services import TIMEOUT_S, Fetch, ServiceQuote
+from keeper.bridges.services import Fetch, ServiceQuote
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata, word
 from keeper.common.hex_input import read_address
-from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.units import ChainId, ppm_ceil, symbol
 from keeper.guard.formatting import USD
 from keeper.guard.lending_directory import LendingVenues
@@ -108,7 +107,6 @@ class HookDeposits:
         self._service, self._evm, self._clock, self._fetch = service.rstrip("/"), evm, clock, fetch
         self._quotes = dict.fromkeys(self._origins, _Quote())
         self._allowance = FastAllowance(error="it has not been read yet")
-        self._timeout = AdaptiveTimeout(TIMEOUT_S)
         self._allowance_asked_at = self._allowance_read_at = -math.inf
         self._tokens = {
             chain: read_address(origin.token) for chain, origin in self._origins.items()
@@ -168,7 +166,7 @@ class HookDeposits:
     async def _fetch_allowance(self) -> None:
         now = self._allowance_asked_at = self._clock()
         allowance = FastAllowance(error="Circle's service does not answer")
-        with self._timeout.move_on_after(QUOTE_TIMEOUT_S):
+        with trio.move_on_after(QUOTE_TIMEOUT_S):
             allowance = await read_allowance(self._service, self._fetch)
         if not allowance.error:
             self._allowance, self._allowance_read_at = allowance, now
@@ -193,7 +191,7 @@ class HookDeposits:
         route = f"{self._origins[chain].domain}/{HYPEREVM_DOMAIN}"
         url = f"{self._service}/v2/burn/USDC/fees/{route}?forward=true&hyperCoreDeposit=true"
         self._quotes[chain] = _Quote(self._clock(), error="Circle's fee service does not answer")
-        with self._timeout.move_on_after(QUOTE_TIMEOUT_S):
+        with trio.move_on_after(QUOTE_TIMEOUT_S):
             answer = await self._fetch("GET", url)
             try:
                 (fast,) = (row for row in answer.body if row["finalityThreshold"] == FAST_THRESHOLD)
