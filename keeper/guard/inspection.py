@@ -12,7 +12,6 @@ import trio
 
 from keeper.bridges.settings import bridges_of_home
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chains
 from keeper.chain.port import Chain
 from keeper.common.errors import RemoteFault, StoreError
 from keeper.common.metrics import Metrics
@@ -22,6 +21,7 @@ from keeper.guard.lending_directory import LendingVenues
 from keeper.guard.margin.directory import AllVenues
 from keeper.guard.margin.store import MarginStore
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.retries import with_retrying_chains
 from keeper.guard.service import Guard
 from keeper.guard.wiring import Markets, open_store
 from keeper.settings.config import Config
@@ -100,7 +100,7 @@ async def inspect(
                 await guard.inspect()
             return await work(guard)
 
-    result: T = await with_chains(config.endpoints, read)
+    result: T = await with_retrying_chains(config.endpoints, read)
     return result
 
 

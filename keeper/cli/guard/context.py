@@ -30,6 +30,7 @@ from keeper.guard.market import LendingProtocol, read_position
 from keeper.guard.position import Position
 from keeper.guard.protocols import BUILT_IN, lending_protocol
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.retries import with_retrying_chains
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
 from keeper.guard.store import GuardStore
@@ -312,7 +313,7 @@ class GuardContext:
     def on_chains(self, work: Callable[[dict[ChainId, EvmChain]], Awaitable[T]]) -> T:
         """Return the result of `work`, which gets a client of each chain."""
         with self._user_errors():
-            result: T = trio.run(with_chains, self.settings.endpoints, work)
+            result: T = trio.run(with_retrying_chains, self.settings.endpoints, work)
         return result
 
     def position(self, account: GuardedAccount) -> Position:

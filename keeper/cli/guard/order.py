@@ -17,7 +17,6 @@ from eth_utils.address import to_checksum_address
 from keeper.bridges.port import BridgeCall
 from keeper.bridges.quotes import amount_text
 from keeper.chain.evm.client import EvmChain
-from keeper.chain.evm.connect import with_chain
 from keeper.chain.port import Call
 from keeper.cli.common.amounts import parse_percent, parse_units
 from keeper.cli.common.onchain import send
@@ -38,6 +37,7 @@ from keeper.guard import repay_helper
 from keeper.guard.orders import calls as order_calls
 from keeper.guard.orders import reads as order_reads
 from keeper.guard.rescue import GuardedAccount
+from keeper.guard.retries import with_retrying_chains
 from keeper.guard.unwind_check import quote_unwind
 from keeper.guard.unwind_draft import completed, draft_file, read_draft, write_draft
 from keeper.guard.unwind_order import (
@@ -220,7 +220,8 @@ def _account(
 
 def _on_chain(guard: GuardContext, chain: ChainId, work: Any) -> Any:
     try:
-        return trio.run(with_chain, guard.settings.endpoints[chain], chain, work)
+        endpoints = {chain: guard.settings.endpoints[chain]}
+        return trio.run(with_retrying_chains, endpoints, lambda chains: work(chains[chain]))
     except ValueError as error:
         raise ConfigError(
             str(error), where=guard.where, remedy="`keeper guard explain` shows the position"

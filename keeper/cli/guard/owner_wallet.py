@@ -15,6 +15,7 @@ from eth_utils.address import to_checksum_address
 
 from keeper.bridges.port import BridgeCall
 from keeper.chain.evm.client import EvmChain
+from keeper.chain.port import Receipt
 from keeper.cli.common.onchain import pending_transactions_of, read_secret
 from keeper.cli.common.output import console, print_json
 from keeper.cli.common.wallet import (
@@ -24,9 +25,10 @@ from keeper.cli.common.wallet import (
     poll_interval_s,
     safe_batches,
 )
-from keeper.common.errors import ConfigError
+from keeper.common.errors import ConfigError, RemoteFault
 from keeper.common.text import printable
 from keeper.common.units import ChainId
+from keeper.guard.retries import PAUSES_S
 from keeper.settings.config import Config
 from keeper.transactions.batch_sender import BatchCall
 from keeper.transactions.cli_sender import WAIT_S, CliSender
@@ -145,19 +147,26 @@ class OwnerWallet:
     ) -> None:
         report = partial(typer.echo, err=True)
         report(printable(request.text))
+        mined: tuple[EvmChain, Receipt] | None = None
         if isinstance(call := request.content, BridgeCall):
             notes = pending_transactions_of(settings)
             sender = CliSender(
                 chains[call.chain], sender_of(self.secret), notes, report, waits_for_fees=False
             )
-            (sent,) = await sender.send([BatchCall(call.to, call.data, call.value)])
-            answer = bytes.fromhex(sent[2:])
+            receipt = await _send(sender, BatchCall(call.to, call.data, call.value))
+            answer, mined = receipt.transaction, (sender.chain, receipt)
         else:
             message = encode_typed_data(full_message=dict(call))
             answer = bytes(Account.sign_message(message, self.secret).signature)
         answered_at = trio.current_time()
         with trio.move_on_after(WAIT_S):
-            while not await request.check(answer):  # noqa: ASYNC110 an endpoint may lag
+            while not await request.check(answer):  # an endpoint may lag
+                if mined and await _is_undone(*mined):
+                    raise ConfigError(
+                        f"a reorg has undone this: {request.text}",
+                        where="--key",
+                        remedy="repeat the command",
+                    )
                 await trio.sleep(poll_interval_s(answered_at))
             return
         raise ConfigError(
@@ -165,6 +174,29 @@ class OwnerWallet:
             where="--key",
             remedy="repeat the command",
         )
+
+
+async def _send(sender: CliSender, call: BatchCall) -> Receipt:
+    """Send a call, and resume it with the same signed bytes if its broadcast had no result."""
+    with sender.lock([call]):
+        for pause_s in PAUSES_S:
+            try:
+                return (await sender.execute([call]))[0]
+            except RemoteFault:
+                if not sender.is_noted(call):
+                    raise
+            await trio.sleep(pause_s)
+        return (await sender.execute([call]))[0]
+
+
+async def _is_undone(chain: EvmChain, receipt: Receipt) -> bool:
+    """Return whether another block has replaced a receipt's, and no block has its transaction."""
+    with suppress(RemoteFault):
+        if (chain.latest.number or 0) >= receipt.block.number:
+            (header,) = await chain.by_number([receipt.block.number])
+            if header.ref.hash != receipt.block.hash:
+                return await chain.receipt(receipt.transaction) is None
+    return False
 
 
 async def _take_signature(
