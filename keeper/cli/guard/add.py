@@ -42,6 +42,7 @@ from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.text import printable
 from keeper.common.units import ChainId, symbol
 from keeper.guard.discovery.loans import find_loans
+from keeper.guard.discovery.search import unsearched
 from keeper.guard.formatting import NO_DEBT, USD, ratio, round_up
 from keeper.guard.orders.model import MAX_EXECUTORS
 from keeper.guard.planner import needed_limit
@@ -324,7 +325,7 @@ def _find_venues(guard: GuardContext, owner: bytes) -> list[str]:
     """Return the `--venue` of each of an owner's loans, and warn of what was not searched."""
     guard.check_endpoints()
     found = guard.on_chains(lambda chains: find_loans(chains, guard.settings.venues, owner))
-    failures = [f"{part} was not searched: {cause}" for part, cause in found.failures.items()]
+    failures = unsearched(found.failures).values()
     if not found.loans:
         places = ", ".join(map(chain_name, guard.settings.endpoints)) or "no chain"
         raise (UnreachableError if failures else ConfigError)(

@@ -14,6 +14,7 @@ from keeper.common.errors import ConfigError
 from keeper.common.formatting import chain_name
 from keeper.common.units import PPM, ChainId, ceil_div
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds
+from keeper.guard.discovery.search import unsearched
 from keeper.guard.formatting import USD, round_up
 from keeper.guard.orders.model import (
     ANY_HEALTH,
@@ -233,8 +234,7 @@ class OrderPlanner:
         matching = [funds for funds in matching if not funds.may_be_gift] or matching
         matching = [funds for funds in matching if funds.balance] or matching
         if not matching:
-            failures = self.found.failures.items()
-            gaps = "".join(f"; {part} was not searched: {cause}" for part, cause in failures)
+            gaps = "".join(f"; {gap}" for gap in unsearched(self.found.failures).values())
             raise ConfigError(
                 f"no token or vault {text!r} was found{gaps}",
                 where="--funds",

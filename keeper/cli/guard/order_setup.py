@@ -36,7 +36,7 @@ from keeper.common.hex_input import read_address
 from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import FoundFunds, FundsKind, OwnerFunds, find_funds
-from keeper.guard.discovery.search import noting
+from keeper.guard.discovery.search import noting, unsearched
 from keeper.guard.formatting import approx_dollars
 from keeper.guard.market import read_outputs, read_position
 from keeper.guard.orders import calls, reads
@@ -74,8 +74,8 @@ class OrderPlan:
         """Return the owner's funds, and what could not be searched."""
         used = [planned.funds for planned in self.orders]
         return order_text.funds_rows(self.planners, used) + [
-            (part, f"Not searched: {cause}. --funds CHAIN:0x… names funds directly.")
-            for part, cause in self.planners[0].found.failures.items()
+            (part, f"{gap}. --funds CHAIN:0x… names funds directly.")
+            for part, gap in unsearched(self.planners[0].found.failures).items()
         ]
 
 

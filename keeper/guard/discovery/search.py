@@ -91,6 +91,11 @@ def noting(failures: dict[str, str], part: str) -> Iterator[None]:
         failures[part] = repr(error)
 
 
+def unsearched(failures: Mapping[str, str]) -> dict[str, str]:
+    """Return, for each part of a search that failed, a clause that names it and the cause."""
+    return {part: f"{part} was not searched: {cause}" for part, cause in failures.items()}
+
+
 async def on_each_chain(
     chains: Mapping[ChainId, EvmChain],
     search: Callable[[EvmChain], Awaitable[None]],
