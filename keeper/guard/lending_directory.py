@@ -99,16 +99,17 @@ class LendingVenues:
 
     def _watch_signed_orders(self) -> None:
         signed = self._store.signed_orders()
+        ended = [one for one in self._store.all_ended() if one.until >= self._clock()]
         if self._order_funding is None:
             past = [rescue for rescue in self._store.rescues() if rescue.order]
-            if not signed and not past:
+            if not (signed or past or ended):
                 return
             from keeper.guard.order_funding.service import OrderFunding
 
             self._order_funding = OrderFunding(
                 self.balances, self.routes, self.tracker, past, self._clock, for_fee=self._for_fee
             )
-        self._order_funding.replace_orders(signed)
+        self._order_funding.replace_orders(signed, ended)
 
     def order_funding(self) -> "OrderFunding | None":
         """Return the protection orders and bridge orders; None if the keeper has never had any."""
@@ -118,6 +119,11 @@ class LendingVenues:
     async def _rehearse_orders(self) -> None:
         if self._order_funding is not None:
             await self._order_funding.rehearse()
+
+    async def _check_cancellations(self) -> None:
+        # After the last account is removed, no reading loads the changed orders.
+        if (funding := self.order_funding()) is not None:
+            funding.check_cancellations()
 
     async def _find_departures(self) -> None:
         if self._order_funding is not None:
@@ -151,6 +157,7 @@ class LendingVenues:
         await self.routes.refresh()
         await self._order_quotes.refresh()
         await self._rehearse_orders()
+        await self._check_cancellations()
 
     async def run(self) -> None:
         """Run each background job in its own task, so that a slow chain delays no other job."""
@@ -159,6 +166,7 @@ class LendingVenues:
             nursery.start_soon(repeat, self._order_quotes.refresh)
             nursery.start_soon(repeat, self._rehearse_orders)
             nursery.start_soon(repeat, self._find_departures)
+            nursery.start_soon(repeat, self._check_cancellations)
             for chain in self.chains.values():
                 nursery.start_soon(repeat, partial(self.balances.refresh, chain.chain))
                 nursery.start_soon(repeat, partial(_watch, chain.liquidations))

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from keeper.common.store import Store
+from keeper.common.units import ChainId
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueState
 from keeper.guard.unwind_order import SignedOrder
 
 if TYPE_CHECKING:
     from keeper.guard.orders import model
+    from keeper.guard.orders.ended import EndedOrder
 
 _TABLES = (
     "CREATE TABLE guard_ward (key BLOB PRIMARY KEY, body BLOB NOT NULL)",
@@ -32,6 +34,9 @@ _OPTIONS_TABLE = """CREATE TABLE guard_order_options (
 _ENDED_TABLE = """CREATE TABLE guard_ended (
     number INTEGER PRIMARY KEY, owner BLOB NOT NULL, digest BLOB NOT NULL UNIQUE,
     block INTEGER NOT NULL, body TEXT NOT NULL)"""
+_ENDED_UNWIND_TABLE = """CREATE TABLE guard_ended_unwind (
+    owner BLOB NOT NULL, chain INTEGER NOT NULL, helper BLOB NOT NULL, block INTEGER NOT NULL,
+    body BLOB NOT NULL, PRIMARY KEY (owner, chain, helper))"""
 MAX_ENDED = 64
 """The ended orders that are kept for one owner. Each adds a call to a renewal's reading."""
 _SAVE_SIGNED = "INSERT OR REPLACE INTO guard_signed (account, digest, body) VALUES (?, ?, ?)"
@@ -52,6 +57,7 @@ class GuardStore:
         store.table("guard_signed", 1, _SIGNED_TABLE, added=True)
         store.table("guard_order_options", 1, _OPTIONS_TABLE, added=True)
         store.table("guard_ended", 1, _ENDED_TABLE, added=True)
+        store.table("guard_ended_unwind", 1, _ENDED_UNWIND_TABLE, added=True)
 
     def close(self) -> None:
         """Close the database."""
@@ -103,12 +109,21 @@ class GuardStore:
         row = account.key, encode(signed)
         with self._store.durable() as connection:
             connection.execute("INSERT OR REPLACE INTO guard_order VALUES (?, ?)", row)
+            connection.execute(  # another cancellation of an ended order would end this one too
+                "DELETE FROM guard_ended_unwind WHERE owner = ? AND helper = ?",
+                (account.owner, signed.helper),
+            )
         self._edits += 1
 
-    def remove_order(self, account: GuardedAccount) -> None:
-        """Remove an account's unwind order."""
+    def end_unwind(self, chain: ChainId, signed: SignedOrder, block: int) -> None:
+        """Move an unwind order from its account to `all_ended`, because a block shows it ended."""
+        keys = [(key,) for key, stored in self.orders().items() if stored == signed]
         with self._store.durable() as connection:
-            connection.execute("DELETE FROM guard_order WHERE ward = ?", (account.key,))
+            connection.executemany("DELETE FROM guard_order WHERE ward = ?", keys)
+            connection.execute(
+                "INSERT OR REPLACE INTO guard_ended_unwind VALUES (?, ?, ?, ?, ?)",
+                (signed.order.owner, chain, signed.helper, block, encode(signed)),
+            )
         self._edits += 1
 
     def signed_orders(self) -> dict[bytes, list["model.SignedProtectOrder[model.Order]"]]:
@@ -209,6 +224,27 @@ class GuardStore:
 
         query = "SELECT body, block FROM guard_ended WHERE owner = ? ORDER BY number"
         return {loads(body).order: block for body, block in self._store.read(query, (owner,))}
+
+    def all_ended(self) -> list["EndedOrder"]:
+        """Return the ended orders of all kinds and owners, except those that are stored again."""
+        signed = self._store.read(
+            "SELECT body, block FROM guard_ended"
+            " WHERE digest NOT IN (SELECT digest FROM guard_signed) ORDER BY number"
+        )
+        unwinds = self._store.read("SELECT body, chain, block FROM guard_ended_unwind")
+        if not (signed or unwinds):
+            return []
+        from keeper.guard.orders.ended import EndedOrder
+        from keeper.guard.orders.typed_data import loads
+
+        ended = []
+        for body, block in signed:
+            terms = (order := loads(body).order).terms
+            ended.append(EndedOrder(order, terms.owner, terms.chain, terms.until, block))
+        for body, chain, block in unwinds:
+            unwind = msgspec.msgpack.decode(body, type=SignedOrder, strict=False)
+            ended.append(EndedOrder(unwind, unwind.order.owner, chain, unwind.order.until, block))
+        return ended
 
     def save(self, rescues: Iterable[Rescue], delete: Iterable[bytes] = ()) -> None:
         """Write new or changed rescues and delete others by id, in one durable transaction."""

@@ -217,6 +217,12 @@ async def test_an_order_that_cannot_rescue_says_why_and_is_not_green(anvil_binar
             guard.venues.refresh = trio.lowlevel.checkpoint  # no simulation is made
             assert "was not simulated yet" in (await read(guard)).protection.reason
 
+        async with it.guard(signed) as guard:
+            guard._store.end_signed([replace(order, terms=replace(terms, salt=77))], 1)
+            protection = (await read(guard)).protection
+            assert protection.state is ProtectionState.DEGRADED
+            assert protection.reason.count("cancelled order valid again") == 1
+
         async def expect(text, *orders):
             protection = (await it.status(*orders)).protection
             assert protection.state is not ProtectionState.PROTECTED

@@ -7,7 +7,7 @@ the store's ended orders, so that later commands can remove its allowance and no
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 from eth_utils.address import to_checksum_address
@@ -21,7 +21,9 @@ from keeper.cli.common.wallet import WalletRequest
 from keeper.cli.guard.order_plan import PlannedOrder
 from keeper.cli.guard.order_text import order_title, token_text
 from keeper.common.abi import calldata
+from keeper.common.errors import RemoteFault
 from keeper.common.formatting import chain_name, count, gas
+from keeper.common.reasons import Reason
 from keeper.common.units import ChainId, ceil_div
 from keeper.contracts import encode_call
 from keeper.guard import unwind_order
@@ -29,6 +31,13 @@ from keeper.guard.discovery.funds import FundsKind
 from keeper.guard.formatting import round_up
 from keeper.guard.gas_reserve import GasNeed, rescue_gas, transfer_gas
 from keeper.guard.orders import calls, reads
+from keeper.guard.orders.ended import (
+    EndedOrder,
+    is_unwind_cancelled,
+    lasting_problems,
+    standing_reads,
+    unwind_read,
+)
 from keeper.guard.orders.errors import OrderProblem
 from keeper.guard.orders.model import (
     PRICE_SCALE,
@@ -39,7 +48,6 @@ from keeper.guard.orders.model import (
     Source,
 )
 from keeper.guard.orders.typed_data import typed_data
-from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
 from keeper.guard.unwind_signing import verified_signature
 from keeper.venues.aave_v3.calls import first_word
@@ -231,11 +239,11 @@ class OwnerRequests:
 
     async def _ended(self, orders: Sequence[Order]) -> tuple[list[Order], int]:
         """Return those of one chain's orders that can never be used again, and the block read."""
-        state = await read(self._chains[orders[0].terms.chain], _standing_reads(orders))
+        state = await read(self._chains[orders[0].terms.chain], standing_reads(orders))
         outputs = [result.output if result.ok else b"" for result in state.results]
         return [
             order
-            for order, problem in zip(orders, _lasting_problems(orders, outputs), strict=True)
+            for order, problem in zip(orders, lasting_problems(orders, outputs), strict=True)
             if problem in ENDED or state.timestamp > order.terms.until
         ], state.number
 
@@ -256,6 +264,29 @@ class OwnerRequests:
         unused = [order for order in orders if order not in ended and order not in stored]
         return [order for order in unused if block >= earlier[order]]
 
+    async def repeated_cancellations(
+        self, chain: ChainId, ended: Sequence[EndedOrder]
+    ) -> list[WalletRequest]:
+        """Return the requests that cancel those of a chain's ended orders that are valid again."""
+        local = [one for one in ended if (one.owner, one.chain) == (self._owner, chain)]
+        if not local:
+            return []
+        state = await read(self._chains[chain], [call for one in local for call in one.calls])
+        if state.number < max(one.block for one in local):
+            cause = f"the endpoint is at block {state.number}, behind a cancellation"
+            raise RemoteFault(chain_name(chain), Reason.MISSING_BLOCK, cause)
+        outputs = (result.output if result.ok else b"" for result in state.results)
+        orders, unwinds = list[Order](), list[WalletRequest]()
+        for one in local:
+            if not one.is_valid([next(outputs) for _ in one.calls], state.timestamp):
+                continue
+            if isinstance(one.order, unwind_order.SignedOrder):
+                unwinds.append(self.unwind_cancellation(chain, one.order))
+            else:
+                orders.append(one.order)
+        is_deployed = all(result.output for result in state.results)
+        return self.cancellations(orders, [chain] if is_deployed else []) + unwinds
+
     def cancellations(
         self, orders: Sequence[Order], deploying: Collection[ChainId] = ()
     ) -> list[WalletRequest]:
@@ -272,7 +303,7 @@ class OwnerRequests:
 
     def _cancellation(self, orders: Sequence[Order]) -> WalletRequest:
         effect = _Effect(
-            _standing_reads(orders),
+            standing_reads(orders),
             partial(_are_cancelled, orders),
             "the transaction was mined, but an order is left; `keeper guard revoke` ends all",
             then=partial(self._store.end_signed, orders),
@@ -297,7 +328,7 @@ class OwnerRequests:
         """
         call = calls.approval_call(sharing[0], 0)
         effect = _Effect(
-            [_allowance_read(sharing[0]), *_standing_reads(sharing)],
+            [_allowance_read(sharing[0]), *standing_reads(sharing)],
             lambda outputs: outputs[0] == bytes(32) and _are_cancelled(sharing, outputs[1:]),
         )
         text = f"remove Protect's allowance at {to_checksum_address(call.to)}."
@@ -310,17 +341,15 @@ class OwnerRequests:
         return self._transaction(text, call, unlimited)
 
     def unwind_cancellation(
-        self, chain: ChainId, account: GuardedAccount, signed: unwind_order.SignedOrder
+        self, chain: ChainId, signed: unwind_order.SignedOrder
     ) -> WalletRequest:
         """Return the request that ends an unwind order, and all others for its helper."""
         call = unwind_cancel_call(chain, signed)
-        if signed.order.version == 1:
-            allowance = calldata("allowance(address,address)", self._owner, signed.helper)
-            effect = _Effect([Call(signed.share, allowance)], lambda outputs: not any(outputs[0]))
-        else:
-            nonce = Call(signed.helper, calldata("nonces(address)", self._owner))
-            effect = _Effect([nonce], lambda outputs: first_word(outputs[0]) > signed.order.nonce)
-        effect = replace(effect, then=lambda _: self._store.remove_order(account))
+        effect = _Effect(
+            [unwind_read(signed)],
+            partial(is_unwind_cancelled, signed),
+            then=partial(self._store.end_unwind, chain, signed),
+        )
         return self._transaction("cancel your unwind orders.", call, effect)
 
 
@@ -333,31 +362,8 @@ def unwind_cancel_call(chain: ChainId, signed: unwind_order.SignedOrder) -> Brid
     return BridgeCall(chain, signed.helper, encode_call("UnwindV2", "cancel"))
 
 
-def _standing_reads(orders: Sequence[Order]) -> list[Call]:
-    """Return the reads whose outputs `_lasting_problems` takes, for one owner and chain."""
-    standings = [reads.standing_read(SignedProtectOrder(order)) for order in orders]
-    return [reads.epoch_read(orders[0].terms.owner), *standings]
-
-
-def _lasting_problems(
-    orders: Sequence[Order], outputs: Sequence[bytes]
-) -> list[OrderProblem | None]:
-    """Return for each order whether it is cancelled, is used up, or neither."""
-    problems: list[OrderProblem | None] = []
-    for order, output in zip(orders, outputs[1:], strict=True):
-        standing = reads.standing(SignedProtectOrder(order), output, 0)
-        # Before an order's epoch begins, the contract also reports the order as cancelled.
-        is_early = reads.epoch_of(outputs[0]) < order.terms.epoch
-        if is_early or standing.total_left or standing.problem is OrderProblem.NOT_DEPLOYED:
-            problems.append(None)
-        else:
-            is_cancelled = standing.problem is OrderProblem.CANCELLED
-            problems.append(standing.problem if is_cancelled else OrderProblem.TOTAL_LIMIT)
-    return problems
-
-
 def _are_cancelled(orders: Sequence[Order], outputs: Sequence[bytes]) -> bool:
-    return set(_lasting_problems(orders, outputs)) == {OrderProblem.CANCELLED}
+    return set(lasting_problems(orders, outputs)) == {OrderProblem.CANCELLED}
 
 
 def _problems(

@@ -1,6 +1,7 @@
 """`keeper guard revoke`, `remove` and `serve`: end an owner's orders, or execute other people's."""
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -23,6 +24,7 @@ from keeper.cli.guard.owner_wallet import DEFAULT_PORT, Browser, KeyFile, OwnerW
 from keeper.cli.wallet.addresses import account_addresses
 from keeper.common.errors import ConfigError, UnreachableError
 from keeper.common.formatting import chain_name
+from keeper.common.text import printable
 from keeper.common.units import ChainId
 from keeper.guard.discovery.funds import is_contract_wallet
 from keeper.guard.discovery.search import on_each_chain
@@ -32,6 +34,7 @@ from keeper.guard.orders.model import Order, SignedProtectOrder
 from keeper.guard.protocols import BUILT_IN
 from keeper.guard.rescue import GuardedAccount
 from keeper.guard.store import GuardStore
+from keeper.guard.unwind_order import SignedOrder
 from keeper.transactions.request import SenderRole
 
 
@@ -113,7 +116,12 @@ def revoke(
                 )
         for account in accounts:
             if (unwind := store.order(account)) and _chain_of(guard, account) in facts:
-                requests.append(ask.unwind_cancellation(_chain_of(guard, account), account, unwind))
+                requests.append(ask.unwind_cancellation(_chain_of(guard, account), unwind))
+        requests += [  # a reorg may have undone these; the wallet is asked only then
+            ask.unwind_cancellation(one.chain, one.order)
+            for one in store.all_ended()
+            if isinstance(one.order, SignedOrder) and one.owner == owner and one.chain in facts
+        ]
         page = WalletPage(
             "Revoke your orders",
             "One transaction on each chain ends all your orders there. The others remove the"
@@ -147,19 +155,31 @@ def remove(
     Its orders stay valid until they are cancelled on chain. With --browser or --key, the command
     does that first; otherwise it prints the transactions.
     """
-    guard = GuardContext(home)
-    account = guard.account(address, venue)
-    wallet = OwnerWallet.of(account.owner, browser, port, key)
+    guard, owner = GuardContext(home), parse_address_option(address, "ADDRESS")
     with guard.open_database() as store:
+        if _was_removed(guard, store, owner, guard.section(venue)):
+            wallet = OwnerWallet.of(owner, browser, port, key)
+            guard.on_chains(partial(_cancel_again, guard, store, owner, wallet))
+            return
+        account = guard.account(address, venue)
+        wallet = OwnerWallet.of(owner, browser, port, key)
         others = [other for other in store.guarded_accounts() if other.key != account.key]
         shared, unwind = owners_orders(store, others), store.order(account)
         orders = [one.order for one in owners_orders(store, [account]) if one not in shared]
 
         async def cancel(chains: Chains) -> None:
             ask = OwnerRequests(chains, store, account.owner)
-            requests = ask.cancellations(orders)
+            requests, unchecked = await _undone(chains, store, owner)
+            if unchecked:
+                console(err=True).print(printable(f"warning: {unchecked}"), markup=False)
+            deploying = {
+                chain
+                for chain in chains
+                if any(request.content == calls.deploy_call(chain) for request in requests)
+            }
+            requests += ask.cancellations(orders, deploying)
             if unwind:
-                requests.append(ask.unwind_cancellation(_chain_of(guard, account), account, unwind))
+                requests.append(ask.unwind_cancellation(_chain_of(guard, account), unwind))
             page = WalletPage(
                 "Cancel your orders", f"They protect your position at {account.venue}.", [],
                 requests, to_checksum_address(account.owner),
@@ -183,6 +203,56 @@ def remove(
             transactions.append(unwind_cancel_call(ChainId(row.get("chain", 0)), unwind))
             until.append(unwind.order.until)
         _offer_cancellation(transactions, max(until))
+
+
+def _was_removed(guard: GuardContext, store: GuardStore, owner: bytes, venue: str) -> bool:
+    """Return whether an owner has ended orders, and no account at a venue or, without one, at all.
+
+    Raises:
+        ConfigError: the venue is unknown.
+    """
+    venues = [account.venue for account in store.guarded_accounts() if account.owner == owner]
+    is_guarded = venue in venues if venue else bool(venues)
+    if is_guarded or all(one.owner != owner for one in store.all_ended()):
+        return False
+    if venue and not guard.is_exchange(venue):
+        guard.venue(venue)
+    return True
+
+
+async def _undone(
+    chains: Chains, store: GuardStore, owner: bytes
+) -> tuple[list[WalletRequest], str]:
+    """Return the cancellations that a reorg has undone, and which chains could not be checked."""
+    ask, ended = OwnerRequests(chains, store, owner), store.all_ended()
+    requests, failures = list[WalletRequest](), dict[str, str]()
+
+    async def check(chain: EvmChain) -> None:
+        requests.extend(await ask.repeated_cancellations(chain.id, ended))
+
+    await on_each_chain(chains, check, failures)
+    return requests, "; ".join(
+        f"earlier cancellations on {chain} were not checked: {cause}"
+        for chain, cause in failures.items()
+    )
+
+
+async def _cancel_again(
+    guard: GuardContext, store: GuardStore, owner: bytes, wallet: OwnerWallet, chains: Chains
+) -> None:
+    """Repeat the cancellations of a removed account that a reorg has undone."""
+    address = to_checksum_address(owner)
+    requests, unchecked = await _undone(chains, store, owner)
+    page = WalletPage(
+        "Cancel your orders", "A reorg has undone their cancellation.", [], requests, address
+    )
+    is_done = await wallet.fulfil(page, chains, guard.settings)
+    if unchecked:
+        raise UnreachableError(unchecked, remedy="repeat the command")
+    if is_done:
+        left = ", ".join(one.venue for one in store.guarded_accounts() if one.owner == owner)
+        state = f"is under guard only at {left}" if left else "is not under guard"
+        console().print(f"{address} {state}. The cancellations that this home saw are in effect.")
 
 
 def _offer_cancellation(transactions: Sequence[BridgeCall], until: int) -> None:

@@ -90,7 +90,7 @@ class OrderedDeposits:
             one.watched.status(one.view, source, _USDC)
             for one, source in zip(orders, sources, strict=True)
         )
-        return sources
+        return list(self._funding.with_reorg_warning(account, sources))
 
     def _foreign_deposit(self, one: RouteOrder) -> str:
         last, chain = one.view.last_transfer, one.watched.order.terms.chain

@@ -19,9 +19,11 @@ from keeper.guard.gas_reserve import rescue_gas, transfer_gas
 from keeper.guard.history import DAY_S
 from keeper.guard.market import LendingMarket
 from keeper.guard.order_funding import rescues, transfers
+from keeper.guard.order_funding.cancellations import CancellationWatch
 from keeper.guard.order_funding.rescues import LoanOrder
 from keeper.guard.order_funding.transfers import RouteOrder
 from keeper.guard.order_funding.watched import OrderRehearsal, OrderView, WatchedOrder
+from keeper.guard.orders.ended import EndedOrder
 from keeper.guard.orders.errors import OrderProblem, problem_of
 from keeper.guard.orders.model import (
     UNLIMITED,
@@ -87,6 +89,7 @@ class OrderFunding:
     ) -> None:
         self._balances, self._routes, self._tracker = balances, routes, tracker
         self._clock, self._for_fee = clock, for_fee
+        self._cancellations = CancellationWatch()
         self._watched: dict[bytes, list[WatchedOrder[Any]]] = {}
         self._latest: dict[tuple[bytes, bytes], LoanOrder | RouteOrder] = {}
         """By account and digest, each order at the last reading of its loan."""
@@ -106,7 +109,11 @@ class OrderFunding:
         self._in_use: set[tuple[bytes, bytes]] = set()
         """The keys of `_latest` with a pending repayment, which a rehearsal would race."""
 
-    def replace_orders(self, orders: Mapping[bytes, Sequence[SignedProtectOrder[Order]]]) -> None:
+    def replace_orders(
+        self,
+        orders: Mapping[bytes, Sequence[SignedProtectOrder[Order]]],
+        ended: Iterable[EndedOrder] = (),
+    ) -> None:
         """Watch these orders, by account key. An order that stays keeps its rehearsal."""
 
         def slot(key: bytes, signed: SignedProtectOrder[Order]) -> object:
@@ -119,13 +126,33 @@ class OrderFunding:
             key: [old.setdefault(slot(key, one), WatchedOrder(one, account)) for one in group]
             for key, group in orders.items()
         }
-        everyone = [(key, one) for key, group in self._watched.items() for one in group]
-        kept = {(key, one.digest) for key, one in everyone}
+        kept = {(key, one.digest) for key, group in self._watched.items() for one in group}
         self._latest = {key: one for key, one in self._latest.items() if key in kept}
         self._in_use &= kept
+        self._cancellations.replace(ended)
+        self._watch_calls()
+
+    def _watch_calls(self) -> None:
+        orders = [one for group in self._watched.values() for one in group]
         for chain in self._balances.chains:
-            here = (one for _, one in everyone if one.order.terms.chain == chain)
-            self._balances.watch(chain, list(dict.fromkeys(c for one in here for c in one.calls)))
+            calls = [call for one in orders if one.order.terms.chain == chain for call in one.calls]
+            calls += self._cancellations.calls(chain)
+            self._balances.watch(chain, list(dict.fromkeys(calls)))
+
+    def check_cancellations(self) -> None:
+        """Look for undone cancellations in the last readings. It makes no request."""
+        if self._cancellations.observe(self._balances.funds):
+            self._watch_calls()
+
+    def with_reorg_warning(
+        self, account: GuardedAccount, sources: Sequence[FundingSource]
+    ) -> tuple[FundingSource, ...]:
+        """Return an account's sources, with a warning if a cancellation of its owner is undone."""
+        if not (warning := self._cancellations.warning(account.owner)):
+            return tuple(sources)
+        return tuple(
+            replace(one, warning="; ".join(filter(None, (one.warning, warning)))) for one in sources
+        )
 
     def view(self, watched: WatchedOrder[Any]) -> OrderView:
         """Return an order as the last reading of its chain shows it."""
@@ -197,7 +224,7 @@ class OrderFunding:
                 reading = replace(reading, gas=tuple(dict.fromkeys((*reading.gas, need))))
             source = transfers.source_of(bridged, receiving, balances)
             reading = self._add(reading, account, bridged, source, reserves)
-        return reading
+        return replace(reading, sources=self.with_reorg_warning(account, reading.sources))
 
     def _add(
         self,

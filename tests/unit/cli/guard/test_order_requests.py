@@ -7,12 +7,17 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from keeper.chain.port import Simulation
 from keeper.cli.guard.order_requests import OwnerRequests
 from keeper.cli.guard.order_setup import OrderPlan, grant_orders
+from keeper.common.errors import RemoteFault
 from keeper.common.store import Store
+from keeper.guard.balances import ChainFunds
+from keeper.guard.order_funding.cancellations import CancellationWatch
 from keeper.guard.orders import reads
 from keeper.guard.orders.model import SignedProtectOrder
 from keeper.guard.store import MAX_ENDED, GuardStore
+from keeper.guard.unwind_order import SignedOrder, UnwindOrder
 from tests.unit.cli.guard.test_order_plan import (
     ACCOUNT,
     ARBITRUM,
@@ -23,6 +28,8 @@ from tests.unit.cli.guard.test_order_plan import (
     planned,
     planner,
 )
+
+HELPER = b"h" * 20
 
 
 class TetherChain:
@@ -67,6 +74,8 @@ class ProtectChain:
     id, number, epoch, cancelled, allowance = BASE, 10, 1, False, 0
 
     def output(self, call):
+        if call.to == HELPER:
+            return self.cancelled.to_bytes(32)
         if call == reads.epoch_read(OWNER):
             return self.epoch.to_bytes(32)
         if call.to == reads.deployed_read().to:
@@ -120,6 +129,52 @@ async def test_a_cancellation_that_a_reorg_undid_is_noticed(store, order):
     assert not await ask.review_orders(BASE)
     chain.number = 11
     assert await ask.review_orders(BASE) == [order]
+
+
+async def cancel_and_remove(store, order):
+    """Cancel an order and an unwind order in block 10; return the chain and the transactions."""
+    terms = UnwindOrder(OWNER, bytes(20), bytes(20), 1, 2, 50, until=2**40, version=2)
+    store.save_order(ACCOUNT, unwind := SignedOrder(terms, b"", HELPER, bytes(20)))
+    ask = OwnerRequests({BASE: (chain := ProtectChain())}, store, OWNER)
+    chain.cancelled = True
+    requests = [*ask.cancellations([order], [BASE]), ask.unwind_cancellation(BASE, unwind)]
+    for request in requests:
+        assert await request.check(None)
+    assert not store.orders()
+    store.remove_account(ACCOUNT)
+    return chain, [request.content for request in requests]
+
+
+async def test_a_removed_accounts_orders_are_cancelled_again_after_a_reorg(store, order):
+    chain, sent = await cancel_and_remove(store, order)
+    ask = OwnerRequests({BASE: chain}, store, OWNER)
+    assert not await ask.repeated_cancellations(BASE, store.all_ended())
+    chain.number, chain.cancelled = 9, False
+    with pytest.raises(RemoteFault, match="behind a cancellation"):
+        await ask.repeated_cancellations(BASE, store.all_ended())
+    chain.number = 11
+    again = await ask.repeated_cancellations(BASE, store.all_ended())
+    assert [request.content for request in again] == sent
+
+
+async def test_the_running_keeper_warns_of_an_undone_cancellation(store, order):
+    (chain, _), watch = await cancel_and_remove(store, order), CancellationWatch()
+    watch.replace(store.all_ended())
+
+    def warning(number, *, cancelled, ok=True):
+        chain.cancelled = cancelled
+        views = {call: Simulation(ok, chain.output(call)) for call in watch.calls(BASE)}
+        watch.observe({BASE: ChainFunds(number, views=views)})
+        return watch.warning(OWNER)
+
+    assert not warning(9, cancelled=False)  # the node lags
+    assert not warning(10, cancelled=True)
+    assert not warning(11, cancelled=False, ok=False)
+    assert "valid again" in warning(11, cancelled=False)
+    assert warning(10**6, cancelled=False)
+    assert not warning(10**6, cancelled=True)
+    watch.replace(store.all_ended())
+    assert not watch.calls(BASE)
 
 
 def test_only_the_last_ended_orders_are_kept(store, order):
