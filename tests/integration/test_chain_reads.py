@@ -142,6 +142,29 @@ async def test_the_block_number_on_arbitrum_comes_from_arbsys(anvil_binary):  # 
         assert (await read(chain, [])).number == 0x1234
 
 
+class GasCapped:
+    """An endpoint that gives each `eth_call` 2,000,000 gas."""
+
+    def __init__(self, inner):
+        self.inner, self.name = inner, inner.name
+
+    async def batch(self, requests):
+        for _, params in requests:
+            params[0]["gas"] = hex(2_000_000)
+        return await self.inner.batch(requests)
+
+
+async def test_reads_are_aggregated_under_a_low_gas_cap(anvil_binary):  # noqa: F811
+    calls = [Call(ECHO, bytes([index])) for index in range(20)]
+    async with stage(anvil_binary) as (anvil, _, _):
+        chain = EvmChain(31501, [GasCapped(anvil.rpc)], attempt_s=30, failover=True)
+        for _ in range(5):
+            assert (await read(chain, calls)).results[19].output == bytes([19])
+        assert chain.endpoints.health[0].rpc.calls.total() == 5 + 1
+        results = (await read(chain, [Call(COSTLY), Call(LOOP), *calls])).results
+    assert [result.ok for result in results] == [True, False] + [True] * 20
+
+
 class Failing:
     """An endpoint whose next requests fail with an error that the keeper does not know."""
 

@@ -56,6 +56,8 @@ _MULTICALL3_CALLS = 100
 """Multicall3 fails as a whole at the gas cap. This many views of 250,000 gas fit into 30M."""
 _ASSUMED_GAS, _ASSUMED_GAS_CAP = 30_000, 30_000_000
 """The gas of a call and the endpoint's gas cap, until they have been measured."""
+_MIN_GAS_CAP = 1_000_000
+"""Under a lower cap, the program's own reserve leaves too little gas for the calls."""
 _MAX_GAS_ENTRIES = 10_000
 """Entries in the table of measured gas; untrusted markets can name any number of contracts."""
 _FIRST_SKIP_S, _MAX_SKIP_S = 15.0, 3600.0
@@ -213,15 +215,17 @@ class Multicaller:
         return calls if trio.current_time() < until else _MAX_CALLS
 
     async def _deployless(self, job: _Job, waiting: list[int], parts: int = 1) -> None:
-        """Read until every target has run. A result that is too large stays missing."""
+        """Read until every target has run. One that exceeds its size or gas stays missing."""
         prefix = [_ARB_BLOCK_NUMBER] if job.mode is AggregationMode.STATIC else []
         while True:
-            chunks = self._chunks(job, waiting, parts)
-            requests = [_deployless_call(job, prefix + [job.targets[i] for i in c]) for c in chunks]
+            chunks, gas = self._chunks(job, waiting, parts), self._call_gas(job)
+            requests = [
+                _deployless_call(job, prefix + [job.targets[i] for i in c], gas) for c in chunks
+            ]
             remaining: list[int] = []
             for chunk, answer in zip(chunks, await job.rpc.batch(requests), strict=True):
                 output = aggregator.decode(codec.data(result_or_raise(answer)))
-                if output.rows:  # smaller requests do not help under a cap that allows no call
+                if output.rows or output.available_gas >= _MIN_GAS_CAP:
                     self._gas_caps[job.rpc] = output.available_gas
                 rows = output.rows[len(prefix) :]
                 if len(output.rows) < len(prefix) or len(rows) > len(chunk):
@@ -234,16 +238,25 @@ class Multicaller:
                 remaining += chunk[len(rows) :]
                 for index, (status, used, data) in zip(chunk, rows, strict=False):
                     self._record_gas(job, index, used)
-                    if status is not CallStatus.TOO_LARGE:
+                    may_lack_gas = gas < job.gas and 8 * used > 7 * gas
+                    if status is not CallStatus.TOO_LARGE and not may_lack_gas:
                         job.results[index] = _result(status is CallStatus.SUCCEEDED, data)
             if not remaining or len(remaining) == len(waiting):
                 return  # done, or no progress because the gas cap is too low
             waiting = remaining
 
+    def _call_gas(self, job: _Job) -> int:
+        """Return each call's gas limit. That of a view is lowered to fit under a low gas cap."""
+        cap = self._gas_caps.get(job.rpc, _ASSUMED_GAS_CAP)
+        fits = aggregator.required_gas(job.gas) < cap
+        return job.gas if fits or job.mode is not AggregationMode.STATIC else min(job.gas, cap // 4)
+
     def _chunks(self, job: _Job, indexes: Sequence[int], parts: int) -> list[list[int]]:
         """Split targets into `parts` or more groups that are expected to fit into one call each."""
         cap = self._gas_caps.get(job.rpc, _ASSUMED_GAS_CAP)
-        budget = (cap - aggregator.required_gas(job.gas)) * 9 // 10
+        budget = (cap - aggregator.required_gas(self._call_gas(job))) * 9 // 10
+        if budget <= 0:  # smaller requests do not help under a cap that allows no call
+            budget = _ASSUMED_GAS_CAP
         chunks: list[list[int]] = [[]]
         gas, size, max_calls = 0, 0, min(self._max_calls(job.rpc), ceil_div(len(indexes), parts))
         for index in indexes:
@@ -277,8 +290,8 @@ def _gas_key(job: _Job, index: int) -> bytes:
     return bytes([job.mode]) + (b"" if data is None else to + data[:4])
 
 
-def _deployless_call(job: _Job, targets: Sequence[Target]) -> Request:
-    data = codec.to_hex(aggregator.encode(targets, job.mode, job.gas))
+def _deployless_call(job: _Job, targets: Sequence[Target], gas: int) -> Request:
+    data = codec.to_hex(aggregator.encode(targets, job.mode, gas))
     message = {"from": _PAYER, "to": codec.to_hex(aggregator.ADDRESS), "data": data, **_FEE_FIELDS}
     return "eth_call", [message, job.tag, _OVERRIDES]
 
