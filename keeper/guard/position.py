@@ -21,14 +21,12 @@ from keeper.guard.formatting import NO_DEBT
 from keeper.guard.liquidation_price import LiquidatingMove, liquidating_move, price_group
 from keeper.guard.port import DisplayedLeg, FundingSource
 from keeper.guard.rescue import RescueMethod
-from keeper.guard.trigger import CORRELATED_RULE, VOLATILE_RULE, TriggerRule
+from keeper.guard.trigger import TriggerRule, weighted_rule
 
 CORRELATED_THRESHOLD_PPM = 900_000
 """The liquidation threshold from which collateral is taken to track its debt."""
 UNRELATED_GROUPS = frozenset({"", "ETH", "BTC"})
 """Dollars, ether and bitcoin do not track each other, although Morpho has such pairs at 91.5 %."""
-DUST_DIVISOR = 100
-"""A token below a hundredth of the debt does not choose the rule; anyone can donate it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,17 +104,28 @@ class Position:
     """Caches `liquidating_move`, which every status of the account uses."""
 
     def __post_init__(self) -> None:
-        debt = sum(part.value for part in self.debts)
-        held = [part for part in self.collaterals if part.value * DUST_DIVISOR > debt]
-        lowest = min((part.threshold_ppm for part in held), default=0)
-        if correlated := lowest >= CORRELATED_THRESHOLD_PPM:
-            owed = [part for part in self.debts if part.value * DUST_DIVISOR > debt]
-            groups = {price_group(part.symbol) for part in held + owed}
-            correlated = len(groups & UNRELATED_GROUPS) < 2
-        object.__setattr__(self, "debt", debt)
-        object.__setattr__(
-            self, "rule", self.fixed_rule or (CORRELATED_RULE if correlated else VOLATILE_RULE)
+        object.__setattr__(self, "debt", _value(self.debts))
+        rule = self.fixed_rule or weighted_rule(self._correlated_percent())
+        object.__setattr__(self, "rule", rule)
+
+    def _correlated_percent(self) -> int:
+        """Return the share of the debt that collateral which tracks it secures, at its threshold.
+
+        More collateral of any kind never lowers the share, and therefore never raises a level.
+        """
+        held = [part for part in self.collaterals if part.threshold_ppm >= CORRELATED_THRESHOLD_PPM]
+        if not held:
+            return 0
+        if not self.debt:
+            return 100 if 2 * _value(held) > _value(self.collaterals) else 0
+        secured = max(
+            min(
+                sum(part.value * part.threshold_ppm for part in _related(held, group)) // PPM,
+                _value(_related(self.debts, group)),
+            )
+            for group in UNRELATED_GROUPS
         )
+        return (100 * secured + self.debt // 2) // self.debt
 
     @property
     def at_stake(self) -> int:
@@ -195,6 +204,16 @@ class Position:
         if self.health_ppm >= NO_DEBT:
             return self
         return replace(self, health_ppm=self.health_ppm * (PPM - fall_ppm) // PPM)
+
+
+def _value(parts: Sequence[TokenPosition]) -> int:
+    return sum(part.value for part in parts)
+
+
+def _related(parts: Sequence[TokenPosition], group: str) -> list[TokenPosition]:
+    """Return the tokens that are not known to be unrelated to one of `UNRELATED_GROUPS`."""
+    others = UNRELATED_GROUPS - {group}
+    return [part for part in parts if price_group(part.symbol) not in others]
 
 
 def adds_collateral(source: FundingSource) -> bool:

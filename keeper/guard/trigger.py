@@ -5,6 +5,7 @@ the funds need, and within no less than a minute. docs/explanation/guard.md give
 """
 
 from dataclasses import dataclass
+from functools import cache
 
 from keeper.common.units import PPM, ceil_div
 from keeper.guard.rescue import AUTO, GuardSettings
@@ -30,6 +31,11 @@ class TriggerRule:
     step_ppm: int
     unwind_below_ppm: int
     unwind_to_ppm: int
+
+    @property
+    def is_mostly_correlated(self) -> bool:
+        """Whether a loan's levels are nearer to a correlated pair's than to the ordinary ones."""
+        return 2 * self.step_ppm < CORRELATED_RULE.step_ppm + VOLATILE_RULE.step_ppm
 
     def level(self, seconds: int) -> int:
         """Return the automatic trigger for funds that need `seconds`."""
@@ -67,3 +73,21 @@ CORRELATED_RULE = TriggerRule(
     _levels(fall_divisor=10), step_ppm=20_000, unwind_below_ppm=1_015_000, unwind_to_ppm=1_030_000
 )
 """For collateral that tracks its debt. It assumes a tenth of each fall, because pegs can break."""
+
+
+@cache
+def weighted_rule(correlated_percent: int) -> TriggerRule:
+    """Return the levels of a loan whose collateral tracks a share of its debt, from 0 to 100."""
+    low, high = CORRELATED_RULE, VOLATILE_RULE
+    if correlated_percent in (0, 100):
+        return low if correlated_percent else high
+
+    def weighted(correlated: int, volatile: int) -> int:
+        return volatile - (volatile - correlated) * correlated_percent // 100
+
+    return TriggerRule(
+        tuple((seconds, weighted(ppm, high.level(seconds))) for seconds, ppm in low.levels),
+        weighted(low.step_ppm, high.step_ppm),
+        weighted(low.unwind_below_ppm, high.unwind_below_ppm),
+        weighted(low.unwind_to_ppm, high.unwind_to_ppm),
+    )

@@ -13,7 +13,7 @@ from keeper.guard.port import FundingSource
 from keeper.guard.position import Position, TokenPosition
 from keeper.guard.protection import ProtectionState, assess
 from keeper.guard.rescue import AUTO, GuardSettings, Rescue, RescueMethod
-from keeper.guard.trigger import CORRELATED_RULE, VOLATILE_RULE
+from keeper.guard.trigger import CORRELATED_RULE, VOLATILE_RULE, WORST_FALLS
 
 REPAY, TRANSFER, UNWIND = RescueMethod
 DEBT = 10_000 * USD
@@ -128,7 +128,48 @@ def test_a_correlated_pair_is_left_alone_at_its_usual_health_factor():
     looped = loan(1_040_000, 950_000, "sUSDe")
     dust, real = (TokenPosition(b"x", "X", 6, n * USD, 10**8, 600_000) for n in (1, 500))
     assert replace(looped, collaterals=(*looped.collaterals, dust)).rule is CORRELATED_RULE
-    assert replace(looped, collaterals=(*looped.collaterals, real)).rule is VOLATILE_RULE
+    assert replace(looped, collaterals=(*looped.collaterals, real)).rule is CORRELATED_RULE
+
+
+def token(symbol, dollars, threshold_ppm=0):
+    return TokenPosition(symbol.encode(), symbol, 6, dollars * USD, 10**8, threshold_ppm)
+
+
+def mixed_loan(debts, held):
+    health = sum(one.value * one.threshold_ppm for one in held) // sum(one.value for one in debts)
+    return Position(b"", ChainId(1), health, tuple(debts), tuple(held))
+
+
+@pytest.mark.parametrize(
+    ("dollars", "trigger"), [(1, 1_020_000), (200, 1_022_000), (5_000, 1_070_000)]
+)
+def test_the_levels_are_weighted_by_the_uncorrelated_debt(dollars, trigger):
+    debts = token("WETH", 10_000 - dollars), token("USDC", dollars)
+    assert mixed_loan(debts, [token("wstETH", 12_000, 950_000)]).rule.level(0) == trigger
+
+
+def test_more_collateral_never_raises_a_level_or_causes_a_rescue():
+    rng, symbols = random.Random(1), ("wstETH", "WETH", "USDC", "cbBTC", "PT-sUSDE")
+    for _ in range(500):
+        debts = [token(rng.choice(symbols), rng.randint(1, most)) for most in (9_000, 500)]
+        held = [
+            token(rng.choice(symbols), rng.randint(1, most), rng.choice((780_000, 950_000)))
+            for most in (9_000, 3_000, rng.choice((200, 20_000)))
+        ]
+        loans = mixed_loan(debts, held[:2]), mixed_loan(debts, held)
+        before, after = (plan([PlannedAccount(AUTOMATIC, one, [HERE])], RICH)[0] for one in loans)
+        assert after.trigger_ppm <= before.trigger_ppm
+        assert after.target_ppm <= before.target_ppm
+        assert loans[1].rule.unwind_below_ppm <= loans[0].rule.unwind_below_ppm
+        assert before.actions or not after.actions
+
+
+@pytest.mark.parametrize("staked", range(0, 11_000, 1_500))
+def test_a_mixed_loan_at_its_trigger_survives_the_worst_fall(staked):
+    rule = mixed_loan([token("WETH", 10_000)], [token("wstETH", staked, 950_000)]).rule
+    for seconds, fall in WORST_FALLS:
+        tracking, level = staked * 95, rule.level(seconds)
+        assert level - (tracking // 10 + level - tracking) * fall // PPM > PPM
 
 
 @pytest.mark.parametrize(
