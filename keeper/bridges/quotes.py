@@ -59,6 +59,7 @@ class RouteQuote:
         decimals: of the token on both chains.
         warning: a limitation that leaves the route usable.
         plain: the quote for a transfer without calls on arrival, if the fee here pays for some.
+        is_plain: the fee does not pay for calls on arrival, although the bridge can make them.
     """
 
     bridge: Bridge
@@ -72,6 +73,7 @@ class RouteQuote:
     decimals: int = 0
     warning: str = ""
     plain: "RouteQuote | None" = None
+    is_plain: bool = False
 
     @property
     def reason(self) -> str:
@@ -96,6 +98,8 @@ class RouteQuote:
     @property
     def can_call(self) -> bool:
         """Whether the bridge can make calls with the funds as they arrive."""
+        if self.is_plain:
+            return False
         return isinstance(self.bridge, CallingBridge) and bool(self.bridge.handler(self.crossing))
 
     def sends(
@@ -266,9 +270,12 @@ async def _with_service(quote: RouteQuote, amount: int, fetch: Fetch) -> RouteQu
 
 
 def _with_offer(quote: RouteQuote, offer: ServiceQuote) -> RouteQuote:
+    plain = _with_offer(replace(quote, is_plain=True), offer.plain) if offer.plain else None
+    if offer.terms.fault and plain and not plain.reason:  # only the calls exceed the fee ceiling
+        return plain
     quote = replace(
         quote, terms=offer.terms, seconds=offer.seconds, min_amount=offer.min_amount,
-        warning=offer.warning, plain=_with_offer(quote, offer.plain) if offer.plain else None,
+        warning=offer.warning, plain=plain,
     )  # fmt: skip
     terms = quote.terms
     covers_fee = ceil_div((terms.fee_fixed + 1) * PPM, max(PPM - terms.fee_ppm, 1))

@@ -15,6 +15,7 @@ from keeper.chain.head_age import HeadAge
 from keeper.chain.port import Call, Chain, Fees, Simulation
 from keeper.chain.reads import read
 from keeper.common.abi import balance_of
+from keeper.common.chain_facts import crash_fee
 from keeper.common.errors import RemoteFault
 from keeper.common.formatting import CHAINS
 from keeper.common.units import WEI_PRICE_PER_MICRO_USD, ChainId, ceil_div
@@ -196,6 +197,11 @@ class Balances:
         """Return the µUSD that some gas and some wei are worth, rounded up."""
         total = gas * self.gas_price(chain) + wei
         return ceil_div(total * self.native_price(chain), WEI_PRICE_PER_MICRO_USD)
+
+    def crash_surcharge(self, chain: ChainId, gas: int) -> int:
+        """Return how many µUSD more some gas costs at the chain's crash fee than now."""
+        price = self.gas_price(chain)
+        return self.gas_cost(chain, 0, gas * (crash_fee(chain, price) - price))
 
     def to_wei(self, chain: ChainId, value: int) -> int:
         """Convert µUSD to a chain's native token, rounding down."""

@@ -12,14 +12,16 @@ marks an unwind that repays all of the debt or nothing.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from keeper.bridges.across.fees import CALL_GAS_FACTOR, FILL_GAS
+from keeper.bridges.across.lane import Across
 from keeper.bridges.known import chain_name
 from keeper.bridges.port import BridgeCall, amount_after_fees, build_lane
-from keeper.bridges.quotes import token_mismatch
+from keeper.bridges.quotes import RouteQuote, token_mismatch
 from keeper.chain.gas_estimates import CallKind
 from keeper.common.abi import calldata
 from keeper.common.units import PPM, ChainId, ceil_div, symbol_text
 from keeper.guard.balances import Balances, ChainFunds
-from keeper.guard.formatting import USD
+from keeper.guard.formatting import USD, round_up
 from keeper.guard.market import LendingMarket
 from keeper.guard.port import FundingSource, Reserve
 from keeper.guard.position import Position, TokenPosition, find_token
@@ -115,6 +117,7 @@ class SourceFinder:
             capacity=UNLIMITED, seconds=self._confirmation_s,
             reserve=self._reserve(chain, debt.token, self._funds.tokens.get(debt.token, 0), debt),
             fixed_cost=self._balances.gas_cost(chain, self._repay_gas),
+            crash_surcharge=self._balances.crash_surcharge(chain, self._repay_gas),
             unusable=blocked_text(debt) or self._missing_gas_reason(self._repay_gas),
             warning=_balance_warning(chain, self._funds, debt.token, debt),
         )  # fmt: skip
@@ -162,16 +165,23 @@ class SourceFinder:
         fixed += balances.gas_cost(crossing.origin, send_gas, terms.value)
         delivery_gas = balances.gas.units(self._chain, CallKind.BRIDGE_DELIVERY, bridge)
         fixed += 0 if repays else balances.gas_cost(self._chain, delivery_gas)
+        surcharge = balances.crash_surcharge(crossing.origin, send_gas)
+        surcharge += 0 if repays else balances.crash_surcharge(self._chain, delivery_gas)
+        lacks_gas, minimum = self._missing_gas_reason(self._repay_gas), quote.min_amount
+        if isinstance(route.bridge, Across):
+            source = with_relayer_gas(source, route.bridge, quote, debt, balances)
+            if quote.plain and not lacks_gas:  # `transfer` omits calls that the fee cannot pay
+                minimum = quote.plain.min_amount
         # The cost includes the expected loss: `failure_ppm` is the probability that the lane fails.
         return replace(
             source,
             capacity=debt.value_of(max(amount_after_fees(terms, quote.capacity), 0)),
             seconds=quote.seconds + (0 if repays else self._confirmation_s),
             fixed_cost=fixed,
+            crash_surcharge=source.crash_surcharge + surcharge,
             cost_ppm=terms.fee_ppm + failure_ppm(build_lane(route.bridge, crossing, terms)),
-            unusable=blocked_text(debt)
-            or ("" if repays else self._missing_gas_reason(self._repay_gas)),
-            minimum=debt.value_of(quote.min_amount),
+            unusable=blocked_text(debt) or ("" if repays else lacks_gas),
+            minimum=debt.value_of(minimum),
             repays_on_arrival=repays,
             destination="" if repays else reserve_id(self._chain, debt.token),
             warning=_balance_warning(crossing.origin, origin_funds, token, debt),
@@ -194,6 +204,9 @@ class SourceFinder:
             name=f"a sale of the position's {sold.symbol}",
             capacity=quote.value(position),
             fixed_cost=self._balances.gas_cost(self._chain, quote.gas or self._unwind_gas),
+            crash_surcharge=self._balances.crash_surcharge(
+                self._chain, quote.gas or self._unwind_gas
+            ),
             cost_ppm=quote.cost_ppm,
             surplus_ppm=quote.surplus_ppm,
             unusable=blocked_text(debt)
@@ -205,6 +218,31 @@ class SourceFinder:
             whole=quote.whole_only,
             underlying=underlying_of(sold.symbol)[0] or sold.symbol,
         )
+
+
+def crash_fill_fee(chain: ChainId, token: TokenPosition, balances: Balances) -> int:
+    """Return the token units that Across's relayers ask for a plain fill's gas in a crash."""
+    return token.units(
+        balances.gas_cost(chain, FILL_GAS) + balances.crash_surcharge(chain, FILL_GAS)
+    )
+
+
+def with_relayer_gas(
+    source: FundingSource,
+    bridge: Across,
+    quote: RouteQuote,
+    token: TokenPosition,
+    balances: Balances,
+) -> FundingSource:
+    """Add the effect of a crash on Across, whose fee ceiling must cover the gas of the fill."""
+    chain, gas = quote.crossing.destination, FILL_GAS * (CALL_GAS_FACTOR if quote.can_call else 1)
+    fee = crash_fill_fee(chain, token, balances)
+    return replace(
+        source,
+        crash_surcharge=balances.crash_surcharge(chain, gas),
+        crash_minimum=token.value_of(bridge.smallest_deposit(quote.terms, fee)),
+        minimum_advice=f"set fee_fixed to {round_up(max(fee, 1))} or more in the bridge's section",
+    )
 
 
 def _balance_warning(chain: ChainId, funds: ChainFunds, token: bytes, debt: TokenPosition) -> str:
@@ -257,13 +295,12 @@ def transfer(
     debt = find_token(position.debts, quote.token_out)
     if quote.reason or debt is None:
         raise ValueError(quote.reason or "the account no longer owes the token")
-    terms, debt_units = quote.terms, debt.units(draft.amount)
-    units = ceil_div((debt_units + terms.fee_fixed) * PPM, PPM - terms.fee_ppm)
-    units = min(units, free[reserve_id(crossing.origin, quote.token_in)], quote.capacity)
-    arriving = amount_after_fees(terms, units)
-    if debt.value_of(units) > draft.amount + draft.cost:
-        units = debt.units(draft.amount + draft.cost) - 1  # the fee rose; the daily limit holds
-        arriving = amount_after_fees(terms, units)
+    balance = free[reserve_id(crossing.origin, quote.token_in)]
+    units = _units_to_send(draft, quote, debt, balance)
+    if units < quote.min_amount and quote.plain:
+        quote = quote.plain
+        units = _units_to_send(draft, quote, debt, balance)
+    arriving = amount_after_fees(quote.terms, units)
     if arriving <= 0:
         raise ValueError("the balance does not cover the bridge's fee")
     calls: tuple[tuple[bytes, bytes], ...] = ()
@@ -274,8 +311,18 @@ def transfer(
         sends=quote.sends(units, calls), token=quote.token_in, crossing=crossing,
         bridge=route.bridge.address(crossing), repays_on_arrival=bool(calls),
         amount=debt.value_of(arriving), fee=debt.value_of(units) - debt.value_of(arriving),
+        partial=draft.partial or not calls,
     )  # fmt: skip
     return rescue, units
+
+
+def _units_to_send(draft: Rescue, quote: RouteQuote, debt: TokenPosition, balance: int) -> int:
+    terms = quote.terms
+    units = ceil_div((debt.units(draft.amount) + terms.fee_fixed) * PPM, PPM - terms.fee_ppm)
+    units = min(units, balance, quote.capacity)
+    if debt.value_of(units) > draft.amount + draft.cost:
+        return debt.units(draft.amount + draft.cost) - 1  # the fee rose; the daily limit holds
+    return units
 
 
 def with_refusal(sources: tuple[FundingSource, ...], refusal: str) -> tuple[FundingSource, ...]:

@@ -39,6 +39,8 @@ MINOR_DIVISOR = 20
 """A repayment gives way to one that is this many times larger, as a keeper's earned fees do."""
 CEILING_MARGIN_PPM = 5_000
 """An action aims this far below the highest health factor that its order allows (`above_ppm`)."""
+ROUNDED_UP_PERCENT = 125
+"""A loan's transfer is raised to this share of its route's minimum, which rises with gas prices."""
 NO_FUNDS = "there are no funds"
 
 
@@ -92,7 +94,8 @@ class AccountPlan:
         full_rescue: the amount that raises it from the trigger, or from below, to the target.
         shortage: why `available` is less than `full_rescue`, or why no action is possible.
         unusable: a clause for each source that has funds and cannot be used.
-        warnings: a clause for each source that is about to run out, or that acts too late.
+        warnings: a clause for each source that is about to run out, that acts too late, or that
+            the planner would refuse at the fees of a crash.
     """
 
     trigger_ppm: int
@@ -156,6 +159,7 @@ def plan(accounts: Sequence[PlannedAccount], reserves: Mapping[str, int]) -> lis
             exposure[key] += draft.account.state.debt
     for draft in drafts:
         _set_levels(draft, reserves, exposure)
+        draft.warnings += _crash_warnings(draft, reserves)
     # `acting`: a repayment or an unwind of the account is still pending.
     idle = [draft for draft in drafts if not draft.account.usage.acting]
     if any(draft.endangered or draft.finishing for draft in idle):
@@ -176,6 +180,10 @@ def _tolerated(state: AccountState, target_ppm: int) -> int:
     return target_ppm - state.rule.step_ppm // TARGET_TOLERANCE_DIVISOR
 
 
+def _funds(source: FundingSource, reserves: Mapping[str, int]) -> int:
+    return min(source.capacity, reserves.get(source.reserve, 0))
+
+
 def _ranked_sources(account: PlannedAccount, reserves: Mapping[str, int]) -> list[FundingSource]:
     """Order the usable funds: those at the venue, then timely transfers by cost, then by speed."""
     state = account.state
@@ -184,7 +192,7 @@ def _ranked_sources(account: PlannedAccount, reserves: Mapping[str, int]) -> lis
         for source in account.sources
         if source.method is not RescueMethod.UNWIND
         and not source.unusable
-        and min(source.capacity, reserves.get(source.reserve, 0))
+        and _funds(source, reserves)
         >= max(USD, source.minimum, MIN_COST_MULTIPLE * source.fixed_cost)
     ]
 
@@ -236,6 +244,55 @@ def _set_levels(
                 f" {duration(seconds)} need {ratio(needed)}"
             )
     draft.full_rescue = _full_rescue(draft)
+
+
+def _crash_warnings(draft: _PlanInProgress, reserves: Mapping[str, int]) -> list[str]:
+    """Name the sources that a crash's fees rule out, unless the others cover a full rescue."""
+    state, needed = draft.account.state, min(draft.full_rescue, draft.remaining_limit)
+    if not any(source.crash_surcharge or source.crash_minimum for source in draft.account.sources):
+        return []
+    usable: dict[str, int] = {}
+    refusals = []
+    for source in draft.ranked:
+        funds = min(_funds(source, reserves), draft.remaining_limit)
+        minimum = max(source.minimum, source.crash_minimum)
+        amount = min(max(needed, minimum), funds)
+        cost = source.cost(amount) + source.crash_surcharge
+        if not (refusal := _refusal(state, source, amount, minimum, cost)):
+            usable[source.reserve] = max(
+                usable.get(source.reserve, 0), _as_repayment(draft, source, funds)
+            )
+            if sum(usable.values()) >= needed:
+                return []
+        elif funds * MINOR_DIVISOR > needed:  # anyone can send dust to the guard's account
+            refusals.append(refusal)
+    sales = [
+        _too_costly(
+            state,
+            source,
+            source.cost(min(draft.full_rescue, source.capacity)) + source.crash_surcharge,
+        )
+        for source in draft.account.sources
+        if source.method is RescueMethod.UNWIND and source.capacity > 0 and not source.unusable
+    ]
+    return [f"at a crash's fee, {text}" for text in refusals + (sales if all(sales) else [])]
+
+
+def _refusal(
+    state: AccountState, source: FundingSource, amount: int, minimum: int, cost: int
+) -> str:
+    """Return why the planner does not use an amount from a source, or an empty string."""
+    if amount >= max(USD, minimum, MIN_COST_MULTIPLE * cost):
+        return _too_costly(state, source, cost)
+    text = f"{approx_dollars(amount)} of {source.name} would cost {approx_dollars(cost)} to use"
+    advice = source.minimum_advice and f" ({source.minimum_advice})"
+    return f"{text}, and is below its minimum{advice}" if amount < minimum else text
+
+
+def _too_costly(state: AccountState, source: FundingSource, cost: int) -> str:
+    if cost < state.at_stake:  # the owner's loss in a liquidation
+        return ""
+    return f"{source.name} would cost {approx_dollars(cost)}, more than a liquidation"
 
 
 def _ceiling(source: FundingSource) -> int:
@@ -318,6 +375,11 @@ def _claim(draft: _PlanInProgress, source: FundingSource, reserves: Mapping[str,
     if allowed < min(shortfall, max(USD, MIN_COST_MULTIPLE * source.fixed_cost)):
         draft.obstacles.append((Shortage.LIMIT, _limit_text(draft)))
         return 0
+    is_loan = not isinstance(draft.account.state, MarginState)
+    is_too_small = source.method is RescueMethod.TRANSFER and 0 < shortfall < source.minimum
+    # A rest is not rounded up if other funds already lift the loan above its trigger.
+    if is_loan and is_too_small and _shortfall(draft, source, draft.trigger):
+        shortfall = source.minimum * ROUNDED_UP_PERCENT // 100
     return min(shortfall, source.capacity, allowed)
 
 
@@ -347,19 +409,11 @@ def _grant(draft: _PlanInProgress, source: FundingSource, amount: int) -> int:
     if draft.endangered or draft.finishing:
         if amount < OPTIONAL_COST_MULTIPLE * cost and _is_optional(draft, source):
             return 0
-        if amount < max(USD, source.minimum, MIN_COST_MULTIPLE * cost):
-            if _shortfall(draft, source, draft.target) > amount:
+        if text := _refusal(draft.account.state, source, amount, source.minimum, cost):
+            is_small = amount < max(USD, source.minimum, MIN_COST_MULTIPLE * cost)
+            if is_small and _shortfall(draft, source, draft.target) > amount:
                 text = f"only {approx_dollars(amount)} of {source.name} is free for this account"
-            else:
-                text = (
-                    f"{approx_dollars(amount)} of {source.name}"
-                    f" would cost {approx_dollars(cost)} to use"
-                )
-            draft.obstacles.append((Shortage.FUNDS, text))
-            return 0
-        if cost >= draft.account.state.at_stake:  # the owner's loss in a liquidation
-            text = f"{source.name} would cost {approx_dollars(cost)}, more than a liquidation"
-            draft.obstacles.append((Shortage.SOURCE, text))
+            draft.obstacles.append((Shortage.FUNDS if is_small else Shortage.SOURCE, text))
             return 0
         if draft.account.state.health_ppm >= source.below_ppm:
             text = f"{source.name} is used only below {ratio(source.below_ppm)}"
@@ -449,6 +503,14 @@ def _decision(draft: _PlanInProgress, reserves: Mapping[str, int]) -> AccountPla
         for source in account.sources
         if source.unusable and (not source.reserve or reserves.get(source.reserve, USD) >= USD)
     )
+    if available < draft.full_rescue:
+        unusable += tuple(
+            _refusal(state, source, funds, source.minimum, source.cost(funds))
+            for source in account.sources
+            if not source.unusable
+            and max(USD, draft.full_rescue // MINOR_DIVISOR) <= (funds := _funds(source, reserves))
+            and funds < max(source.minimum, MIN_COST_MULTIPLE * source.fixed_cost)
+        )
     obstacles += [(Shortage.SOURCE, text) for text in unusable] + draft.obstacles
     usable = [source for source in account.sources if not source.unusable]
     limitations = [source.limitation for source in usable if available < draft.full_rescue]

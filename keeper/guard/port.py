@@ -46,6 +46,9 @@ class FundingSource:
         due: why all of it is to be used now at any health factor, such as a stop loss.
         shared_limits: (id, amount) of the allowances and order limits that other sources, also
             those of other accounts, may draw on too.
+        crash_surcharge: what the chains' crash fees add to `fixed_cost`.
+        crash_minimum: the smallest amount that it accepts at those fees, if they raise `minimum`.
+        minimum_advice: how the owner can lower a minimum that fees cause.
     """
 
     method: RescueMethod
@@ -72,6 +75,9 @@ class FundingSource:
     destination: str = ""
     shared_limits: tuple[tuple[str, int], ...] = ()
     surplus_ppm: int = 0
+    crash_surcharge: int = 0
+    crash_minimum: int = 0
+    minimum_advice: str = ""
 
     @property
     def taken_ppm(self) -> int:

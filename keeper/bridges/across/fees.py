@@ -29,6 +29,8 @@ _OFFERED_FEE_PERCENT = 125
 _GAS_RESERVE_PPM = 1_000
 """A deposit offers at least this share of its amount for gas, up to `fee_fixed`. When a crash
 begins, a rollup's fee can rise a hundredfold between the quote and the fill."""
+FILL_GAS = 120_000
+"""The assumed gas of a plain fill, from which the relayers' fee in a crash is estimated."""
 CALL_GAS_FACTOR = 5
 """The service prices a plain fill. A fill that also repays a loan uses up to this multiple."""
 _MAX_RELAYER_FILL_S = 60
@@ -195,6 +197,14 @@ async def quote(
     return replace(_offer(price, price.gas * CALL_GAS_FACTOR, size, bounds), plain=plain)
 
 
+def smallest_deposit(ceiling: LaneTerms, gas_fee: int, rate_ppm: int) -> int:
+    """Return the amount from which a ceiling allows a fee; more than its capacity if none does."""
+    excess, spare_ppm = gas_fee - ceiling.fee_fixed, ceiling.fee_ppm - rate_ppm
+    if excess <= 0:
+        return 0
+    return ceil_div(excess * PPM, spare_ppm) if spare_ppm > 0 else ceiling.capacity + 1
+
+
 def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote) -> ServiceQuote:
     """Return the offer for a deposit of `size`, within the fee ceiling and limits of `bounds`."""
     ceiling, seconds = bounds.terms, bounds.seconds
@@ -207,12 +217,11 @@ def _offer(price: _Price, gas_fee: int, size: int, bounds: ServiceQuote) -> Serv
     fixed_fee = max(fixed_fee, min(size * _GAS_RESERVE_PPM // PPM, ceiling.fee_fixed))
     rate_ppm = min(ceil_div(rate_ppm * _OFFERED_FEE_PERCENT, 100), ceiling.fee_ppm)
     if fixed_fee > ceiling.fee_fixed:  # only a large deposit then stays below the ceiling
-        spare_ppm = ceiling.fee_ppm - rate_ppm
-        excess = (fixed_fee - ceiling.fee_fixed) * PPM
+        smallest = smallest_deposit(ceiling, fixed_fee, rate_ppm)
         reason = f"relayers ask {gas_fee} for gas, above fee_fixed = {ceiling.fee_fixed}"
-        if spare_ppm * capacity < excess:
+        if capacity < smallest:
             return ServiceQuote(replace(ceiling, fault=reason), seconds)
-        minimum = max(minimum, ceil_div(excess, spare_ppm))
+        minimum = max(minimum, smallest)
         warning = warning or f"{reason}, so the smallest deposit is larger"
     if price.is_lower_bound:
         warning = warning or "the relayers' rate is not known; the configured rate is offered"

@@ -168,6 +168,15 @@ class Across(DeployedBridge[AcrossDeployment]):
             fetch=fetch,
         )  # fmt: skip
 
+    def relayer_rate(self, terms: LaneTerms) -> int:
+        """Return the ppm of a quote that cannot pay for gas; 0 if no service reports them."""
+        return terms.fee_ppm if self._api.url else 0
+
+    def smallest_deposit(self, terms: LaneTerms, gas_fee: int) -> int:
+        """Return the smallest deposit at a quote's rate, if relayers ask a fee for gas."""
+        (fixed, ppm), rate_ppm = self._fee, self.relayer_rate(terms)
+        return fees.smallest_deposit(LaneTerms(fee_fixed=fixed, fee_ppm=ppm), gas_fee, rate_ppm)
+
     def sends(
         self, crossing: Crossing, amount: int, sender: bytes, recipient: bytes, terms: LaneTerms
     ) -> tuple[BridgeCall, ...]:

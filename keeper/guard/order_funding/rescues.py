@@ -162,6 +162,7 @@ def source_of(loan: LoanOrder, balances: Balances, seconds: int, *, for_fee: boo
         capacity=min(capacity, token.value) if order.action == OrderAction.REPAY else capacity,
         reserve="" if loan.is_sale else loan.watched.reserve,
         fixed_cost=gas_cost + token.value_of(limits.fee_fixed),
+        crash_surcharge=balances.crash_surcharge(chain, gas),
         cost_ppm=fee_ppm + (rehearsal.quote.cost_ppm if rehearsal.quote else 0),
         unusable=rehearsal.failure,
         limitation=view.limitation(asset, view.held),

@@ -19,6 +19,7 @@ from keeper.common.hashing import keccak
 from keeper.common.units import PPM, BlockNumber, ceil_div
 from keeper.guard.balances import Balances
 from keeper.guard.formatting import approx_dollars
+from keeper.guard.funding import crash_fill_fee, with_relayer_gas
 from keeper.guard.order_funding.rescues import (
     REHEARSED_DIVISORS,
     LoanOrder,
@@ -146,10 +147,21 @@ def source_of(
     arriving = amount_after_fees(terms, min(largest_amount(order, view), quote.capacity))
     # The receiving order first spends what the owner has there.
     room = min(receiver.view.allowance, receiver.capacity) - receiver.view.held
-    gas = balances.gas_cost(origin, _send_gas(bridged, balances))
-    gas += balances.gas_cost(
-        destination, balances.gas.largest(destination, CallKind.BRIDGE_DELIVERY)
+    steps = (
+        (origin, _send_gas(bridged, balances)),
+        (destination, balances.gas.largest(destination, CallKind.BRIDGE_DELIVERY)),
     )
+    gas = sum(balances.gas_cost(*step) for step in steps)
+    surcharge = sum(balances.crash_surcharge(*step) for step in steps)
+    if isinstance(route.bridge, Across):
+        source = with_relayer_gas(source, route.bridge, quote, asset, balances)
+        fee = crash_fill_fee(destination, asset, balances)
+        signed = asset.value_of(smallest_amount(order, fee, route.bridge.relayer_rate(terms)))
+        source = replace(
+            source,
+            crash_minimum=max(source.crash_minimum, signed),
+            minimum_advice=f"{source.minimum_advice}, and sign the order again",
+        )
     minimum = max(quote.min_amount, smallest_amount(order, terms.fee_fixed, terms.fee_ppm))
     lane = build_lane(route.bridge, route.crossing, terms)
     return replace(
@@ -159,6 +171,7 @@ def source_of(
         reserve=bridged.watched.reserve,
         destination=receiving.reserve,
         fixed_cost=gas + asset.value_of(terms.fee_fixed) + receiving.fixed_cost,
+        crash_surcharge=source.crash_surcharge + surcharge + receiving.crash_surcharge,
         cost_ppm=terms.fee_ppm + failure_ppm(lane) + receiving.cost_ppm,
         minimum=asset.value_of(minimum),
         threshold_ppm=receiving.threshold_ppm,
