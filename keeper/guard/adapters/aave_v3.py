@@ -9,6 +9,7 @@ A `BridgeCall` is any unsigned transaction. With `below_ppm`, a helper contract 
 the health factor is below that value.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -17,9 +18,13 @@ from itertools import islice
 from operator import or_
 from typing import Any
 
+import structlog
+import trio
+
 from keeper.bridges.port import BridgeCall
 from keeper.chain.port import Call, Chain, Log
 from keeper.common.abi import calldata, decode_output
+from keeper.common.errors import RemoteFault
 from keeper.common.legs import LegKind
 from keeper.common.units import PPM, symbol_text
 from keeper.guard import repay_helper
@@ -32,8 +37,12 @@ from keeper.venues.aave_v3.section import AaveSpec
 from keeper.venues.tokens import decode_symbol, price_read, symbol_read
 from keeper.venues.uniswap_v3 import Dex
 
+log = structlog.get_logger(__name__)
+
 CACHE_S = 3_600
 """The lifetime of cached holdings."""
+RELOAD_TIMEOUT_S, RELOAD_RETRY_S = 8.0, 60
+"""How long a reading waits for the reload of a usable cache, and when a failed one is repeated."""
 TOLERANCE_DIVISOR = 2_000
 """Cached holdings may differ from the pool's totals by one part in this many, for interest."""
 QUICK_RELOADS = 3
@@ -95,12 +104,27 @@ class AaveMarket:
     async def refresh(self, owners: Sequence[bytes], now_s: int) -> bool:
         """Load the reserves and the holdings that are missing or outdated.
 
-        The caches change only after the last request, so a failure leaves them consistent.
+        If the hourly reload fails, the caches stay in use, because every reading checks them.
         """
-        expired = self._reserves_loaded_s is None or abs(now_s - self._reserves_loaded_s) >= CACHE_S
-        due = [o for o in owners if expired or o not in self._holdings or o in self._outdated]
-        if not due and not expired:
-            return False
+        if self._reserves_loaded_s is None:
+            await self._update(owners, now_s, expired=True)
+            return True
+        due = [owner for owner in owners if owner not in self._holdings or owner in self._outdated]
+        if abs(now_s - self._reserves_loaded_s) >= CACHE_S:
+            self._reserves_loaded_s, cause = now_s - CACHE_S + RELOAD_RETRY_S, "it took too long"
+            try:
+                with trio.move_on_after(math.inf if due else RELOAD_TIMEOUT_S):
+                    await self._update(owners, now_s, expired=True)
+                    return True
+            except (RemoteFault, ValueError) as error:
+                cause = str(error)
+            log.warning("guard_reserves_not_reloaded", chain=self.chain.id, error=cause)
+        if due:
+            await self._update(due, now_s, expired=False)
+        return bool(due)
+
+    async def _update(self, due: Sequence[bytes], now_s: int, *, expired: bool) -> None:
+        """Change the caches only after the last request, so a failure leaves them consistent."""
         pool = (
             await read_reserves(self.chain, self._all_reserves, self._tokens)
             if expired
@@ -125,7 +149,6 @@ class AaveMarket:
                 aave_v3.account_data_read(pool, owner),
                 aave_v3.configuration_reads(pool, owner)[0],
             )
-        return True
 
     async def _load(self, pool: aave_v3.AaveDeployment, owners: Sequence[bytes]) -> list[_Holdings]:
         """Read which reserves and which eMode each owner uses, and then their terms and amounts."""

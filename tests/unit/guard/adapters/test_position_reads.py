@@ -3,13 +3,16 @@
 from typing import Any
 
 import pytest
+import trio
 from eth_abi.abi import encode
 
 from keeper.chain.port import BlockRef, Call, Header, Simulation
 from keeper.common.abi import word
+from keeper.common.errors import RemoteFault
 from keeper.common.hashing import keccak
+from keeper.common.reasons import Reason
 from keeper.common.units import BlockNumber, ChainId, Timestamp, Wei
-from keeper.guard.adapters.aave_v3 import CACHE_S, AaveMarket
+from keeper.guard.adapters.aave_v3 import CACHE_S, RELOAD_RETRY_S, AaveMarket
 from keeper.guard.adapters.morpho_blue import MorphoMarket
 from keeper.guard.market import read_outputs, read_position
 from keeper.venues.aave_v3.calls import ACTIVE, PAUSED, AaveDeployment
@@ -129,3 +132,25 @@ async def test_a_morpho_position_without_a_price_is_an_error_and_not_a_danger(pr
     spec = MorphoSpec(morpho.BLUE, morpho.PRICES, morpho.COIN, b"", morpho.DEX)
     with pytest.raises(ValueError, match="no price"):
         await read_position(MorphoMarket(chain, spec, morpho.MARKET), morpho.WHO)
+
+
+@pytest.mark.parametrize("delay_s", [0, 3_600])
+async def test_a_failed_hourly_reload_leaves_the_cache_in_use(
+    autojump_clock: Any, delay_s: int
+) -> None:
+    chain: Any = Chain(ACTIVE, 0)
+    market = AaveMarket(chain, AaveDeployment(CHAIN, POOL, DATA, ORACLE), (), word(WETH))
+    position, calls = await read_position(market, OWNER), chain.calls
+
+    async def fail(*_: Any) -> None:
+        await trio.sleep(delay_s)
+        raise RemoteFault("endpoint", Reason.MALFORMED)
+
+    chain.calls = fail
+    with trio.fail_after(10):
+        assert not await market.refresh([OWNER], NOW_S + CACHE_S)
+    chain.calls = calls
+    assert not await market.refresh([OWNER], NOW_S + CACHE_S + 1)
+    outputs = await read_outputs(chain, market.reads([OWNER]))
+    assert market.positions([OWNER], outputs, NOW_S) == [position]
+    assert await market.refresh([OWNER], NOW_S + CACHE_S + RELOAD_RETRY_S)
