@@ -118,7 +118,13 @@ class BaseNode(ABC):
         return self.venues.status()
 
     async def _report_liveness(self) -> None:
-        await report_liveness(self.config.notify, self.guard, self.dashboard.name, self.health)
+        await report_liveness(
+            self.config.notify,
+            self.guard,
+            self.dashboard.name,
+            self.health,
+            self._notifier.note_heartbeat,
+        )
 
     def _light_client(self, chain: ChainId) -> "LightClientService":
         from keeper.chain.light_client.service import light_client_of  # only if one is configured

@@ -4,6 +4,7 @@ alert change ─▶ one outbox per receiver ─▶ thread: Apprise ─▶ Telegr
                                                    ├─ not delivered ─▶ retry for ten minutes
                                                    └─ no answer ─────▶ at most five copies
 
+The message of an alert that still applies is retried beyond these limits.
 A failing receiver does not delay the others or cause duplicates for them. A failing message does
 not hold up a newer one, and one about an alert is not repeated after one that contradicts it.
 """
@@ -34,12 +35,15 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 MAX_QUEUED_MESSAGES = 64
-"""Messages queued for an unresponsive service. More would flood the reader when it recovers."""
+"""Messages queued for an unresponsive service. More would flood the reader when it recovers.
+As many critical ones are queued on top of the others."""
 FIRST_RETRY_S, MAX_RETRY_S, GIVE_UP_S = 5.0, 15.0, 600.0
 """After a certain failure, the retry delay doubles up to a limit, so that a warning arrives soon
 after an outage ends."""
 UNANSWERED_RETRIES_S = (20.0, 20.0, 20.0, 300.0)
 """The delays after attempts without an answer. They are few, because each may deliver a copy."""
+UNANSWERED_CRITICAL_S = 3_600.0
+"""The delay between further copies while a critical alert applies."""
 FAILURES_PER_ROUND = 2
 """After this many failures the receiver is taken to be down, and only new messages are tried."""
 _CONNECT_ERRORS = frozenset({"MaxRetryError", "ConnectionRefusedError", "gaierror"})
@@ -99,12 +103,18 @@ class MessageOutcome(Enum):
 
 @dataclass(slots=True, eq=False)
 class _Message:
-    """A message for one receiver. `alert` is the key of its alert, if it has one."""
+    """A message for one receiver. `alert` is the key of its alert, if it has one.
+
+    `applies` means that it raises an alert which has not ended. `is_overdue` means that its usual
+    retries are used up.
+    """
 
     title: str
     body: str
     level: str
     alert: str
+    applies: bool = False
+    is_overdue: bool = False
     attempts: int = 0
     unanswered: int = 0
     due_at: float = -math.inf
@@ -116,10 +126,11 @@ class _Message:
         return bool(self.alert and older.alert) and (self.alert == older.alert or has_all_clear)
 
     def reschedule(self, delivery: MessageOutcome, now: float) -> None:
-        """Record a failed attempt. The message is given up if it is then due after `give_up_at`."""
-        delay_s = min(FIRST_RETRY_S * 2**self.attempts, MAX_RETRY_S)
+        """Record a failed attempt. The message is overdue if it is then due after `give_up_at`."""
+        delay_s = min(FIRST_RETRY_S * 2 ** min(self.attempts, 8), MAX_RETRY_S)
         if delivery is MessageOutcome.UNKNOWN:
-            delay_s = (*UNANSWERED_RETRIES_S, math.inf)[self.unanswered]
+            last_s = UNANSWERED_CRITICAL_S if self.level == LEVELS[Urgency.ACT] else math.inf
+            delay_s = (*UNANSWERED_RETRIES_S[self.unanswered :], last_s)[0]
             self.unanswered += 1
         self.attempts += 1
         self.due_at, self.give_up_at = now + delay_s, min(self.give_up_at, now + GIVE_UP_S)
@@ -146,6 +157,7 @@ class Notifier:
         self._outboxes = {url: _Outbox() for url in settings.urls}
         self._errors: dict[str, str] = {}
         """By URL, why a receiver gets no messages. Only a message that it accepts clears that."""
+        self._heartbeat_error = ""
         self._sent = metrics.counter(
             "keeper_messages_total",
             "Notifications to each receiver, by outcome.",
@@ -157,27 +169,49 @@ class Notifier:
         state = change.alert.definition.urgency
         all_clear = isinstance(change, AlertResolved) and not change.remaining
         level = "success" if all_clear else LEVELS.get(state, "info")
-        self.announce(*text_of(name, change), state, level, change.alert.key)
+        for outbox in self._outboxes.values():
+            for message in outbox.messages:
+                message.applies &= message.alert != change.alert.key
+        applies = isinstance(change, AlertRaised) and state in LEVELS
+        self.announce(*text_of(name, change), state, level, change.alert.key, applies=applies)
 
     def announce(
-        self, title: str, body: str, urgency: Urgency, level: str = "", alert: str = ""
+        self,
+        title: str,
+        body: str,
+        urgency: Urgency,
+        level: str = "",
+        alert: str = "",
+        *,
+        applies: bool = False,
     ) -> None:
         """Queue a message, unless it is less urgent than the receivers asked for."""
         if BY_URGENCY.index(urgency) > BY_URGENCY.index(self._min_urgency):
             return
         level = level or LEVELS.get(urgency, "info")
         for outbox in self._outboxes.values():
-            if len(outbox.messages) < MAX_QUEUED_MESSAGES:
-                outbox.messages.append(_Message(title, body, level, alert))
+            queued = outbox.messages
+            if level == LEVELS[Urgency.ACT]:
+                queued = [message for message in queued if message.level == level]
+            if len(queued) < MAX_QUEUED_MESSAGES:
+                outbox.messages.append(_Message(title, body, level, alert, applies))
                 outbox.added.set()
             else:
                 self._sent.labels("dropped").inc()
 
+    def note_heartbeat(self, error: str) -> None:
+        """Record why the heartbeat keeps failing, or an empty string after a success."""
+        self._heartbeat_error = error
+
     def active_alerts(self) -> list[Alert]:
-        """Return an alert if a receiver is invalid, or has lost its last message."""
+        """Return an alert if a receiver is invalid or loses messages, or the heartbeat fails."""
         step = Remedy("Correct [notify] in keeper.toml, and test it:", "keeper notify test")
-        cause = "; ".join(dict.fromkeys(self._errors.values()))
-        return [Alert("notify", "", cause, (step,))] if cause else []
+        steps = dict.fromkeys(self._errors.values(), step)
+        if self._heartbeat_error:
+            cause = f"requests to the heartbeat URL keep failing ({self._heartbeat_error})"
+            steps[cause] = Remedy("Check heartbeat under [notify] in keeper.toml.")
+        remedies = tuple(dict.fromkeys(steps.values()))
+        return [Alert("notify", "", "; ".join(steps), remedies)] if steps else []
 
     async def run(self) -> None:
         """Send until cancelled. An invalid receiver is reported, and the others are served."""
@@ -212,8 +246,10 @@ class Notifier:
             else:
                 failures += 1
             if message.due_at > message.give_up_at:
-                messages.remove(message)
-                self._give_up(url, message)
+                if not message.is_overdue:
+                    self._report_overdue(url, message)
+                if not message.applies or message.due_at == math.inf:
+                    messages.remove(message)
 
     async def _attempt(self, url: str, message: _Message, messages: list[_Message]) -> bool:
         """Send one of a receiver's messages, and return whether it was accepted."""
@@ -232,8 +268,8 @@ class Notifier:
         self._errors.pop(url, None)
         return True
 
-    def _give_up(self, url: str, message: _Message) -> None:
-        receiver = receiver_name(url)
+    def _report_overdue(self, url: str, message: _Message) -> None:
+        message.is_overdue, receiver = True, receiver_name(url)
         self._sent.labels("lost").inc()
         self._errors[url] = f"the receiver {receiver} " + (
             "did not confirm a message, which may not have arrived"

@@ -5,11 +5,13 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from keeper.common.metrics import Metrics
 from keeper.guard.planner import Shortage
 from keeper.guard.protection import AccountProtection, ProtectionState
 from keeper.guard.status import readiness
 from keeper.node.api.status import Health
 from keeper.node.monitoring import heartbeat
+from keeper.node.monitoring.notifier import Notifier
 from keeper.settings.sections import Notify
 
 UNPROTECTED = ProtectionState.UNPROTECTED
@@ -40,7 +42,7 @@ async def test_the_heartbeat_follows_the_readiness(
     health = Health((*reasons, *readiness([account])[0]))
     settings = Notify(heartbeat="http://127.0.0.1:1/alive")
     with trio.move_on_after(150):
-        await heartbeat.report_liveness(settings, None, str, lambda: health)
+        await heartbeat.report_liveness(settings, None, str, lambda: health, str)
     assert len(requests) == beats
 
 
@@ -56,5 +58,23 @@ async def test_a_failure_between_two_heartbeats_leaves_a_gap(autojump_clock, mon
 
     monkeypatch.setattr(heartbeat, "request", request)
     with trio.move_on_after(170):
-        await heartbeat.report_liveness(Notify(heartbeat="http://127.0.0.1:1"), None, str, health)
+        await heartbeat.report_liveness(
+            Notify(heartbeat="http://127.0.0.1:1"), None, str, health, str
+        )
     assert beats == [0, 100, 160]
+
+
+async def test_a_refused_heartbeat_raises_an_alert_until_a_success(autojump_clock, monkeypatch):
+    settings, causes = Notify(heartbeat="http://127.0.0.1:1/SECRET"), []
+    notifier, statuses = Notifier(settings, Metrics()), iter((404, 404, 404, 200, 200))
+
+    async def request(method, url):
+        causes.append([alert.cause for alert in notifier.active_alerts()])
+        return SimpleNamespace(status=next(statuses))
+
+    monkeypatch.setattr(heartbeat, "request", request)
+    with trio.move_on_after(250):
+        await heartbeat.report_liveness(
+            settings, None, str, lambda: Health(()), notifier.note_heartbeat
+        )
+    assert causes == [[], [], [], ["requests to the heartbeat URL keep failing (HTTP 404)"], []]

@@ -83,7 +83,7 @@ async def test_a_failing_receiver_neither_delays_nor_duplicates_messages_to_othe
 
 @pytest.mark.parametrize(
     ("failure", "outage_s", "late_s"),
-    [(MessageOutcome.FAILED, outage_s, 16) for outage_s in (20, 80, 400)]
+    [(MessageOutcome.FAILED, outage_s, 16) for outage_s in (20, 80, 400, 1_300)]
     + [(MessageOutcome.UNKNOWN, outage_s, 30) for outage_s in (5, 30, 60)],
 )
 async def test_messages_arrive_soon_after_an_outage(
@@ -161,3 +161,19 @@ async def test_a_mistyped_url_is_reported_without_its_token(url, caplog):
     (alert,) = messenger.active_alerts()
     assert "not a supported notification URL" in alert.cause
     assert "SECRET" not in f"{alert} {logs} {caplog.text}"
+
+
+@pytest.mark.parametrize(
+    ("failure", "late_s"), [(MessageOutcome.FAILED, 16), (MessageOutcome.UNKNOWN, 3_610)]
+)
+async def test_only_an_alert_that_still_applies_outlasts_a_long_outage(
+    autojump_clock, running, failure, late_s
+):
+    async with running(down_until(18_000, failure)) as (sender, tried):
+        sender.notify("K", AlertRaised(DISK))
+        sender.notify("K", AlertRaised(GAS))
+        await trio.sleep(2_000)
+        sender.notify("K", AlertResolved(GAS, (DISK,)))
+        await trio.sleep(16_000 + late_s)
+    assert accepted(tried) == titles(AlertRaised(DISK))
+    assert not sender.active_alerts()
