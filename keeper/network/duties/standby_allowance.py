@@ -3,7 +3,8 @@
 Anyone can cause these decisions cheaply, with false fills on another chain or with dust locks. A
 member therefore relays only a fixed number a day for others. Every keeper, also outside the
 committee, relays its own claims without that limit, so a flood that uses it up holds back none of
-them once it is decided.
+them once it is decided. The withdrawals of orders that a member has served have a reserved part of
+its allowance, which locks without a duty cannot use up.
 """
 
 from collections.abc import Callable
@@ -17,6 +18,8 @@ from p2p.scoring import PeerRateLimiter
 DAILY_RELAYS = {STANDBY_CLAIM.name: 24, STANDBY_WITHDRAWAL.name: 48}
 """Decisions that a member relays for others on one chain in a day, and the most that it saves up.
 One member's withdrawals match the 45 a day at which 4,096 orders of 90 days end."""
+RESERVED_WITHDRAWALS = 16
+"""The saved allowance that only served orders may use. It refills before the rest does."""
 
 
 class StandbyAllowance:
@@ -25,14 +28,16 @@ class StandbyAllowance:
     Args:
         is_mine: whether this keeper has earned the claim of an order and a payee.
         has_spare_gas: whether a transaction on a chain leaves the gas for this keeper's duties.
+        has_served: whether this keeper has filled an order, or has had a duty for it.
     """
 
     def __init__(
         self,
         is_mine: Callable[[object, object], bool] = lambda *_: False,
         has_spare_gas: Callable[[ChainId], bool] = lambda _: True,
+        has_served: Callable[[object], bool] = lambda _: False,
     ) -> None:
-        self._is_mine, self._has_spare_gas = is_mine, has_spare_gas
+        self._is_mine, self._has_spare_gas, self._has_served = is_mine, has_spare_gas, has_served
         self._left: dict[tuple[ChainId, str], PeerRateLimiter] = {}
 
     def is_own(self, decision: Decision) -> bool:
@@ -41,7 +46,10 @@ class StandbyAllowance:
 
     def refusal(self, decision: Decision, now: float) -> str:
         """Return why this keeper must not pay for a standby decision now, or ""."""
-        if not self.is_own(decision) and self._limiter(decision).seconds_until_available(now):
+        limiter, needed = self._limiter(decision), 1
+        if decision.kind == STANDBY_WITHDRAWAL.name and not self._has_served(decision.fields[0]):
+            needed += RESERVED_WITHDRAWALS
+        if not self.is_own(decision) and limiter.seconds_until_available(now, needed):
             return f"a member relays only {DAILY_RELAYS[decision.kind]} a day for others"
         return "" if self._has_spare_gas(decision.chain) else "this keeper's duties need its gas"
 

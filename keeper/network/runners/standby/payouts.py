@@ -24,6 +24,9 @@ from keeper.transactions.executor import Executor
 from keeper.transactions.profiles import VAULT_UPKEEP_PROFILE
 
 CHECK_S = 600.0
+QUICK_CHECK_S, QUICK_CHECKS = 15.0, 12
+"""After a lock of shares has changed, so many checks follow at this interval. A single one could
+fail, or read a lagging node."""
 MAX_RETRIES = 8
 """Payouts that one check tries on each chain. Each attempt costs ten calls."""
 _TABLE = "CREATE TABLE standby_payers (id BLOB PRIMARY KEY, chain INTEGER NOT NULL) WITHOUT ROWID"
@@ -61,17 +64,33 @@ class StandbyPayouts:
             with suppress(StoreBlockedError), self._store.cached() as rows:
                 rows.executemany("INSERT OR IGNORE INTO standby_payers VALUES (?, ?)", new)
 
+    def has_served(self, order: object) -> bool:
+        """Return whether this keeper has filled an order, or has had a duty for it."""
+        return order in self._orders
+
     def is_expected(self, order: object, payee: object) -> bool:
         """Return whether a claim is for this keeper's own work. Anyone can name it as a payee."""
-        return payee == self._payee and order in self._orders
+        return payee == self._payee and self.has_served(order)
 
     async def run(self) -> None:
         """Check and collect until cancelled."""
+        seen: dict[bytes, tuple[int, int]] = {}
+        quick_checks, due_at = 0, trio.current_time() + CHECK_S
         while True:
-            await trio.sleep(CHECK_S)
+            await trio.sleep_until(min(due_at, trio.current_time() + QUICK_CHECK_S))
+            if (claims := self._claims_of_shares()) != seen:
+                seen, quick_checks = claims, QUICK_CHECKS
+            if not quick_checks and trio.current_time() < due_at:
+                continue
+            quick_checks, due_at = max(quick_checks - 1, 0), trio.current_time() + CHECK_S
             for chain in self._contracts:
                 with suppress(RemoteFault, StoreBlockedError):
                     await self._check(chain)
+
+    def _claims_of_shares(self) -> dict[bytes, tuple[int, int]]:
+        """Return this payee's final claims on each open lock of shares that may pay it."""
+        orders = filter(None, map(self._known.book.get, self._orders))
+        return {one.id: one.claimed(self._payee) for one in orders if one.terms.holds_shares}
 
     async def _check(self, chain: ChainId) -> None:
         watcher, contract = self._watchers[chain], self._contracts[chain]

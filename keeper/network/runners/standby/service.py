@@ -84,7 +84,9 @@ class StandbyService:
                 chain.before_fill = self._expect_payout
         contracts = {at: chain.contract for at, chain in self.chains.items()}
         self.payouts = StandbyPayouts(contracts, watchers, self.known, executor, store, account)
-        self.allowance = StandbyAllowance(self.payouts.is_expected, self._has_gas_to_relay)
+        self.allowance = StandbyAllowance(
+            self.payouts.is_expected, self._has_gas_to_relay, self.payouts.has_served
+        )
         self._selected_for: object = None
         self._policy: object = None
         self._own: list[DutyAward] = []

@@ -407,6 +407,21 @@ async def test_a_flood_of_standby_decisions_costs_a_member_only_its_allowance(au
     assert chain.most == 1
 
 
+def test_dust_locks_leave_allowance_for_the_withdrawals_of_served_orders():
+    dust, served = (
+        Decision("StandbyWithdrawal", CHAIN, VAULT, order, order, (order, 0), expiry=900)
+        for order in (keccak(b"dust"), keccak(b"served"))
+    )
+    allowance, sent = StandbyAllowance(has_served=lambda order: order == served.key), Counter()
+    for decision in (dust, served):
+        while not allowance.refusal(decision, 0):
+            allowance.charge(decision, 0)
+            sent[decision.key] += 1
+    assert sent == {dust.key: 32, served.key: 16}
+    assert allowance.refusal(dust, 3_600)
+    assert not allowance.refusal(served, 3_600)
+
+
 async def test_a_claim_that_another_member_has_relayed_uses_no_allowance(autojump_clock):
     class Done(Chain):
         async def submit(self, request, wait_for_finality):

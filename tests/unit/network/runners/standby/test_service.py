@@ -30,7 +30,7 @@ from keeper.guard.position import Position, TokenPosition
 from keeper.network.runners.auction.bidder import Bidder
 from keeper.network.runners.standby.bids import MAX_OFFERS, PERIOD_MS, DutyBidder, max_duties
 from keeper.network.runners.standby.loan_chain import POLL_S
-from keeper.network.runners.standby.payouts import CHECK_S
+from keeper.network.runners.standby.payouts import CHECK_S, QUICK_CHECK_S
 from keeper.network.runners.standby.service import StandbyService
 from keeper.network.status.standby import StandbyReport
 from keeper.node.dashboard.event_log import EventLog
@@ -510,6 +510,21 @@ async def test_a_refused_payout_is_reported_and_collected_after_its_lock_has_clo
         rig.reads = 0
         await trio.sleep(CHECK_S)
         assert not rig.reads
+
+
+async def test_shares_are_collected_soon_even_if_the_first_checks_fail(autojump_clock):
+    rig = Rig()
+    order = rig.duty(rig.me, token=b"s" * 20)
+    async with rig.running():
+        await trio.sleep(CHECK_S / 2)
+        rig.env.cancel(order)
+        rig.env.settle()
+        rig.publish()
+        rig.unpaid, rig.is_down = USD, True
+        await trio.sleep(60)
+        rig.is_down = False
+        await trio.sleep(2 * QUICK_CHECK_S)
+        assert not rig.unpaid
 
 
 async def test_a_payout_is_expected_from_the_send_until_the_chain_closes_the_lock(autojump_clock):
