@@ -32,6 +32,7 @@ STORIES = {
     "trader": "trader:Trader",
     "rich-trader": "trader:RichTrader",
     "duty": "duty:OnDuty",
+    "duty-settlement": "duty_settlement:DutySettlement",
     "standby-lock": "standby_commands:LockUsdc",
     "standby-shares": "standby_commands:LockShares",
     "standby-show": "standby_commands:Show",

@@ -87,6 +87,7 @@ class OnDuty(Story):
             f'pool = "{aave.pool.address}"\ndata = "{aave.data_provider.address}"\n'
             f'oracle = "{aave.oracle.address}"\ncoin = "WETH"\n'
         )
+        await self.deploy_more(usdc)
         self._keeper = await join(world, cluster, dict.fromkeys(NAMES.values(), self.rules))
         self._hub, self.chain = world.chains
         self._mint(0, bytes.fromhex(self._owner[2:]), 1_000_000)
@@ -95,6 +96,9 @@ class OnDuty(Story):
         self._price = self._lowest_price = float(CALM_PRICE)
         self._orders: list[StandbyTerms] = []
         self._account, self._was_requested = b"", False
+
+    async def deploy_more(self, usdc: Contract) -> None:
+        """Add a subclass's contracts and settings, given the USDC of the loans' chain."""
 
     def _mint(self, at: int, account: bytes, dollars: int) -> None:
         chain, token = (self._hub, self.chain)[at], _hex(self._usdc[at])
@@ -110,19 +114,26 @@ class OnDuty(Story):
         send, usdc = self.chain.send, self._usdc[1]
         send(self._admin, pool.address, supply, self._weth.raw, COLLATERAL * ETHER, borrower, 0)
         send(_hex(borrower), pool.address, borrow, usdc, debt * USD, 2, 0, borrower)
-        now = int(clock.now())
-        terms = StandbyTerms(
+        self.lock(self.terms(borrower, budget, below_ppm))
+        if len(self._orders) % LOANS_PER_BLOCK == 0:
+            await trio.sleep(self.rules.block_ms / 1000)
+
+    def terms(self, borrower: bytes, budget: int, below_ppm: int = BELOW_PPM) -> StandbyTerms:
+        """Return the terms for a loan at Aave. The budget is dollars."""
+        now, pool, usdc = int(clock.now()), self._aave.pool, self._usdc[1]
+        return StandbyTerms(
             bytes.fromhex(self._owner[2:]), self._hub.id, self._usdc[0], self._usdc[0],
             self.chain.id, pool.raw, borrower, bytes(32), usdc, below_ppm,
             max(TARGET_PPM, below_ppm + 100_000), budget * USD, minimum=budget * USD // 10,
             fee_ppm=3_000, premium=budget * USD // 1_000, penalty=0, window=self.window_s,
             until=now + 3 * standby.DAY_S,
         )  # fmt: skip
-        lock = standby.lock_data(terms, terms.required_value(now))
+
+    def lock(self, terms: StandbyTerms) -> None:
+        """Lock the owner's funds for an order."""
+        lock = standby.lock_data(terms, terms.required_value(int(clock.now())))
         self._hub.send(self._owner, self._contracts[0], "0x" + lock.hex())
         self._orders.append(terms)
-        if len(self._orders) % LOANS_PER_BLOCK == 0:
-            await trio.sleep(self.rules.block_ms / 1000)
 
     async def until_on_duty(self, world: World) -> None:
         """Wait until the keeper is ready, and has begun as many duties as it takes."""
@@ -207,12 +218,15 @@ class OnDuty(Story):
         self.chain.send(*pause, self._usdc[1], False)
 
     async def _inventory_leaves(self, world: World, fault: Fault) -> None:
-        """Take the inventory away for a while. `Standby` moves it, so that no nonce is used."""
         dollars = self._dollars(1, self._account) // USD
-        move = "transferFrom(address,address,uint256)", self._account, _ELSEWHERE, dollars * USD
-        self.chain.send(self._contracts[1], _hex(self._usdc[1]), *move)
+        self.take_inventory(dollars)
         await trio.sleep(fault.lasts_s or BRIEF_S)
         self._mint(1, self._account, dollars)
+
+    def take_inventory(self, dollars: int) -> None:
+        """Take inventory away. `Standby` moves it, so that no nonce is used."""
+        move = "transferFrom(address,address,uint256)", self._account, _ELSEWHERE, dollars * USD
+        self.chain.send(self._contracts[1], _hex(self._usdc[1]), *move)
 
     def _dollars(self, at: int, account: bytes) -> int:
         chain, token = (self._hub, self.chain)[at], _hex(self._usdc[at])
