@@ -26,7 +26,7 @@ MAX_HALVINGS = 6
 """Bounds the search for the part of a position whose closing lowers a scenario's loss."""
 
 
-class Close(NamedTuple):
+class PositionClose(NamedTuple):
     """A size to close, and the share of its value that the account pays for that."""
 
     size: int
@@ -76,7 +76,7 @@ class ClosePlan:
         rules: LiquidationParameters,
         legs: Sequence[Leg],
         margin: AccountMargin,
-        awarded: Mapping[int, Close],
+        awarded: Mapping[int, PositionClose],
     ) -> None:
         self._engine, self._rules, self._actual = engine, rules, margin
         self._legs = list(legs)
@@ -93,7 +93,7 @@ class ClosePlan:
         self._sizes: dict[int, int] = {}
         self._allowed: dict[int, int] = {}  # the sizes that may still be closed
 
-    def closes(self, limits: Mapping[int, int | None], max_legs: int) -> dict[int, Close]:
+    def closes(self, limits: Mapping[int, int | None], max_legs: int) -> dict[int, PositionClose]:
         """Return index → close for at most `max_legs` positions. Call it once.
 
         Args:
@@ -111,7 +111,9 @@ class ClosePlan:
         for pair in sorted(self._hedges(), key=self._hedged_value, reverse=True) if unwinds else ():
             if len({*self._sizes, *pair}) <= max_legs and not self._net_is_enough():
                 self._close_hedge(pair)
-        return {index: Close(size, self._bonus(index)) for index, size in self._sizes.items()}
+        return {
+            index: PositionClose(size, self._bonus(index)) for index, size in self._sizes.items()
+        }
 
     # --- net exposure
 

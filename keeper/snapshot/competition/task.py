@@ -34,8 +34,8 @@ from keeper.settings.network import GENERATION_2
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.breaker_levels import stopped
 from keeper.snapshot.competition.close_plan import (
-    Close,
     ClosePlan,
+    PositionClose,
     after_close,
     notional_of,
     shortfall_basis,
@@ -137,7 +137,7 @@ def required_closes(
     context: Context,
     engine: Engine,
     windows: Mapping[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, Close],
+    awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
 ) -> list[RequiredClose]:
     """Return the parts of positions that must be closed now, riskiest first.
@@ -221,7 +221,7 @@ def _account_closes(
     account: bytes,
     markets: AbstractSet[Market],
     capacity_left: dict[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, Close],
+    awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
 ) -> Iterator[RequiredClose]:
     """Yield the closes that make one account healthy, and deduct them from `capacity_left`."""
@@ -258,7 +258,7 @@ def _closes_before_rule_set_3(
     account: bytes,
     markets: AbstractSet[Market],
     capacity_left: dict[tuple[ChainId, bytes], int],
-    awarded: Mapping[Target, Close],
+    awarded: Mapping[Target, PositionClose],
     max_value: Callable[[Target], int | None],
 ) -> Iterator[RequiredClose]:
     """Like `_account_closes`, but judge each leg as a whole, which closes too much of a hedge."""

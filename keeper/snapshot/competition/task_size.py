@@ -9,7 +9,7 @@ from keeper.snapshot import clock
 from keeper.snapshot.bounds import free_slots
 from keeper.snapshot.breaker_levels import slowed
 from keeper.snapshot.competition.bond import FreeBonds
-from keeper.snapshot.competition.close_plan import Close
+from keeper.snapshot.competition.close_plan import PositionClose
 from keeper.snapshot.competition.state import AwardState, OpenAward
 from keeper.snapshot.competition.task import LiquidationTask, make_task, required_closes
 from keeper.snapshot.decisions import Context
@@ -35,7 +35,8 @@ class TaskSizer:
         An old one keeps its id, and its reserve never rises: a bid that reached it stays valid.
         """
         awarded = {
-            award.task.target: Close(award.task.size, award.task.bonus_ppm) for award in awards
+            award.task.target: PositionClose(award.task.size, award.task.bonus_ppm)
+            for award in awards
         }
         previous = {task.target: task for task in self.before.tasks}
         ages = self.context.rule_set >= 3 and bool(previous) and not self._is_saturated(free_bonds)

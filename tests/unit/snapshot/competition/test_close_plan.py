@@ -12,7 +12,12 @@ from keeper.margin.engine import AccountMargin, Engine
 from keeper.margin.liquidation import bonus_ppm
 from keeper.margin.marks import Marks
 from keeper.settings.parameters import Parameters
-from keeper.snapshot.competition.close_plan import Close, ClosePlan, after_close, notional_of
+from keeper.snapshot.competition.close_plan import (
+    ClosePlan,
+    PositionClose,
+    after_close,
+    notional_of,
+)
 from keeper.snapshot.competition.standing_bids import standing_tasks
 from tests.support.clearing_model import (
     BTC,
@@ -79,7 +84,7 @@ class Account:
         )
         return self.engine.margin(self.engine.rows(legs))
 
-    def closes(self, limits=None, awarded=None) -> dict[int, Close]:
+    def closes(self, limits=None, awarded=None) -> dict[int, PositionClose]:
         plan = ClosePlan(self.engine, RULES, self.legs, self.margin, awarded or {})
         return plan.closes(limits or self.limits, 4)
 
@@ -91,7 +96,7 @@ class Account:
         for shares in product(range(7), repeat=len(self.limits)):
             if sum(shares) in (1, 3, 6):
                 closes = {
-                    at: Close(
+                    at: PositionClose(
                         min(abs(leg.size), value * share * 100 * UNIT // (6 * PRICES[leg.market])),
                         bonus,
                     )
