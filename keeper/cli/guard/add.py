@@ -36,7 +36,7 @@ from keeper.cli.guard.order_renewal import (
     kept_options,
     option_of,
 )
-from keeper.cli.guard.order_setup import grant_orders, plan_orders
+from keeper.cli.guard.order_setup import draft_file, grant_orders, plan_orders
 from keeper.cli.guard.owner_wallet import DEFAULT_PORT, PANEL, Browser, KeyFile, OwnerWallet, Port
 from keeper.common.errors import ConfigError, LocalError, UnreachableError
 from keeper.common.text import printable
@@ -266,6 +266,8 @@ def add(
         rows = [("owner's funds", ": ".join(row)) for row in plan.funds_rows()] + [("to do", sign)]
         first_step = sum(name != "to do" for name, _ in reports[-1])
         reports[-1][first_step:first_step] = rows
+    if plan and plan.orders:  # until here, an interrupted command resumes with the same orders
+        draft_file(guard, owner).unlink(missing_ok=True)
     report.print_reports(reports, as_json=as_json)
 
 

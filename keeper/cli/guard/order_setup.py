@@ -2,7 +2,7 @@
 
     funds on all chains ─▶ orders (order_plan.py) ─▶ draft file ─▶ requests (order_requests.py)
 
-The draft file keeps the orders until all requests are done. A repeated command with the same
+The draft file keeps the orders until the command has ended. A repeated command with the same
 options therefore asks for the same orders, for which a Safe's other owners may need days.
 """
 
@@ -300,14 +300,23 @@ def grant_orders(
         for account, order in _replaced(plan, store):  # it is not cancelled: another loan uses it
             store.remove_signed(account, digest(order))
         if publish:
-            _publish(guard, store, [planned.order for planned in plan.orders])
-    draft.unlink(missing_ok=True)
+            _publish(guard, store, draft, [planned.order for planned in plan.orders])
     return True
 
 
 def draft_file(guard: GuardContext, owner: bytes) -> Path:
     """Return where the orders of an owner's unfinished set-up are kept."""
     return guard.settings.home / f"orders-{owner.hex()}.json"
+
+
+def _read_draft(path: Path) -> dict[str, Order]:
+    with suppress(OSError, ValueError, AttributeError, TypeError):  # a damaged draft is replaced
+        return {key: loads(text).order for key, text in json.loads(path.read_bytes()).items()}
+    return {}
+
+
+def _write_draft(path: Path, draft: Mapping[str, Order]) -> None:
+    path.write_text(json.dumps({key: dumps(SignedProtectOrder(one)) for key, one in draft.items()}))
 
 
 def _drafted(path: Path, plan: OrderPlan) -> list[PlannedOrder]:
@@ -318,9 +327,7 @@ def _drafted(path: Path, plan: OrderPlan) -> list[PlannedOrder]:
         parts = planned.account, planner.options, terms.epoch, terms.funds.approved_token
         return f"{planned.account.venue}\n{order_text.order_title(planned)} {parts}"
 
-    earlier: dict[str, Order] = {}
-    with suppress(OSError, ValueError, AttributeError, TypeError):  # a damaged draft is replaced
-        earlier = {key: loads(text).order for key, text in json.loads(path.read_bytes()).items()}
+    earlier = _read_draft(path)
     # An order's salt is the time at which it was planned.
     oldest = time.time() - min(DRAFT_S, plan.planners[0].options.days * 86_400 // 2)
     earlier = {key: order for key, order in earlier.items() if order.terms.salt > oldest}
@@ -329,7 +336,7 @@ def _drafted(path: Path, plan: OrderPlan) -> list[PlannedOrder]:
     venues = {planner.account.venue for planner in plan.planners}
     draft = {key: one for key, one in earlier.items() if key.partition("\n")[0] not in venues}
     draft |= {name(one): one.order for one in orders}
-    path.write_text(json.dumps({key: dumps(SignedProtectOrder(one)) for key, one in draft.items()}))
+    _write_draft(path, draft)
     return orders
 
 
@@ -432,15 +439,18 @@ def _page(
     )
 
 
-def _publish(guard: GuardContext, store: GuardStore, orders: Sequence[Order]) -> None:
+def _publish(guard: GuardContext, store: GuardStore, draft: Path, orders: Sequence[Order]) -> None:
     """Announce the protection orders among these, with the gas that the guard has just received."""
     sender = sender_for(keys.load_from_config(guard.settings), SenderRole.SETTLEMENT)
     stored = {signed.order: signed for some in store.signed_orders().values() for signed in some}
-    # A repeated command resumes a chain's whole batch, so it publishes none of its orders twice.
-    batches = defaultdict(list)
-    for order in dict.fromkeys(orders):
-        if isinstance(order, ProtectionOrder):
+    # A repeated command resumes a chain's unfinished batch, and the draft lists the finished ones.
+    batches, drafted = defaultdict(list), _read_draft(draft)
+    by_key = {f"published {digest(order).hex()}": order for order in orders}
+    for key, order in by_key.items():
+        if isinstance(order, ProtectionOrder) and key not in drafted:
             call = calls.publish_call(SignedProtectOrder(order, stored[order].signature))
             batches[call.chain].append(BatchCall(call.to, call.data, min_gas=PUBLISH_GAS))
     for chain, batch in batches.items():
         send(guard.settings, chain, sender, batch)
+        drafted |= {key: one for key, one in by_key.items() if one.terms.chain == chain}
+        _write_draft(draft, drafted)
