@@ -49,7 +49,6 @@ from keeper.guard.planner import needed_limit
 from keeper.guard.rescue import AUTO, GuardedAccount, GuardSettings
 from keeper.guard.service import Guard
 from keeper.guard.status import AccountStatus
-from keeper.guard.trigger import CORRELATED_RULE
 
 ANYONE = "anyone"
 OPEN_FEE_PPM, OPEN_FIXED_FEE = 3_000, 2 * USD
@@ -394,7 +393,7 @@ def _account(
 
         status = read_status(running, account)
         assert status.planned is not None
-        if not earlier and target is None and status.planned.state.rule is CORRELATED_RULE:
+        if not earlier and target is None and status.planned.state.rule.is_mostly_correlated:
             status = change(target_ppm=AUTO)
         if not earlier and daily_limit is None and fit_limit:
             assert status.planned is not None

@@ -34,7 +34,7 @@ from keeper.guard.protection import coverage_text, move_text, rising_token, whil
 from keeper.guard.rescue import GuardedAccount, RescueMethod
 from keeper.guard.service import Guard
 from keeper.guard.status import FALLS_PPM, AccountStatus, as_reported, draft_of
-from keeper.guard.trigger import CORRELATED_RULE, VOLATILE_RULE, TriggerRule
+from keeper.guard.trigger import VOLATILE_RULE, TriggerRule
 from keeper.node.dashboard.guard_alerts import gas_remedy, remedy_of
 from keeper.node.monitoring.alerts import Remedy
 from keeper.node.monitoring.notifier import setup_steps
@@ -172,15 +172,15 @@ def _target_advice(status: AccountStatus) -> str:
     """Return a warning if a correlated pair has a target that is meant for volatile collateral."""
     assert status.planned is not None
     assert status.decision is not None
-    decision, account = status.decision, status.account
+    decision, account, rule = status.decision, status.account, status.planned.state.rule
     if (
-        status.planned.state.rule is not CORRELATED_RULE
+        not rule.is_mostly_correlated
         or decision.target_ppm - decision.trigger_ppm <= VOLATILE_RULE.step_ppm
     ):
         return ""
     return (
         f"Its collateral follows its debt, so a target of"
-        f" {ratio(decision.trigger_ppm + CORRELATED_RULE.step_ppm)} is enough and repays far less:"
+        f" {ratio(decision.trigger_ppm + rule.step_ppm)} is enough and repays far less:"
         f" keeper guard add 0x{account.owner.hex()} --venue {account.venue} --target auto"
     )
 
