@@ -80,6 +80,7 @@ def test_the_real_process_agrees_with_virtual_time(story, fault):
         ("standby", "empty-list@arbitrum@eth_getLogs:4faf5bdc@20+60"),
         ("standby", "clock-behind@*@*@19+0"),
         ("duty", "sequencer-outage@venue@eth_call:many-88ed@0+60"),
+        ("duty", "empty-list@venue@eth_getLogs:3e1615f1@20+60"),
         ("deposit-order", "answer-lost@arbitrum@*@15+60"),
         ("plug-in-rescue", "gas-cap@base@eth_call:many-a653@20+60"),
         ("sudden-liquidation", "http-503@base@eth_call:many-7c3e@0+60"),
@@ -98,6 +99,8 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
         # The publication fails, or the node lacks the contract.
         ("order-commands", "http-503@base@eth_estimateGas:1d86c1b1@2+5"),
         ("order-commands", "lag@base@eth_sendRawTransaction:1d86c1b1@2+60"),
+        ("order-commands", "kill-after@base@eth_call:many-9ed5@2+0"),
+        ("order-removal", "http-503@base@eth_sendRawTransaction:bdccc3f4@2+0"),
         # The deployment is pending.
         ("order-commands", "crash-fees@base@eth_getTransactionReceipt@2+0"),
         # A repeated command finds one loan, or a reorg has undone its cancellation.

@@ -12,6 +12,7 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
+from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.errors import RemoteFault
 from keeper.guard.balances import NEVER, Balances
 from keeper.guard.execution import RescueTracker
@@ -41,7 +42,7 @@ from keeper.guard.port import (
     Reserve,
 )
 from keeper.guard.position import Position
-from keeper.guard.quotes import (
+from keeper.guard.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S, PREPARE_S, (
     ORDER_FAULTY_S,
     ORDER_IDLE_S,
     ORDER_NEAR_S,
@@ -52,8 +53,6 @@ from keeper.guard.quotes import (
 )
 from keeper.guard.rescue import GuardedAccount, Rescue, RescueMethod, RescueState
 
-PREPARE_S = 8.0
-"""How long a rescue waits for the quote of its swap, or for the check of its route."""
 SEARCH_S = 180
 """A foreign transfer that the logs do not show within this time is given up."""
 SUPERSEDED = "another keeper or the owner acted first"
@@ -89,6 +88,7 @@ class OrderFunding:
     ) -> None:
         self._balances, self._routes, self._tracker = balances, routes, tracker
         self._clock, self._for_fee = clock, for_fee
+        self._check_timeout = AdaptiveTimeout(MAX_PREPARE_S)
         self._cancellations = CancellationWatch()
         self._watched: dict[bytes, list[WatchedOrder[Any]]] = {}
         self._latest: dict[tuple[bytes, bytes], LoanOrder | RouteOrder] = {}
@@ -260,12 +260,14 @@ class OrderFunding:
         async def prepare_one(draft: Rescue) -> None:
             current = self._latest.get((draft.account, draft.order))
             try:
-                with trio.fail_after(PREPARE_S):
+                with self._check_timeout.move_on_after(PREPARE_S) as timeout:
                     if current is None:
                         raise ValueError("the order was removed")
                     prepared[draft.id] = await self._prepare(current, draft, counts)
+                if timeout.cancelled_caught:
+                    raise ValueError(CHECK_TIMED_OUT)
             except (RemoteFault, ValueError, trio.TooSlowError) as error:
-                prepared[draft.id] = str(error) or f"its check took over {PREPARE_S:.0f} s"
+                prepared[draft.id] = str(error) or CHECK_TIMED_OUT
                 if current is not None:
                     current.watched.rehearsed_view = OrderView("")  # it is rehearsed again soon
                     if self._for_fee:
@@ -445,7 +447,7 @@ class OrderFunding:
     async def _rehearse(self, current: LoanOrder | RouteOrder) -> None:
         watched, now = current.watched, self._balances.now
         try:
-            with trio.fail_after(2 * PREPARE_S):
+            with trio.fail_after(MAX_PREPARE_S):
                 if isinstance(current, RouteOrder):
                     chain = self._balances.chains[watched.order.terms.chain]
                     result = await transfers.rehearse(current.watched, current.view, chain)
