@@ -168,6 +168,8 @@ def verify(
         f"feeds on chain {chain_plan.id}": _feed_prices(chain_plan, timings[chain_plan.id])
         for chain_plan in plan.chains
     }
+    if feed_warning := plan_parameters.feed_warning(plan, timings):
+        rows["feed warning"] = feed_warning  # one round is no proof, so `--strict` ignores it
     for ledger in plan.ledgers:
         price = timings[plan.hub].prices_e8.get(ledger.feed.address, 0) / 1e8
         rows[f"chain {ledger.spec.id}"] = (
@@ -247,8 +249,8 @@ def deploy(
         bool,
         typer.Option(
             "--quorum-can-take-bitcoin",
-            help='Accept a Bitcoin chain with the set "main", although a quorum of members can take'
-            " all deposited coins.",
+            help='Accept a Bitcoin chain with any set but "devnet", although a quorum of members'
+            " can take all deposited coins.",
         ),
     ] = False,
 ) -> None:
@@ -266,7 +268,7 @@ def deploy(
         )
     for label, text in _check_pins(plan).items():
         typer.echo(f"{label}: {text}", err=True)
-    if plan.set == "main" and plan.ledgers and not quorum_can_take_bitcoin:
+    if plan.set != "devnet" and plan.ledgers and not quorum_can_take_bitcoin:
         raise ConfigError(
             "no contract guards a Bitcoin chain: a quorum of members can take all deposited coins"
             " at once, and deposits are not limited to the value of their bonds",
@@ -293,6 +295,8 @@ def deploy(
         f"bond value: {plan_parameters.describe_bond_value(plan, timings, parameters)}", err=True
     )
     if warning := plan_parameters.bond_value_warning(plan, timings):
+        typer.echo(f"WARNING: {warning}", err=True)
+    if warning := plan_parameters.feed_warning(plan, timings):
         typer.echo(f"WARNING: {warning}", err=True)
     typer.echo("If this is interrupted, repeat the command to continue.", err=True)
     spec = trio.run(_deploy, plan, timings, parameters, secret, started)

@@ -36,6 +36,7 @@ from keeper.network.deploy.provenance import UNPROVEN, creation_fault
 from keeper.network.doctor.seats import SEAT_COST_PREFIX, UNBONDED_SEATS, seat_cost
 from keeper.network.posted_bonds import posted_bonds
 from keeper.node.doctor.finding import Finding
+from keeper.settings.feed_check import DOLLAR
 from keeper.settings.network import GENERATION_2, ChainSpec, NetworkSpec
 from keeper.settings.parameters import Parameters
 from p2p.types import Member
@@ -52,6 +53,8 @@ _BINDINGS = (
 Only contract version 3 needs this check: later addresses prove their bindings."""
 MAX_PRICE_RATIO = 10
 """A price from which limits were computed may differ from today's by this factor."""
+MAX_DOLLAR_PRICE_PERCENT = 125
+"""For a dollar token, the higher of the two prices may be this share of the lower one."""
 UNPROVEN_ROW = "creation"
 _DO_NOT_USE = "do not use this deployment; check the descriptor, or install a newer release"
 
@@ -104,7 +107,11 @@ async def contract_versions(
 
 
 async def argument_changes(
-    client: EvmChain, plan: NetworkPlan, chain: ChainSpec, planned: ChainPlan
+    client: EvmChain,
+    plan: NetworkPlan,
+    chain: ChainSpec,
+    planned: ChainPlan,
+    parameters: Parameters,
 ) -> list[str]:
     """Return the chain's published arguments that the plan would not give today.
 
@@ -137,7 +144,11 @@ async def argument_changes(
     today = await existing_contracts(client, planned)
     for token, price in zip(today.tokens, today.prices, strict=True):
         low, high = sorted((price, published.prices.get(token.asset, price)))
-        if high > MAX_PRICE_RATIO * low:
+        is_dollar = (
+            token.asset in parameters.clearing.settlement_assets
+            or parameters.margin.asset_of[token.asset].underlying == symbol(DOLLAR)
+        )
+        if 100 * high > (MAX_DOLLAR_PRICE_PERCENT if is_dollar else 100 * MAX_PRICE_RATIO) * low:
             changes.append(
                 f"the limits of {symbol_text(token.asset)} on chain {chain.id} assume a price of"
                 f" ${published.prices[token.asset] / 1e8:,.6g}, not ${price / 1e8:,.6g}"
@@ -349,7 +360,9 @@ def deployed_rows(
     changed = on_hub(partial(plan_changes, plan=plan, spec=spec))
     for planned in plan.chains:
         if (deployed := spec.chain(planned.id)).arguments:
-            work = partial(argument_changes, plan=plan, chain=deployed, planned=planned)
+            work = partial(
+                argument_changes, plan=plan, chain=deployed, planned=planned, parameters=parameters
+            )
             changed += trio.run(with_chain, planned.rpc, planned.id, work)
             check = partial(
                 breaker_changes, chain=deployed, parameters=Parameters.decode(spec.parameters)
@@ -377,6 +390,11 @@ def deployed_rows(
         "release": f"{release}, not audited",
         "unsafe_contracts": False,
     }
+    if key := next((first[0] for first in committees.values() if first and first[0]), None):
+        rows["first group key"] = (
+            f"0x{key:064x}, NOT CHECKED: the founder could have made it alone. Ask the members"
+            " whether `keeper network committee status` shows it"
+        )
     if all(chain.arguments for chain in chains):
         rows["addresses"] = "all follow from the released creation code and the published arguments"
         insured = any(Arguments.of(spec.chain(spec.hub)).wrapped)

@@ -84,6 +84,7 @@ interface IVault:
 
 interface IBreaker:
     def guards(guard: address) -> bool: view
+    def limited() -> bool: view
 
 struct Rule:
     token: address
@@ -123,6 +124,7 @@ big: public(HashMap[address, uint256])
 buckets: HashMap[address, uint256]  # bits: released 104 | transferred 104 | time 48
 exit_at: public(HashMap[bytes32, uint64])
 credited_in_exit: HashMap[bytes32, HashMap[address, uint256]]  # credited since the exit started 192 | the exit's ready time 64
+awaits_first_deposit: bool
 
 initializes: succession[sealing := sealing]  # last, because keepers verify balances by storage slot
 exports: succession.successor
@@ -152,6 +154,7 @@ def __init__(
     QUEUE_DELAY = queue_delay
     EXIT_DELAY = exit_delay
     VENUES = venues
+    self.awaits_first_deposit = True
     for rule: Rule in rules:
         assert rule.big <= MAX_LEVEL, "vault: hourly limit too large"
         self.big[rule.token] = rule.big
@@ -569,7 +572,7 @@ def move(account: bytes32, token: address):
 @internal
 @view
 def _is_guard(who: address) -> bool:
-    # Whether this vault's breaker counts the flows that another vault reports.
+    # Whether this vault's breaker counts the flows that a vault reports.
     if gated.breaker == empty(address):
         return False
     return staticcall IBreaker(gated.breaker).guards(who)
@@ -699,6 +702,13 @@ def _debit(account: bytes32, token: address, amount: uint256):
 @internal
 def _deposit(account: bytes32, token: address, amount: uint256):
     assert amount != 0, "vault: nothing deposited"
+    if self.awaits_first_deposit:
+        # The breaker ignores a successor's deposits until it is a guard, but would subtract them
+        # when they leave. Tokens that a guard moves here are counted already. Later deposits are
+        # not checked, so that the governor cannot stop them by removing the guard.
+        self.awaits_first_deposit = False
+        if gated.breaker != empty(address) and staticcall IBreaker(gated.breaker).limited():
+            assert self._is_guard(self) or self._is_guard(msg.sender), "vault: not a guard yet"
     before: uint256 = staticcall IERC20(token).balanceOf(self)
     assert extcall IERC20(token).transferFrom(
         msg.sender, self, amount, default_return_value=True

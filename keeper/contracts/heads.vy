@@ -27,7 +27,7 @@ struct Observation:
 HEAD_TYPE: constant(bytes32) = keccak256("Head(uint64 chain,uint64 number,bytes32 hash)")
 OBSERVATION_TYPE: constant(bytes32) = keccak256("Observation(uint32 epoch,bytes32 config,uint64 tick,bytes32 headsRoot,bytes32 pricesRoot,bytes32 restRoot)")
 DOMAIN_TYPE: constant(bytes32) = keccak256("EIP712Domain(string name,string version,bytes32 salt)")
-HISTORY: constant(address) = 0x0000F90827F1c53A10cB7A002335175320002935
+HISTORY: constant(address) = 0x0000F90827F1C53a10cb7A02335B175320002935
 HALF_N: constant(uint256) = 57896044618658097711785492504343953926418782139537452191302581570759080747168
 
 

@@ -68,6 +68,9 @@ DEFECTS = (
     Defect("Intents", 4, False, "worthless orders can slow every view before rule set 3"),
     Defect("Intents", 4, False, "the winner of an order auction can avoid its rebate"),
     Defect("Perps", 4, False, "a finality stall opens public liquidation before rule set 3"),
+    Defect("Vault", 4, False, "a false snapshot can be challenged for only 256 blocks"),
+    Defect("Committee", 4, False, "a false head can be proven for only 256 blocks"),
+    Defect("Vault", 4, False, "as a successor, it accepts deposits that the breaker misses"),
 )
 
 
@@ -142,4 +145,4 @@ def describe(known_defects: list[Defect]) -> str:
     listed = "; ".join(f"{defect.contract}: {defect.text}" for defect in known_defects)
     if any(defect.loses_funds for defect in known_defects):
         return f"older contracts that must not hold real money. {listed}"
-    return f"older contracts with no known defect that loses funds. {listed}"
+    return f"older contracts with lesser defects, which can still cost money. {listed}"

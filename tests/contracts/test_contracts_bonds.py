@@ -7,6 +7,7 @@ import pytest
 from keeper.common.hashing import abi_hash, keccak, leaf_hash, type_hash
 from keeper.common.merkle import merkle_proof, merkle_root
 from keeper.contracts import leaves
+from tests.support.block_history import HISTORY
 from tests.support.contracts import (
     EPOCH,
     ETHER,
@@ -257,9 +258,6 @@ def test_a_false_head_is_recorded_and_the_members_decide_the_penalty(bonds: Cont
     assert bonds.call("Bonds", "stake", member).value[0] == ETHER, "it may be a finality failure"
     penalise(bonds, task=false[3], keeper=member, amount=ETHER)
     assert bonds.call("Bonds", "stake", member).value[0] == 0
-
-
-HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
 
 
 def test_older_heads_are_judged_by_the_history_contract(bonds: ContractEnv) -> None:

@@ -12,6 +12,7 @@ from keeper.contracts import leaves
 from keeper.snapshot.clearing.challenge import challenge_call
 from keeper.snapshot.decisions import CutBlock
 from keeper.snapshot.header import SnapshotHeader, Totals
+from tests.support.block_history import HISTORY
 from tests.support.contracts import (
     EPOCH,
     NETWORK,
@@ -114,15 +115,25 @@ def test_a_true_block_cannot_be_challenged(past: ContractEnv) -> None:
 
 def test_a_block_that_the_chain_does_not_know_proves_nothing(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block + 1_000, block_hash=TRUE)
-    past.boa_env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", bytes.fromhex("5f5ffd"))
+    past.boa_env.set_code(HISTORY, bytes.fromhex("5f5ffd"))
     with pytest.raises(Reverted, match="block outside the history"):
         queued.challenge()
+
+
+def test_the_history_contract_proves_a_block_that_is_too_old_for_blockhash(
+    past: ContractEnv,
+) -> None:
+    queued = Queued(past, block=past.block - 900, block_hash=FALSE)
+    past.boa_env.set_code(HISTORY, b"\x7f" + TRUE + bytes.fromhex("5f5260205ff3"))
+    queued.challenge()
+    with past.reverts("vault: nothing queued"):
+        past.call("Vault", "finish", queued.leaf)
 
 
 def test_a_block_older_than_the_history_proves_nothing(past: ContractEnv) -> None:
     queued = Queued(past, block=past.block - 900, block_hash=FALSE)
     code = b"\x7f" + bytes(32) + bytes.fromhex("5f5260205ff3")
-    past.boa_env.set_code("0x0000F90827F1c53a10cb7A002335175320002935", code)
+    past.boa_env.set_code(HISTORY, code)
     with pytest.raises(Reverted, match="block hash unavailable"):
         queued.challenge()
 

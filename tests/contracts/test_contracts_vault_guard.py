@@ -355,3 +355,29 @@ def test_moving_to_a_successor_does_not_change_the_outflow_count(
     before = recorded_balance(guarded)
     guarded.call("Vault", "move", account_id(guarded.actor("trader")), guarded.at["DevToken"])
     assert recorded_balance(guarded) == before == 100_000 * USD
+
+
+def test_a_successor_takes_no_deposit_until_the_breaker_counts_it(guarded: ContractEnv) -> None:
+    limit_outflow(guarded)
+    delays, token = (50, 200, HAND_OVER), guarded.at["DevToken"]
+    successor = guarded.deploy("Vault", guarded.at["Snapshots"], *delays, [], [], alias="Next")
+    guarded.call("Next", "bind", guarded.at["Breaker"], sender="deployer")
+    guarded.call("DevToken", "mint", guarded.actor("early"), 2 * USD, sender="deployer")
+    guarded.call("DevToken", "approve", successor, 2 * USD, sender="early")
+    with guarded.reverts("vault: not a guard yet"):
+        guarded.call("Next", "deposit", 0, token, USD, sender="early")
+    for is_guard in (True, False):  # removing the guard does not stop deposits again
+        loosen(guarded, "guard_change", successor, is_guard)
+        govern(guarded, "set_guard", successor, is_guard)
+        guarded.call("Next", "deposit", 0, token, USD, sender="early")
+        assert recorded_balance(guarded) == 100_001 * USD
+
+
+def test_the_governor_can_correct_a_count_that_blocks_releases(guarded: ContractEnv) -> None:
+    govern(guarded, "set_outflow", scope(guarded), WINDOW, RETAINED, BEGIN, 0)
+    with guarded.reverts("breaker: too much outflow"):
+        withdraw(guarded, USD)
+    loosen(guarded, "guard_change", guarded.actor("governor"), True)
+    govern(guarded, "set_guard", guarded.actor("governor"), True)
+    govern(guarded, "inflow", scope(guarded), 100_000 * USD)
+    withdraw(guarded, USD)

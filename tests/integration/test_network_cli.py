@@ -98,6 +98,8 @@ async def found_by_record(hub, spec, outcome, monkeypatch):
     key = net.shares()[0].group.x_only.hex()
     assert key in "".join(output.split())
     assert f"chain {VENUE}: registered" in output
+    after = json.loads(await invoke("verify", outcome[1], "--json"))
+    assert after["first group key"].startswith(f"0x{key}, NOT CHECKED")
     made = {"group_key": "0x" + key, "config": "0x" + committee.config.hex()}
     made["members"] = ["0x" + operator.hex() for operator in operators]
     monkeypatch.setattr(network_cli, "fetch", lambda *_: {"generated": made})

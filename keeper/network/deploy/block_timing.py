@@ -16,8 +16,10 @@ _SPAN = 1_000
 """The number of blocks over which the block time is measured."""
 _ARB_SYS = "0x" + (bytes(19) + b"\x64").hex()
 """Arbitrum's system contract. Where it exists, `BLOCKHASH` does not return this chain's hashes."""
-_HISTORY = "0x0000F90827F1C53a10cb7A002335175320002935"
+_HISTORY = "0x0000F90827F1C53a10cb7A02335B175320002935"
 """The history contract of EIP-2935, which keeper/contracts/heads.vy calls."""
+BLOCKHASH_BLOCKS = 256
+"""Without that contract, contracts can read the hashes of only this many recent blocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +37,8 @@ class BlockTiming:
     prices_e8: Mapping[bytes, int] = field(default_factory=dict)
     descriptions: Mapping[bytes, str] = field(default_factory=dict)
     """The name that each feed gives itself, if it has one."""
+    untimed_feeds: frozenset[bytes] = frozenset()
+    """The feeds whose last round gives no time of observation before that of its publication."""
 
 
 async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
@@ -48,43 +52,50 @@ async def measure(chain: EvmChain, feeds: Sequence[bytes] = ()) -> BlockTiming:
         if served != chain.id:
             detail = f"it serves chain {served}, not {chain.id}"
             raise RemoteFault(endpoint.rpc.name, Reason.ENDPOINT_LIED, detail)
-    updated, prices, names = await _read_feeds(chain, feeds)  # first, so that no age is negative
+    # The feeds are read first, so that no age is negative.
+    updated, prices, names, untimed = await _read_feeds(chain, feeds)
     head, final = await chain.head(), await chain.head(Level.FINAL)
     span = min(_SPAN, int(head.ref.number))
     (old,) = await chain.by_number([head.ref.number - span])
     block_ms = 1000 * (head.timestamp - old.timestamp) // max(1, span)
-    has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash)
+    depth = head.ref.number - final.ref.number
+    has_history = await _reports_block_hashes(chain, int(old.ref.number), old.ref.hash, depth)
     ages_s = {feed: head.timestamp - updated[feed] if feed in updated else None for feed in feeds}
     final_s = head.timestamp - final.timestamp
-    return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names)
+    return BlockTiming(max(1, block_ms), final_s, has_history, ages_s, prices, names, untimed)
 
 
 async def _read_feeds(
     chain: EvmChain, feeds: Sequence[bytes]
-) -> tuple[dict[bytes, int], dict[bytes, int], dict[bytes, str]]:
-    """Return the update times, positive prices and descriptions of the feeds that report them."""
+) -> tuple[dict[bytes, int], dict[bytes, int], dict[bytes, str], frozenset[bytes]]:
+    """Return the feeds' update times, positive prices and descriptions, and the untimed feeds."""
     from keeper.chain.trio_web3 import call_getter, plain_web3  # web3 is slow to import
 
     w3 = plain_web3(chain.endpoints)
-    updated, prices, names = {}, {}, {}
+    updated, prices, names, untimed = {}, {}, {}, set()
     for feed in dict.fromkeys(feeds):
         latest = await call_getter(w3, feed, "latestRoundData", *_ROUND_TYPES)
         if latest is None:
             continue
-        _, answer, _, updated[feed], _ = latest
+        _, answer, started, updated[feed], _ = latest
+        if started >= updated[feed]:
+            untimed.add(feed)
         decimals = await call_getter(w3, feed, "decimals", "uint8")
         if decimals is not None and (price := feed_price_e8(answer, decimals)) > 0:
             prices[feed] = price
         name = await call_getter(w3, feed, "description", "bytes")  # it may not be valid UTF-8
         if name is not None:
             names[feed] = name[:_MAX_DESCRIPTION_BYTES].decode(errors="replace")
-    return updated, prices, names
+    return updated, prices, names, frozenset(untimed)
 
 
-async def _reports_block_hashes(chain: EvmChain, number: int, block_hash: bytes) -> bool:
-    """Return whether contracts on the chain read the same block hash that keepers see."""
+async def _reports_block_hashes(
+    chain: EvmChain, number: int, block_hash: bytes, finality_depth: int
+) -> bool:
+    """Return whether contracts can read a final block's hash, and the same one as keepers."""
     call = chain.endpoints.call
     if await call("eth_getCode", [_HISTORY, "latest"]) == "0x":
-        return bool(await call("eth_getCode", [_ARB_SYS, "latest"]) == "0x")
+        is_arbitrum = await call("eth_getCode", [_ARB_SYS, "latest"]) != "0x"
+        return not is_arbitrum and finality_depth < BLOCKHASH_BLOCKS
     request = {"to": _HISTORY, "data": "0x" + number.to_bytes(32, "big").hex()}
     return bool(await call("eth_call", [request, "latest"]) == "0x" + block_hash.hex())

@@ -223,6 +223,20 @@ def bond_value_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]
     )
 
 
+def feed_warning(plan: NetworkPlan, timings: Mapping[ChainId, BlockTiming]) -> str:
+    """Return a warning if traders may be able to front-run a market's feed, or an empty text."""
+    markets = ", ".join(
+        f"{symbol_text(market.symbol)} on chain {chain.id}"
+        for chain in plan.chains
+        for market in chain.markets
+        if market.feed in timings[chain.id].untimed_feeds
+    )
+    return markets and (
+        f"the last round has no startedAt before its updatedAt for {markets}. If that holds for"
+        " every round, traders can front-run the feed at the pool's expense: choose another feed."
+    )
+
+
 def bond_value(parameter_set: Parameters) -> str:
     """Return the price at which a parameter set values bonds; `bond_per_unit` is wei per µUSD."""
     dollars = 10**18 / PPM / parameter_set.competition.bond_per_unit
@@ -257,8 +271,8 @@ def faults(
         final = f"its blocks are final after {timing.final_s} s"
         if not timing.has_block_history:
             yield (
-                f"{where}: contracts cannot read block hashes (EIP-2935), so a false block cannot"
-                " be challenged"
+                f"{where}: contracts cannot read block hashes (EIP-2935) as far back as its final"
+                " block, so a false block cannot be challenged"
             )
         needed_s = timing.final_s + _MARGIN_S
         too_short = f"{final} and a decision takes {_MARGIN_S} s more"
