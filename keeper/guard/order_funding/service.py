@@ -12,8 +12,8 @@ from typing import Any
 import trio
 
 from keeper.chain.concurrent import gather
-from keeper.common.timeouts import AdaptiveTimeout
 from keeper.common.errors import RemoteFault
+from keeper.common.timeouts import AdaptiveTimeout
 from keeper.guard.balances import NEVER, Balances
 from keeper.guard.execution import RescueTracker
 from keeper.guard.gas_reserve import rescue_gas, transfer_gas
@@ -42,11 +42,14 @@ from keeper.guard.port import (
     Reserve,
 )
 from keeper.guard.position import Position
-from keeper.guard.quotes import CHECK_TIMED_OUT, MAX_PREPARE_S, PREPARE_S, (
+from keeper.guard.quotes import (
+    CHECK_TIMED_OUT,
+    MAX_PREPARE_S,
     ORDER_FAULTY_S,
     ORDER_IDLE_S,
     ORDER_NEAR_S,
     ORDER_RETRY_S,
+    PREPARE_S,
     ROUTE_RETRY_S,
     RouteQuotes,
     retry_s,
