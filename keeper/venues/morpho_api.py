@@ -1,9 +1,11 @@
 """Find an owner's markets and vaults through Morpho's API. Amounts are read from the chain."""
 
+from keeper.chain.http import retry_after_s
+from keeper.chain.rpc import HttpStatusError
 from keeper.common.errors import RemoteFault
 from keeper.common.hex_input import read_address
 from keeper.common.reasons import Reason
-from keeper.web.client import request
+from keeper.web.client import HttpResponse, request
 
 MORPHO_API = "https://api.morpho.org/graphql"
 MAX_MARKETS = 200
@@ -20,6 +22,12 @@ _VAULTS_QUERY = """query($user: String!, $chain: Int!) {
 }"""
 
 
+def _raise_if_paused(response: HttpResponse) -> None:
+    pause_s = retry_after_s(response.headers.get("retry-after", "").encode())
+    if pause_s and response.status != 200:
+        raise HttpStatusError(response.origin, response.status, retry_after_s=pause_s)
+
+
 async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]:
     """Ask Morpho's API which markets an owner uses, because the contract cannot list them.
 
@@ -28,6 +36,7 @@ async def find_morpho_markets(url: str, chain: int, owner: bytes) -> list[bytes]
     """
     variables = {"user": "0x" + owner.hex(), "chain": chain, "first": MAX_MARKETS}
     response = await request("POST", url, json={"query": _MARKETS_QUERY, "variables": variables})
+    _raise_if_paused(response)
     try:
         items = response.json()["data"]["marketPositions"]["items"]
         market_ids = [bytes.fromhex(item["market"]["marketId"][2:]) for item in items]
@@ -47,6 +56,7 @@ async def find_morpho_vaults(url: str, chain: int, owner: bytes) -> list[bytes]:
     """
     variables = {"user": "0x" + owner.hex(), "chain": chain}
     response = await request("POST", url, json={"query": _VAULTS_QUERY, "variables": variables})
+    _raise_if_paused(response)
     try:
         answer = response.json()
         if any(error.get("status") == "NOT_FOUND" for error in answer.get("errors", ())):

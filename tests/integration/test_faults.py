@@ -96,6 +96,7 @@ def test_a_passing_fault_neither_ends_a_service_nor_multiplies_its_requests(stor
     ("story", "fault"),
     [
         ("order-search", "null@base@eth_getTransactionByHash@2+0"),
+        ("order-search", "http-429@morpho-api@*@2+0"),
         # The publication fails, or the node lacks the contract.
         ("order-commands", "http-503@base@eth_estimateGas:1d86c1b1@2+5"),
         ("order-commands", "lag@base@eth_sendRawTransaction:1d86c1b1@2+60"),

@@ -7,6 +7,7 @@ owner's own transactions if an endpoint allows that query, and from the user.
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from functools import partial
 
 from keeper.bridges import known
 from keeper.chain.evm import codec
@@ -29,6 +30,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.market import read_outputs
 from keeper.guard.orders.reads import vault_v2_read
 from keeper.guard.position import TokenPosition
+from keeper.guard.retries import retrying
 from keeper.venues import morpho_api
 from keeper.venues.aave_v3 import calls as aave_v3
 from keeper.venues.aave_v3.calls import first_word
@@ -142,7 +144,8 @@ async def find_funds(
             elif row.get("kind") == "morpho_blue" and known_name(row):
                 with noting(found.failures, f"Morpho's vaults on {known.chain_name(chain.id)}"):
                     url = morpho_api.MORPHO_API
-                    listed += await morpho_api.find_morpho_vaults(url, chain.id, owner)
+                    find = partial(morpho_api.find_morpho_vaults, url, chain.id, owner)
+                    listed += await retrying(find)
         with noting(found.failures, part := f"other vaults on {known.chain_name(chain.id)}"):
             logs = await logs_about(chain, _DEPOSIT_TOPIC, owner)
             for log in list({log.address: log for log in logs}.values())[-MAX_DEPOSITS:]:

@@ -19,6 +19,7 @@ from keeper.guard.discovery.search import (
 from keeper.guard.market import LendingProtocol, read_position
 from keeper.guard.position import Position
 from keeper.guard.protocols import lending_protocol
+from keeper.guard.retries import retrying
 from keeper.venues import morpho_api
 from keeper.venues.morpho_blue.calls import BORROW_TOPIC
 from keeper.venues.morpho_blue.section import MorphoSpec
@@ -71,7 +72,8 @@ async def _market_ids(
         # Most endpoints refuse a query over all blocks, so Morpho's API comes first.
         if known_name(row):
             with suppress(RemoteFault):
-                return await morpho_api.find_morpho_markets(morpho_api.MORPHO_API, chain.id, owner)
+                url = morpho_api.MORPHO_API
+                return await retrying(lambda: morpho_api.find_morpho_markets(url, chain.id, owner))
         logs = await logs_about(chain, BORROW_TOPIC, owner, spec.blue)
         return list(dict.fromkeys(log.topics[1] for log in logs))
     if protocol.survey is None:
