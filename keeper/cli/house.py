@@ -34,6 +34,7 @@ from keeper.flows.certified_state import account_id, load_state
 from keeper.flows.client.connection import Connection, ContractCall
 from keeper.margin.incremental import IncrementalMargins
 from keeper.snapshot.clearing.pool_value import PoolValue, pool_holdings, pool_value
+from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 
 app = typer.Typer(
     no_args_is_help=True, help="Deposit into or withdraw from a venue's liquidity pool."
@@ -66,7 +67,11 @@ def show(name: Name = "", home: Home = Path(), index: Index = 0, as_json: JsonFl
     # The engine computes margins at the snapshot's prices.
     legs, engine = accounts(state.spec, state.tables, state.agreed.rules), state.engine()
     holdings_by_chain = pool_holdings(
-        state.spec, state.parameters, IncrementalMargins(engine, legs), engine
+        state.spec,
+        state.parameters,
+        IncrementalMargins(engine, legs),
+        engine,
+        has_rule_set_3=state.agreed.has_rule_set_3,
     )
     account = account_id(state.spec, name, index) if name else b""
     rows = []
@@ -164,6 +169,9 @@ def lend(
     value = parse_decimal(without_dollar_sign(amount), QUOTE_DECIMALS, "AMOUNT")
     if value <= 0:
         raise ConfigError(f"the amount must be above 0, not {amount}", where="AMOUNT")
+    if value < MIN_CAPITAL_UUSD:
+        least = MIN_CAPITAL_UUSD // PPM
+        typer.echo(f"warning: from rule set 3 on, keepers drop a deposit below ${least}", err=True)
     print_value(
         "Liquidity pool",
         _request(connect(network, home, rpc, key), chain, "lend", index, value),

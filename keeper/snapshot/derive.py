@@ -382,9 +382,12 @@ def _context(
     optional = {
         forgery.STATE_KEY: forged.encode(),
         forgery.UNSPENT_KEY: unspent,
-        dust.STATE_KEY: sources.dust.encode() if sources.dust else b"",
         FIXED_LATENCY_KEY: b"\1" if fixed else b"",
     }
+    if sources.dust:
+        optional[dust.STATE_KEY] = dust.next_state(
+            sources.dust, context.incremental, setting.rule_set
+        )
     states = {governance.STATE_KEY: state, block_rate.STATE_KEY: context.block_rates}
     states |= {name: encoded for name, encoded in optional.items() if encoded}
     outstanding = still_outstanding(in_flight, at_cut, clocks)

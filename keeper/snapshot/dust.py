@@ -7,15 +7,20 @@ stay in the vault and count again as soon as the account holds more.
 The threshold of an asset is an amount of tokens, so a price change does not require a pass over all
 accounts. It is worth `DUST_UUSD` when it is set, and is set again when the price has halved or
 doubled.
+
+From rule set 3 on, *small* accounts are left out too, once there have been more than `MAX_SMALL` of
+them. They can still withdraw (clearing/release.py). A position, a credit or a pool share cannot be
+left out, so it needs `MIN_CAPITAL_UUSD`.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from keeper.common.codec import BigInt, Codec, OmitDefault
 from keeper.common.legs import Leg, LegKind
 from keeper.common.units import PPM, PRICE_DECIMALS, QUOTE_DECIMALS, ceil_div
+from keeper.margin.incremental import IncrementalMargins
 from keeper.settings.parameters import Parameters
 from keeper.snapshot.decisions import AgreedPrice
 
@@ -23,6 +28,14 @@ STATE_KEY = "dust"
 """Key of the thresholds in the agreed state."""
 DUST_UUSD = PPM
 """One dollar, in µUSD."""
+MIN_CAPITAL_UUSD = 100 * PPM
+"""The least equity behind an account's positions and credits, and the least share of a pool.
+20,000 such accounts lock two million dollars."""
+SMALL_MULTIPLE = MIN_CAPITAL_UUSD // (2 * DUST_UUSD)
+"""A small account holds fewer than this many thresholds. A threshold is worth less than two
+dollars, so its collateral cannot secure a credit."""
+MAX_SMALL = 64
+"""This many small accounts with an unsettled result add about half to a quiet view's work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,11 +47,13 @@ class DustFilter:
         result: smallest unsettled profit or loss that is not dust, µUSD.
         profit: from rule set 3 on, a smaller profit is dust too, because some vault cannot pay it.
             Anyone can leave such profits by naming a new payee for each fill fee.
+        omits_small: whether small accounts are left out. It is never reset.
     """
 
     tokens: Mapping[bytes, BigInt]
     result: int
     profit: OmitDefault[int] = 0
+    omits_small: OmitDefault[bool] = False
 
     def apply(self, legs: Sequence[Leg]) -> tuple[Leg, ...]:
         """Return the legs of an account that enter the agreed state: none if all are dust.
@@ -49,7 +64,19 @@ class DustFilter:
         priced = tuple(
             leg for leg in legs if leg.kind is not LegKind.COLLATERAL or leg.market in self.tokens
         )
+        if self.omits_small and self.is_small(priced):
+            return ()
         return priced if any(map(self._exceeds_threshold, priced)) else ()
+
+    def is_small(self, legs: Sequence[Leg]) -> bool:
+        """Return whether priced legs are less than about 50 dollars of collateral, and dust."""
+        thresholds_ppm = 0
+        for leg in legs:
+            if leg.kind is LegKind.COLLATERAL:
+                thresholds_ppm += leg.size * PPM // self.tokens[leg.market]
+            elif self._exceeds_threshold(leg):
+                return False
+        return thresholds_ppm < SMALL_MULTIPLE * PPM
 
     def _exceeds_threshold(self, leg: Leg) -> bool:
         if leg.kind is LegKind.COLLATERAL:
@@ -77,4 +104,15 @@ def advance(
             now, before = ceil_div(DUST_UUSD * unit, price.price_e8), known.get(asset.symbol, 0)
             tokens[asset.symbol] = before if now < 2 * before < 4 * now else now
     minimums = [chain.transfer_minimum for chain in parameters.margin.chains if rule_set >= 3]
-    return DustFilter(tokens, parameters.clearing.transfer_minimum, max(minimums, default=0))
+    result, profit = parameters.clearing.transfer_minimum, max(minimums, default=0)
+    return DustFilter(tokens, result, profit, decode(state).omits_small)
+
+
+def next_state(used: DustFilter, accounts: IncrementalMargins, rule_set: int) -> bytes:
+    """Return the encoded filter for the next view, given the accounts that passed this view's."""
+    state, legs = used.encode(), accounts.legs
+    if rule_set < 3 or used.omits_small or len(legs) <= MAX_SMALL:
+        return state
+    # `decode` returns the same object for the same bytes, which the cache compares by identity.
+    (small,) = accounts.total("small", (decode(state),), 1, lambda at: (used.is_small(legs[at]),))
+    return replace(used, omits_small=True).encode() if small > MAX_SMALL else state

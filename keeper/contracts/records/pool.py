@@ -131,6 +131,13 @@ class PoolShares:
         lender = replace(lender, leaving=lender.leaving + more)
         return replace(self, lenders={**self.lenders, account: lender})
 
+    def unqueued_value(self, account: bytes, value: int) -> int:
+        """Return the µUSD of an account's shares that are not queued, given the pool's value."""
+        lender = self.lenders.get(account)
+        if lender is None or lender.shares == lender.leaving:
+            return 0
+        return max(0, value) * (lender.shares - lender.leaving) // self.total
+
     def withdrawal_queue(self, value: int) -> dict[bytes, int]:
         """Return account → the maximum µUSD of its queued withdrawal."""
         total = self.total

@@ -14,6 +14,8 @@ Large payments wait in the vault's queue.
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import chain as concatenate
+from itertools import islice
 from typing import Protocol
 
 from keeper.common.abi import word
@@ -128,6 +130,18 @@ def listed_requests(
         index = _request_index(spec.id, vault, token.address)(pieces)
         requests += [index[account] for account in indexed_accounts(index, accounts)]
     return sorted(requests, key=lambda request: (request.account, request.token))
+
+
+def sampled_requests(
+    spec: ChainSpec, records: Records, turn: int, count: int
+) -> Iterator[WithdrawRequest]:
+    """Yield up to `count` open requests per listed token. Each turn continues after the last."""
+    pieces = records.pieces(spec.vault, WITHDRAW_REQUESTED_TOPIC)
+    for token in spec.tokens:
+        if index := _request_index(spec.id, spec.vault, token.address)(pieces):
+            first = turn * count % len(index)
+            for account in islice(concatenate(index, index), first, first + min(count, len(index))):
+                yield index[account]
 
 
 def _open_requests(

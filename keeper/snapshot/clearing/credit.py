@@ -17,7 +17,7 @@ and `outstanding` are the decisions in flight. `credit_blocks` is a credit's lif
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
@@ -53,6 +53,7 @@ from keeper.snapshot.clearing.outstanding import (
 )
 from keeper.snapshot.clearing.write_off import has_positions
 from keeper.snapshot.decisions import MAX_NONCE, Context, Decision, DecisionRule
+from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 
 MAX_PER_VIEW = 48
 """Maximum credits per view. With all payments they stay far below the largest proposal."""
@@ -86,14 +87,15 @@ class CreditRule(DecisionRule):
             for spec, records in context.chains_at_cut()
             for request in _open_requests(context, spec, records)
         ]
-        if context.rule_set >= 2:  # an account without legs would only waste a request slot
+        if context.rule_set >= 2:  # an account without funds would only waste a request slot
             revoked = {
                 (decision.chain, decision.fields[0]) for decision in decisions
             } | forged.keys()
+            funded = _funded(context)
             requests = [
                 request
                 for request in requests
-                if (request.account in context.legs or not request.limit)
+                if (request.account in funded or not request.limit)
                 and (request.chain, request.account) not in revoked
             ]
         for request in shuffled(context, requests, lambda request: request.account)[:MAX_EVALUATED]:
@@ -132,6 +134,21 @@ class CreditRule(DecisionRule):
         return _FORGED_CODEC.encode(forged), tuple(
             sorted(decisions, key=lambda decision: decision.order)
         )
+
+
+def _funded(context: Context) -> Collection[bytes]:
+    """Return the accounts that hold enough for the smallest credit."""
+    if context.rule_set < 3:
+        return context.legs
+    margins = context.margins
+
+    def among(accounts: Iterable[bytes]) -> set[bytes]:
+        return {at for at in accounts if at in margins and margins[at].equity >= MIN_CAPITAL_UUSD}
+
+    funded: set[bytes] = context.incremental.cached(
+        "funded", (), lambda: among(margins), lambda old, changed: (old - changed) | among(changed)
+    )
+    return funded
 
 
 def _is_counted(context: Context, leg: Leg, is_stopped: bool) -> bool:
@@ -233,8 +250,8 @@ def _open_requests(context: Context, spec: ChainSpec, records: Records) -> list[
     accounts: Iterable[bytes] = index
     now = clock.at_cut(context, spec.id) if context.rule_set >= 3 else 0
     granted = perps.credit_limits(spec, records, now)  # these are decoded already
-    if context.rule_set >= 2:  # an account without legs can only give a credit back
-        groups = (context.legs, granted, in_flight_count)
+    if context.rule_set >= 2:  # an account without funds can only give a credit back
+        groups = (_funded(context), granted, in_flight_count)
         accounts = sorted(
             {account for group in groups for account in indexed_accounts(index, group)}
         )

@@ -15,6 +15,9 @@ transfers (transfer.py) move their tokens.
 A lender may know of trades that are not final yet, and can void a request by emptying its account
 on a faster chain. Shares are therefore priced only when everything that the lender could know at
 the moment of commitment is final. Rule set 1 prices them at that moment itself.
+
+Every view encodes all lenders. From rule set 3 on, a deposit below `MIN_CAPITAL_UUSD` is therefore
+dropped, and a withdrawal that would leave less takes all.
 """
 
 from collections import Counter
@@ -23,6 +26,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from keeper.common.legs import LegKind
+from keeper.common.units import PPM
 from keeper.contracts.port import Records
 from keeper.contracts.records import perps
 from keeper.contracts.records.events import unsigned
@@ -45,7 +49,7 @@ from keeper.snapshot.clearing.outstanding import (
 )
 from keeper.snapshot.clearing.pool_value import PoolValue
 from keeper.snapshot.decisions import Context
-from keeper.snapshot.dust import DUST_UUSD
+from keeper.snapshot.dust import DUST_UUSD, MIN_CAPITAL_UUSD
 
 BAD_DEBT_DIVISOR = 100
 """Requests wait while bad debts exceed a hundredth of the pool: insurance may still pay them."""
@@ -104,12 +108,14 @@ class Lenders:
         committed = list(shares.committed[len(matured) :])
         for request in matured:
             if request.part or is_solvent:
-                shares, value = _apply_request(shares, value, request)
+                shares, value = self._apply(shares, value, request)
             else:
                 debts[request.account] -= request.lend  # refunded
         for request in due:
             if not request.part:
                 if not is_solvent or not self._can_lend(request):
+                    continue
+                if self._is_too_small(shares, value, request):
                     continue
                 debts[request.account] += request.lend
                 self._lent[request.account] += request.lend
@@ -118,7 +124,7 @@ class Lenders:
             ):
                 committed.append(replace(request, at=clock.now_on(self.context, spec.id)))
             else:
-                shares, value = _apply_request(shares, value, request)
+                shares, value = self._apply(shares, value, request)
         served_until = due[-1].at + 1 if due else shares.answered
         shares = replace(shares, answered=served_until, committed=tuple(committed))
         # With `small_first`, small claims are paid in full if too little is free for all.
@@ -126,6 +132,25 @@ class Lenders:
         debts.subtract(paid)
         ledger = self._book_debts(spec, _with_shares(ledger, spec, shares), debts)
         return ledger, value.plus(-sum(paid.values()))
+
+    def _apply(
+        self, shares: PoolShares, value: PoolValue, request: PoolRequest
+    ) -> tuple[PoolShares, PoolValue]:
+        """Return the shares and the pool's value after one request."""
+        if request.part:
+            part = PPM if self._is_too_small(shares, value, request) else request.part
+            return shares.with_withdrawal(request.account, part), value
+        amount = request.lend
+        return shares.with_deposit(request.account, amount, value.high), value.plus(amount)
+
+    def _is_too_small(self, shares: PoolShares, value: PoolValue, request: PoolRequest) -> bool:
+        """Return whether a request deposits less than the minimum, or leaves less in the pool."""
+        if self.context.rule_set < 3:
+            return False
+        if not request.part:
+            return request.lend < MIN_CAPITAL_UUSD
+        held = shares.unqueued_value(request.account, value.high)
+        return held * (PPM - request.part) < MIN_CAPITAL_UUSD * PPM
 
     def _due(self, spec: ChainSpec, records: Records, served_until: int) -> Sequence[PoolRequest]:
         """Return the requests that every cut has passed, oldest first.
@@ -213,15 +238,6 @@ class Lenders:
         for account, amount in debts.items():
             entries += [((spec.id, venue, account), amount), ((spec.id, venue, pool), -amount)]
         return ledger.book(tuple(entries)) if entries else ledger
-
-
-def _apply_request(
-    shares: PoolShares, value: PoolValue, request: PoolRequest
-) -> tuple[PoolShares, PoolValue]:
-    """Return the shares and the pool's value after one request."""
-    if request.part:
-        return shares.with_withdrawal(request.account, request.part), value
-    return shares.with_deposit(request.account, request.lend, value.high), value.plus(request.lend)
 
 
 def _with_shares(ledger: LossLedger, spec: ChainSpec, shares: PoolShares) -> LossLedger:

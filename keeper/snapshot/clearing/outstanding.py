@@ -34,6 +34,7 @@ from keeper.margin.marks import Unpriced
 from keeper.settings.network import ChainSpec, NetworkSpec
 from keeper.snapshot.bitcoin import fee_reserve
 from keeper.snapshot.decisions import Context, Decision
+from keeper.snapshot.dust import MIN_CAPITAL_UUSD
 
 Place = tuple[ChainId, bytes]
 """(chain, venue)."""
@@ -238,6 +239,8 @@ def free_collateral(
 ) -> int | None:
     """Return the collateral free for another decision in µUSD, or None if a leg has no price.
 
+    From rule set 3 on, any position or credit needs at least `MIN_CAPITAL_UUSD`.
+
     Args:
         engine: the margin engine at this view's prices.
         legs: the account's legs as if every release had left.
@@ -254,6 +257,8 @@ def free_collateral(
         worst = worst_requirement(engine, legs, limits)
     except Unpriced:
         return None
+    if has_rule_set_3 and (limits or any(leg.size for leg in legs if leg.kind is LegKind.PERP)):
+        worst = max(worst, MIN_CAPITAL_UUSD)
     # `initial_equity` counts an unrealised profit only at its weight for initial margin.
     return margin.initial_equity - max(margin.initial_requirement, worst)
 

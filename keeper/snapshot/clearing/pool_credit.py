@@ -106,9 +106,11 @@ def zero_credits(context: Context) -> list[Decision]:
 def _holdings(context: Context) -> Mapping[ChainId, PoolHoldings]:
     network, parameters, incremental = context.network, context.parameters, context.incremental
     return incremental.cached(
-        "houses",
+        f"houses {context.rule_set}",
         (parameters,),
-        lambda: pool_holdings(network, parameters, incremental, context.engine),
+        lambda: pool_holdings(
+            network, parameters, incremental, context.engine, has_rule_set_3=context.rule_set >= 3
+        ),
     )
 
 

@@ -73,9 +73,19 @@ class PoolHoldings:
 
 
 def pool_holdings(
-    network: NetworkSpec, parameters: Parameters, incremental: IncrementalMargins, engine: Engine
+    network: NetworkSpec,
+    parameters: Parameters,
+    incremental: IncrementalMargins,
+    engine: Engine,
+    *,
+    has_rule_set_3: bool,
 ) -> Mapping[ChainId, PoolHoldings]:
-    """Return the holdings of each venue's pool by chain, computed from all accounts' legs."""
+    """Return the holdings of each venue's pool by chain, computed from all accounts' legs.
+
+    From rule set 3 on, an account's deficit counts against a pool only up to its loss at that
+    venue. It is not divided among the pools that it owes, because the one that collects last can
+    bear all of it.
+    """
     by_chain = {
         spec.id: PoolHoldings(spec.id)
         for spec in network.chains
@@ -96,7 +106,11 @@ def pool_holdings(
         margin = incremental.margins.get(account)
         if margin is not None and margin.equity < 0:
             for chain in {leg.chain for leg in perp_legs}:
-                by_chain[chain].bad_debt -= margin.equity
+                debt = -margin.equity
+                if has_rule_set_3:
+                    rows = engine.rows([leg for leg in perp_legs if leg.chain == chain])
+                    debt = min(debt, max(0, -engine.margin(rows).equity))
+                by_chain[chain].bad_debt += debt
     return by_chain
 
 

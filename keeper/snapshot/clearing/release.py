@@ -17,7 +17,7 @@ cut, and `outstanding` the decisions in flight.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from keeper.common.legs import Leg, LegKind
@@ -27,12 +27,14 @@ from keeper.contracts.records.vault import (
     WithdrawRequest,
     balance,
     listed_requests,
+    sampled_requests,
     withdraw_requests,
 )
 from keeper.margin.breaker import RestrictedAction
 from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
-from keeper.snapshot import clock
+from keeper.settings.network import ChainSpec
+from keeper.snapshot import clock, dust
 from keeper.snapshot.bitcoin import min_payment
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
@@ -54,6 +56,10 @@ from keeper.snapshot.decisions import Context, Decision, DecisionRule
 
 MAX_PER_VIEW = 48
 """Maximum releases per view. The rest follow in the next view."""
+SMALL_SAMPLE = 16
+"""Requests per vault and token among which a view looks for those of omitted small accounts."""
+SMALL_SLOTS = 32
+"""Releases in flight for omitted small accounts. Every view encodes them all."""
 STALE_HOLDBACK_MULTIPLE = 3
 """A position with a doubtful price holds back this multiple of its current or entry value, because
 a short can lose more than its value.
@@ -74,13 +80,21 @@ class ReleaseRule(DecisionRule):
         backoffs, requests = decode(state), _open_requests(context)
         in_flight = payments_of(context.outstanding)
         decisions: list[Decision] = []
+        small_slots = SMALL_SLOTS - sum(
+            decision.kind == "Release" and field_bytes(decision, 0) not in context.legs
+            for decision in context.outstanding
+        )
         for name, request in _due(context, requests, backoffs):
             if len(decisions) >= capacity:
                 break
+            is_small = context.rule_set >= 3 and request.account not in context.legs
+            if is_small and small_slots <= 0:
+                continue
             decision, account_limits = _decision(context, request), limits.get(request.account, {})
             account_payments = in_flight.setdefault(request.account, [])
             if _allowed(context, engine, account_payments, decision, request, account_limits):
                 decisions.append(decision)
+                small_slots -= is_small
                 account_payments.append(decision)
                 lifetime = context.parameters.clearing.release_blocks
                 backoffs[name] = after_answer(backoffs.get(name), decision.expiry, lifetime)
@@ -102,7 +116,7 @@ def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
         for request in (
             withdraw_requests(spec, records)
             if funded is None
-            else listed_requests(spec, records, funded)
+            else (*listed_requests(spec, records, funded), *_small_requests(context, spec))
         )
         if asset_of(spec, request.token)
         and request.amount >= min_payment(spec)  # above 0 only on Bitcoin-family chains
@@ -111,6 +125,25 @@ def _open_requests(context: Context) -> dict[bytes, WithdrawRequest]:
             or request.amount <= balance(spec, records, request.account, request.token)
         )
     }
+
+
+def _small_requests(context: Context, spec: ChainSpec) -> Iterator[WithdrawRequest]:
+    """Yield this view's sample of the requests of small accounts that the agreed state omits.
+
+    Such an account has no position or debt, and without legs it gets nothing while it has credit.
+    """
+    omitted = dust.decode(context.previous_states.get(dust.STATE_KEY, b""))
+    if not omitted.omits_small:
+        return
+    # The receiver of a forged transfer may have a large balance and no legs.
+    receivers = {effect.account for effect in context.forgery.new_effects}
+    records = context.tables[spec.id]
+    for request in sampled_requests(spec, records, context.view, SMALL_SAMPLE):
+        if request.account in context.legs or request.account in receivers:
+            continue
+        least = omitted.tokens.get(asset_of(spec, request.token))
+        if least is not None and balance(spec, records, request.account, request.token) >= least:
+            yield request
 
 
 def _due(

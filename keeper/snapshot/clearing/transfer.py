@@ -41,6 +41,7 @@ from keeper.margin.engine import Engine
 from keeper.margin.marks import Unpriced
 from keeper.settings.network import GENERATION_2, ChainSpec
 from keeper.snapshot import clock
+from keeper.snapshot.bitcoin import min_payment
 from keeper.snapshot.bounds import free_slots, shuffled
 from keeper.snapshot.breaker_levels import finality_broken
 from keeper.snapshot.clearing import pool_credit, write_off
@@ -193,6 +194,10 @@ class VenueClearing:
             yield movement
         if remaining == 0 or self._may_still_gain(account):
             return
+        if self._is_last_loss(account, remaining):
+            for movement in self._pay_from(venue, account, account, remaining, any_size=True):
+                remaining -= movement.value
+                yield movement
         if self.context.forgery.is_recent(account, self.context.now_ms // 1000):
             return  # more transfers sealed with a stolen key may be found, and reduce its debt
         remaining -= write_off.still_payable(self.context, account, remaining)
@@ -205,6 +210,19 @@ class VenueClearing:
             yield movement
         if remaining := remaining - self._pending_insurance(remaining):
             self._share_loss(venue, account, remaining)
+
+    def _is_last_loss(self, account: bytes, loss: int) -> bool:
+        """Return whether to collect the loss of an account without credit below a vault's minimum.
+
+        Without a position it cannot grow, so every later view would read it (rule set 3).
+        """
+        context = self.context
+        legs = context.legs.get(account, ())
+        return (
+            context.rule_set >= 3
+            and loss >= context.parameters.clearing.transfer_minimum
+            and not any(leg.size for leg in legs if leg.kind is LegKind.PERP)
+        )
 
     def _pending_insurance(self, debt: int) -> int:
         """Return how much of a debt insurance may still pay with tokens in flight or unpriced."""
@@ -241,13 +259,15 @@ class VenueClearing:
         return owed - remaining
 
     def _pay_from(
-        self, venue: bytes, payer: bytes, account: bytes, owed: int
+        self, venue: bytes, payer: bytes, account: bytes, owed: int, *, any_size: bool = False
     ) -> Iterator[Movement]:
         """Yield movements from a payer's balances to the pool that settle a loss of `account`."""
         for source in self.balances.spendable(payer, self.spec.id):
             if owed == 0:
                 return
-            amount, value = paying_amount(source, owed)
+            spec = self.context.network.chain(source.chain)
+            payable = replace(source, minimum=min_payment(spec)) if any_size else source
+            amount, value = paying_amount(payable, owed)
             if value == 0:
                 continue
             owed -= value

@@ -1,0 +1,128 @@
+"""Under rule set 3, whatever costs every view work locks capital. Rule set 2 is unchanged."""
+
+from dataclasses import replace
+
+import pytest
+
+from keeper.contracts.records.ledger import decode
+from keeper.contracts.records.positions import LEDGER_STATE
+from keeper.margin.engine import Engine
+from keeper.settings.parameters import Parameters
+from keeper.snapshot.clearing.pool_value import pool_holdings
+from keeper.snapshot.clearing.release import SMALL_SAMPLE, SMALL_SLOTS
+from keeper.snapshot.dust import MAX_SMALL
+from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, ClearingEnv, fields, trader
+
+ALICE, BOB = trader(1), trader(2)
+
+
+def run(env, views):
+    for _ in range(views):
+        for chain in env.chains.values():
+            chain.elapse(2)
+        for decision in env.view().decisions:
+            env.bring(decision)
+
+
+def add_small(env, count):
+    accounts = [trader(100 + number) for number in range(count)]
+    for account in accounts:
+        env.deposit(account, A, 49 * USD)
+    run(env, 2)
+    return accounts
+
+
+@pytest.mark.parametrize(("rule_set", "dollars", "granted"), [(2, 1, 1), (3, 99, 0), (3, 105, 1)])
+def test_a_credit_or_a_position_needs_the_minimum(rule_set, dollars, granted):
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(ALICE, A, dollars * USD)
+    env.request_credit(ALICE, USD // 10)
+    env.deposit(BOB, A, (dollars + 200) * USD)
+    env.chains[B].set_position(BOB, ETH, 1, -20)
+    env.request_withdraw(BOB, A, 200 * USD)
+    run(env, 2)
+    assert (ALICE in env.chains[B].credits) == granted
+    assert (env.balance(BOB, A) == dollars * USD) == granted
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "lent", "part", "stays"),
+    [(2, 2, 999_999, 1), (3, 99, 0, 0), (3, 100, 0, 1), (3, 202, 500_000, 1), (3, 198, 500_000, 0)],
+)
+def test_a_lender_keeps_the_minimum_or_gets_everything_back(rule_set, lent, part, stays):
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(HOUSE, A, 100_000 * USD)
+    env.chains[B].log("Perps", "Funding(bytes32,int256)", [ETH], ["int256"], 0)
+    env.deposit(ALICE, A, lent * USD)
+    env.request_pool(ALICE, lend=lent * USD)
+    run(env, 5)
+    env.request_pool(ALICE, part=part)
+    run(env, 5)
+    assert len(decode(env.snapshot.state.rules[LEDGER_STATE]).pool_shares[B].lenders) == stays
+    assert stays or lent * USD - 1 <= env.balance(ALICE, A) <= lent * USD
+
+
+@pytest.mark.parametrize(("rule_set", "size", "paid"), [(2, 0, 0), (3, 1, 0), (3, 0, USD // 10)])
+def test_only_the_last_loss_is_collected_below_the_vaults_minimum(rule_set, size, paid):
+    base = Parameters.devnet([A, B])
+    chains = tuple(replace(chain, transfer_minimum=USD) for chain in base.margin.chains)
+    parameters = replace(base, margin=replace(base.margin, chains=chains))
+    env = ClearingEnv(rule_set=rule_set, parameters=parameters)
+    env.deposit(ALICE, A, 200 * USD)
+    env.chains[B].set_position(ALICE, ETH, size, -20 * size)
+    env.chains[B].add_realised(ALICE, -USD // 10)
+    run(env, 4)
+    assert env.balance(HOUSE, A) == paid
+
+
+@pytest.mark.parametrize(("rule_set", "extra", "omitted"), [(2, 1, 0), (3, 0, 0), (3, 1, 1)])
+def test_many_small_accounts_are_omitted_until_they_hold_more(rule_set, extra, omitted):
+    env = ClearingEnv(rule_set=rule_set)
+    env.deposit(ALICE, A, 50 * USD)
+    small = add_small(env, MAX_SMALL + extra)
+    assert set(env.snapshot.legs) == ({ALICE} if omitted else {ALICE, *small})
+    env.deposit(small[0], B, USD)
+    legs = env.view().legs
+    assert len(legs[small[0]]) == 2
+    env.snapshot = replace(env.snapshot, cache=None, legs={})  # as if fetched from a peer
+    assert env.view().legs == legs
+
+
+def test_an_omitted_account_withdraws_unless_it_has_credit():
+    env = ClearingEnv(rule_set=3)
+    env.deposit(BOB, A, 200 * USD)
+    env.request_credit(BOB, USD)
+    small = add_small(env, 5 * SMALL_SAMPLE)
+    env.deposit(BOB, A, -151 * USD)
+    for account in (BOB, *small):
+        env.request_withdraw(account, A, 49 * USD)
+    run(env, 8)
+    assert {env.balance(account, A) for account in small} == {0}
+    assert env.balance(BOB, A) == 49 * USD
+
+
+def test_omitted_accounts_leave_release_slots_to_the_others():
+    env = ClearingEnv(rule_set=3)
+    for account in add_small(env, MAX_SMALL + SMALL_SLOTS):
+        env.request_withdraw(account, A, USD)
+    assert sum(len(env.view().decisions) for _ in range(8)) == SMALL_SLOTS
+    env.deposit(ALICE, A, 50 * USD)
+    env.request_withdraw(ALICE, A, USD)
+    assert [fields(decision)[0] for decision in env.view().decisions] == [ALICE]
+
+
+@pytest.mark.parametrize(
+    ("has_rule_set_3", "loss", "debts"),
+    [(False, 1, (501, 501)), (True, 1, (1, 500)), (True, -100, (0, 400))],
+)
+def test_a_deficit_counts_against_a_pool_up_to_the_loss_there(has_rule_set_3, loss, debts):
+    env = ClearingEnv()
+    for chain, dollars in ((A, loss), (B, 500)):
+        env.chains[chain].set_position(ALICE, ETH, UNIT, -(2_000 + dollars) * USD)
+    cache = env.view().cache
+    assert cache is not None
+    engine = Engine(cache.margins.marks)
+    pools = pool_holdings(
+        env.network, env.parameters, cache.margins, engine, has_rule_set_3=has_rule_set_3
+    )
+    assert (pools[A].bad_debt / USD, pools[B].bad_debt / USD) == debts
