@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support import property_auctions, property_floods, property_health
+from tests.support import abandoned_accounts, property_auctions, property_floods, property_health
 
 
 def test_health_is_constant_at_constant_prices():
@@ -18,6 +18,11 @@ def test_health_is_constant_at_constant_prices():
 )
 def test_a_flood_neither_doubles_a_view_nor_crowds_out_a_user(flood):
     assert property_floods.violation(flood, property_floods.measure(flood, 1_000, rounds=0)) == ""
+
+
+@pytest.mark.parametrize("story", abandoned_accounts.STORIES)
+def test_an_abandoned_account_locks_capital_or_costs_no_work(story):
+    assert property_floods.abandoned_violation(story, 1_000) == ""
 
 
 def test_finished_records_do_not_accumulate():

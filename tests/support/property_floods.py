@@ -4,6 +4,9 @@ Every event in the ABIs of the network's contracts is a flood, unless `COSTLY` s
 cannot make many. Its arguments are generated from their types: new keys, and the least amounts. A
 view's work is counted in function calls, while the flood and honest deposits go on.
 Once the records have finished, a keeper's table, database and agreed state must not keep them.
+
+Keepers refuse the requests of empty accounts. The records that need their consent are therefore
+also made through the rules, by a funded account that then withdraws (abandoned_accounts.py).
 """
 
 import sys
@@ -38,6 +41,8 @@ from keeper.settings.parameters import Parameters
 from keeper.snapshot.application import STATES_KEPT, states_kept
 from keeper.snapshot.archive import Archive
 from keeper.snapshot.derive import Snapshot
+from keeper.snapshot.dust import MIN_CAPITAL_UUSD
+from tests.support import abandoned_accounts
 from tests.support.clearing_model import ETH, HOUSE, UNIT, USD, A, B, address, fields, trader
 from tests.support.order_model import CURRENT, OUTSIDER, OrderEnv
 from tests.support.standby_model import StandbyEnv
@@ -47,15 +52,19 @@ COSTLY = {
         *("EpochInstalled", "EpochExpires", "KeyRevoked", "ChangeProposed", "Successor"),
         *("Succeeded", "Bound", "Graded", "Lifted", "PauseChanged", "ParametersProposed"),
         *("LaneSet", "OutflowSet", "OutflowTripped", "GuardSet", "GovernorNamed", "Governed"),
-        *("Announced", "Funding", "NoShowReported", "Queued"),
+        *("Announced", "NoShowReported"),
     ),
-    "each key locks a minimum bond": ("Bond", "Peer", "Admin", "Claimable"),
+    "each market has one": ("Funding",),
+    "it takes a sealed payment above the hourly limit, and ends after the delay": ("Queued",),
+    "each key locks a minimum bond for two weeks": ("Bond", "Peer", "Admin", "Claimable"),
 }
 """Why an outsider cannot create many records of an event, by name or as Contract.Name."""
 KEPT = ("Ordered", "Perps.Filled", "Realised")
 """These hold an account's running counts and total, so they never finish."""
 _NEED_COLLATERAL = ("Position", "Promised", "CreditSet")
-"""Only finished records of these events are cheap."""
+"""Only finished records of these events are cheap, as `abandoned_violation` checks."""
+CHEAP_UUSD = 50 * USD
+"""An account is cheap if it locks less than this."""
 VIEWS = 8
 """Views that are measured together. They include every rule that runs only now and then."""
 _FAR = 2**31
@@ -90,6 +99,8 @@ class Cost:
     cpu_s: float
     served: bool
     """Whether honest withdrawals, credits, auctions and claims each took at most two views."""
+    lenders: int = 0
+    """Lenders that the flood left. Every view encodes them, which takes time but few calls."""
 
 
 def floods() -> Iterator[Flood]:
@@ -147,7 +158,8 @@ def _value(env: StandbyEnv, flood: Flood, parameter: Mapping[str, Any], key: byt
         )
     special = {"token": token, "market": ETH, "vault": bytes(20), "index": 0}
     special |= dict.fromkeys(("ready", "lockBy", "armBy", "expiry"), deadline)
-    special |= {"at": env.chains[chain].now - 2, "stage": 2, "deposit": 0, "lend": 0}
+    special |= {"at": env.chains[chain].now - 2, "stage": 2, "deposit": 0, "part": 0}
+    special["lend"] = MIN_CAPITAL_UUSD
     special["total"] = _MINIMUM if flood == PAID_TOTALS else FILL_FEE  # the fee of one fill
     special |= dict.fromkeys(("value", "limit"), USD)
     if flood.emptied:
@@ -293,6 +305,28 @@ def measure(
     return Cost(calls_before, calls, cpu_before_s, cpu_s, _is_served(env))
 
 
+def measure_abandoned(story: str, records: int, *, rounds: int = 3) -> Cost | None:
+    """Flood the network with copies of an abandoned account, or return None if it is not cheap."""
+    large_results._latest.cache_clear()
+    env, background = _network(), Flood("Vault", "AccountOwner")
+    if abandoned_accounts.abandon(env, story) >= CHEAP_UUSD:
+        return None
+    calls_before, cpu_before_s = _work(env, background, 0, rounds, None)
+    _set_ledger(env, abandoned_accounts.copy(env, records).encode())
+    for _ in range(1 + VIEWS):
+        env.view()
+    calls, cpu_s = _work(env, background, _FAR, rounds, None)
+    pools = decode(env.snapshot.state.rules[LEDGER_STATE]).pool_shares.values()
+    lenders = sum(len(pool.lenders) for pool in pools)
+    return Cost(calls_before, calls, cpu_before_s, cpu_s, _is_served(env), lenders)
+
+
+def abandoned_violation(story: str, records: int) -> str:
+    """Return how the accounts that a story leaves behind break the property, or an empty text."""
+    cost = measure_abandoned(story, records, rounds=0)
+    return "" if cost is None else violation(story, cost)
+
+
 def start(file: Path) -> StandbyEnv:
     """Do what a starting keeper does with its records: load them and derive the first views."""
     env = _network()
@@ -367,8 +401,10 @@ def leftovers(records: int) -> Iterator[str]:
             yield f"the {name} grew from {usual[name]:,} to {size:,}"
 
 
-def violation(flood: Flood, cost: Cost) -> str:
+def violation(flood: Flood | str, cost: Cost) -> str:
     """Return how a flood breaks the property, or an empty text."""
     if cost.calls >= 2 * cost.calls_before:
         return f"{flood}: a view makes {cost.calls:,} calls instead of {cost.calls_before:,}"
+    if cost.lenders:
+        return f"{flood}: a view encodes {cost.lenders:,} lenders"
     return "" if cost.served else f"{flood}: an honest request waits"
