@@ -241,3 +241,33 @@ def test_control_a_vault_that_is_missed_or_counted_twice_is_caught(
 
     monkeypatch.setattr(vault, "vaults", wrong)
     assert _finds_a_fault()
+
+
+@pytest.mark.parametrize(
+    ("rule_set", "is_exiting", "is_released"), [(3, True, False), (3, False, True), (2, True, True)]
+)
+def test_a_deposit_with_a_ready_exit_in_the_successor_secures_no_release(
+    rule_set: int, is_exiting: bool, is_released: bool
+) -> None:
+    env, trader, amount = MigratingEnv(rule_set=rule_set), laws.TRADERS[0], 100_000 * 10**6
+    env.deposit(HOUSE, A, 100 * amount)
+    env.deposit(trader, B, amount)
+    env.view()
+    env.request_credit(trader, amount // 2)
+    for _ in range(4):
+        for decision in env.view().decisions:
+            if decision.kind == "Credit":
+                env.bring(decision)
+    env.request_withdraw(trader, B, amount)
+    chain = env.chains[A]
+    with chain.inside(successor=True):
+        env.deposit(trader, A, amount)
+        if is_exiting:
+            chain.log("Vault", "Exit(bytes32,uint64)", [trader], ["uint64"], chain.now)
+
+    def releases() -> bool:
+        return any(made.kind == "Release" for _ in range(3) for made in env.view().decisions)
+
+    assert not releases()
+    chain.move(HOUSE, env.token(A))
+    assert releases() == is_released

@@ -11,10 +11,10 @@ The contract accepts a sealed credit as evidence. This credit is addressed to th
 grants none, so it has no other use. See docs/explanation/clearing.md.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from keeper.common.legs import LegKind
+from keeper.common.legs import Leg, LegKind
 from keeper.contracts.leaves import CREDIT_LEAF
 from keeper.contracts.records.request_index import indexed_accounts
 from keeper.contracts.records.vault import exits
@@ -71,6 +71,24 @@ class ExitChallengeRule(DecisionRule):
             decision for _, decision in challenges[: free_slots(context, KIND, MAX_PER_VIEW)]
         ]
         return b"", tuple(sorted(decisions, key=lambda decision: decision.order))
+
+
+def without_exiting_collateral(
+    context: Context, account: bytes, legs: Sequence[Leg], limits: Mapping[Place, int]
+) -> Sequence[Leg]:
+    """Return the legs without the collateral that an account with obligations is exiting with.
+
+    A challenge can come too late: keepers read a successor vault only once its migration begins,
+    and an exit there may be ready by then. Rule sets before 3 count that collateral.
+    """
+    if context.rule_set < 3 or not _has_obligations(context, account, limits):
+        return legs
+    exiting = {
+        (spec.id, spec.vault)
+        for spec, records in context.vaults_at_cut()
+        if account in exits(spec, records)
+    }
+    return [leg for leg in legs if (leg.chain, leg.venue) not in exiting]
 
 
 def _rank(context: Context, spec: ChainSpec, account: bytes, ready: int) -> tuple[int, int]:

@@ -39,6 +39,7 @@ from keeper.snapshot.bitcoin import min_payment
 from keeper.snapshot.bounds import MAX_EVALUATED, MAX_PER_ACCOUNT, free_slots, shuffled
 from keeper.snapshot.breaker_levels import reliable_legs, stopped, without_gain
 from keeper.snapshot.clearing.backoff import Backoffs, after_answer, decode, encode, request_id
+from keeper.snapshot.clearing.exit_challenge import without_exiting_collateral
 from keeper.snapshot.clearing.outflow import token_scope
 from keeper.snapshot.clearing.outstanding import (
     Place,
@@ -191,7 +192,10 @@ def _allowed(
     if vault_balance - reserved < request.amount:
         return False
     legs = context.legs.get(request.account, ())
-    remaining = legs_after_releases(context.network, request.account, legs, (*in_flight, decision))
+    staying = without_exiting_collateral(context, request.account, legs, account_limits)
+    remaining = legs_after_releases(
+        context.network, request.account, staying, (*in_flight, decision)
+    )
     has_exposure = bool(account_limits) or any(
         leg.kind is not LegKind.COLLATERAL and leg.size for leg in remaining
     )

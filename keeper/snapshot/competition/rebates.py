@@ -27,6 +27,7 @@ from keeper.snapshot.clearing.balances import (
     available_balances,
     paying_value,
 )
+from keeper.snapshot.clearing.exit_challenge import without_exiting_collateral
 from keeper.snapshot.clearing.outstanding import (
     REBATE_KEY,
     Limits,
@@ -90,12 +91,14 @@ class RebatePayer:
         )
         if not is_fresh(context, legs):
             return None
+        limits = self._limits.get(account, {})
+        staying = without_exiting_collateral(context, account, legs, limits)
         # `reliable_legs` omits collateral and gains on chains that lag or broke finality.
-        counted = reliable_legs(context, context.engine, legs)
+        counted = reliable_legs(context, context.engine, staying)
         return free_collateral(
             context.engine,
             counted,
-            self._limits.get(account, {}),
+            limits,
             has_rule_set_3=context.rule_set >= 3,
         )
 
