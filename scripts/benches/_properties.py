@@ -16,7 +16,13 @@ from keeper.common.units import ChainId
 from keeper.devnet.chains import ensure_anvil
 from keeper.snapshot.archive import Archive
 from scripts.benches._figure import at_least, at_most, figure
-from tests.support import property_auctions, property_creation, property_floods, property_health
+from tests.support import (
+    abandoned_accounts,
+    property_auctions,
+    property_creation,
+    property_floods,
+    property_health,
+)
 from tests.support.anvil import chain_of
 
 RECORDS = 20_000
@@ -72,6 +78,21 @@ def _floods() -> None:
         at_most(f"campaign.floods.{name}", ratios[worst], f"times, for {worst.event}", 2)
 
 
+def _abandoned() -> None:
+    costs = {
+        story: cost
+        for story in abandoned_accounts.STORIES
+        if (cost := property_floods.measure_abandoned(story, RECORDS))
+    }
+    _none("abandoned.broken", (property_floods.violation(*row) for row in costs.items()))
+    for name, ratios in {
+        "calls": {story: cost.calls / cost.calls_before for story, cost in costs.items()},
+        "cpu": {story: cost.cpu_s / cost.cpu_before_s for story, cost in costs.items()},
+    }.items():
+        worst = max(ratios, key=ratios.__getitem__)
+        at_most(f"campaign.abandoned.{name}", ratios[worst], f"times, for {worst}", 2)
+
+
 def _paid_totals() -> None:
     """Measure paid totals with a ledger that changes in every view, in all snapshots in memory."""
     flood = property_floods.PAID_TOTALS
@@ -109,6 +130,7 @@ def main() -> None:
     _none("health.broken", property_health.violations(property_health.timings()))
     _none("auctions.broken", property_auctions.violations(range(10, 100, 10)))
     _floods()
+    _abandoned()
     _paid_totals()
     trio.run(_creations)
 
