@@ -121,8 +121,9 @@ class IncrementalMargins:
             by_account, sums = dict(previous[0]), previous[1]
             for account in changed:
                 new = values(account) if account in self.margins else zeros
-                old = by_account.get(account, zeros)
-                by_account[account] = new
+                old = by_account.pop(account, zeros)
+                if new != zeros:
+                    by_account[account] = new
                 sums = tuple([total + b - a for total, a, b in zip(sums, old, new, strict=True)])
             return by_account, sums
 
